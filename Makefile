@@ -47,6 +47,7 @@ env:
 	@for name in CARGO_TARGET_DIR LIBCLANG_PATH BINDGEN_EXTRA_CLANG_ARGS PYO3_PYTHON $(if $(ROCKSDB),ROCKSDB_STATIC ROCKSDB_LIB_DIR); do \
 		echo "export $$name='$${!name}'"; done
 
+# One path for every checkout: bindgen runs again when LIBCLANG_PATH changes, and RocksDB is compiled again with it.
 $(BUILD_ENV)/.installed: requirements/build.txt | tools
 	@echo "make: preparing the build environment in $(BUILD_ENV) (libclang, maturin, cython)"
 	@test -x $(BUILD_ENV)/bin/python || $(PYO3_PYTHON) -m venv $(BUILD_ENV)
@@ -61,9 +62,9 @@ $(BUILD_ENV)/.installed: requirements/build.txt | tools
 
 # The placement kernels in machine code, which the wheel brings along: compiling them takes minutes. numba notices a change of
 # a kernel's own file only, so they are kept by the sum of all of them.
-KERNELS := pysrc/taskquorum/scheduling/__pycache__
-KERNEL_SOURCES := $(shell grep -l 'scheduling.jit import' pysrc/taskquorum/scheduling/*.py) \
-	$(addprefix pysrc/taskquorum/scheduling/,brought.py jit.py columns.py constants.py pair_kernels.py) requirements/runtime.txt
+KERNELS := pysrc/taskquorum_server/scheduling/kernels/__pycache__
+KERNEL_SOURCES := $(sort $(wildcard pysrc/taskquorum_server/scheduling/kernels/*.py)) \
+	$(addprefix pysrc/taskquorum_server/scheduling/,columns.py constants.py) requirements/runtime.txt
 
 ##: kernels	compiles the placement kernels into the sources' __pycache__, from where they go into the wheel
 .PHONY: kernels
@@ -73,7 +74,7 @@ kernels: .venv/.installed
 		mkdir -p $(KERNELS) $(CACHE)/kernels; rm -f $(KERNELS)/sum $(KERNELS)/*.nb[ic]; \
 		if [ ! -d $$kept ]; then \
 			echo "make: compiling the placement kernels, about 4 minutes on one core whenever one has changed"; \
-			PYTHONPATH=pysrc $(BIN)/python -m taskquorum.scheduling.runner; \
+			PYTHONPATH=pysrc $(BIN)/python -m taskquorum_server.scheduling.warmup; \
 			rm -rf $$kept.new; mkdir $$kept.new; cp $(KERNELS)/*.nb[ic] $$kept.new; mv $$kept.new $$kept; \
 		fi; \
 		cp $$kept/*.nb[ic] $(KERNELS); echo $$sum > $(KERNELS)/sum; \
@@ -95,7 +96,7 @@ build: native
 	@$(BIN)/python -m pip install --quiet --no-deps --force-reinstall dist/taskquorum-*.whl
 	@{ git describe --always --abbrev=9 --dirty=+ 2>/dev/null || echo unknown; } > .venv/.built-from
 	@$(BIN)/taskquorum --help >/dev/null
-	@$(BIN)/python -m taskquorum.scheduling.runner
+	@$(BIN)/python -m taskquorum_server.scheduling.warmup
 	@echo "make: $(BIN)/taskquorum is ready"
 
 ##: wheel	dist/taskquorum-*.whl alone
@@ -121,7 +122,7 @@ build-failpoints: build
 	@PATH="$(BUILD_ENV)/bin:$$PATH" CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BUILD_ENV)/bin/maturin build --release --locked \
 		--features extension-module,failpoints --interpreter $(PYO3_PYTHON) --out build/failpoints-wheel
 	@$(BIN)/python -m pip install --quiet --no-deps --target build/failpoints build/failpoints-wheel/taskquorum-*.whl
-	@PYTHONPATH=build/failpoints $(BIN)/python -m taskquorum.scheduling.runner
+	@PYTHONPATH=build/failpoints $(BIN)/python -m taskquorum_server.scheduling.warmup
 
 # The version that programs, agents and nodes in the field may still be of. It is compiled once a machine, from this repository's own
 # history, with a target directory of its own: cargo would take its old files for what it has compiled of the new ones.
@@ -154,7 +155,9 @@ lossyfs: tools
 
 ##: test	everything a change must pass: the Rust tests and the Python ones, real processes and SIGKILL included
 .PHONY: test
-test: test-rust test-python
+test:
+	@echo "make: the tests take about 20 minutes on two cores; the first build on a machine adds as much"
+	@$(MAKE) --no-print-directory test-rust test-python
 
 ##: test-rust	the Rust half of `test`
 .PHONY: test-rust
@@ -166,17 +169,18 @@ test-rust: $(BUILD_ENV)/.installed $(ROCKSDB)
 		cargo test --release --workspace --locked --lib --bins --tests; fi
 	CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
 
+# Most of these tests wait for processes: three wait side by side on two cores. A file's tests share one cluster.
 ##: test-python	the Python half of `test`
 .PHONY: test-python
 test-python: build-failpoints earlier
-	$(BIN)/python -m pytest -m "not long"
+	$(BIN)/python -m pytest -m "not long" --numprocesses 3 --dist loadfile
 
 ##: test-long	the tests with many rounds, such as 50 random kills under load
 .PHONY: test-long
 test-long: build
 	$(BIN)/python -m pytest -m long -s
 
-##: verify	the read-only gates (rustfmt, clippy, ruff, mypy, stubtest), then `test`
+##: verify	the read-only gates (rustfmt, clippy, ruff, imports, mypy, stubtest), then `test`
 .PHONY: verify
 verify: gates test
 
@@ -189,8 +193,10 @@ gates: build
 	CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo clippy --release --all-targets --locked --manifest-path rust/lossyfs/Cargo.toml -- -D warnings
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	PYTHONPATH=pysrc $(BIN)/lint-imports --no-cache --no-logo
+	$(BIN)/python tools/sync_client.py --check
 	$(BIN)/mypy
-	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum._native taskquorum._http
+	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
 
 ##: fix	formats and repairs what the gates can repair: with `lock` the only target that writes to the sources
 .PHONY: fix
@@ -198,6 +204,7 @@ fix: .venv/.installed
 	cargo fmt --all
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+	$(BIN)/python tools/sync_client.py
 
 # ---- measuring ---------------------------------------------------------------------------------------------------
 
@@ -210,6 +217,7 @@ bench: build
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-json=bench/out/micro.json
 	$(BIN)/python -m bench.harness
 
+# Selects native too, so that cargo's features stay the same and RocksDB's bindings are not compiled again.
 ##: bench-observers	5 voters and 96 observers at 200 submits/s: lag of every member, the leader's CPU (about 4 minutes)
 .PHONY: bench-observers
 bench-observers: build
@@ -273,7 +281,7 @@ mutants: | tools
 mutants-cut: | tools
 	$(PYTHON) -m mutants --replay
 
-##: trust	every suite of docs/trust.md at its full count (many hours): interrupted, it goes on where it stopped
+##: trust	every suite of docs/testing.md at its full count (many hours): interrupted, it goes on where it stopped
 .PHONY: trust
 trust: build-failpoints lossyfs linear-check
 	$(MAKE) sim SEEDS=1000000

@@ -42,12 +42,17 @@ import orjson
 import uvloop
 
 from bench import scenarios
-from bench.cluster import Cluster, Node, cpu_seconds, until
 from bench.histogram import Histogram
 from bench.load import open_loop, submits
 from bench.system import END_S, Figures, doubled, ports_of, workers
-from bench.wire import Pool
 from bench.working import Ledger, at_work
+from testkit.cluster import (
+    Cluster,
+    Node,
+    cpu_seconds,
+    until,
+)
+from testkit.wire import Pool
 
 SERVED_S = 5.0
 RATE = 100.0
@@ -71,7 +76,7 @@ class Agents:
     """Processes of `taskquorum agent`, one slot each."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._servers = ",".join(node.url for node in cluster.nodes.values())
+        self._servers = cluster.servers
         self._made = 0
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 

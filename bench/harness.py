@@ -20,9 +20,9 @@ from typing import Any
 import uvloop
 
 from bench import scenarios
-from bench.cluster import Cluster
-from bench.proxy import DelayProxy
 from bench.report import render
+from testkit.cluster import Cluster
+from testkit.proxy import DelayProxy
 
 ROOT = Path(__file__).resolve().parent.parent
 MARKS: dict[str, tuple[str, Callable[[dict[str, Any]], float], float, str]] = {

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 
 import orjson
 
-from bench.cluster import Cluster
 from bench.histogram import Histogram
-from bench.wire import Connection, Pool
+from testkit.cluster import Cluster
+from testkit.wire import Connection, Pool
 
 TASK = orjson.dumps({"task_type": "bench", "task_data": {"text": "x" * 64}})
 

@@ -18,9 +18,10 @@ import numpy as np
 import uvloop
 
 from bench.scheduling.engine import Told, agent_told, class_told
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.runner import run_policy, warm
-from taskquorum.server import SWITCH_INTERVAL_S
+from taskquorum_server.main import SWITCH_INTERVAL_S
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.runner import run_policy
+from taskquorum_server.scheduling.warmup import warm
 
 RUNNING = 100
 """Tasks that are placed at a time."""

@@ -7,22 +7,19 @@ than 5,000 tasks/s; `live` can be no faster than the cluster takes tasks.
 import argparse
 import asyncio
 import json
-import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any, Final
 
 import asyncpg
 import orjson
 import uvloop
 
-from bench.cluster import POLL_S, Cluster, cpu_seconds
 from bench.load import TurnaroundAgent, submits
-from bench.postgres import Postgres
-from bench.wire import Connection
-from taskquorum.process import child_environment
+from testkit.cluster import POLL_S, Cluster, cpu_seconds
+from testkit.postgres import Postgres
+from testkit.process import Process
+from testkit.wire import Connection
 
 TASKS_PER_S: Final = 5_000
 BATCH: Final = 1_000
@@ -32,17 +29,11 @@ CAUGHT_UP_S: Final = 300.0
 TASK: Final = {"task_type": "nobody", "task_data": {"text": "x" * 100}}
 
 
-@contextmanager
-def mirroring(postgres: Postgres, cluster: Cluster) -> Iterator["subprocess.Popen[bytes]"]:
+def mirroring(postgres: Postgres, cluster: Cluster) -> Process:
     """The mirror's process; it follows a follower, as docs/mirror.md advises."""
     servers = f"{cluster.follower().url},{cluster.leader().url}"
     command = [sys.executable, "-m", "taskquorum", "mirror", "--dsn", postgres.dsn, "--server", servers]
-    process = subprocess.Popen(command, env=child_environment(), stderr=subprocess.DEVNULL)
-    try:
-        yield process
-    finally:
-        process.terminate()
-        process.wait(10)
+    return Process(command, cluster.directory / "mirror.log")
 
 
 async def submit_all(cluster: Cluster, count: int, task: dict[str, Any]) -> int:

@@ -14,14 +14,19 @@ import json
 import os
 import signal
 import socket
-import subprocess
 import time
 from pathlib import Path
 from typing import Any
 
-from bench.cluster import Cluster, Node, cpu_seconds, disk_directory, until
 from bench.load import Outcome, submits
-from taskquorum.process import child_environment
+from testkit.cluster import (
+    Cluster,
+    Node,
+    cpu_seconds,
+    disk_directory,
+    until,
+)
+from testkit.process import Process
 
 LAG_P99_MAX_MS = 50.0
 LEADER_CPU_FACTOR_MAX = 1.3
@@ -52,14 +57,12 @@ def observer_node(cluster: Cluster, name: str) -> Node:
     return Node(name, http, [*command, "--role", "observer"], cluster.directory / f"{name}.log")
 
 
-class Host:
+class Host(Process):
     """One `observer-host` process with some observers in it."""
 
     def __init__(self, cluster: Cluster, binary: Path, number: int, first: int, count: int, trace: Path) -> None:
         self.config = cluster.directory / f"host-{number}.json"
-        self.log = cluster.directory / f"host-{number}.log"
-        self.binary = binary
-        self.process: subprocess.Popen[bytes] | None = None
+        super().__init__([str(binary), str(self.config)], cluster.directory / f"host-{number}.log")
         node = {
             "data_dir": str(cluster.directory / f"host-{number}"),
             "raft_listen": f"127.0.0.1:{consecutive_ports(count)}",
@@ -69,25 +72,6 @@ class Host:
             "cache_bytes": 4 << 20,
         }
         self.config.write_text(json.dumps({"prefix": "observer", "first": first, "count": count, "node": node}))
-
-    @property
-    def pid(self) -> int:
-        assert self.process is not None
-        return self.process.pid
-
-    def start(self) -> None:
-        with self.log.open("ab") as log:
-            command = [str(self.binary), str(self.config)]
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=child_environment())
-
-    def stop(self) -> None:
-        if self.process is not None and self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
-            try:
-                self.process.wait(30)
-            except subprocess.TimeoutExpired:
-                self.process.kill()
-                self.process.wait(10)
 
 
 def consecutive_ports(count: int) -> int:

@@ -8,7 +8,7 @@ import time
 
 from procrastinate import App, PsycopgConnector
 
-from taskquorum.process import child_environment
+from taskquorum.common.process import child_environment
 
 BATCH = 1_000
 CONCURRENCY = 100

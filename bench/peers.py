@@ -18,9 +18,10 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
-from bench.cluster import disk_directory, until
-from bench.postgres import Postgres, programs
-from taskquorum.process import child_environment, held_ports
+from taskquorum.common.process import child_environment
+from testkit.cluster import disk_directory, until
+from testkit.ports import held_ports
+from testkit.postgres import Postgres, programs
 
 Figures = dict[str, float]
 WORKERS: Final = 2

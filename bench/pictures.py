@@ -8,10 +8,10 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from bench.browser import Watched, browser, missing
-from bench.cluster import Cluster
-from bench.stage import at_work, fill
 from taskquorum import Client
+from testkit.browser import Watched, browser, missing
+from testkit.cluster import Cluster
+from testkit.stage import at_work, fill
 
 PICTURES: Final = (
     ("live-cluster", "cluster", "light"),

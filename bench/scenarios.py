@@ -13,10 +13,15 @@ from typing import Any
 
 import orjson
 
-from bench.cluster import Cluster, Node, cpu_seconds, until
 from bench.histogram import Histogram
 from bench.load import TASK, TurnaroundAgent, open_loop, submits
-from bench.wire import Connection, Pool, events
+from testkit.cluster import (
+    Cluster,
+    Node,
+    cpu_seconds,
+    until,
+)
+from testkit.wire import Connection, Pool, events
 
 Figures = dict[str, Any]
 

@@ -22,10 +22,10 @@ from typing import Any, Final
 
 import uvloop
 
-from bench.cluster import Cluster, cpu_seconds, until
 from bench.threads import ThreadTimes
 from taskquorum import AsyncClient, Dag, Task
-from taskquorum.process import child_environment
+from taskquorum.common.process import child_environment
+from testkit.cluster import Cluster, cpu_seconds, until
 
 Figures = dict[str, float]
 CHAIN: Final = 50
@@ -131,7 +131,7 @@ MEASURES: Final = {"submit": submit, "round_trip": round_trip, "chain": chain, "
 async def measured(cluster: Cluster, agents: list[int], only: set[str], tasks: int) -> tuple[Figures, dict[str, float]]:
     figures: Figures = {}
     stages: dict[str, float] = {}
-    servers = ",".join(node.url for node in cluster.nodes.values())
+    servers = cluster.servers
     async with client_of(servers) as client:
         for name, measure in MEASURES.items():
             if name == "submit" or not only or name in only:
@@ -171,7 +171,7 @@ def main() -> None:
     result: dict[str, Any] = {}
     with Cluster(3) as cluster:
         until(cluster.leader_now, "a leader")
-        with agents_of(",".join(node.url for node in cluster.nodes.values())) as agents:
+        with agents_of(cluster.servers) as agents:
             figures, stages = uvloop.run(measured(cluster, agents, only, arguments.tasks))
     show("taskquorum", figures)
     if stages:

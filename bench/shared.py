@@ -19,9 +19,9 @@ from typing import Final
 import orjson
 import uvloop
 
-from bench.cluster import Cluster, Node
 from bench.histogram import Histogram
-from bench.wire import Connection
+from testkit.cluster import Cluster, Node
+from testkit.wire import Connection
 
 Figures = dict[str, float]
 Measure = Callable[[Cluster], Figures]

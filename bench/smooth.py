@@ -8,9 +8,9 @@ import threading
 import time
 from typing import Final
 
-from bench.browser import Watched, browser, missing
-from bench.cluster import Cluster
 from taskquorum import Client, Dag, Task
+from testkit.browser import Watched, browser, missing
+from testkit.cluster import Cluster
 
 GRAPH_TASKS: Final = 10_000
 GRAPH_WIDTH: Final = 1_000

@@ -14,10 +14,10 @@ import sys
 import time
 from typing import Any
 
-from bench.cluster import Cluster, Node, until
-from bench.filling import fill
 from bench.load import submits
-from taskquorum.process import child_environment
+from taskquorum.common.process import child_environment
+from testkit.cluster import Cluster, Node, until
+from testkit.filling import fill
 
 BEFORE_S = 30.0
 # What the filling left to the disk (write-back, compaction) must be over before the base is measured.

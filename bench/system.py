@@ -21,12 +21,12 @@ import orjson
 import uvloop
 
 from bench import scenarios
-from bench.cluster import Cluster
 from bench.harness import commit, machine
 from bench.scheduling.azure import read
-from bench.wire import Connection, Pool
 from bench.working import Ledger, WorkingAgent, at_work
-from taskquorum.wfformat import read_workflow
+from taskquorum.cli.wfformat import read_workflow
+from testkit.cluster import Cluster
+from testkit.wire import Connection, Pool
 
 AGENTS = 50
 REPLAY_S = 30.0

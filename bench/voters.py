@@ -22,9 +22,9 @@ import time
 
 import orjson
 
-from bench.cluster import Cluster, Node, cpu_seconds
 from bench.load import submits
-from bench.wire import Connection
+from testkit.cluster import Cluster, Node, cpu_seconds
+from testkit.wire import Connection
 
 CLIENTS = 16
 WARM_S = 3.0

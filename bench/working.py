@@ -13,7 +13,7 @@ from typing import Any
 
 import orjson
 
-from bench.wire import Connection
+from testkit.wire import Connection
 
 WAIT_MS_MAX = 2_000
 

@@ -27,7 +27,7 @@ def build(target: Path, work: Path) -> Path:
 
 
 def main(arguments: list[str]) -> int:
-    target = Path(arguments[0]) if arguments else HERE.parent / "pysrc" / "taskquorum"
+    target = Path(arguments[0]) if arguments else HERE.parent / "pysrc" / "taskquorum_server"
     print(build(target, HERE.parent / "build" / "cython"))
     return 0
 

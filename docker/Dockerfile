@@ -17,7 +17,7 @@ RUN python3 -m venv /opt/taskquorum \
 COPY dist /build/dist
 # The placement kernels are compiled here if the wheel's do not fit, not at each container's first start.
 RUN /opt/taskquorum/bin/pip install --no-index --no-deps /build/dist/*.whl \
-    && /opt/taskquorum/bin/python -m taskquorum.scheduling.runner \
+    && /opt/taskquorum/bin/python -m taskquorum_server.scheduling.warmup \
     && /opt/taskquorum/bin/pip uninstall --yes --quiet setuptools pip
 COPY slim.py /build/
 RUN /opt/taskquorum/bin/python /build/slim.py /slim && mkdir /build/data

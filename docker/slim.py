@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import taskquorum
+import taskquorum_server
 
 PROGRAMS = ("bash", "sh", "cat", "env", "id", "ls", "sleep")
 SYSTEM = ("/etc/nsswitch.conf", "/etc/os-release", "/etc/ssl", "/usr/lib/ssl", "/usr/share/ca-certificates")
@@ -34,11 +35,12 @@ GROUPS = "root:x:0:\ntaskquorum:x:10001:\n"
 
 def import_all() -> None:
     """Imports every module of ours, so that Python keeps the bytecode of what they use, and of nothing else."""
-    for module in pkgutil.walk_packages(taskquorum.__path__, "taskquorum."):
-        if not module.name.endswith("__main__"):
-            # An extra that the image does not have.
-            with contextlib.suppress(ImportError):
-                importlib.import_module(module.name)
+    for package in (taskquorum, taskquorum_server):
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            if not module.name.endswith("__main__"):
+                # An extra that the image does not have.
+                with contextlib.suppress(ImportError):
+                    importlib.import_module(module.name)
 
 
 def take(path: Path, root: Path, unused: Callable[[Any, list[str]], set[str]] | None = None) -> None:

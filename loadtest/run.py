@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from bench.cluster import Cluster
+from testkit.cluster import Cluster
 
 HERE = Path(__file__).resolve().parent
 
@@ -23,7 +23,7 @@ def main() -> int:
     given.out.mkdir(parents=True, exist_ok=True)
     with Cluster(3) as cluster:
         cluster.leader()
-        servers = ",".join(node.url for node in cluster.nodes.values())
+        servers = cluster.servers
         command = [sys.executable, "-m", "locust", "-f", str(HERE / "locustfile.py"), "--headless", "--only-summary"]
         command += ["-u", str(given.users), "-r", str(given.users), "-t", f"{given.seconds}s"]
         command += ["--csv", str(given.out / "load"), "--html", str(given.out / "load.html"), "--exit-code-on-error", "1"]

@@ -22,7 +22,7 @@ from mutants.prepare import HERE, ROOT, prepare
 from trust import results
 
 KILLS = HERE / "kills.toml"
-PAGE = ROOT / "docs" / "trust-mutants.md"
+PAGE = ROOT / "docs" / "mutants.md"
 BEGIN, END = "<!-- results: written by `python -m mutants --record` -->", "<!-- end of results -->"
 SUITE = "mutants"
 
@@ -70,7 +70,7 @@ def record(kills: dict[str, dict[str, Any]]) -> None:
 
 
 def document(listed: list[dict[str, Any]], kills: dict[str, dict[str, Any]]) -> None:
-    """Renews the table of docs/trust-mutants.md."""
+    """Renews the table of docs/mutants.md."""
     rows = ["| mutant | what it breaks | where | killed by | seed | seeds |", "|---|---|---|---|---|---|"]
     for mutant in listed:
         kill = kills.get(mutant["name"])
@@ -82,7 +82,7 @@ def document(listed: list[dict[str, Any]], kills: dict[str, dict[str, Any]]) -> 
         rows.append(f"| `{mutant['name']}` | {mutant['breaks']} | {mutant['lives_in']} | {end} |")
     before, rest = PAGE.read_text().split(BEGIN)
     _, after = rest.split(END)
-    found = f"{len(kills)} of {len(listed)} are killed; recorded at commit `{results.commit()}`, {datetime.now(UTC):%Y-%m-%d}."
+    found = f"{len(kills)} of {len(listed)} are killed; recorded at commit `{results.commit()}`."
     table = "\n".join(rows)
     PAGE.write_text(f"{before}{BEGIN}\n{table}\n\n{found}\n{END}{after}")
 

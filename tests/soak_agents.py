@@ -22,10 +22,10 @@ import time
 from collections import Counter
 from typing import Any, TextIO, cast
 
-from tests.sdk import scripted
-
 from taskquorum import Agent, AsyncClient, Task
-from taskquorum.process import child_environment, held_ports
+from taskquorum.common.process import child_environment
+from testkit.ports import held_ports
+from tests.sdk import scripted
 
 OPEN_MAX = 200
 """Tasks under way at once."""

@@ -5,12 +5,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskquorum import access
-from taskquorum.access import Grant, Need, Pace, Principal
 from taskquorum.errors import ForbiddenError, UnauthorizedError
+from taskquorum_server.auth import access
+from taskquorum_server.auth.access import (
+    Grant,
+    Permission,
+    Principal,
+    RateLimiter,
+)
 
 PRINCIPALS = st.builds(Principal, st.just("t"), st.frozensets(st.sampled_from(access.SCOPES)), st.sampled_from([None, "a", "b"]))
-NEEDS = st.builds(Need, st.lists(st.sampled_from(access.SCOPES), max_size=3).map(tuple), st.booleans(), st.just(False))
+NEEDS = st.builds(Permission, st.lists(st.sampled_from(access.SCOPES), max_size=3).map(tuple), st.booleans(), st.just(False))
 
 
 def stored(token: str, **more: object) -> bytes:
@@ -18,7 +23,7 @@ def stored(token: str, **more: object) -> bytes:
 
 
 @given(PRINCIPALS, NEEDS)
-def test_a_need_is_met_by_one_of_its_scopes_or_by_admin_and_by_nothing_else(who: Principal, need: Need) -> None:
+def test_a_need_is_met_by_one_of_its_scopes_or_by_admin_and_by_nothing_else(who: Principal, need: Permission) -> None:
     may = bool(who.scopes & {*need.scopes, "admin"}) and not (need.cluster and who.tenant is not None)
     try:
         need.check(who)
@@ -32,19 +37,19 @@ def test_a_need_is_met_by_one_of_its_scopes_or_by_admin_and_by_nothing_else(who:
 def test_a_token_counts_for_its_own_document_only() -> None:
     name, token = access.new_token()
     assert access.token_id(token) == name and len(token) > 50
-    found = access.grant(name, access.digest(token), stored(token, requests_per_s=5))
+    found = access.grant_from_document(name, access.digest(token), stored(token, requests_per_s=5))
     assert found == Grant(Principal(name, frozenset({"submit"}), "a"), requests_per_s=5)
     other = access.new_token()[1]
-    assert access.grant(name, access.digest(other), stored(token)) is None
+    assert access.grant_from_document(name, access.digest(other), stored(token)) is None
 
 
 @pytest.mark.parametrize("document", [b"", b"{}", b'{"hash":"","scopes":["admin"],"tenant":"*"}', stored("x", tenant=""), b"[1]"])
 def test_a_document_that_does_not_say_it_allows_nothing(document: bytes) -> None:
-    assert access.grant("i", access.digest("x"), document) is None
+    assert access.grant_from_document("i", access.digest("x"), document) is None
 
 
 def test_unknown_scopes_of_a_newer_release_allow_nothing() -> None:
-    found = access.grant("i", access.digest("x"), stored("x", scopes=["root", "read"], tenant="*"))
+    found = access.grant_from_document("i", access.digest("x"), stored("x", scopes=["root", "read"], tenant="*"))
     assert found is not None and found.principal == Principal("i", frozenset({"read"}), None)
 
 
@@ -58,17 +63,17 @@ def test_what_is_no_token(text: str) -> None:
 )
 def test_a_jwt_says_scope_and_tenant(claims: dict[str, object]) -> None:
     with pytest.raises(UnauthorizedError, match="scope and tenant"):
-        access.of_claims({"exp": 1, **claims})
+        access.grant_from_claims({"exp": 1, **claims})
 
 
 @given(st.integers(1, 50), st.lists(st.floats(0, 0.5), max_size=20))
 def test_no_second_sees_more_than_twice_the_pace(rate: int, pauses: list[float]) -> None:
     """A second's worth may come at once, and then as many as the time allows."""
-    pace, now, taken = Pace(rate), 0.0, 0
+    pace, now, taken = RateLimiter(rate), 0.0, 0
     for pause in pauses:
         now += pause
-        while pace.take(now) == 0:
+        while pace.acquire(now) == 0:
             taken += 1
-        assert 0 < pace.take(now) <= 1 / rate + 1e-6
+        assert 0 < pace.acquire(now) <= 1 / rate + 1e-6
         assert taken <= rate * (1 + now) + 1
     assert not pauses or taken >= rate

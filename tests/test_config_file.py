@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from taskquorum import environment
-from taskquorum.alerts import limits_from
-from taskquorum.config_file import ConfigFile, member_at
 from taskquorum.errors import ConfigError
+from taskquorum_server import environment
+from taskquorum_server.alerts.rules import limits_from
+from taskquorum_server.config_file import ConfigFile, member_at
 
 TEXT = 'node_id = "a"\r\n\r\n[node]\r\ntick_ms = 20\r\nlease_ms = "long"\r\n[alerts]\r\navailability = "much"\r\n'
 NAMES, TABLES = ("node_id", "node", "alerts", "cluster"), ("node", "alerts")
@@ -32,7 +32,7 @@ def test_a_mistake_is_told_with_its_line(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text(TEXT)
     file = ConfigFile(tmp_path / "node.toml", NAMES, TABLES)
     with pytest.raises(ConfigError, match=r"node.toml, line 7: \[alerts\] .*availability"):
-        limits_from(file.settings["alerts"], file.wrong)
+        limits_from(file.settings["alerts"], file.error_at)
     for text, told in (("clustr = 1", r"clustr \(cluster\?\)"), ("node = 3", r"line 1: \[node\] is a table")):
         (tmp_path / "node.toml").write_text(text)
         with pytest.raises(ConfigError, match=told):
@@ -54,9 +54,9 @@ def test_misspelled_variables_are_found_and_those_of_kubernetes_are_left_alone()
         "TASKQUORUM_PORT": "tcp://10.0.0.1:8080", "TASKQUORUM_SERVICE_HOST": "10.0.0.1", "TASKQUORUM_SERVICE_PORT_HTTP": "8080",
         "TASKQUORUM_PORT_8080_TCP_ADDR": "10.0.0.1", "TASKQUORUM_API_PORT_8080_TCP": "tcp://10.0.0.1:8080",
     }  # fmt: skip
-    assert environment.unknown(environ, NAMES) == {}
+    assert environment.unknown_variables(environ, NAMES) == {}
     wrong = {"TASKQUORUM_CLUSTR": "a", "taskquorum_node_id": "a", "TASKQOURUM_CLUSTER": "a", "TASKQUORUM_XYZ": "1"}
-    assert environment.unknown(environ | wrong, NAMES) == {
+    assert environment.unknown_variables(environ | wrong, NAMES) == {
         "TASKQUORUM_CLUSTR": "TASKQUORUM_CLUSTER",
         "taskquorum_node_id": "TASKQUORUM_NODE_ID",
         "TASKQOURUM_CLUSTER": "TASKQUORUM_CLUSTER",

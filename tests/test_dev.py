@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from taskquorum.dev import Fleet
 from taskquorum.errors import ConfigError
-from taskquorum.process import held_ports
+from taskquorum_server.tools.dev_cluster import Fleet
+from testkit.ports import held_ports
 
 
 def raft_ports(fleet: Fleet) -> list[str]:

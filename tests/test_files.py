@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from taskquorum.config import load_config
-from taskquorum.files import OWN_FILES, TABLES_MIN, share
-from taskquorum.server import _within
+from taskquorum_server.config import load_config
+from taskquorum_server.file_limits import OWN_FILES, TABLES_MIN, allocate
+from taskquorum_server.main import _fit_file_limit
 
 
 @pytest.mark.parametrize(
@@ -14,7 +14,7 @@ from taskquorum.server import _within
     [(1 << 20, 10_000, 256), (4_096, 3_096, 256), (1_024, 256, 256), (256, 64, 46), (64, 16, TABLES_MIN)],
 )
 def test_clients_get_what_the_node_leaves(limit: int, connections: int, tables: int) -> None:
-    shared = share(limit, 10_000)
+    shared = allocate(limit, 10_000)
     assert shared == (connections, tables)
     assert limit - shared.connections >= min(OWN_FILES, limit * 3 // 4)
 
@@ -22,5 +22,5 @@ def test_clients_get_what_the_node_leaves(limit: int, connections: int, tables: 
 def test_a_node_behind_a_proxy_takes_more_from_its_address_and_keeps_them_longer(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text("[node]\nconnections_per_address_max = 9000\nidle_connection_s = 620\n")
     for file, expected in ((tmp_path / "node.toml", (10_000, 9_000, 620)), (None, (10_000, 2_500, 75))):
-        _, limits = _within(load_config({"data_dir": str(tmp_path)}, {}, file), 1 << 20)
+        _, limits = _fit_file_limit(load_config({"data_dir": str(tmp_path)}, {}, file), 1 << 20)
         assert (limits.connections_max, limits.connections_per_address_max, limits.idle_s) == expected

@@ -12,9 +12,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from taskquorum import access
 from taskquorum.errors import ConfigError, UnauthorizedError
-from taskquorum.jwt_keys import LEEWAY_S, JwtKeys
+from taskquorum_server.auth import access
+from taskquorum_server.auth.jwt_keys import LEEWAY_S, JwtKeys
 
 GOOD = {"scope": "submit read", "tenant": "a", "aud": "taskquorum", "exp": 4_000_000_000, "sub": "ann"}
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from taskquorum.certs import init
-from taskquorum.cli.serve import alone
 from taskquorum.errors import ConfigError
+from taskquorum_server.cli.serve import alone
+from taskquorum_server.tools.certificates import init
 
 
 def test_settings_and_files_are_checked_and_nothing_is_started(

@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from taskquorum import _native, certs
-from taskquorum.certs import init
+from taskquorum.common.tls import Certificate, Ends, trusting
 from taskquorum.errors import ConfigError
-from taskquorum.tls import Certificate, Ends, trusting
+from taskquorum_server import _native
+from taskquorum_server.tools import certificates
+from taskquorum_server.tools.certificates import init
 
 
 async def serial(context: ssl.SSLContext, ca: Path, name: str) -> str:
@@ -68,18 +69,18 @@ def test_the_end_of_a_certificate_is_known_and_one_that_has_ended_is_refused(
 ) -> None:
     """A node's certificate of 20 days beside an authority of years → it ends first. It is renewed → by the next look it does not.
     One that is over is refused at the start, with its file and its moment."""
-    monkeypatch.setattr(certs, "NODE_DAYS", 20)
+    monkeypatch.setattr(certificates, "NODE_DAYS", 20)
     init(tmp_path, ["a"])
     files = {"node": tmp_path / "a.pem", "authority": tmp_path / "ca.pem"}
     ends = Ends(files)
     which, at = ends.first()
     assert which == "this node's certificate" and 19 < (at - time.time()) / 86_400 < 20
-    monkeypatch.setattr(certs, "NODE_DAYS", 4_000)
+    monkeypatch.setattr(certificates, "NODE_DAYS", 4_000)
     init(tmp_path, ["b"])
     (tmp_path / "a.pem").write_bytes((tmp_path / "b.pem").read_bytes())
     ends.refresh()
     assert "authority" in ends.first()[0]
-    monkeypatch.setattr(certs, "NODE_DAYS", 0)
+    monkeypatch.setattr(certificates, "NODE_DAYS", 0)
     init(tmp_path, ["over"])
     with pytest.raises(ConfigError, match=r"--tls-cert: .*over.pem ended on 20\d\d-.*Z"):
         Ends({**files, "node": tmp_path / "over.pem"})

@@ -1,1 +1,1 @@
-"""The suites of docs/trust.md: faults run against the real thing, counted, resumable."""
+"""The suites of docs/testing.md: faults run against the real thing, counted, resumable."""

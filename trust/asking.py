@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 import orjson
-from bench.cluster import Node
-from bench.wire import Connection
 
+from testkit.cluster import Node
+from testkit.wire import Connection
 from trust.history import History, now_us
 
 # Longer than an election; a node that is stopped keeps a client so long.

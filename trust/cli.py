@@ -25,11 +25,11 @@ def main() -> int:
         "--budget", type=float, metavar="SECONDS", help="stop each suite after this time; the rest is run next time"
     )
     commands.add_parser("list", help="the suites with their counts")
-    commands.add_parser("report", help="move what was run into docs/trust-results.json and renew the table of docs/trust.md")
+    commands.add_parser("report", help="move what was run into trust/results.json and renew the table of docs/testing.md")
     arguments = parser.parse_args()
     if arguments.command == "list":
         for suite in map(suites.load, suites.names()):
-            print(f"{suite.id:4} {suite.name:14} {suite.full:7} {suite.cut:4}  {suite.title}")
+            print(f"{suite.name:14} {suite.full:7} {suite.cut:4}  {suite.title}")
         return 0
     if arguments.command == "report":
         return report.write()

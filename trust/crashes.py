@@ -6,9 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from bench.cluster import Node, until
-
-from trust.failpoints import CRASH, FailpointFleet
+from testkit.cluster import Node, until
+from trust.failpoints import CRASH, FailpointCluster
 from trust.verify import Load, status_of
 
 # Reached many times a second under load: crash somewhere among the first so many.
@@ -72,10 +71,10 @@ TRIGGERS = (
 CASES = tuple((trigger, place, role) for trigger in TRIGGERS for place in trigger.places for role in trigger.roles)
 
 
-def node_of(fleet: FailpointFleet, role: str, choice: random.Random) -> Node:
+def node_of(cluster: FailpointCluster, role: str, choice: random.Random) -> Node:
     """The leader, or one of the others."""
-    leader = fleet.leader()
-    return leader if role == LEADER else choice.choice([node for node in fleet.nodes.values() if node is not leader])
+    leader = cluster.leader()
+    return leader if role == LEADER else choice.choice([node for node in cluster.nodes.values() if node is not leader])
 
 
 def actions(trigger: Trigger, choice: random.Random) -> str:
@@ -84,12 +83,12 @@ def actions(trigger: Trigger, choice: random.Random) -> str:
     return f"{skip}*off->1*{CRASH}" if skip else f"1*{CRASH}"
 
 
-def behind(fleet: FailpointFleet, load: Load, node: Node) -> None:
+def behind(cluster: FailpointCluster, load: Load, node: Node) -> None:
     """Kills a node and waits until the leader's log no longer holds what it needs: it will be sent a snapshot."""
     view = status_of(node)
     assert view is not None
     node.kill()
-    leader = fleet.leader()
+    leader = cluster.leader()
 
     def cut() -> bool:
         seen = status_of(leader)
@@ -99,13 +98,13 @@ def behind(fleet: FailpointFleet, load: Load, node: Node) -> None:
 
 
 @contextmanager
-def cut_off(fleet: FailpointFleet, load: Load, leader: Node) -> Iterator[None]:
+def cut_off(cluster: FailpointCluster, load: Load, leader: Node) -> Iterator[None]:
     """Kills the others until the leader holds entries that nobody else has; then it dies and they come back.
 
     In the context no new work comes, so that the others' log still reaches back to those entries. Stopping the others instead
     of killing them would not do: what the leader sent would wait in their sockets.
     """
-    others = [node for node in fleet.nodes.values() if node is not leader]
+    others = [node for node in cluster.nodes.values() if node is not leader]
     for node in others:
         node.kill()
 
@@ -117,16 +116,16 @@ def cut_off(fleet: FailpointFleet, load: Load, leader: Node) -> Iterator[None]:
     with load.paused():
         leader.kill()
         for node in others:
-            fleet.start_with(node)
-        fleet.wait_back(*others)
+            cluster.start_with(node)
+        cluster.wait_back(*others)
         yield
 
 
 class Reach:
     """One way after the other of having a node crash at a place; each leaves all nodes up again."""
 
-    def __init__(self, fleet: FailpointFleet, load: Load, choice: random.Random) -> None:
-        self.fleet = fleet
+    def __init__(self, cluster: FailpointCluster, load: Load, choice: random.Random) -> None:
+        self.cluster = cluster
         self.load = load
         self.choice = choice
 
@@ -144,74 +143,74 @@ class Reach:
             "send": self._send,
             "install": self._install,
         }
-        node = node_of(self.fleet, role, self.choice)
+        node = node_of(self.cluster, role, self.choice)
         ways[trigger.name](node, place, actions(trigger, self.choice))
 
     def _load(self, node: Node, place: str, what: str) -> None:
-        self.fleet.set(node, place, what)
-        self.fleet.wait_crashed(node)
-        self.fleet.restart(node)
+        self.cluster.set(node, place, what)
+        self.cluster.wait_crashed(node)
+        self.cluster.restart(node)
 
     def _peer(self, node: Node, place: str, what: str) -> None:
-        peer = self.choice.choice([other for other in self.fleet.nodes.values() if other is not node])
+        peer = self.choice.choice([other for other in self.cluster.nodes.values() if other is not node])
         peer.kill()
-        self.fleet.set(node, place, what)
-        self.fleet.start_with(peer)
-        self.fleet.wait_crashed(node)
-        self.fleet.start_with(node)
-        self.fleet.wait_back()
+        self.cluster.set(node, place, what)
+        self.cluster.start_with(peer)
+        self.cluster.wait_crashed(node)
+        self.cluster.start_with(node)
+        self.cluster.wait_back()
 
     def _start(self, node: Node, place: str, what: str) -> None:
         node.kill()
-        self.fleet.start_with(node, f"{place}={what}")
-        self.fleet.wait_crashed(node)
-        self.fleet.restart(node)
+        self.cluster.start_with(node, f"{place}={what}")
+        self.cluster.wait_crashed(node)
+        self.cluster.restart(node)
 
     def _stop(self, node: Node, place: str, what: str) -> None:
-        self.fleet.set(node, place, what)
+        self.cluster.set(node, place, what)
         node.process.send_signal(signal.SIGTERM)
-        self.fleet.wait_crashed(node)
-        self.fleet.restart(node)
+        self.cluster.wait_crashed(node)
+        self.cluster.restart(node)
 
     def _transfer(self, node: Node, place: str, what: str) -> None:
-        self.fleet.set(node, place, what)
+        self.cluster.set(node, place, what)
         node.try_call("POST", "/cluster/transfer-leader", {})
-        self.fleet.wait_crashed(node)
-        self.fleet.restart(node)
+        self.cluster.wait_crashed(node)
+        self.cluster.restart(node)
 
     def _election(self, node: Node, place: str, what: str) -> None:
-        leader = self.fleet.leader()
-        self.fleet.set(node, place, what)
+        leader = self.cluster.leader()
+        self.cluster.set(node, place, what)
         leader.kill()
-        self.fleet.wait_crashed(node)
+        self.cluster.wait_crashed(node)
         for dead in (leader, node):
-            self.fleet.start_with(dead)
-        self.fleet.wait_back()
+            self.cluster.start_with(dead)
+        self.cluster.wait_back()
 
     def _conflict(self, node: Node, place: str, what: str) -> None:
-        with cut_off(self.fleet, self.load, node):
-            self.fleet.start_with(node, f"{place}={what}")
-            self.fleet.wait_crashed(node)
-        self.fleet.restart(node)
+        with cut_off(self.cluster, self.load, node):
+            self.cluster.start_with(node, f"{place}={what}")
+            self.cluster.wait_crashed(node)
+        self.cluster.restart(node)
 
     def _checkpoint(self, node: Node, place: str, what: str) -> None:
-        self.fleet.set(node, place, what)
+        self.cluster.set(node, place, what)
         node.try_call("POST", "/cluster/snapshot", {})
-        self.fleet.wait_crashed(node)
-        self.fleet.restart(node)
+        self.cluster.wait_crashed(node)
+        self.cluster.restart(node)
 
     def _send(self, node: Node, place: str, what: str) -> None:
-        late = self.choice.choice([other for other in self.fleet.nodes.values() if other is not node])
-        behind(self.fleet, self.load, late)
-        sender = self.fleet.leader()
-        self.fleet.set(sender, place, what)
-        self.fleet.start_with(late)
-        self.fleet.wait_crashed(sender)
-        self.fleet.start_with(sender)
-        self.fleet.wait_back()
+        late = self.choice.choice([other for other in self.cluster.nodes.values() if other is not node])
+        behind(self.cluster, self.load, late)
+        sender = self.cluster.leader()
+        self.cluster.set(sender, place, what)
+        self.cluster.start_with(late)
+        self.cluster.wait_crashed(sender)
+        self.cluster.start_with(sender)
+        self.cluster.wait_back()
 
     def _install(self, node: Node, place: str, what: str) -> None:
-        behind(self.fleet, self.load, node)
-        self.fleet.start_with(node, f"{place}={what}")
-        self.fleet.wait_crashed(node)
-        self.fleet.restart(node)
+        behind(self.cluster, self.load, node)
+        self.cluster.start_with(node, f"{place}={what}")
+        self.cluster.wait_crashed(node)
+        self.cluster.restart(node)

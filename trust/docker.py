@@ -10,9 +10,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from bench.cluster import Cluster, Node
-
-from trust.netns import free_block
+from testkit.cluster import Cluster, Node
+from testkit.netns import free_block
 from trust.suite import Skip
 
 IMAGE = os.environ.get("TASKQUORUM_IMAGE", "taskquorum:dev")

@@ -4,9 +4,8 @@ import socket
 from collections.abc import Mapping
 from pathlib import Path
 
-from bench.cluster import Node
-
-from trust.fleet import PORTS, Fleet
+from testkit.cluster import Node
+from trust.cluster import PORTS, SuiteCluster
 from trust.results import ROOT
 from trust.suite import Skip
 
@@ -18,13 +17,13 @@ CRASH = "return(crash)"
 
 def build() -> Path:
     """Where the build with failpoints lies. Raises [`Skip`] where there is none."""
-    if not list(BUILD.glob("taskquorum/_native*.so")):
+    if not list(BUILD.glob("taskquorum_server/_native*.so")):
         raise Skip(f"there is no build with failpoints in {BUILD}: make build-failpoints")
     return BUILD
 
 
-class FailpointFleet(Fleet):
-    """A fleet whose nodes have failpoints; `first` sets them (node → `name=actions;…`) for the first start alone."""
+class FailpointCluster(SuiteCluster):
+    """A cluster whose nodes have failpoints; `first` sets them (node → `name=actions;…`) for the first start alone."""
 
     def __init__(
         self,
@@ -84,6 +83,6 @@ class FailpointFleet(Fleet):
 
     def wait_crashed(self, node: Node, timeout_s: float = 20.0) -> None:
         """Waits until the node crashed at a place. Raises RuntimeError when it ended otherwise."""
-        code = self.wait_dead(node, timeout_s)
+        code = node.wait_ended(timeout_s)
         if code != CRASH_CODE:
             raise RuntimeError(f"{node.name} ended with {code}, not at a failpoint; the end of its log:\n{node.log_tail()}")

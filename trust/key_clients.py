@@ -4,8 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from bench.cluster import Node
-
+from testkit.cluster import Node
 from trust.asking import Answer, Client
 from trust.history import History
 

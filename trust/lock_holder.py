@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from taskquorum import Client, Fence, LockLost, StaleToken
-from taskquorum.process import die_with_parent
+from taskquorum.common.process import die_with_parent
 
 TTL_S = 0.4
 EFFECTS = 20

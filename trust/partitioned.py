@@ -13,8 +13,7 @@ import itertools
 import time
 from collections.abc import Callable
 
-from bench.cluster import Cluster, Node
-
+from testkit.cluster import Cluster, Node
 from trust import starved
 from trust.links import Partition
 from trust.probes import Probes

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 import orjson
-from bench.cluster import Node
-from bench.wire import Connection
 
+from testkit.cluster import Node
+from testkit.wire import Connection
 from trust.ledger import Ack
 from trust.writers import Writers
 

@@ -4,7 +4,7 @@ import itertools
 from collections.abc import Sequence
 from typing import Any
 
-from bench.cluster import Answer, Node
+from testkit.cluster import Answer, Node
 
 Attempt = tuple[str, int]
 

@@ -5,8 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
-from bench.cluster import Cluster
-
+from testkit.cluster import Cluster
 from trust.suite import Counts, RunOne
 
 RUNS_A_CLUSTER = 60

@@ -1,61 +1,97 @@
-"""Writes the table of docs/trust.md from the campaigns."""
+"""Writes the table of docs/testing.md: one row a suite, with what its newest tested build showed."""
 
+from dataclasses import dataclass
 from typing import Any
 
 from trust import results, suites
 
-PAGE = results.ROOT / "docs" / "trust.md"
+PAGE = results.ROOT / "docs" / "testing.md"
 BEGIN = "<!-- results: written by `python -m trust report` -->"
 END = "<!-- end of results -->"
-# Suites whose runs are written by a Rust program: id and title.
-RUST_SUITES = {
-    "sim": ("R1", "simulator: seeds"),
-    "mutants": ("R2", "mutants: each killed"),
+SIMULATED = "simulated clusters under random faults"
+
+
+@dataclass(frozen=True)
+class Row:
+    """What a row sums up: the campaigns of a suite, or of one shape of it. `full` is how many runs `make trust` does."""
+
+    suite: str
+    title: str
+    full: int
+    shape: str | None = None
+
+
+# Counts that the table shows, in this order; `trust/results.json` has all.
+LABELS = {
+    "events": "events",
+    "operations": "operations",
+    "transactions": "transactions",
+    "acknowledged": "acknowledged writes",
+    "lost": "lost",
+    "doubled": "done twice",
+    "faults": "faults",
+    "kills": "kills",
+    "killed": "kills",
+    "stops": "pauses",
+    "pauses": "pauses",
+    "cuts": "partitions",
+    "replacements": "replaced nodes",
+    "replaced": "replaced nodes",
+    "added": "added nodes",
+    "removed": "removed nodes",
+    "operations_lost": "unsynced disk operations lost",
+    "flips": "damaged places",
+    "tasks": "tasks",
+    "fenced": "late results refused",
+    "refused": "refused writes",
+    "inputs": "inputs",
+    "stop_s_max": "longest time to stop",
+    "gap_s_max": "longest gap in acknowledgements",
+    "recovery_s_max": "longest recovery",
 }
 
 
-def _title(name: str) -> tuple[str, str]:
-    if name in RUST_SUITES:
-        return RUST_SUITES[name]
-    suite = suites.load(name)
-    return suite.id, suite.title
+def rows() -> list[Row]:
+    """The simulator's counts (trust/simulate.py), then one row a suite. The mutants have a page of their own."""
+    simulator = [
+        Row("sim", f"{SIMULATED}: 3, 5 and 7 voters", 1_000_000, ""),
+        Row("sim", f"{SIMULATED}: 5 voters and 96 observers", 2_000, "all 101"),
+    ]
+    return simulator + [Row(suite.name, suite.title, suite.full) for suite in map(suites.load, suites.names())]
 
 
-def _counts(campaigns: list[dict[str, Any]]) -> str:
-    total: dict[str, Any] = {}
-    for campaign in campaigns:
-        results.add_counts(total, campaign["counts"])
-    return ", ".join(
-        f"{value:g} {key.removesuffix('_max')}{' at most' if key.endswith('_max') else ''}".replace("_", " ")
-        for key, value in total.items()
-    )
+def _shown(counts: dict[str, Any]) -> str:
+    parts = []
+    for name, label in LABELS.items():
+        if name in counts:
+            parts.append(f"{label} {counts[name]:,} s" if name.endswith("_s_max") else f"{counts[name]:,} {label}")
+    return ", ".join(parts)
+
+
+def _newest(campaigns: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The campaigns of the build that was tested last."""
+    commit = max(campaigns, key=lambda campaign: str(campaign["to"]))["commit"]
+    return [campaign for campaign in campaigns if campaign["commit"] == commit]
 
 
 def table(campaigns: list[dict[str, Any]]) -> str:
-    """One row a suite and shape: runs, violations, what was counted, seeds, commits, dates."""
-    rows = ["| id | suite | runs | violations | counted | seeds | commits | dates |", "|---|---|---|---|---|---|---|---|"]
-    groups: dict[tuple[str, str], list[dict[str, Any]]] = {}
-    for campaign in campaigns:
-        groups.setdefault((campaign["suite"], campaign["shape"]), []).append(campaign)
-    described = {name: _title(name) for name, _ in groups}
-    for name, shape in sorted(groups, key=lambda group: (described[group[0]][0], group)):
-        members = groups[name, shape]
-        seeds = results.ranges(s for c in members for first, last in c["ranges"] for s in range(first, last + 1))
-        spans = ", ".join(f"{first}–{last}" if last > first else str(first) for first, last in seeds[:3])
-        spans += f" and {len(seeds) - 3} more spans" if len(seeds) > 3 else ""
-        commits = list(dict.fromkeys(c["commit"] for c in members))
-        named = ", ".join(f"`{commit}`" for commit in commits[-2:]) + (
-            f" and {len(commits) - 2} before" if len(commits) > 2 else ""
-        )
-        dates = sorted({c["from"][:10] for c in members} | {c["to"][:10] for c in members})
-        when = dates[0] if len(dates) == 1 else f"{dates[0]} to {dates[-1]}"
-        title = described[name][1] + (f" · {shape}" if shape else "")
+    """Runs, violations and counts of each row's newest build; a row without a result says so."""
+    lines = ["| suite | what happens | runs | of | violations | counted | build |", "|---|---|---|---|---|---|---|"]
+    machines: list[str] = []
+    for row in rows():
+        found = [c for c in campaigns if c["suite"] == row.suite and row.shape in (None, c["shape"])]
+        if not found:
+            lines.append(f"| `{row.suite}` | {row.title} | none | {row.full:,} | | | |")
+            continue
+        members = _newest(found)
+        total: dict[str, Any] = {}
+        for campaign in members:
+            results.add_counts(total, campaign["counts"])
         runs, violations = sum(c["runs"] for c in members), sum(c["violations"] for c in members)
-        rows.append(
-            f"| {described[name][0]} | {title} | {runs} | {violations} | {_counts(members)} | {spans} | {named} | {when} |"
-        )
-    machines = list(dict.fromkeys(c["machine"] for c in campaigns))
-    return "\n".join(rows) + "\n\nMachines: " + "; ".join(machines) + ".\n"
+        figures = f"{runs:,} | {row.full:,} | {violations} | {_shown(total)}"
+        lines.append(f"| `{row.suite}` | {row.title} | {figures} | `{members[0]['commit']}` |")
+        machines += [campaign["machine"] for campaign in members]
+    return "\n".join(lines) + "\n\nMachines: " + "; ".join(dict.fromkeys(machines)) + ".\n"
 
 
 def write() -> int:

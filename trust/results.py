@@ -1,4 +1,4 @@
-"""What was run: raw lines in trust/out/, one JSON object each, and the campaigns in docs/trust-results.json made of them.
+"""What was run: raw lines in trust/out/, one JSON object each, and the campaigns in trust/results.json made of them.
 
 A line has `suite, seed, seeds (how many, 1 unless said), result (ok | violation | error), counts, seconds, commit, machine,
 at`. A campaign sums up the lines of one suite, commit and machine. Seeds that either place names are not run again, so an
@@ -17,7 +17,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 OUT = ROOT / "trust" / "out"
-CAMPAIGNS = ROOT / "docs" / "trust-results.json"
+CAMPAIGNS = ROOT / "trust" / "results.json"
 
 
 def commit() -> str:

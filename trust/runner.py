@@ -9,8 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from bench.cluster import disk_directory
-
+from testkit.cluster import disk_directory
 from trust import results
 from trust.suite import Counts, RunOne, Skip, Suite, Violation
 

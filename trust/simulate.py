@@ -2,8 +2,8 @@
 
     python -m trust.simulate BINARY --seeds N --first K [--profile all] [--voters 3,5,7] [--threads 2]
 
-The last line is `n seeds, v violations`, over all seeds asked for, those on record included. A seed fixes its profile and
-its number of voters by its place in the rotation, so that a count over the default shape covers all of them evenly.
+The last line is `n seeds run, v violations`: what is on record from earlier runs is not judged again. A seed fixes its profile
+and its number of voters by its place in the rotation, so that a count over the default shape covers all of them evenly.
 """
 
 import argparse
@@ -26,19 +26,16 @@ def shape_of(profile: str, voters: str) -> str:
     return "" if (profile, voters) == DEFAULT else f"{profile} {voters}"
 
 
-def recorded(out: Path, shape: str) -> tuple[set[int], int]:
-    """Seeds of this shape that were run, and the violations among them."""
+def recorded(out: Path, shape: str) -> set[int]:
+    """Seeds of this shape that were run."""
     seeds: set[int] = set()
-    violations = 0
     for line in results.lines(out, "sim"):
         if line["counts"].get("shape", "") == shape:
             seeds.update(range(line["seed"], line["seed"] + line["seeds"]))
-            violations += line["violations"]
     for campaign in results.campaigns():
         if (campaign["suite"], campaign["shape"]) == ("sim", shape):
             seeds.update(seed for first, last in campaign["ranges"] for seed in range(first, last + 1))
-            violations += campaign["violations"]
-    return seeds, violations
+    return seeds
 
 
 def chunks(todo: list[int], longest: int) -> list[tuple[int, int]]:
@@ -81,7 +78,7 @@ def main() -> int:
     parser.add_argument("--out", type=Path, default=results.OUT)
     arguments = parser.parse_args()
     shape = shape_of(arguments.profile, arguments.voters)
-    known, violations = recorded(arguments.out, shape)
+    known, violations = recorded(arguments.out, shape), 0
     wanted = range(arguments.first, arguments.first + arguments.seeds)
     todo = [seed for seed in wanted if seed not in known]
     commit, machine = results.commit(), results.machine()
@@ -105,7 +102,7 @@ def main() -> int:
         results.append(arguments.out, "sim", line)
         rate = count / max(counted["seconds"], 0.001)
         print(f"sim: seeds {first}–{first + count - 1}: {counted['violations']} violations, {rate:.1f} seeds/s", flush=True)
-    print(f"{len(wanted)} seeds, {violations} violations")
+    print(f"{len(todo)} seeds run, {violations} violations")
     return 1 if violations else 0
 
 

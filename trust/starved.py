@@ -8,7 +8,7 @@ elections take longer.
 from collections.abc import Iterable
 from pathlib import Path
 
-from bench.cluster import Node
+from testkit.cluster import Node
 
 Delays = dict[tuple[str, str], float]
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from testkit.skip import Skip as Skip
+
 Counts = dict[str, Any]
 RunOne = Callable[[int, Path], Counts]
 
@@ -14,13 +16,9 @@ class Violation(Exception):
     """A promise was broken. Everything needed to look into it stays in the run's directory."""
 
 
-class Skip(Exception):
-    """This machine cannot run the suite; the text says what is missing."""
-
-
 @dataclass(frozen=True)
 class Suite:
-    """One suite of docs/trust.md.
+    """One suite of docs/testing.md.
 
     `run_one(seed, workdir)` does run number `seed` and returns its counts: numbers are added up over the runs, a text
     under `shape` splits the table's row. It raises [`Violation`] on a broken promise; any other exception is an error of
@@ -31,7 +29,6 @@ class Suite:
     """
 
     name: str
-    id: str
     title: str
     full: int
     cut: int

@@ -16,9 +16,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
 import orjson
-from bench.cluster import Cluster, Node, until
-from bench.wire import Connection
 
+from testkit.cluster import Cluster, Node, until
+from testkit.wire import Connection
 from trust.ledger import OP_LABEL, Ack, Ledger, complaint, judge
 from trust.suite import Counts, Violation
 from trust.writers import Writers

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from taskquorum import Agent
-from taskquorum.context import Context
-from taskquorum.process import die_with_parent
+from taskquorum.agent.context import Context
+from taskquorum.common.process import die_with_parent
 
 LOOK_S = 0.02
 HOLD_S = 120.0

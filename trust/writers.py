@@ -9,8 +9,8 @@ from types import TracebackType
 from typing import Self
 
 import orjson
-from bench.wire import Connection
 
+from testkit.wire import Connection
 from trust.ledger import OP_LABEL, Ledger
 
 

@@ -41,7 +41,7 @@ jobs:
       - name: Take this commit into the history
         run: |
           git fetch --depth 1 origin history && git worktree add site -B history origin/history || git worktree add --orphan -b history site
-          .venv/bin/python -m bench.history site
+          .venv/bin/python -m bench.trend site
           git -C site add .
           git -C site -c user.name=bench -c user.email=bench@users.noreply.github.com commit -m "Measure $GITHUB_SHA"
           git -C site push origin history

@@ -6,9 +6,9 @@ import uuid
 from collections.abc import Iterator
 
 import pytest
-from bench.cluster import disk_directory
 
-from taskquorum._native import Node
+from taskquorum_server._native import Node
+from testkit.cluster import disk_directory
 
 
 class Driver:

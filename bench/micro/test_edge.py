@@ -3,9 +3,10 @@
 import msgspec
 import pytest
 
-from taskquorum.api import agent_report, normalize
-from taskquorum.api.schema import TaskFinished
-from taskquorum.model import new_task_id
+from taskquorum.common.ids import new_task_id
+from taskquorum_server.features.agents import report
+from taskquorum_server.features.agents.schema import TaskFinished
+from taskquorum_server.features.tasks import normalize
 
 COUNT = 1_000
 
@@ -21,7 +22,7 @@ def test_submits_to_commands(benchmark, options: dict[str, object]) -> None:
 
 def test_results_to_commands(benchmark) -> None:
     results = [TaskFinished(new_task_id(), 1, "completed", msgspec.Raw(b"1")) for _ in range(COUNT)]
-    report = agent_report.Report(1, [], results, [], [])
+    sent = report.Report(1, [], results, [], [])
     # Only what has begun is looked up in the node's state.
-    commands = benchmark(agent_report.Commands, None, "agent-1", report)
+    commands = benchmark(report.Commands, None, "agent-1", sent)
     assert len(commands.encoded) == COUNT

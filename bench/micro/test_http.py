@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from taskquorum._http import Limits, Server, scan_json
+from taskquorum_server._http import Limits, Server, scan_json
 
 BODY = b'{"task_type":"summarize","task_data":{"text":"' + b"x" * 400 + b'"},"priority":3,"labels":{"team":"a"}}'
 HEAD = (

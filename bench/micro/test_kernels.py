@@ -3,37 +3,37 @@
 import itertools
 import sys
 from pathlib import Path
+from typing import Any
 
-import numpy as np
 import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "scheduling"))
 
 from model import FakeBatch, agent_told, class_told
 
-from taskquorum.scheduling.constants import DECISION_TASKS
-from taskquorum.scheduling.policy import Policy
-from taskquorum.scheduling.runner import warm
-
-_COLUMNS = {
-    "op": "u1", "epoch": "u4", "klass": "u4", "agent": "u4", "priority": "i4", "tenant": "u4", "unit": "u4", "order": "u8",
-    "position": "u4", "ready_us": "u8", "run_us": "u8", "success": "u1",
-    "deadline_us": "u8", "limit": "u4", "gang": "u4", "flags": "u1",
-}  # fmt: skip
-"""Columns of one number a delta, and their types."""
-_OTHERS = (
-    "task", "reset", "leader", "term", "cluster_us", "load_agent", "load_bp", "classes", "agents", "graphs", "graphs_ended",
-    "excluded", "weights", "share_tenant", "share_weight",
-    "excluded", "wall_us", "limits", "gangs", "load_age_ms", "heartbeat_ms", "progress_task", "progress_bp", "progress_flags",
-)  # fmt: skip
+from taskquorum_server.scheduling.constants import DECISION_TASKS
+from taskquorum_server.scheduling.feed import ArrayBatch
+from taskquorum_server.scheduling.policy import Policy
+from taskquorum_server.scheduling.warmup import warm
 
 
 class Frozen:
     """A batch whose columns are bytes already, as the node hands them over."""
 
-    def __init__(self, batch: FakeBatch) -> None:
-        for name in (*_COLUMNS, *_OTHERS):
-            setattr(self, name, getattr(batch, name))
+    def __init__(self, batch: ArrayBatch) -> None:
+        self._batch = batch
+        self._columns: dict[str, tuple[str, bytes]] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._batch, name)
+
+    def __len__(self) -> int:
+        return len(self._batch)
+
+    def column(self, name: str) -> tuple[str, bytes]:
+        if name not in self._columns:
+            self._columns[name] = self._batch.column(name)
+        return self._columns[name]
 
 
 @pytest.mark.parametrize("size", [1, 64])
@@ -71,14 +71,8 @@ def test_decide_in_a_long_queue(benchmark) -> None:
     ]
     policy.apply(Frozen(FakeBatch(reset=True, told_classes=classes, told_agents=agents)), 0)
     count = 100_000
-    batch = Frozen(FakeBatch())
-    numbers = np.arange(count, dtype=np.uint64)
-    for name, kind in _COLUMNS.items():
-        setattr(batch, name, np.zeros(count, kind).tobytes())
-    batch.op = bytes([1]) * count
-    batch.task = np.stack([numbers, numbers * 7919], 1).astype(np.uint64).tobytes()
-    batch.klass = (numbers % 64).astype(np.uint32).tobytes()
-    batch.order = numbers.tobytes()
+    batch = FakeBatch(reset=False)
+    batch.rows = [{"op": "ready", "task": number, "klass": number % 64, "order": number} for number in range(count)]
     policy.apply(batch, 0)
     turns = itertools.count()
 
@@ -86,6 +80,6 @@ def test_decide_in_a_long_queue(benchmark) -> None:
         next(turns)
         decisions = policy.decide(0)
         assert 0 < len(decisions) <= DECISION_TASKS
-        policy.take_back(decisions)
+        policy.requeue(decisions)
 
     benchmark(turn)

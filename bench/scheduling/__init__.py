@@ -2,3 +2,7 @@
 
 `python -m bench.scheduling SET --data DIR --json OUT`; every result here is simulated under a clock that the bench owns.
 """
+
+from taskquorum_server.scheduling.kernels.jit import use_machine_code
+
+use_machine_code()

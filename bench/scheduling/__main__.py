@@ -1,4 +1,4 @@
-"""`python -m bench.scheduling SET --data DIR --json OUT`: one set through the policy; docs/scheduling.md shows what it measures.
+"""`python -m bench.scheduling SET --data DIR --json OUT`: one set through the policy; docs/performance.md shows what it measures.
 
 Ends with 0 also when marks are missed, with 2 when the input cannot be read.
 """
@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from bench.scheduling.contract import BadInput, Decisions, Request
-from taskquorum.scheduling.runner import warm
+from taskquorum_server.scheduling.warmup import warm
 
 SETS = ("gap", "stg", "wf", "openb", "lublin", "ageing", "azure", "match", "bind", "fair", "balance", "kernels")
 

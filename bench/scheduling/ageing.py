@@ -8,9 +8,9 @@ from typing import Any
 from bench.scheduling import lublin
 from bench.scheduling.contract import Report, Request
 from bench.scheduling.engine import waits_s
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.policy import Policy
 
 TIMES = tuple(2.0**power for power in range(-4, 5))
 """Ageing constants looked at, in frozen ones; powers of two, so that nothing is rounded."""

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from bench.scheduling.engine import Engine
-from taskquorum.scheduling import columns as col
+from taskquorum_server.scheduling import columns as col
 
 
 class Away(Engine):
@@ -49,7 +49,7 @@ class Away(Engine):
 
     def _turn(self, now: int) -> None:
         super()._turn(now)
-        found = self.policy.fetch_ahead(now)
+        found = self.policy.prefetch(now)
         if found is None:
             return
         numbers = np.frombuffer(found.task_ids, np.uint64)[1::2].tolist()

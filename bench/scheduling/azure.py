@@ -13,7 +13,7 @@ import numpy as np
 from bench.scheduling.central import central_waits_s
 from bench.scheduling.contract import BadInput, Report, Request
 from bench.scheduling.engine import SECOND_US, Engine, Task, agent_told, class_told, waits_s
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling.policy import Policy
 
 COLUMNS = ("TIMESTAMP", "ContextTokens", "GeneratedTokens")
 LOAD = 0.8

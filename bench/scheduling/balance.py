@@ -12,9 +12,9 @@ import numpy as np
 
 from bench.scheduling.contract import Report, Request
 from bench.scheduling.engine import ENDED, SECOND_US, Engine, Task, agent_told, class_told
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.policy import Policy
 
 AGENTS = 96
 SPEEDS = (0.5, 1.0, 2.0)
@@ -139,13 +139,13 @@ class Balance(Engine):
         load = np.zeros((AGENTS, 3), np.uint16)
         load[:, 0] = self.foreign
         load[[self.tasks[number].agent for number in self.work], 0] = k.SCALE
-        self._told.load_agent = np.arange(AGENTS, dtype=np.uint32).tobytes()
-        self._told.load_bp = load.tobytes()
-        self._told.load_age_ms = np.zeros(AGENTS, np.uint32).tobytes()
+        self._told.load_agent = np.arange(AGENTS, dtype=np.uint32)
+        self._told.load_bp = load.ravel()
+        self._told.load_age_ms = np.zeros(AGENTS, np.uint32)
 
     def _turn(self, now: int) -> None:
         super()._turn(now)
-        found = self.policy.move(now)
+        found = self.policy.revoke(now)
         if found is None:
             return
         for number in np.frombuffer(found.task_ids, np.uint64)[1::2].tolist():

@@ -10,7 +10,7 @@ from bench.scheduling.ahead import Away
 from bench.scheduling.central import bound_waits_s, central_waits_s
 from bench.scheduling.contract import Report, Request
 from bench.scheduling.engine import SECOND_US, Engine, Task, agent_told, class_told, waits_s
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling.policy import Policy
 
 AGENTS = 64
 LOAD = 0.9

@@ -16,7 +16,7 @@ from typing import IO, Any
 import numpy as np
 import orjson
 
-import taskquorum.scheduling.constants
+from taskquorum_server.scheduling import constants
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -126,7 +126,7 @@ class Report:
         body = {
             "set": self.name,
             "commit": _commit(),
-            "constants_sha256": hashlib.sha256(Path(taskquorum.scheduling.constants.__file__).read_bytes()).hexdigest(),
+            "constants_sha256": hashlib.sha256(Path(constants.__file__).read_bytes()).hexdigest(),
             "machine": {"cpu": _cpu(), "cores": os.cpu_count()},
             "simulated": True,
             "seeds": self.seeds,

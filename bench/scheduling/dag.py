@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from bench.scheduling.engine import Engine, Task, agent_told, class_told
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling.policy import Policy
 
 
 @dataclass

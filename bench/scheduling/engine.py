@@ -14,8 +14,9 @@ from typing import Any
 import numpy as np
 
 from bench.scheduling.contract import Decisions
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.feed import ArrayBatch
+from taskquorum_server.scheduling.policy import Policy
 
 SECOND_US = 1_000_000
 READY, ENDED = 0, 1
@@ -52,7 +53,7 @@ class Task:
 
 
 @dataclass
-class Told:
+class Told(ArrayBatch):
     """A batch of deltas, filled by the engine and read by the policy (`feed.Batch`)."""
 
     reset: bool = False
@@ -62,21 +63,11 @@ class Told:
     classes: bytes = b""
     agents: bytes = b""
     graphs: bytes = b""
-    graphs_ended: bytes = b""
     wall_us: int = 0
     limits: bytes = b""
     gangs: bytes = b""
     excluded: bytes = b""
-    load_agent: bytes = b""
-    load_bp: bytes = b""
-    weights: bytes = b""
-    share_tenant: bytes = b""
-    share_weight: bytes = b""
-    load_age_ms: bytes = b""
     heartbeat_ms: int = 0
-    progress_task: bytes = b""
-    progress_bp: bytes = b""
-    progress_flags: bytes = b""
     idempotent: bool = False
     """Of all its tasks."""
     progress: list[tuple[int, int, int]] = field(default_factory=list)
@@ -84,35 +75,38 @@ class Told:
     rows: list[tuple[int, ...]] = field(default_factory=list)
     """(op, number, klass, agent, priority, tenant, ready_us, run_us, unit, position, expected_us, size)"""
 
+    graphs_ended = load_agent = share_tenant = share_weight = load_age_ms = np.zeros(0, np.uint32)
+    load_bp = weights = np.zeros(0, np.uint16)
+
     def seal(self) -> None:
         """Makes the columns of the rows."""
         told = np.array(self.progress, np.int64).reshape(-1, 3)
-        self.progress_task = np.stack([np.zeros(len(told), np.uint64), told[:, 0].astype(np.uint64)], axis=1).tobytes()
-        self.progress_bp = told[:, 1].astype(np.uint16).tobytes()
-        self.progress_flags = told[:, 2].astype(np.uint8).tobytes()
+        self.progress_task = np.stack([np.zeros(len(told), np.uint64), told[:, 0].astype(np.uint64)], axis=1).ravel()
+        self.progress_bp = told[:, 1].astype(np.uint16)
+        self.progress_flags = told[:, 2].astype(np.uint8)
         rows = np.array(self.rows, np.int64).reshape(-1, 12)
         n = len(rows)
         ids = np.zeros((n, 2), np.uint64)
         ids[:, 1] = rows[:, 1]
-        self.task = ids.tobytes()
-        self.op = rows[:, 0].astype(np.uint8).tobytes()
-        self.epoch = np.zeros(n, np.uint32).tobytes()
-        self.klass = rows[:, 2].astype(np.uint32).tobytes()
-        self.agent = rows[:, 3].astype(np.uint32).tobytes()
-        self.priority = rows[:, 4].astype(np.int32).tobytes()
-        self.tenant = rows[:, 5].astype(np.uint32).tobytes()
-        self.order = rows[:, 1].astype(np.uint64).tobytes()
-        self.ready_us = rows[:, 6].astype(np.uint64).tobytes()
-        self.run_us = rows[:, 7].astype(np.uint64).tobytes()
-        self.success = np.ones(n, np.uint8).tobytes()
-        self.quality_bp = np.full(n, -1, np.int16).tobytes()
-        self.unit = rows[:, 8].astype(np.uint32).tobytes()
-        self.position = rows[:, 9].astype(np.uint32).tobytes()
-        self.expected_us = rows[:, 10].astype(np.uint64).tobytes()
-        self.limit = self.gang = np.zeros(n, np.uint32).tobytes()
-        self.flags = np.full(n, col.IDEMPOTENT if self.idempotent else 0, np.uint8).tobytes()
-        self.deadline_us = np.zeros(n, np.uint64).tobytes()
-        self.size_hint = rows[:, 11].astype(np.uint64).tobytes()
+        self.task = ids.ravel()
+        self.op = rows[:, 0].astype(np.uint8)
+        self.epoch = np.zeros(n, np.uint32)
+        self.klass = rows[:, 2].astype(np.uint32)
+        self.agent = rows[:, 3].astype(np.uint32)
+        self.priority = rows[:, 4].astype(np.int32)
+        self.tenant = rows[:, 5].astype(np.uint32)
+        self.order = rows[:, 1].astype(np.uint64)
+        self.ready_us = rows[:, 6].astype(np.uint64)
+        self.run_us = rows[:, 7].astype(np.uint64)
+        self.success = np.ones(n, np.uint8)
+        self.quality_bp = np.full(n, -1, np.int16)
+        self.unit = rows[:, 8].astype(np.uint32)
+        self.position = rows[:, 9].astype(np.uint32)
+        self.expected_us = rows[:, 10].astype(np.uint64)
+        self.limit = self.gang = np.zeros(n, np.uint32)
+        self.flags = np.full(n, col.IDEMPOTENT if self.idempotent else 0, np.uint8)
+        self.deadline_us = np.zeros(n, np.uint64)
+        self.size_hint = rows[:, 11].astype(np.uint64)
 
 
 def agent_told(number: int, slots: int = 1, **told: Any) -> dict[str, Any]:

@@ -11,8 +11,8 @@ from numpy.typing import NDArray
 
 from bench.scheduling.contract import Report, Request
 from bench.scheduling.engine import SECOND_US, Engine, Task, agent_told, class_told
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.policy import Policy
 
 SLOTS = 32
 TENANTS = 4

@@ -10,8 +10,8 @@ from pathlib import Path
 import numpy as np
 
 from bench.scheduling.contract import BadInput, Report, Request
-from taskquorum.scheduling.columns import I32, I64
-from taskquorum.scheduling.gap import solve
+from taskquorum_server.scheduling.columns import I32, I64
+from taskquorum_server.scheduling.generalized_assignment import solve
 
 COLUMNS = ("Path", "Best known solution value")
 BUDGET_MS = 20.0

@@ -11,9 +11,9 @@ import numpy as np
 
 from bench.scheduling.contract import Report, Request
 from bench.scheduling.engine import Told, agent_told, class_told
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.policy import Policy
 
 SEEDS = tuple(range(10))
 AGENTS, SLOTS, DIMENSIONS = 1000, 20, 32

@@ -12,8 +12,8 @@ import numpy as np
 
 from bench.scheduling.contract import BadInput, Report, Request
 from bench.scheduling.engine import SECOND_US, Engine, Task, agent_told, class_told, waits_s
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.policy import Policy
 
 STARTS = (1981, 2756, 4299, 8850, 3316, 2714, 5228, 7762, 4022, 7085)
 JOBS = 1024

@@ -12,8 +12,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from bench.scheduling.contract import Report, Request
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.flow_kernels import assign
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.kernels.flow_kernels import assign
 
 SEEDS = tuple(range(200))
 DIMENSIONS = 16

@@ -16,9 +16,9 @@ from numpy.typing import NDArray
 
 from bench.scheduling.contract import BadInput, Decisions, Report, Request
 from bench.scheduling.engine import SECOND_US, Told, agent_told, class_told
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.policy import Policy
 
 NODES = "openb_node_list_gpu_node.csv"
 PODS = "openb_pod_list_"
@@ -161,14 +161,14 @@ def simulate(
     )  # fmt: skip
     outcome = Outcome()
     demand = allocated = 0
-    everyone = np.arange(len(cluster.agents), dtype=np.uint32).tobytes()
+    everyone = np.arange(len(cluster.agents), dtype=np.uint32)
     for number, which in enumerate(order.tolist()):
         pod, now = pods[which], number * SECOND_US
         told.rows.append((col.OP_READY, number, klass[pod], 0, 0, 0, now, 0, 0, 0, 0, 0))
         if policy == "random":
             load = np.zeros((len(cluster.agents), 3), np.uint16)
             load[:, 2] = rng.integers(0, k.SCALE, len(load))
-            told.load_agent, told.load_bp, told.load_age_ms = everyone, load.tobytes(), bytes(len(everyone))
+            told.load_agent, told.load_bp, told.load_age_ms = everyone, load.ravel(), np.zeros_like(everyone)
         told.seal()
         began = time.perf_counter()
         serving.apply(told, now)

@@ -7,7 +7,7 @@ from typing import Any
 from matplotlib import pyplot
 
 from bench.report import STYLE, svg
-from taskquorum.scheduling import constants as k
+from taskquorum_server.scheduling import constants as k
 
 POLICIES = ("ours", "published", "reference", "greedy", "jsq", "fifo", "random")
 PUBLISHED = {

@@ -9,8 +9,8 @@ from pathlib import Path
 from bench.scheduling.contract import BadInput, Report, Request
 from bench.scheduling.dag import Graph, makespan_us, schedule, topological
 from bench.scheduling.engine import SECOND_US
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.policy import Policy
 
 AGENTS = (2, 4, 8, 16)
 TIMES_MAX = {2: 0.8, 4: 0.8, 8: 0.8, 16: 1.0}

@@ -17,8 +17,8 @@ import numpy as np
 from bench.scheduling.contract import BadInput, Report, Request
 from bench.scheduling.dag import Graph, makespan_us, schedule, topological
 from bench.scheduling.engine import SECOND_US, Task
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.policy import Policy
 
 AGENTS = (8, 32)
 JUDGED_S = 0.5

@@ -120,7 +120,7 @@ tests:
           - exp_labels: {job: taskquorum, severity: critical}
             exp_annotations:
               summary: "only 0 nodes answer Prometheus: no majority, so nothing is written"
-              runbook: docs/emergencies.md#a-majority-is-down
+              runbook: docs/troubleshooting.md#a-majority-is-down
       - {eval_time: 9m30s, alertname: no_majority, exp_alerts: *lost}
       - eval_time: 7m
         alertname: node_failures

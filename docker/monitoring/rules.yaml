@@ -1,5 +1,5 @@
 # The alerts of docs/alerts.md for Prometheus: the names and thresholds that every node judges by itself too
-# (pysrc/taskquorum/alerts.py), and `no_majority`, which no node is left to tell. Tested by `promtool test rules rules.test.yaml`.
+# (pysrc/taskquorum_server/alerts/rules.py), and `no_majority`, which no node is left to tell. Tested by `promtool test rules rules.test.yaml`.
 # The job is called `taskquorum`, as in prometheus.yaml.
 groups:
   - name: taskquorum
@@ -14,7 +14,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "only {{ $value }} nodes answer Prometheus: no majority, so nothing is written"
-          runbook: docs/emergencies.md#a-majority-is-down
+          runbook: docs/troubleshooting.md#a-majority-is-down
 
       - alert: election_failures
         # `increase` extrapolates: three failures may come out as 3.2.

@@ -10,10 +10,22 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from taskquorum.agent import Agent as Agent
-    from taskquorum.bidding import Bid as Bid
-    from taskquorum.client import AsyncClient as AsyncClient
-    from taskquorum.context import Context as Context
+    from taskquorum.agent.agent import Agent as Agent
+    from taskquorum.agent.bidding import Bid as Bid
+    from taskquorum.agent.context import Context as Context
+    from taskquorum.agent.exceptions import BudgetExhausted as BudgetExhausted
+    from taskquorum.agent.exceptions import Cancelled as Cancelled
+    from taskquorum.agent.exceptions import LeaseLost as LeaseLost
+    from taskquorum.agent.exceptions import TaskFailed as TaskFailed
+    from taskquorum.client.async_client import AsyncClient as AsyncClient
+    from taskquorum.client.fencing_token import Fence as Fence
+    from taskquorum.client.fencing_token import StaleToken as StaleToken
+    from taskquorum.client.locks import LockLost as LockLost
+    from taskquorum.client.sync_client import Client as Client
+    from taskquorum.client.task import Dag as Dag
+    from taskquorum.client.task import Task as Task
+    from taskquorum.client.task import TaskState as TaskState
+    from taskquorum.common.json_values import NotJsonError as NotJsonError
     from taskquorum.errors import BusyError as BusyError
     from taskquorum.errors import ConflictError as ConflictError
     from taskquorum.errors import ForbiddenError as ForbiddenError
@@ -31,52 +43,40 @@ if TYPE_CHECKING:
     from taskquorum.errors import TaskquorumError as TaskquorumError
     from taskquorum.errors import UnauthorizedError as UnauthorizedError
     from taskquorum.errors import UnavailableError as UnavailableError
-    from taskquorum.fence import Fence as Fence
-    from taskquorum.fence import StaleToken as StaleToken
-    from taskquorum.locks import LockLost as LockLost
-    from taskquorum.stops import BudgetExhausted as BudgetExhausted
-    from taskquorum.stops import Cancelled as Cancelled
-    from taskquorum.stops import LeaseLost as LeaseLost
-    from taskquorum.stops import TaskFailed as TaskFailed
-    from taskquorum.sync import Client as Client
-    from taskquorum.task import Dag as Dag
-    from taskquorum.task import Task as Task
-    from taskquorum.task import TaskState as TaskState
-    from taskquorum.values import NotJsonError as NotJsonError
 
 __version__ = "0.1.0"
 
 _HOMES = {
-    "Agent": "agent",
-    "AsyncClient": "client",
-    "Bid": "bidding",
-    "BudgetExhausted": "stops",
+    "Agent": "agent.agent",
+    "AsyncClient": "client.async_client",
+    "Bid": "agent.bidding",
+    "BudgetExhausted": "agent.exceptions",
     "BusyError": "errors",
-    "Cancelled": "stops",
-    "Client": "sync",
+    "Cancelled": "agent.exceptions",
+    "Client": "client.sync_client",
     "ConflictError": "errors",
-    "Context": "context",
-    "Dag": "task",
-    "Fence": "fence",
+    "Context": "agent.context",
+    "Dag": "client.task",
+    "Fence": "client.fencing_token",
     "ForbiddenError": "errors",
     "GoneError": "errors",
     "InvalidError": "errors",
-    "LeaseLost": "stops",
-    "LockLost": "locks",
+    "LeaseLost": "agent.exceptions",
+    "LockLost": "client.locks",
     "MalformedError": "errors",
     "NotFoundError": "errors",
-    "NotJsonError": "values",
+    "NotJsonError": "common.json_values",
     "OutcomeUnknownError": "errors",
     "PreconditionFailedError": "errors",
     "ProblemError": "errors",
     "ServerUnreachableError": "errors",
     "StaleAgentError": "errors",
     "StaleEpochError": "errors",
-    "StaleToken": "fence",
+    "StaleToken": "client.fencing_token",
     "StorageFullError": "errors",
-    "Task": "task",
-    "TaskFailed": "stops",
-    "TaskState": "task",
+    "Task": "client.task",
+    "TaskFailed": "agent.exceptions",
+    "TaskState": "client.task",
     "TaskquorumError": "errors",
     "UnauthorizedError": "errors",
     "UnavailableError": "errors",

@@ -1,6 +1,6 @@
 """The `taskquorum` command, also as `python -m taskquorum`."""
 
-from taskquorum.process import end_on_sigterm
+from taskquorum.common.process import end_on_sigterm
 
 
 def main() -> None:

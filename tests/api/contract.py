@@ -14,10 +14,10 @@ from typing import Any
 from jsonschema import Draft202012Validator, FormatChecker
 from jsonschema.exceptions import best_match
 
-from taskquorum.api.openapi import published
-from taskquorum.api.routes import ROUTES
-from taskquorum.api.routing import Router
 from taskquorum.errors import ProblemError
+from taskquorum_server.http.openapi import published
+from taskquorum_server.http.routing import Router
+from taskquorum_server.routes import ROUTES
 
 FORMATS = FormatChecker(())
 

@@ -8,14 +8,15 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
-from taskquorum import access
-from taskquorum._http import Limits, Server
-from taskquorum.api.app import App
-from taskquorum.api.gate import Gate
-from taskquorum.api.problems import refuse
-from taskquorum.metrics import Metrics
-from taskquorum.model import API_BASE
-from taskquorum.node import Node
+from taskquorum.common.protocol import API_BASE
+from taskquorum_server._http import Limits, Server
+from taskquorum_server.app import App
+from taskquorum_server.auth import access
+from taskquorum_server.auth.authenticator import Authenticator
+from taskquorum_server.http.problems import refuse
+from taskquorum_server.metrics import Metrics
+from taskquorum_server.node.node import Node
+from taskquorum_server.services import Services
 
 from . import contract
 from .fake_native import FakeNative
@@ -58,19 +59,19 @@ def below_base(path: str) -> str:
 class Api:
     """The whole HTTP side over loopback, on a fake node."""
 
-    def __init__(self, native: FakeNative, clock: Clock, port: int, node: Node, app: App) -> None:
+    def __init__(self, native: FakeNative, clock: Clock, port: int, node: Node, services: Services) -> None:
         self.native = native
         self.clock = clock
         self.port = port
         self.node = node
-        self.app = app
+        self.services = services
         self.token = ""
         self.tokens: dict[str, bytes] = {}
 
     def guard(self) -> None:
         """Turns access control on; calls are the first administrator's until `token` is another."""
         self.token = ADMIN_TOKEN
-        self.app.gate = Gate(self._token, ADMIN_TOKEN, clock=self.clock)
+        self.services.authenticator = Authenticator(self._token, ADMIN_TOKEN, clock=self.clock)
 
     def _token(self, kind: str, tenant: str, name: str) -> tuple[int, bytes | None, int]:
         return (9, self.tokens[name], 1) if name in self.tokens else self.native.document(kind, tenant, name)
@@ -132,14 +133,15 @@ async def serve_api(native: Any = None) -> AsyncIterator[Api]:
     node = Node(native, loop, clock)
     fake.wake = lambda: loop.call_soon(node.on_notify)  # type: ignore[assignment,return-value]
     metrics = Metrics(native)
-    app = App(node, loop, metrics)
+    services = Services(node, loop, metrics)
+    app = App(services)
     server = Server(app.admit, app.dispatch, refuse, loop.time, Limits())
     metrics.server = server
     if native is fake:
         fake.tell((7, "node-1", 1, True))
     listening = await loop.create_server(server.protocol, "127.0.0.1", 0)
     try:
-        yield Api(native, clock, listening.sockets[0].getsockname()[1], node, app)
+        yield Api(native, clock, listening.sockets[0].getsockname()[1], node, services)
     finally:
         listening.close()
         server.abort()

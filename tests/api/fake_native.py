@@ -11,9 +11,10 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from taskquorum._native import Busy
-from taskquorum.api.firing import AT_ONCE
-from taskquorum.model import SETTLED_STATUSES, STATUSES, uuid_bytes, uuid_text
+from taskquorum.common.ids import uuid_bytes, uuid_text
+from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
+from taskquorum_server._native import Busy
+from taskquorum_server.features.schedules.runner import SCHEDULES_FIRED_MAX
 
 from . import contract
 
@@ -53,7 +54,7 @@ class FakeNative:
         self.reads = 0
         self.beats: list[Any] = []
         self.beat_answer = (4000, 500, False, False)
-        self.vouched: list[Any] = []
+        self.connected: list[Any] = []
         self.notices: list[tuple[Any, ...]] = []
         self.statuses: dict[bytes, tuple[int, int]] = {}
         self.shown: dict[bytes, bytes] = {}
@@ -134,8 +135,8 @@ class FakeNative:
         self.tell((1, token, self.readable))
         return token
 
-    def vouch(self, agents: list[Any]) -> None:
-        self.vouched = agents
+    def report_connected(self, agents: list[Any]) -> None:
+        self.connected = agents
 
     def beat(self, beats: list[Any], timeout_ms: int) -> int:
         token = self._next()
@@ -146,7 +147,7 @@ class FakeNative:
 
     def transfer_leader(self, to: str | None, timeout_ms: int) -> int:
         self.transfers.append(to)
-        return self.snapshot(timeout_ms)
+        return self.snapshot()
 
     def await_member(self, node_id: str, timeout_ms: int) -> int:
         token = self._next()
@@ -154,7 +155,7 @@ class FakeNative:
         self.tell((6, token, *self.member_end))
         return token
 
-    def snapshot(self, timeout_ms: int) -> int:
+    def snapshot(self) -> int:
         token = self._next()
         self.tell((6, token, True, ""))
         return token
@@ -296,7 +297,8 @@ class FakeNative:
     def document(self, kind: str, tenant: str, name: str) -> tuple[int, bytes | None, int]:
         """The newest that was put, if any was."""
         for command, fields in reversed(self.proposed):
-            if not command.endswith("_document") or (fields["kind"], fields["tenant"], fields["name"]) != (kind, tenant, name):
+            place = [fields.get(name, "") for name in ("kind", "tenant", "name")]
+            if not command.endswith("_document") or place != [kind, tenant, name]:
                 continue
             if command == "delete_document":
                 break
@@ -346,15 +348,12 @@ class FakeNative:
         return 9, json.dumps(shown).encode() if conflict_id == "17-0" else None
 
     def due_schedules(self, wall_us: int, limit: int) -> tuple[bytes, int]:
-        if limit <= AT_ONCE:  # All are looked through by another thread.
+        if limit <= SCHEDULES_FIRED_MAX:  # All are looked through by another thread.
             self.looked_us.append(wall_us)
             self._called.set()
         due = [item for item in self.schedules if item["due_us"] <= wall_us][:limit]
         later = [item["due_us"] for item in self.schedules if item["due_us"] > wall_us]
         return json.dumps(due).encode(), min(later, default=0)
-
-    def task_pause(self, task_id: bytes) -> tuple[int, bytes | None]:
-        return 9, None
 
     def events(self, from_revision: int, limit: int) -> tuple[int, int, list[tuple[int, bytes]]]:
         newest = self.rows[-1][0] if self.rows else 9

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from taskquorum._http import json_parts
-from taskquorum.model import PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
+from taskquorum_server._http import json_parts
 
 from .fake import Answer, Api
 from .fake_native import ASSIGNED, READY

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from taskquorum.api import agent_stream
-from taskquorum.model import uuid_bytes
+from taskquorum.common.ids import uuid_bytes
+from taskquorum_server.features.agents import stream
 
 from .fake import Api, read_head
 
@@ -92,7 +92,7 @@ async def test_a_stream_says_why_it_ends(api: Api) -> None:
         assert [await lines.next(), await lines.next()] == [{"end": "stopping"}, None]
     api.native.tell((7, "node-2", 2, False))
     async with streaming(api) as lines:
-        api.app.stop()
+        api.services.stop()
         assert [await lines.next(), await lines.next()] == [{"end": "stopping"}, None]
     assert api.native.watched["a"] == 0
 
@@ -110,7 +110,7 @@ async def test_an_agent_that_may_not_have_a_stream_is_told_so(api: Api) -> None:
 
 
 async def test_a_silent_stream_pings(api: Api, monkeypatch: Any) -> None:
-    monkeypatch.setattr(agent_stream, "_LINES", agent_stream._LINES._replace(silence_s=0.01))
+    monkeypatch.setattr(stream, "_LINES", stream._LINES._replace(keepalive_s=0.01))
     api.native.agent_epochs["a"] = 3
     async with streaming(api) as lines:
         assert [await lines.next(), await lines.next()] == [PING, PING]
@@ -133,11 +133,11 @@ async def test_assignments_carry_their_trace(api: Api) -> None:
     """Only assignments are looked at; users' JSON may hold what looks like the end of a line."""
 
     class Traced:
-        def hand_over(self, assignments: bytes, native: object) -> bytes:
+        def trace_assignments(self, assignments: bytes, native: object) -> bytes:
             [assignment] = json.loads(assignments)
             return json.dumps([{**assignment, "traceparent": "00-1"}]).encode()
 
-    api.app.tracing = cast(Any, Traced())
+    api.services.tracing = cast(Any, Traced())
     api.native.agent_epochs["a"] = 3
     async with streaming(api) as lines:
         drain = b'{"command":{"kind":"drain","reason":"node"}}\n'

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from taskquorum.model import PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 
 from .fake import Answer, Api
 from .fake_native import ASSIGNED, READY
@@ -176,7 +176,7 @@ async def test_the_other_calls(api: Api) -> None:
     assert (await api.call("GET", "/agents?status=up&limit=1")).json["next_cursor"] == "next"
     for method, path, command, status in (
         ("POST", "/agents/a/drain", ("drain_agent", {"agent_id": "a", "drain": True}), "draining"),
-        ("DELETE", "/agents/a/drain", ("drain_agent", {"agent_id": "a", "drain": False}), "up"),
+        ("DELETE", "/agents/a/drain", ("drain_agent", {"agent_id": "a"}), "up"),
         ("DELETE", "/agents/a%2Fb", ("leave_agent", {"agent_id": "a/b"}), "left"),
         ("POST", "/agents/a/reset", ("reset_agent", {"agent_id": "a"}), None),
     ):
@@ -205,7 +205,7 @@ async def test_what_was_fetched_ahead_starts_behind_the_result_that_made_room(ap
 async def test_an_agent_says_whether_it_can_fetch_ahead(api: Api) -> None:
     await api.call("POST", "/agents", {"id": "a", "prefetch": 1})
     await api.call("POST", "/agents", {"id": "b"})
-    assert [fields["prefetch"] for _, fields in api.native.proposed] == [1, 0]
+    assert [fields.get("prefetch") for _, fields in api.native.proposed] == [1, None]
     refused = await api.call("POST", "/agents", {"id": "a", "prefetch": 2})
     assert (refused.status, refused.json["field"]) == (422, "/prefetch")
 
@@ -217,7 +217,7 @@ async def test_a_refused_poll_waits_no_more(api: Api, caplog: pytest.LogCaptureF
     refused = await poll(api, poll_seq=1, results=[large])
     assert (refused.status, refused.json["field"]) == (413, "/results/0/result")
     assert (await poll(api, poll_seq=2)).status == 200
-    api.app.stop()
+    api.services.stop()
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 

@@ -9,11 +9,19 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from aiohttp import web
 
-from taskquorum import webhook
-from taskquorum.alerts import DAY_S, Alerts, Limits, Remarks, Sample, limits_from, quantile
-from taskquorum.api import alerting
-from taskquorum.contact import Elections
 from taskquorum.errors import ConfigError
+from taskquorum_server.alerts import monitor as alerts_monitor
+from taskquorum_server.alerts import webhook
+from taskquorum_server.alerts.rules import (
+    DAY_S,
+    Alerts,
+    Limits,
+    NodeAlerts,
+    Sample,
+    limits_from,
+    quantile,
+)
+from taskquorum_server.node.leader_liveness import Elections
 
 from .fake import Api
 
@@ -112,16 +120,16 @@ def test_the_quantile_is_that_of_prometheus() -> None:
 def test_elections_fail_by_the_second_but_not_while_a_cluster_starts() -> None:
     now = 0.0
     elections = Elections(lambda: now, 1.0)
-    elections.leads(False)
+    elections.record_leader(False)
     now = 31.5
     assert elections.failed == 1
-    elections.leads(True)
+    elections.record_leader(True)
     now = 100.0
-    elections.leads(False)
+    elections.record_leader(False)
     now = 100.9
     assert elections.failed == 1
     now = 102.0
-    elections.leads(False)
+    elections.record_leader(False)
     assert elections.failed == 3
 
 
@@ -137,8 +145,8 @@ def test_limits_are_checked_by_name() -> None:
 
 
 def test_the_nodes_own_remarks_get_names_and_keep_their_moment() -> None:
-    remarks = Remarks()
-    told = lambda ms, at: remarks.told([f"clock of n2 is {ms} ms away", "gone", "new words"], "gone", None, at)  # noqa: E731
+    remarks = NodeAlerts()
+    told = lambda ms, at: remarks.classify([f"clock of n2 is {ms} ms away", "gone", "new words"], "gone", None, at)  # noqa: E731
     told(600, START)
     again = told(700, START + timedelta(seconds=5))
     assert [(a.name, a.severity, a.since) for a in again] == [
@@ -152,9 +160,9 @@ def test_the_nodes_own_remarks_get_names_and_keep_their_moment() -> None:
 
 async def judged(api: Api) -> list[str]:
     """What this node says to the webhook after its next look."""
-    told: asyncio.Future[list[str]] = api.app.loop.create_future()
-    api.app.alerting.tell = lambda cluster_id, alerts: told.set_result([alert.name for alert in alerts])
-    api.app.alerting.look()
+    told: asyncio.Future[list[str]] = api.services.loop.create_future()
+    api.services.alerts.notify = lambda cluster_id, alerts: told.set_result([alert.name for alert in alerts])
+    api.services.alerts.check()
     async with asyncio.timeout(5):
         return await told
 
@@ -166,9 +174,9 @@ async def test_alerts_are_shown_as_objects_and_as_a_gauge(api: Api, monkeypatch:
     api.native.view |= {"nodes": nodes, "alerts": ["clock of node-3 is 900 ms away from this node's"], "leader": None}
     for _ in range(20):
         assert (await api.call("GET", "/readyz")).status == 503
-    api.app.alerting.export(api.app.metrics)
+    api.services.alerts.export(api.services.metrics)
     assert await judged(api) == ["clock_skew"]
-    monkeypatch.setattr(alerting, "START_S", 0.0)
+    monkeypatch.setattr(alerts_monitor, "START_S", 0.0)
     assert await judged(api) == ["node_failures", "clock_skew"]
     shown = (await api.call("GET", "/cluster/status")).json
     assert [(node["node_id"], node["status"]) for node in shown["nodes"]] == [("node-1", "healthy"), ("node-2", "down")]
@@ -185,19 +193,19 @@ async def test_a_node_tells_of_its_own_machine_whoever_leads(
 ) -> None:
     """This node follows. Its disk is nearly full, and `--cluster` names two nodes that the cluster does not have → it tells both
     itself, logs each once, and goes on being ready, which says so."""
-    monkeypatch.setattr(alerting, "START_S", 0.0)
+    monkeypatch.setattr(alerts_monitor, "START_S", 0.0)
     api.native.view |= {"cluster_id": "c1", "leader": "node-2", "nodes": [{"node_id": "node-1"}, {"node_id": "node-2"}]}
     api.native.tell((7, "node-2", 2, False))
     await api.native.heard()
-    api.app.alerting.disk_free = lambda: 0.03
-    api.app.alerting.expected = ("node-1", "node-2", "node-7", "node-8")
+    api.services.alerts.disk_free = lambda: 0.03
+    api.services.alerts.expected = ("node-1", "node-2", "node-7", "node-8")
     caplog.set_level("INFO", "taskquorum.alerts")
     for _ in range(2):
         assert await judged(api) == ["disk_full", "unknown_members"]
     assert caplog.text.count("alert disk_full: 3.0%") == 1 and "names node-7, node-8" in caplog.text
     ready = await api.call("GET", "/readyz")
     assert ready.status == 200 and "3.0%" in ready.json["detail"]
-    api.app.alerting.expected = ("node-1", "node-8", "node-9")
+    api.services.alerts.expected = ("node-1", "node-8", "node-9")
     await judged(api)
     assert "a cluster of its own" in (await api.call("GET", "/cluster/status")).json["alerts"][1]["summary"]
 
@@ -205,7 +213,7 @@ async def test_a_node_tells_of_its_own_machine_whoever_leads(
 async def test_tasks_by_status_and_answers_that_were_never_given_are_exported(api: Api) -> None:
     """The first burst of 503s must be seen to rise from 0."""
     api.native.view["tasks"] = {"ready": 3, "failed": 2}
-    api.app.alerting.export(api.app.metrics)
+    api.services.alerts.export(api.services.metrics)
     await judged(api)
     text = (await api.call("GET", "/metrics")).body.decode()
     assert 'taskquorum_tasks{status="ready"} 3.0' in text and 'taskquorum_tasks_ended_total{status="failed"} 2.0' in text
@@ -215,7 +223,7 @@ async def test_tasks_by_status_and_answers_that_were_never_given_are_exported(ap
 async def test_one_node_speaks_for_the_cluster(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader; without one the first by name that is not down; everybody else says only how it is served itself."""
     api.native.view["nodes"] = [{"node_id": name, "status": status} for name, status in (("node-0", "down"), ("node-1", ""))]
-    monkeypatch.setattr(alerting, "START_S", 0.0)
+    monkeypatch.setattr(alerts_monitor, "START_S", 0.0)
     for leader, is_self, told in (("node-1", True, ["node_failures"]), ("node-2", False, []), (None, False, ["node_failures"])):
         api.native.tell((7, leader, 2, is_self))
         await api.native.heard()
@@ -266,7 +274,7 @@ async def test_the_webhook_hears_of_beginning_and_end_signed_until_it_answers(
     sending = asyncio.create_task(hook.run())
     receiver.statuses = [503, 500]
     for _ in range(3):
-        hook.tell("c1", [alert])
+        hook.notify("c1", [alert])
     bodies = [await receiver.next() for _ in range(3)]
     assert len({body for _, body in bodies}) == 1
     signed, body = bodies[-1]
@@ -276,9 +284,9 @@ async def test_the_webhook_hears_of_beginning_and_end_signed_until_it_answers(
     assert (told["cluster_id"], told["node_id"]) == ("c1", "node-1")
     assert [(a["name"], a["state"], a["since"]) for a in told["alerts"]] == [("node_failures", "firing", "2026-01-01T00:00:00Z")]
     now = webhook.REPEAT_S
-    hook.tell("c1", [alert])
+    hook.notify("c1", [alert])
     assert json.loads((await receiver.next())[1])["alerts"][0]["state"] == "firing"
-    hook.tell("c1", [])
+    hook.notify("c1", [])
     assert json.loads((await receiver.next())[1])["alerts"][0]["state"] == "resolved"
     assert receiver.got.empty()
     sending.cancel()

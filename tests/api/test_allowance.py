@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from taskquorum.model import uuid_bytes
+from taskquorum.common.ids import uuid_bytes
 
 from .fake import Api
 
@@ -49,10 +49,10 @@ async def test_a_task_without_an_estimate_is_given_what_its_type_has_cost(api: A
     api.native.kinds["t"] = LEARNED
     await api.call("POST", "/tasks/distributed", {"task_type": "t", "budget": "b", "cost_estimate": {"tokens": 5}})
     [task] = api.native.proposed[-1][1]["tasks"]
-    assert (task["budget"], task["cost_estimate"]) == ("b", {"tokens": 5, "calls": 2})
+    assert (task["sharing"]["budget"], task["cost_estimate"]) == ("b", {"tokens": 5, "calls": 2})
     await api.call("POST", "/tasks/distributed", {"budget": "b", "tasks": [{"task_type": "t"}]})
     parent, child = api.native.proposed[-1][1]["tasks"]
-    assert (parent["budget"], child["cost_estimate"]) == ("b", LEARNED["cost"])
+    assert (parent["sharing"]["budget"], child["cost_estimate"]) == ("b", LEARNED["cost"])
     await api.call("POST", "/tasks/distributed", {"task_type": "t"})
     assert "cost_estimate" not in api.native.proposed[-1][1]["tasks"][0]
 

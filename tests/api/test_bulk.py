@@ -34,7 +34,7 @@ async def test_what_matches_is_cancelled_page_by_page(stored: Api) -> None:
     shown = answer.json
     assert (shown["matched"], shown["done"], shown["more"]) == (7, 6, False)
     assert shown["items"][0] == {"id": IDS[0], "status": "cancelled"} and shown["items"][1]["error"]["code"] == "wrong_state"
-    expected = {"kill": False, "grace_ms": 30_000}
+    expected = {"grace_ms": 30_000}
     assert stored.native.proposed == [("cancel", {"task_id": task_id, **expected}) for task_id in IDS]
     assert stored.native.queries[0]["task_type"] == "t" and stored.native.queries[0]["label"] == ["a", "b"]
 

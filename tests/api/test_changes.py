@@ -4,8 +4,8 @@ import asyncio
 import json
 from typing import Any
 
-from taskquorum.model import new_task_id, uuid_bytes
-from taskquorum.task_row import TaskRow
+from taskquorum.common.ids import new_task_id, uuid_bytes
+from taskquorum_server.features.tasks.rows import TaskRow
 
 from .fake import Api, read_head
 

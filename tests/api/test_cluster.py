@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from taskquorum.node import ELECTION_TIMEOUT_S
-from taskquorum.scheduling.desk import Desk
-from taskquorum.scheduling.runner import Stats
+from taskquorum_server.node.node import ELECTION_TIMEOUT_S
+from taskquorum_server.scheduling.query_queue import PolicyQueryQueue
+from taskquorum_server.scheduling.runner import Stats
 
 from .fake import Api, read_head, serve_api
 
@@ -211,7 +211,7 @@ async def test_a_node_whose_leader_is_silent_refuses_at_once_until_it_is_answere
     api.native.hold = True
     first = asyncio.create_task(api.call("POST", path, submit))
     await api.native.until(lambda: api.native.proposed)
-    assert not api.app.node.cut_off
+    assert not api.services.node.is_cut_off
     api.clock.ahead_s += ELECTION_TIMEOUT_S
     proposed = len(api.native.proposed)
     for method, body in (("POST", submit), ("GET", None)):
@@ -238,20 +238,20 @@ async def test_the_silence_of_one_leader_is_not_held_against_the_next(api: Api) 
 async def test_ready_needs_a_leader_that_assigns_and_little_lag(api: Api) -> None:
     assert (await api.call("GET", "/readyz")).json["code"] == "starting"
     # The node is told that it leads a moment after its view says so.
-    api.app.node.is_leader = False
+    api.services.node.is_leader = False
     assert (await api.call("GET", "/readyz")).json["code"] == "starting"
-    api.app.node.is_leader = True
-    api.app.desk = Desk(api.app.loop, lambda: None)
+    api.services.node.is_leader = True
+    api.services.policy_queries = PolicyQueryQueue(api.services.loop, lambda: None)
     assert (await api.call("GET", "/readyz")).status == 200
     api.native.view["leader"] = None
     assert (await api.call("GET", "/readyz")).json["code"] == "no_leader"
     api.native.view |= {"leader": "node-1", "commit_index": 9}
     assert (await api.call("GET", "/readyz")).status == 200
-    api.app.lag._seen = [(api.app.loop.time() - 2, 6)]
+    api.services.apply_lag._unapplied = [(api.services.loop.time() - 2, 6)]
     assert (await api.call("GET", "/readyz")).json["code"] == "lagging"
     api.native.view["applied_index"] = 9
     assert (await api.call("GET", "/readyz")).status == 200
-    api.app.stopping = True
+    api.services.stopping = True
     assert (await api.call("GET", "/readyz")).json["code"] == "stopping"
     api.native.tell((8, "the disk is gone"))
     await api.native.heard()
@@ -338,7 +338,7 @@ async def test_stopping_ends_streams_and_polls(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     waiting = asyncio.create_task(api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "wait_ms": 30_000}))
     await api.native.until(lambda: api.native.watched.get("a"))
-    api.app.stop()
+    api.services.stop()
     assert (await waiting).json["assignments"] == []
     assert (await reader.readuntil(b"\r\n0\r\n\r\n")).endswith(b"0\r\n\r\n")
     writer.close()
@@ -348,7 +348,7 @@ async def test_caches_show_how_often_they_were_enough(api: Api) -> None:
     """Those of the node's threads, and those of the policy while it leads; one that was never asked has no rate."""
     stats = Stats()
     stats.caches = {"match": (1000, 10), "score": (0, 0)}
-    api.app.metrics.policy = stats.counters
+    api.services.metrics.policy = stats.counters
     caches = (await api.call("GET", "/coordination/stats")).json["caches"]
     assert caches == {
         "entry": {"hits": 3, "misses": 1, "hit_rate": 0.75},

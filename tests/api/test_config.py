@@ -1,14 +1,17 @@
 """Flags before environment before file, and what is refused."""
 
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from taskquorum import _native
-from taskquorum.config import load_config
 from taskquorum.errors import ConfigError
+from taskquorum_server import _native
+from taskquorum_server.config import load_config
+
+DOCS = Path(__file__).parents[2] / "docs"
 
 
 def test_the_defaults_are_a_cluster_of_one_on_loopback() -> None:
@@ -163,13 +166,17 @@ def test_what_a_node_tells_others_is_set_like_the_rest(tmp_path: Path) -> None:
             load_config(flags, {})
 
 
-def test_the_sample_of_the_tuning_page_is_accepted(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "tuning.md").read_text()
-    file = tmp_path / "node.toml"
-    file.write_text(page.partition("```toml\n")[2].partition("```")[0])
-    config = load_config({"data_dir": str(tmp_path / "data"), "raft": "127.0.0.1:0"}, {}, file)
-    assert config.node["lease_ms"] == 5_000
-    _native.Node(config.to_native("127.0.0.1:1"))
-    contradicting = replace(config, node={**config.node, "self_fence_ms": 5_000})
+def test_the_examples_of_the_configuration_page_are_accepted(tmp_path: Path) -> None:
+    page = (DOCS / "configuration.md").read_text().replace("/etc/taskquorum", str(tmp_path))
+    (tmp_path / "admin-token").write_text("x" * 32)
+    found = []
+    for number, example in enumerate(re.findall(r"^```toml\n(.*?)^```", page, re.M | re.S)):
+        file = tmp_path / f"{number}.toml"
+        file.write_text(example)
+        found.append(load_config({"data_dir": str(tmp_path / str(number)), "raft": "127.0.0.1:0"}, {}, file))
+        _native.Node(found[-1].to_native("127.0.0.1:1"))
+    whole, distant = found
+    assert (whole.access, len(whole.cluster), whole.alerts.disk_free, distant.node["lease_ms"]) == ("tokens", 3, 0.2, 5_000)
+    contradicting = replace(distant, node={**distant.node, "self_fence_ms": 5_000})
     with pytest.raises(_native.NativeError, match="two agents could work on one task"):
         _native.Node(contradicting.to_native("127.0.0.1:1"))

@@ -13,10 +13,10 @@ async def test_claims_and_the_policy_reach_the_machine(api: Api) -> None:
     policy = {"prefer": "newest", "loser": "cancel"}
     body = {"task_type": "t", "reads": ["doc:*"], "writes": ["doc:42", "state/k"], "conflict_policy": policy}
     assert (await api.call("POST", "/tasks/distributed", body)).status == 202
-    task = api.native.proposed[-1][1]["tasks"][0]
-    assert (task["reads"], task["writes"], task["conflict_policy"]) == (["doc:*"], ["doc:42", "state/k"], policy)
+    shared = api.native.proposed[-1][1]["tasks"][0]["sharing"]
+    assert (shared["reads"], shared["writes"], shared["rule"]) == (["doc:*"], ["doc:42", "state/k"], policy)
     assert (await api.call("POST", "/tasks/distributed", {"task_type": "t", "conflict_policy": "wait"})).status == 202
-    assert api.native.proposed[-1][1]["tasks"][0]["conflict_policy"] == "wait"
+    assert api.native.proposed[-1][1]["tasks"][0]["sharing"] == {"rule": "wait"}
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ async def test_a_result_that_rests_on_an_old_value_names_its_conflict(api: Api) 
     body = {"agent_id": "a", "epoch": 1, "result": 1, "read_revisions": reads}
     answer = await api.call("POST", f"/tasks/{TASK}/complete", body)
     assert (answer.status, answer.json["conflict"]) == (200, "17-0")
-    assert api.native.proposed[-1][1]["read_revisions"] == reads
+    assert api.native.proposed[-1][1]["reads"] == reads
     refused = await api.call("POST", f"/tasks/{TASK}/complete", {**body, "read_revisions": {"k": -1}})
     assert refused.status == 422
 

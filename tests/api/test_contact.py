@@ -1,6 +1,6 @@
 """When silence counts as being cut off."""
 
-from taskquorum.contact import Contact
+from taskquorum_server.node.leader_liveness import LeaderLiveness
 
 
 class Clock:
@@ -13,40 +13,40 @@ class Clock:
 
 def test_silence_counts_from_the_first_thing_unanswered() -> None:
     clock = Clock()
-    contact = Contact(clock, 1.0)
+    contact = LeaderLiveness(clock, 1.0)
     clock.now += 50
-    assert not contact.silent, "nothing was asked"
-    contact.asked()
+    assert not contact.is_silent, "nothing was asked"
+    contact.on_request()
     clock.now += 0.5
-    contact.asked()
+    contact.on_request()
     clock.now += 0.49
-    assert not contact.silent
+    assert not contact.is_silent
     clock.now += 0.01
-    assert contact.silent
+    assert contact.is_silent
 
 
 def test_a_busy_cluster_is_not_silent() -> None:
     """Every answer takes 5 s, but one comes every 0.9 s."""
     clock = Clock()
-    contact = Contact(clock, 1.0)
+    contact = LeaderLiveness(clock, 1.0)
     for _ in range(6):
-        contact.asked()
+        contact.on_request()
     for _ in range(5):
         clock.now += 0.9
-        assert not contact.silent
-        contact.ended(True)
+        assert not contact.is_silent
+        contact.on_answer(True)
     clock.now += 1.0
-    assert contact.silent
+    assert contact.is_silent
 
 
 def test_only_an_answer_ends_the_silence() -> None:
     clock = Clock()
-    contact = Contact(clock, 1.0)
-    contact.asked()
-    contact.asked()
+    contact = LeaderLiveness(clock, 1.0)
+    contact.on_request()
+    contact.on_request()
     clock.now += 10
-    contact.ended(False)
-    assert contact.silent
-    contact.ended(True)
+    contact.on_answer(False)
+    assert contact.is_silent
+    contact.on_answer(True)
     clock.now += 10
-    assert not contact.silent
+    assert not contact.is_silent

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from taskquorum.agent import AgentConfig
-from taskquorum.agent_registration import Registration
-from taskquorum.link import Link
+from taskquorum.agent.config import AgentConfig
+from taskquorum.agent.registration import Registration
+from taskquorum.client.transport import Link
 
 from .fake import Api
 from .test_submit_files import run

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from taskquorum.api import normalize
-from taskquorum.api.decompose import FAN_IN, makespan_ms, part_count
-from taskquorum.api.schema import TaskSubmit
 from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server.features.tasks import normalize
+from taskquorum_server.features.tasks.decompose import FAN_IN, makespan_ms, part_count
+from taskquorum_server.features.tasks.schema import TaskSubmit
+from taskquorum_server.node.commands import encode
 
 from .fake import Api
 
@@ -42,8 +43,8 @@ def made(strategy: str, args: Any, known: Known | None = None, **task: Any) -> l
     """The tasks of the command, the parent first."""
     body = {"task_type": "whole", "task_data": {"x": 1}, "decompose": {"strategy": strategy, "args": args}, **task}
     item = normalize.submit(json.dumps(body).encode(), "", known or Known())
-    tasks: list[dict[str, Any]] = json.loads(item.command)["submit"]["tasks"]
-    assert tasks[0]["id"] == item.task_id and tasks[0]["join"]["policy"] == "all"
+    tasks: list[dict[str, Any]] = json.loads(encode(item.command))["submit"]["tasks"]
+    assert tasks[0]["id"] == item.task_id and tasks[0]["join"] == {}
     return tasks
 
 
@@ -185,7 +186,7 @@ async def test_a_planners_result_is_proposed_as_a_graph(api: Api) -> None:
     answer = await api.call("POST", f"/tasks/{OTHER}/complete", {**attempt, "result": graph})
     assert (answer.status, answer.json["status"]) == (200, "completed")
     [_, (name, fields)] = api.native.proposed
-    assert (name, fields["complete"]["epoch"], fields["complete"]["result"]) == ("plan", 3, None)
+    assert (name, fields["complete"]["epoch"], fields["complete"].get("result")) == ("plan", 3, None)
     assert fields["tasks"][1]["dependencies"] == [fields["tasks"][0]["id"]]
     assert "parent_id" not in fields["tasks"][0]
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskquorum.api.disk import LOOK_S, Disk
+from taskquorum_server.http.disk import CHECK_S, Disk
 
 from .fake import Api
 
@@ -20,15 +20,15 @@ def test_below_five_percent_is_full_and_the_answer_is_kept_for_a_second(monkeypa
     assert not disk.full()
     free[0] = 49
     assert not disk.full(), "looked at just now"
-    now[0] += LOOK_S
+    now[0] += CHECK_S
     assert disk.full()
     free[0] = 50
-    now[0] += LOOK_S
+    now[0] += CHECK_S
     assert not disk.full()
 
 
 async def test_a_submit_is_refused_and_nothing_is_proposed(api: Api) -> None:
-    api.app.disk_full = lambda: True
+    api.services.disk_full = lambda: True
     refused = await api.call("POST", "/tasks/distributed", {"task_type": "t"})
     assert (refused.status, refused.json["code"]) == (507, "disk_full")
     assert "Retry-After" in refused.headers or "retry-after" in refused.headers

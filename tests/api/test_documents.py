@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from taskquorum.api.handlers_documents import stored_template
-from taskquorum.api.templates import instantiate
 from taskquorum.errors import InvalidError
+from taskquorum_server.features.documents.handlers import stored_template
+from taskquorum_server.features.documents.templates import instantiate
 
 from .fake import Api
 
@@ -24,7 +24,7 @@ async def test_a_document_is_written_whole_and_shown(api: Api) -> None:
     assert (await api.call("GET", "/tenants/a%20b")).json == answer.json
     assert (await api.call("GET", "/tenants/other")).status == 404
     assert (await api.call("DELETE", "/tenants/a%20b")).json == {"revision": 7}
-    assert api.native.proposed[-1] == ("delete_document", {"kind": "tenant", "tenant": "", "name": "a b"})
+    assert api.native.proposed[-1] == ("delete_document", {"kind": "tenant", "name": "a b"})
     listed = await api.call("GET", "/templates?tenant=t&limit=2")
     assert (len(listed.json["items"]), listed.json["next_cursor"], listed.json["revision"]) == (1, "next", 9)
     assert api.native.queries[-1] == {"kind": "template", "tenant": "t", "limit": 2, "count": False}

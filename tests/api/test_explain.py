@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from taskquorum.api.explained import phrase
-from taskquorum.model import uuid_bytes
+from taskquorum.common.explanation import phrase
+from taskquorum.common.ids import uuid_bytes
 
 from .fake import Api, serve_api
 

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from taskquorum.api import graphs
-from taskquorum.api.graphs import GENERATED, Graph, Limits
-from taskquorum.api.schema import TaskSubmit
 from taskquorum.errors import InvalidError
+from taskquorum_server.features.tasks import graphs
+from taskquorum_server.features.tasks.graphs import GENERATED, Graph, Limits
+from taskquorum_server.features.tasks.schema import TaskSubmit
 
 PARENT = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 OTHER = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f507"
@@ -35,9 +35,9 @@ def test_consumers_wait_for_producers() -> None:
         {"name": "report", "consumes": ["words", "index"], "dependencies": ["count"]},
         {"name": "index", "consumes": ["text"], "produces": ["index"]},
         {"name": "count", "consumes": ["text"], "produces": ["words"], "dependencies": [OTHER]},
-        given=["text"],
+        available=["text"],
     )
-    assert graph.inside == [[2, 1], [], []]
+    assert graph.internal == [[2, 1], [], []]
     assert graph.dependencies(2) == [OTHER]
     assert (graph.order[-1], graph.width, graph.depth) == (0, 2, 2)
 
@@ -70,11 +70,11 @@ def test_a_cycle_through_data_is_a_cycle() -> None:
 
 
 def test_what_is_given_has_its_producer() -> None:
-    assert faults({"produces": ["x"]}, given=["x"]) == [("two_producers", "/tasks/0/produces/0")]
+    assert faults({"produces": ["x"]}, available=["x"]) == [("two_producers", "/tasks/0/produces/0")]
 
 
 def test_the_input_of_a_task_that_waits_for_one_outside_may_come_from_there() -> None:
-    assert admit({"consumes": ["x"], "dependencies": [OTHER]}).outside == [[OTHER]]
+    assert admit({"consumes": ["x"], "dependencies": [OTHER]}).external == [[OTHER]]
 
 
 def test_size_and_cost_have_bounds() -> None:

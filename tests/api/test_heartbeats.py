@@ -12,7 +12,7 @@ OTHER = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f507"
 async def test_an_agent_that_holds_nothing_beats_seldom(api: Api) -> None:
     """Two beats fit into the ¾ of its lease after which it stops; which moment is told has all agents beat at the same ones."""
     now = 7.125
-    api.app.heartbeats.clock = lambda: now
+    api.services.heartbeats.clock = lambda: now
     answer = await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})
     assert answer.json == {"held": [], "commands": [], "lease_ms": 4000, "heartbeat_ms": 1375}
     now = 7.25
@@ -24,7 +24,7 @@ async def test_an_agent_that_holds_nothing_beats_seldom(api: Api) -> None:
 async def test_a_node_vouches_for_idle_agents_that_are_connected(api: Api) -> None:
     """One waits in a poll, one is at work, one has closed its connection; then the first one's own beat is late."""
     now = 0.0
-    heartbeats = api.app.heartbeats
+    heartbeats = api.services.heartbeats
     heartbeats.clock = lambda: now
     api.native.agent_epochs.update(waits=3, works=3)
     polls = []
@@ -36,11 +36,11 @@ async def test_a_node_vouches_for_idle_agents_that_are_connected(api: Api) -> No
         beat = {"agent_epoch": 3, "held": held, "load": {"cpu": 0.5}}
         assert (await api.call("POST", f"/agents/{name}/heartbeat", beat)).status == 200
     now = 1.0
-    heartbeats.vouch()
-    assert api.native.vouched == [("waits", 3, (5000, 0, 0))]
-    now, api.native.vouched = 3.0, []
-    heartbeats.vouch()
-    assert api.native.vouched == []
+    heartbeats.report_connected()
+    assert api.native.connected == [("waits", 3, (5000, 0, 0))]
+    now, api.native.connected = 3.0, []
+    heartbeats.report_connected()
+    assert api.native.connected == []
     for one in polls:
         one.cancel()
 
@@ -58,7 +58,7 @@ async def test_a_heartbeat_starts_what_the_agent_holds_once(api: Api) -> None:
 async def test_a_poll_lives_on_the_lease_of_a_beat_that_came_in_time(api: Api) -> None:
     """A second after the beat, no more than what is left of the lease; once the next beat is late, the poll extends it itself."""
     now = 0.0
-    api.app.heartbeats.clock = lambda: now
+    api.services.heartbeats.clock = lambda: now
     api.native.agent_epochs["a"] = 3
     await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})
     now = 1.0

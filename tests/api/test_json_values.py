@@ -10,9 +10,12 @@ import pytest
 from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
-from taskquorum.api import bodies, normalize
-from taskquorum.api.schema import FailBody, TaskSubmit
 from taskquorum.errors import ProblemError
+from taskquorum_server.features.agents.schema import FailBody
+from taskquorum_server.features.tasks import normalize
+from taskquorum_server.features.tasks.schema import TaskSubmit
+from taskquorum_server.http import bodies
+from taskquorum_server.node.commands import encode
 
 from .fake import Api
 
@@ -53,7 +56,7 @@ def test_what_is_taken_is_read_alike(text: str) -> None:
     """The SDK reads with orjson; Python's own json stands for readers of any other kind."""
     body = b'{"task_type":"t","task_data":' + text.encode() + b"}"
     try:
-        command = normalize.submit(body, "").command
+        command = encode(normalize.submit(body, "").command)
     except ProblemError as problem:
         assert problem.code in ("number_out_of_range", "malformed_json")
         assert problem.field is not None and problem.field.startswith("/task_data")

@@ -22,7 +22,7 @@ async def ask_and_leave(api: Api) -> None:
     _, writer = await api.open("POST", "/locks/door/acquire", {"owner": "me"})
     await api.native.until(lambda: api.native.proposed)
     writer.close()
-    server = api.app.metrics.server
+    server = api.services.metrics.server
     assert server is not None
     async with asyncio.timeout(5):
         while server.open_connections:
@@ -35,14 +35,14 @@ async def test_a_free_lock_is_granted_at_once(api: Api) -> None:
     answer = await acquire(api, {"owner": "me", "mode": "shared", "order": "priority", "priority": 3, "policy": "wound"})
     assert (answer.status, answer.json) == (200, {"token": 7, "expires_in_ms": 900, "revision": 7})
     expected = {
-        "tenant": "default", "name": "a/b", "owner": {"name": "me"}, "ttl_ms": 30_000, "wait_ms": 0, "shared": True,
-        "by_priority": True, "priority": 3, "wound": True,
+        "tenant": "default", "name": "a/b", "owner": {"name": "me"}, "ttl_ms": 30_000, "shared": True,
+        "order": "priority", "priority": 3, "policy": "wound",
     }  # fmt: skip
     assert api.native.proposed[-1] == ("acquire_lock", expected)
     task = "00000000-0000-0000-0000-000000000001"
     await acquire(api, {"task_id": task, "epoch": 2})
     fields = api.native.proposed[-1][1]
-    assert (fields["owner"], fields["ttl_ms"]) == ({"task_id": task, "epoch": 2}, 0), "it lasts as long as the attempt"
+    assert (fields["owner"], fields.get("ttl_ms")) == ({"task_id": task, "epoch": 2}, None), "it lasts as long as the attempt"
 
 
 async def test_a_wait_ends_with_the_event_of_the_grant(api: Api) -> None:

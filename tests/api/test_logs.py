@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from taskquorum import logs
+from taskquorum.common import logs
 
 
 @pytest.fixture

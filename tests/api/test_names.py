@@ -8,8 +8,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from taskquorum.api.routes import ROUTES
-from taskquorum.api.routing import Router
+from taskquorum_server.http.routing import Router
+from taskquorum_server.routes import ROUTES
 
 from .fake import Api
 

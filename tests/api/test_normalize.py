@@ -9,10 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskquorum.api import normalize
-from taskquorum.api.problems import pointer
+from taskquorum.common.ids import (
+    is_uuid,
+    new_task_id,
+    uuid_bytes,
+    uuid_text,
+)
 from taskquorum.errors import InvalidError, ProblemError
-from taskquorum.model import is_uuid, new_task_id, uuid_bytes, uuid_text
+from taskquorum_server.features.tasks import normalize
+from taskquorum_server.http.problems import pointer
+from taskquorum_server.node.commands import encode
 
 
 @st.composite
@@ -37,7 +43,7 @@ def test_a_dag_is_taken_exactly_if_it_has_no_cycle(tasks: list[dict[str, Any]]) 
     body = json.dumps({"tasks": tasks}).encode()
     if not has_cycle(tasks):
         submit = normalize.submit(body, "")
-        fields = json.loads(submit.command)["submit"]["tasks"]
+        fields = json.loads(encode(submit.command))["submit"]["tasks"]
         ids = dict(submit.children or ())
         assert len(set(ids.values()) | {submit.task_id}) == len(tasks) + 1
         for task, sent in zip(tasks, fields[1:], strict=True):
@@ -80,7 +86,7 @@ def test_any_json_is_taken_or_refused_with_a_problem(value: Any) -> None:
 def test_any_bytes_are_taken_or_refused_with_a_problem(body: bytes) -> None:
     for text in (body, b'{"task_type":"t","task_data":' + body + b"}"):
         try:
-            command = normalize.submit(text, "").command
+            command = encode(normalize.submit(text, "").command)
         except ProblemError as problem:
             assert problem.status in (400, 413, 422)
         else:
@@ -90,7 +96,7 @@ def test_any_bytes_are_taken_or_refused_with_a_problem(body: bytes) -> None:
 @given(json_values)
 def test_the_payload_passes_byte_for_byte(value: Any) -> None:
     payload = json.dumps(value, indent=1).encode()
-    command = normalize.submit(b'{"task_type":"t","task_data":' + payload + b"}", "").command
+    command = encode(normalize.submit(b'{"task_type":"t","task_data":' + payload + b"}", "").command)
     assert payload in command
 
 
@@ -146,7 +152,7 @@ def test_a_task_is_the_same_command_whether_defaults_are_written_out(task_type: 
             commands.append(str(problem))
             continue
         hidden = [normalize.body_hash(text)] if has_id else [normalize.body_hash(text), submit.task_id]
-        command = submit.command.decode()
+        command = encode(submit.command).decode()
         for one in hidden:
             command = command.replace(one, "")
         commands.append(command)

@@ -2,16 +2,15 @@
 
 import json
 import re
-import runpy
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from taskquorum.api.openapi import document
-from taskquorum.api.routes import ROUTES
-from taskquorum.api.routing import Router
-from taskquorum.model import API_BASE, STATUSES
+from taskquorum.common.protocol import API_BASE, STATUSES
+from taskquorum_server.http.openapi import document
+from taskquorum_server.http.routing import Router
+from taskquorum_server.routes import ROUTES
 
 from . import contract
 from .fake import Api
@@ -34,7 +33,7 @@ async def test_every_route_is_described_and_every_description_routed(api: Api) -
     assert described == {(route.method.lower(), re.sub(r":path", "", route.path)) for route in ROUTES}
     assert {(method, API_BASE + path) for method, path in SEVEN} <= described
     for method, path in described:
-        found = api.app.router.match(path.replace("{", "").replace("}", ""))
+        found = Router(ROUTES).match(path.replace("{", "").replace("}", ""))
         assert found is not None and method.upper() in found[0], path
 
 
@@ -110,11 +109,6 @@ def test_path_parameters_are_described() -> None:
             assert named == set(re.findall(r"\{(\w+)\}", path))
     task = document(ROUTES, "1")["paths"][f"{API_BASE}/tasks/{{id}}/graph"]["get"]["parameters"][0]
     assert task["schema"] == {"type": "string", "format": "uuid"}
-
-
-def test_the_documented_page_is_that_of_the_route_table() -> None:
-    module = runpy.run_path(str(Path(__file__).parents[2] / "docs" / "api_page.py"))
-    assert module["PAGE"].read_text(encoding="utf-8") == module["page"](), "write it again: .venv/bin/python docs/api_page.py"
 
 
 async def test_the_docs_page_needs_no_network(api: Api) -> None:

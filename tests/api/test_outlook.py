@@ -7,9 +7,14 @@ from typing import Any
 
 import pytest
 
-from taskquorum.api.outlook import FRESH_S, REST, Outlook, expected_ms
-from taskquorum.api.schema import TaskSubmit
-from taskquorum.node import ANY_AGENT
+from taskquorum_server.features.tasks.estimates import (
+    CHECK_COST_DIVISOR,
+    FRESH_S,
+    Estimates,
+    expected_ms,
+)
+from taskquorum_server.features.tasks.schema import TaskSubmit
+from taskquorum_server.node.node import ANY_AGENT
 
 from .fake import Api
 
@@ -47,7 +52,7 @@ async def test_a_dry_run_answers_with_the_plan_and_takes_nothing(api: Api) -> No
         ("submit", 4_000),
     ]
     api.native.kinds["t"]["at_once"] = 1
-    api.app.outlook = Outlook(api.native.outlook)
+    api.services.estimates = Estimates(api.native.outlook)
     assert (await api.call("POST", "/tasks/distributed?dry_run=true", {"tasks": tasks})).json["makespan_ms"] == 9_000
     alone = (await api.call("POST", "/tasks/distributed?dry_run=true", tasks[0])).json
     assert (alone["critical_path"], alone["makespan_ms"]) == (["a"], 3_000)
@@ -62,7 +67,7 @@ async def test_the_way_to_the_agent_lengthens_the_path_and_not_the_work(api: Api
     assert (plan["critical_path"], plan["critical_path_ms"], plan["work_ms"]) == (names, 3_150, 3_000)
     assert (plan["makespan_ms"], plan["tasks"][0]["transfer_ms"]) == (3_150, 50)
     kind["transfer_us"] = 60_000_000
-    api.app.outlook = Outlook(api.native.outlook)
+    api.services.estimates = Estimates(api.native.outlook)
     plan = (await api.call("POST", "/tasks/distributed?dry_run=true", {"tasks": tasks})).json
     assert plan["critical_path_ms"] == 6_000
 
@@ -111,7 +116,7 @@ def test_one_look_serves_many_graphs_of_a_kind_for_a_while() -> None:
         asked.append(kinds)
         return 1, b'[{"agents":1,"at_once":1,"runs":[]}]'
 
-    outlook = Outlook(read, lambda: now)
+    outlook = Estimates(read, lambda: now)
     for _ in range(3):
         outlook.forecasts("default", [TaskSubmit(task_type="t")] * 5)
     assert len(asked) == 1
@@ -145,12 +150,12 @@ def test_looks_for_agents_take_little_time() -> None:
         now, asked = now + 0.01, asked + 1
         return 1, b'[{"agents":0,"at_once":0,"runs":[]}]'
 
-    outlook = Outlook(read, lambda: now)
+    outlook = Estimates(read, lambda: now)
     tasks = [TaskSubmit(task_type=f"t{number}") for number in range(9)]
-    assert [outlook.unattended("default", [task]) for task in tasks] == [[0]] + 8 * [[]]
-    assert (outlook.unattended("default", [tasks[0]]), asked) == ([0], 1)
-    now += REST * 0.01
-    assert (outlook.unattended("default", [tasks[1]]), asked) == ([0], 2)
+    assert [outlook.without_agent("default", [task]) for task in tasks] == [[0]] + 8 * [[]]
+    assert (outlook.without_agent("default", [tasks[0]]), asked) == ([0], 1)
+    now += CHECK_COST_DIVISOR * 0.01
+    assert (outlook.without_agent("default", [tasks[1]]), asked) == ([0], 2)
 
 
 async def test_an_agent_that_registers_or_leaves_counts_at_once(api: Api) -> None:
@@ -158,7 +163,9 @@ async def test_an_agent_that_registers_or_leaves_counts_at_once(api: Api) -> Non
     is true, and no longer."""
     graph = {"tasks": [{"task_type": "t"}]}
     # No look takes time here, so that each may follow at once.
-    api.app.outlook = Outlook(api.native.outlook, lambda: 0.0, watch=lambda told: api.app.node.watch_agent(ANY_AGENT, told))
+    api.services.estimates = Estimates(
+        api.native.outlook, lambda: 0.0, watch=lambda told: api.services.node.watch_agent(ANY_AGENT, told)
+    )
     for agents in (0, 1, 0):
         api.native.kinds["t"] = {"agents": agents, "at_once": agents, "runs": []}
         api.native.tell((4, ANY_AGENT, True, b""))
@@ -178,17 +185,17 @@ def test_while_agents_come_and_go_no_warning_rests_on_an_old_look() -> None:
         now += 0.01
         return 1, b'[{"agents":%d,"at_once":1,"runs":[]}]' % agents
 
-    outlook = Outlook(read, lambda: now, watch=told.append)
+    outlook = Estimates(read, lambda: now, watch=told.append)
     task = TaskSubmit(task_type="t")
-    assert outlook.unattended("default", [task]) == [0]
+    assert outlook.without_agent("default", [task]) == [0]
     agents = 1
     told[0](True, None)
-    assert outlook.unattended("default", [task]) == []
+    assert outlook.without_agent("default", [task]) == []
     assert outlook.forecasts("default", [task])[0].agents == 1
     agents = 2
     told[0](True, None)
     assert outlook.forecasts("default", [task])[0].agents == 1, "some agent is there: the number may wait"
-    now += REST * 0.01
+    now += CHECK_COST_DIVISOR * 0.01
     assert outlook.forecasts("default", [task])[0].agents == 2
 
 

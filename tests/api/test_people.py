@@ -7,9 +7,9 @@ import json
 from typing import Any
 
 import pytest
-from tests.api.fake import Api
 
-from taskquorum.model import uuid_bytes
+from taskquorum.common.ids import uuid_bytes
+from tests.api.fake import Api
 
 ID = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 FORM = {
@@ -91,7 +91,7 @@ async def test_a_call_ends_a_poll_once_and_its_bid_goes_with_the_next(api: Api) 
     answer = await api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "poll_seq": 2, "bids": [bid]})
     assert answer.status == 200, answer
     await waiting
-    sent = {"task_id": ID, "round": 1, "cost": 5, "start_ms": 0, "p90_ms": 100, "valid_ms": 60_000}
+    sent = {"task_id": ID, "round": 1, "cost": 5, "p90_ms": 100, "valid_ms": 60_000}
     assert api.native.proposed == [("place_bids", {"agent_id": "a", "agent_epoch": 3, "bids": [sent]})]
 
 
@@ -108,7 +108,7 @@ async def test_what_is_negotiated_is_part_of_the_submit(api: Api) -> None:
     terms = {"about": "deadline", "round_ms": 500}
     assert (await api.call("POST", "/tasks/distributed", {"task_type": "t", "negotiate": terms})).status == 202
     [spec] = api.native.proposed[0][1]["tasks"]
-    assert spec["negotiate"] == {**terms, "otherwise": "queue"}
+    assert spec["sharing"]["negotiate"] == {"matter": "deadline", "round_ms": 500}
     gang = {"task_type": "t", "negotiate": terms, "gang": {"id": "g", "size": 2}}
     assert (await api.call("POST", "/tasks/distributed", gang)).json["field"] == "/negotiate"
 

@@ -15,8 +15,9 @@ from typing import Any
 
 import pytest
 
-from taskquorum import _native
-from taskquorum.model import SETTLED_STATUSES, uuid_bytes
+from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.protocol import SETTLED_STATUSES
+from taskquorum_server import _native
 
 from . import contract
 from .fake import Api, read_head, serve_api
@@ -52,9 +53,9 @@ class Life:
         agent = {"id": "a", "capabilities": {"nlp": 0.8}, "resources": {"slots": 9}, "labels": {"x": "y"}, "version": "1"}
         self.agent_epoch = (await self.ok("POST", "/agents", agent))["agent_epoch"]
         batch = None
-        while batch is None or not json.loads(batch.agents):
+        while batch is None or not json.loads(batch.objects("agents")):
             batch = await asyncio.to_thread(self.api.native.policy_wait, 5_000)
-        self.term, [self.agent] = batch.term, json.loads(batch.agents)
+        self.term, [self.agent] = batch.term, json.loads(batch.objects("agents"))
 
     async def assign(self, task_id: str) -> dict[str, Any]:
         """Gives a ready task to the agent: what reports on the attempt begin with."""
@@ -77,13 +78,13 @@ async def _life(directory: Path) -> AsyncIterator[Life]:
     native = _native.Node(json.dumps({"node_id": "node-1", "data_dir": str(directory)}).encode())
     loop, leads = asyncio.get_running_loop(), asyncio.Event()
     async with serve_api(native) as api:
-        lead = api.node.on_leading
+        lead = api.node.on_elected
 
         def leading() -> None:
             lead()
             leads.set()
 
-        api.node.on_leading = leading
+        api.node.on_elected = leading
         native.start()
         loop.add_reader(native.notify_fd(), api.node.on_notify)
         try:

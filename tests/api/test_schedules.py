@@ -9,11 +9,12 @@ from uuid import UUID
 import msgspec
 import pytest
 
-from taskquorum.api import calendars, wire
-from taskquorum.api.documents import Schedule
-from taskquorum.api.due import put_back
-from taskquorum.api.firing import LATE_MS, Firing
 from taskquorum.errors import InvalidError
+from taskquorum_server.features.documents.schema import Schedule
+from taskquorum_server.features.schedules import calendars
+from taskquorum_server.features.schedules.due_times import correct_due_times
+from taskquorum_server.features.schedules.runner import LATE_MS, ScheduleRunner
+from taskquorum_server.node.units import wall_us
 
 from .fake import Api
 from .fake_native import FakeNative
@@ -28,7 +29,7 @@ def schedule(**fields: Any) -> Schedule:
 
 def due(expression: str, after: str, count: int, timezone: str = "Europe/Berlin") -> list[str]:
     """The next due times in UTC."""
-    found, at = [], wire.wall_us(datetime.fromisoformat(after))
+    found, at = [], wall_us(datetime.fromisoformat(after))
     for _ in range(count):
         at = calendars.next_due_us(schedule(cron=expression, timezone=timezone), at)
         found.append(datetime.fromtimestamp(at / 1e6, UTC).strftime("%d %H:%M"))
@@ -81,7 +82,7 @@ def told(due_us: int, **fields: Any) -> dict[str, Any]:
 
 async def fired(api: Api, now_us: int = NOW_US, decide: Callable[..., dict[str, Any]] | None = None) -> list[dict[str, Any]]:
     """What one look proposes, until nothing is due any more."""
-    firing = Firing(api.node, asyncio.get_running_loop(), lambda: now_us)
+    firing = ScheduleRunner(api.node, asyncio.get_running_loop(), lambda: now_us)
     api.native.decide = decide or (lambda name, fields: api.native.schedules.clear() or {})  # type: ignore[func-returns-value]
     firing.wake()
     await api.native.until(lambda: len(api.native.looked_us) >= 2 and not api.native.notices)
@@ -98,7 +99,6 @@ async def test_a_due_time_is_proposed_with_its_task_and_the_next_due_time(api: A
     assert task["id"] == calendars.task_id("default", "s", NOW_US)
     assert command == {
         "tenant": "default", "name": "s", "revision": 4, "due_wall_us": NOW_US, "next_wall_us": NOW_US + SECOND_US,
-        "overlap": "skip",
     }  # fmt: skip
 
 
@@ -177,7 +177,7 @@ async def test_a_schedule_whose_template_is_gone_is_told_until_it_is_put_again(a
     api.native.schedules = [told(NOW_US, task={"task_type": "t", "decompose": decompose})]
     api.native.decide = lambda name, fields: api.native.schedules.clear() or {}  # type: ignore[func-returns-value]
     monkeypatch.setattr(api.native, "document", lambda *place: (9, None, 4))
-    firing = Firing(api.node, asyncio.get_running_loop(), lambda: NOW_US, api.app.known)
+    firing = ScheduleRunner(api.node, asyncio.get_running_loop(), lambda: NOW_US, api.services.planning)
     firing.wake()
     await api.native.until(lambda: len(api.native.looked_us) >= 2 and not api.native.notices)
     (failure,) = firing.failures()
@@ -196,10 +196,10 @@ async def test_a_new_leader_knows_which_schedules_submit_nothing(api: Api, monke
     monkeypatch.setattr(
         api.native, "document", lambda kind, tenant, name: (9, msgspec.json.encode({"last_error": errors[name]}), 4)
     )
-    firing = Firing(api.node, asyncio.get_running_loop(), lambda: NOW_US)
-    looked, done = firing._remember, asyncio.Event()
-    monkeypatch.setattr(firing, "_remember", lambda search: (looked(search), done.set()))
-    firing.lead()
+    firing = ScheduleRunner(api.node, asyncio.get_running_loop(), lambda: NOW_US)
+    looked, done = firing._adopt_failures, asyncio.Event()
+    monkeypatch.setattr(firing, "_adopt_failures", lambda search: (looked(search), done.set()))
+    firing.on_elected()
     await done.wait()
     assert firing.failures() == ["s of default: unknown_template: gone"]
     firing.stop()
@@ -227,9 +227,9 @@ class Clocked(FakeNative):
     ],
 )
 def test_due_times_of_a_clock_that_was_ahead_are_put_back(last_at: str | None, skews: Sequence[int], moved: bool) -> None:
-    commands = [msgspec.json.decode(command)["fire_schedule"] for command in put_back(Clocked(last_at, skews), NOW_US)]
-    assert [(one["name"], one["next_wall_us"]) for one in commands] == [("s", NOW_US + SECOND_US)] * moved
-    assert all("submit" not in one for one in commands)
+    commands = correct_due_times(Clocked(last_at, skews), NOW_US)
+    assert [(one.name, one.next_wall_us) for one in commands] == [("s", NOW_US + SECOND_US)] * moved
+    assert all(one.submit is None for one in commands)
 
 
 def test_a_due_time_that_was_fired_a_moment_early_is_not_fired_again() -> None:
@@ -237,4 +237,4 @@ def test_a_due_time_that_was_fired_a_moment_early_is_not_fired_again() -> None:
     native = Clocked("2033-05-18T03:33:20Z", [0, 0])
     daily = told(NOW_US + 86_400 * SECOND_US, every_ms=None, cron="20 33 3 * * *")
     native.schedules = [daily]
-    assert put_back(native, NOW_US - 10_000) == []
+    assert correct_due_times(native, NOW_US - 10_000) == []

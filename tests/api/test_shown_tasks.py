@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from taskquorum.model import READY
+from taskquorum.common.protocol import READY
 
 from .fake import Api
 from .test_submit_files import run

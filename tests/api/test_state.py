@@ -79,10 +79,10 @@ async def test_a_transaction_is_one_command_and_each_operation_has_its_answer(ap
     }
     [(name, fields)] = api.native.proposed
     assert (name, fields["tenant"], fields["idempotency_key"]) == ("txn", "t", "once")
-    assert fields["if"][0] == {"subject": {"key": "a"}, "field": "revision", "op": "eq", "value": 0}
+    assert fields["conditions"][0] == {"subject": {"key": "a"}, "field": "revision", "comparison": "eq", "value": 0}
     assert fields["then"][0] == {"put_key": {"tenant": "t", "key": "a", "value": {"x": 1}, "condition": {"absent": True}}}
     assert fields["then"][2]["submit"]["tenant"] == "t"
-    assert fields["else"] == [{"delete_key": {"tenant": "t", "key": "a", "condition": {"revision": 4}}}]
+    assert fields["otherwise"] == [{"delete_key": {"tenant": "t", "key": "a", "condition": {"revision": 4}}}]
 
 
 async def test_a_refused_operation_is_named(api: Api) -> None:

@@ -44,7 +44,7 @@ async def test_everything_a_task_can_say_reaches_the_command(api: Api) -> None:
     assert task["requirements"]["capabilities"] == {
         "nlp": {"min_bp": 7000},
         "vision": {"min_bp": 2000, "weight_milli": 2000},
-        "code": {"min_bp": 0, "weight_milli": 500},
+        "code": {"weight_milli": 500},
     }
     assert (task["id"], task["dependencies"]) == (ID, [OTHER])
     assert (task["not_before_wall_us"], task["deadline_wall_us"]) == (1893456000000000, 1893456000000001)
@@ -98,7 +98,7 @@ async def test_what_a_task_asks_for_its_start_is_proposed(api: Api) -> None:
     answer = await api.call("POST", "/tasks/distributed", {"task_type": "t", **rules})
     assert answer.status == 202
     [(_, fields)] = api.native.proposed
-    assert {name: fields["tasks"][0][name] for name in rules} == rules
+    assert fields["tasks"][0]["start"] == rules
 
 
 async def test_an_array_where_every_item_failed_is_still_a_202(api: Api) -> None:
@@ -345,17 +345,17 @@ async def test_calls_on_one_task(api: Api) -> None:
     api.native.decide = lambda name, fields: {"status": ASSIGNED, "epoch": 2}
     finished = {"agent_id": "a", "epoch": 2}
     for call, body, command in (
-        ("cancel", None, {"task_id": ID, "kill": False, "grace_ms": 30000}),
+        ("cancel", None, {"task_id": ID, "grace_ms": 30000}),
         ("cancel", {"mode": "kill", "grace_ms": 5}, {"task_id": ID, "kill": True, "grace_ms": 5}),
         ("retry", None, {"task_id": ID}),
         ("reschedule", {"exclude_agents": ["a"], "priority": 0}, {"task_id": ID, "exclude_agents": ["a"], "priority": 0}),
         ("start", finished, {"task_id": ID, "epoch": 2, "agent_id": "a"}),
         ("progress", {**finished, "progress": 0.25, "checkpoint": {"x": 1}},
-         {"task_id": ID, "epoch": 2, "agent_id": "a", "message": "", "progress_bp": 2500, "checkpoint": {"x": 1}}),
+         {"task_id": ID, "epoch": 2, "agent_id": "a", "progress_bp": 2500, "checkpoint": {"x": 1}}),
         ("complete", {**finished, "result": {"y": 2}, "quality": 1},
-         {"task_id": ID, "epoch": 2, "agent_id": "a", "result": {"y": 2}, "cost": {}, "quality_bp": 10000}),
+         {"task_id": ID, "epoch": 2, "agent_id": "a", "result": {"y": 2}, "quality_bp": 10000}),
         ("fail", {**finished, "error": {"code": "c"}},
-         {"task_id": ID, "epoch": 2, "agent_id": "a", "code": "c", "message": "", "retryable": True, "cost": {}}),
+         {"task_id": ID, "epoch": 2, "agent_id": "a", "code": "c", "message": "", "retryable": True}),
     ):  # fmt: skip
         answer = await api.call("POST", f"/tasks/{ID}/{call}", body)
         assert answer.json == {"id": ID, "status": "assigned", "epoch": 2, "revision": 7}, answer

@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from taskquorum.api.templates import Template, instantiate
 from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server.features.documents.templates import Template, instantiate
 
 REPORT = {
     "task_type": "report",

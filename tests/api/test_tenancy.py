@@ -3,7 +3,9 @@
 Tenant `a` asks; `b` has a task, an agent, and whatever a query may name. There is an agent for all tenants too.
 """
 
+import inspect
 import json
+from collections.abc import Callable, Collection
 from typing import Any
 
 import msgspec
@@ -11,9 +13,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskquorum.api.routes import ROUTES
-from taskquorum.api.tenancy import NOBODY, Tenancy
-from taskquorum.model import TENANT_LABEL, uuid_bytes
+from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.protocol import TENANT_LABEL
+from taskquorum_server.auth.tenancy import NO_TASK_ID, Tenancy
+from taskquorum_server.node import commands as cmd
+from taskquorum_server.routes import ROUTES
 
 from .fake import ADMIN_TOKEN, Api, read_head
 from .fake_native import COMPLETED, FakeNative
@@ -43,7 +47,7 @@ def bound(api: Api) -> Api:
 
 async def test_no_path_leads_to_another_tenants_task_or_agent(bound: Api) -> None:
     for route in ROUTES:
-        if not route.subject or route.need.cluster:
+        if not route.subject or route.permission.cluster:
             continue
         for name in (THEIRS,) if route.subject == "task" else ("theirs", "shared"):
             body = {} if route.body is not None else None
@@ -126,7 +130,7 @@ async def test_no_body_leads_to_another_tenant(bound: Api, path: str, body: Any,
 async def test_the_same_bodies_are_taken_from_their_owners(bound: Api) -> None:
     """The refusals above are about the tenant, not about the form. (The fake node's outcomes are not always an answer.)"""
     bound.native.agent_labels |= {name: {TENANT_LABEL: "a"} for name in ("theirs", "shared")}
-    bound.app.tenancy._agents.clear()
+    bound.services.tenancy._agents.clear()
     bound.native.owners[uuid_bytes(THEIRS)] = "a"
     for path, body, _ in REFUSED:
         answer = await bound.call("POST", path, json.loads(json.dumps(body).replace('"b"', '"a"')))
@@ -149,7 +153,7 @@ async def test_each_item_of_an_array_is_judged_alone(bound: Api) -> None:
 async def test_a_condition_finds_another_tenants_task_to_be_none(bound: Api) -> None:
     body = {"if": [{"task": task, "field": "status", "op": "eq", "value": "ready"} for task in (MINE, THEIRS)]}
     assert (await bound.call("POST", "/txn", body)).status == 200
-    assert [condition["subject"]["task"] for condition in bound.native.proposed[0][1]["if"]] == [MINE, NOBODY]
+    assert [condition["subject"]["task"] for condition in bound.native.proposed[0][1]["conditions"]] == [MINE, NO_TASK_ID]
 
 
 async def test_the_operations_of_a_transaction_need_their_own_scopes(api: Api) -> None:
@@ -208,43 +212,53 @@ async def test_a_watch_tells_of_the_tenant_alone(bound: Api) -> None:
 
 # ---- any command -----------------------------------------------------------------------------------
 
-THINGS: dict[str, Any] = {
-    "tenant": {"a": "a", "b": "b"}, "task_id": {"a": MINE, "b": THEIRS}, "agent_id": {"a": "mine", "b": "theirs"},
-}  # fmt: skip
+TASKS, AGENTS = {"a": MINE, "b": THEIRS}, {"a": "mine", "b": "theirs"}
+DATA = msgspec.Raw(json.dumps({"tenant": "b", "task_id": THEIRS}).encode())
+"""A payload says nothing."""
+
+
+def spec(*dependencies: str) -> cmd.TaskSpec:
+    return cmd.TaskSpec("x", "t", DATA, cmd.RetryPolicy(3), dependencies=["x", *dependencies])
+
+
+COMMANDS: dict[str, Callable[..., cmd.Command]] = {
+    "submit": lambda tenant, task: cmd.Submit(tenant, [spec(), spec(TASKS[task])]),
+    "cancel": lambda task: cmd.Cancel(TASKS[task]),
+    "complete": lambda task, agent: cmd.Complete(TASKS[task], 1, AGENTS[agent], DATA),
+    "acquire_lock": lambda tenant, task: cmd.AcquireLock(tenant, "n", cmd.LockOwner(task_id=TASKS[task], epoch=1)),
+    "put_key": lambda tenant: cmd.PutKey(tenant, "k", DATA),
+    "place_bids": lambda agent, task: cmd.PlaceBids(AGENTS[agent], 3, [cmd.Bid(TASKS[task], 1)]),
+    "plan": lambda task, agent, other: cmd.Plan(cmd.Complete(TASKS[task], 1, AGENTS[agent]), [spec(TASKS[other])]),
+    "expand": lambda task, agent: cmd.Expand(TASKS[task], 1, AGENTS[agent], [spec()]),
+}
 
 
 @st.composite
-def commands(draw: st.DrawFn, depth: int = 0) -> tuple[str, dict[str, Any], bool]:
-    """(name, fields, whether it touches `b`): whatever a handler may come to propose, with tenants drawn for each thing."""
-    fields: dict[str, Any] = {"value": {"tenant": "b", "task_id": THEIRS}}  # A payload says nothing.
-    foreign = False
-    for name in draw(st.sets(st.sampled_from(sorted(THINGS)), min_size=1)):
-        whose = draw(st.sampled_from("aab"))
-        fields[name] = THINGS[name][whose]
-        foreign |= whose == "b"
-    for name in draw(st.sets(st.sampled_from(["tasks", "bids", "owner", "complete"]))):
-        whose = draw(st.sampled_from("aab"))
-        one = {"task_id": THINGS["task_id"][whose]}
-        spec = {"id": "x", "dependencies": ["x", one["task_id"]]}
-        fields[name] = {"tasks": [{"id": "y"}, spec], "bids": [one]}.get(name, one)
-        foreign |= whose == "b"
-    if not depth:
-        for side in draw(st.sets(st.sampled_from(["then", "else"]))):
-            inner = draw(st.lists(commands(depth=1), min_size=1, max_size=3))
-            fields[side] = [{name: more} for name, more, _ in inner]
-            foreign |= any(touches for _, _, touches in inner)
-    return draw(st.sampled_from(["submit", "cancel", "txn", "anything"])), fields, foreign
+def commands(draw: st.DrawFn, names: Collection[str] = COMMANDS) -> tuple[cmd.Command, bool]:
+    """A command that a handler may propose, and whether it touches `b`: tenants are drawn for each thing that it names."""
+    make = COMMANDS[draw(st.sampled_from(sorted(names)))]
+    owners = [draw(st.sampled_from("aab")) for _ in inspect.signature(make).parameters]
+    return make(*owners), "b" in owners
 
 
-@given(commands())
-def test_a_command_is_taken_exactly_when_all_it_names_is_the_tenants(drawn: tuple[str, dict[str, Any], bool]) -> None:
+@st.composite
+def transactions(draw: st.DrawFn) -> tuple[cmd.Command, bool]:
+    tenant = draw(st.sampled_from("aab"))
+    operations = st.lists(commands(COMMANDS.keys() & set(cmd.Operation.__struct_fields__)), max_size=3)
+    then, otherwise = draw(operations), draw(operations)
+    sides = ([cmd.Operation.of(command) for command, _ in side] for side in (then, otherwise))
+    return cmd.Txn(tenant, [], *sides), tenant == "b" or any(foreign for _, foreign in then + otherwise)
+
+
+@given(commands() | transactions())
+def test_a_command_is_taken_exactly_when_all_it_names_is_the_tenants(drawn: tuple[cmd.Command, bool]) -> None:
     native = FakeNative()
     populate(native)
-    name, fields, foreign = drawn
-    problem, sure = Tenancy(native).judge("a", msgspec.json.encode({name: fields}))
+    command, foreign = drawn
+    problem, sure = Tenancy(native).authorize("a", command)
     assert sure and (problem is not None) == foreign
 
 
 def test_a_command_that_names_nothing_of_a_tenant_is_not_for_tenants() -> None:
-    problem, _ = Tenancy(FakeNative()).judge("a", b'{"drain_node":{"node_id":"node-1"}}')
+    problem, _ = Tenancy(FakeNative()).authorize("a", cmd.DrainNode("node-1"))
     assert problem is not None and problem.code == "wrong_tenant"

@@ -15,11 +15,11 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from taskquorum.api.tracing import Tracing, provider
-from taskquorum.context import Context
-from taskquorum.lease import Lease
-from taskquorum.model import uuid_bytes
-from taskquorum.spans import delivering, running
+from taskquorum.agent.context import Context
+from taskquorum.agent.tracing import delivering, running
+from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.lease import Lease
+from taskquorum_server.http.tracing import Tracing, provider
 
 from .fake import Api
 
@@ -33,7 +33,7 @@ def spans(api: Api, monkeypatch: pytest.MonkeyPatch) -> InMemorySpanExporter:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
-    api.app.tracing = Tracing(provider)
+    api.services.tracing = Tracing(provider)
     return exporter
 
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from taskquorum.api import pulse
-from taskquorum.api.handlers_ui import FOLDER
-from taskquorum.api.pulse import REVISIONS_LOOKED_AT_MAX, TASKS_TOLD_MAX, percentile
+from taskquorum_server.features.dashboard import feed as dashboard_feed
+from taskquorum_server.features.dashboard.feed import REVISIONS_READ_MAX, TASKS_LISTED_MAX, percentile
+from taskquorum_server.features.dashboard.handlers import FOLDER
 
 from .fake import Api, read_head
 
@@ -63,8 +63,8 @@ def test_the_page_names_all_its_modules_so_that_none_waits_for_another() -> None
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """A look every 20 ms, whatever it takes."""
-    monkeypatch.setattr(pulse, "TURN_S", 0.02)
-    monkeypatch.setattr(pulse, "LOOP_SHARE", 1.0)
+    monkeypatch.setattr(dashboard_feed, "TICK_S", 0.02)
+    monkeypatch.setattr(dashboard_feed, "LOOP_SHARE", 1.0)
 
 
 class Page:
@@ -113,10 +113,10 @@ async def test_a_page_gets_the_whole_picture_and_then_what_changed(api: Api) -> 
 async def test_many_changes_are_one_message_of_bounded_size(api: Api) -> None:
     page, writer = await open_page(api)
     await page.next()
-    tasks = [{"kind": "task", "id": TASK.format(number), "object": {}} for number in range(TASKS_TOLD_MAX + 1)]
+    tasks = [{"kind": "task", "id": TASK.format(number), "object": {}} for number in range(TASKS_LISTED_MAX + 1)]
     api.native.rows = [(10, json.dumps(tasks).encode())]
     assert (await page.next())[1]["changed"] == {"kinds": ["task"], "tasks": None}
-    api.native.rows = [change(revision, revision) for revision in range(11, 11 + REVISIONS_LOOKED_AT_MAX)]
+    api.native.rows = [change(revision, revision) for revision in range(11, 11 + REVISIONS_READ_MAX)]
     assert (await page.next())[1]["changed"] is None
     writer.close()
 
@@ -125,10 +125,10 @@ async def test_who_missed_a_look_is_told_that_anything_may_have_changed(api: Api
     page, writer = await open_page(api)
     for _ in range(3):
         await page.next()
-    looks = api.app.pulse
-    shown = json.loads((looks.since(looks.turn - 2) or b"").partition(b"data: ")[2])
+    looks = api.services.dashboard
+    shown = json.loads((looks.message_since(looks.tick - 2) or b"").partition(b"data: ")[2])
     assert shown["changed"] is None and len(shown["rows"]) == 2
-    assert looks.since(looks.turn) is None
+    assert looks.message_since(looks.tick) is None
     writer.close()
 
 

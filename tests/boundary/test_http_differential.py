@@ -13,7 +13,7 @@ import h11
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from taskquorum._http import Limits, Request, Server
+from taskquorum_server._http import Limits, Request, Server
 
 BODY_MAX = 1 << 16
 TOKEN = st.text("abcXYZ019-_.!", min_size=1, max_size=8)

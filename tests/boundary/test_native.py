@@ -15,12 +15,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
-from taskquorum import _native
-
-COMPLETED = 9
-REFUSED_NOT_FOUND = 1
+from taskquorum_server import _native
+from taskquorum_server._native import Notice, ProposalEnd, Refusal, TaskStatus
+from taskquorum_server.node import commands as cmd
 
 
 class Running:
@@ -30,7 +30,7 @@ class Running:
         self.native = _native.Node(json.dumps({"node_id": "n1", "data_dir": str(data_dir)}).encode())
         self.native.start()
         self.seen: list[tuple[Any, ...]] = []
-        self.until(lambda notice: notice[0] == 7 and notice[3])
+        self.until(lambda notice: notice[0] == Notice.LEADER and notice[3])
 
     def until(self, wanted: Callable[[tuple[Any, ...]], bool], seconds: float = 10) -> tuple[Any, ...]:
         """The first notice that is wanted and was not taken yet; the others stay in `seen`."""
@@ -46,9 +46,9 @@ class Running:
             self.seen += taken
         raise AssertionError(f"no such notice among {self.seen}")
 
-    def propose(self, *commands: dict[str, Any]) -> list[tuple[Any, ...]]:
-        token = self.native.propose(json.dumps(commands).encode(), 5_000)
-        _, _, failure, _, outcomes = self.until(lambda notice: notice[:2] == (0, token))
+    def propose(self, *commands: cmd.Command) -> list[tuple[Any, ...]]:
+        token = self.native.propose(b"[%b]" % b",".join(map(cmd.encode, commands)), 5_000)
+        _, _, failure, _, outcomes = self.until(lambda notice: notice[:2] == (Notice.PROPOSED, token))
         assert failure == 0
         return list(outcomes)
 
@@ -62,14 +62,14 @@ def node(tmp_path: Path) -> Iterator[Running]:
 
 def register(node: Running, agent_id: str = "a") -> int:
     """Registers an agent; returns its agent_epoch."""
-    [outcome] = node.propose({"register_agent": {"agent_id": agent_id, "node_id": "n1", "capabilities": {"nlp": 8_000}}})
+    [outcome] = node.propose(cmd.RegisterAgent(agent_id, "n1", {"nlp": 8_000}))
     return int(outcome[5])
 
 
-def submit(node: Running, **fields: Any) -> uuid.UUID:
+def submit(node: Running, payload: Any = None, **fields: Any) -> uuid.UUID:
     task_id = uuid.uuid4()
-    task = {"id": str(task_id), "task_type": "t", "payload": {}, **fields}
-    [outcome] = node.propose({"submit": {"tenant": "default", "body_hash": "00" * 16, "tasks": [task]}})
+    task = cmd.TaskSpec(str(task_id), "t", msgspec.Raw(json.dumps(payload)), cmd.RetryPolicy(3), **fields)
+    [outcome] = node.propose(cmd.Submit("default", [task], body_hash="00" * 16))
     assert outcome[0] == 0 and outcome[6] == [task_id.bytes]
     return task_id
 
@@ -77,8 +77,8 @@ def submit(node: Running, **fields: Any) -> uuid.UUID:
 def assign(node: Running, task_id: uuid.UUID) -> _native.PolicyBatch:
     """Plays the policy for one task; the batch that it decided on."""
     batch = node.native.policy_wait(5_000)
-    assert batch is not None and batch.leader and len(batch) == len(batch.op) > 0
-    [agent] = json.loads(batch.agents)
+    assert batch is not None and batch.leader and len(batch) == len(batch.column("op")[1]) > 0
+    [agent] = json.loads(batch.objects("agents"))
     columns = struct.pack("<I", 0), struct.pack("<I", agent["agent"]), struct.pack("<Q", agent["agent_epoch"])
     node.native.policy_assign(batch.term, task_id.bytes, *columns, struct.pack("<6h", 1, 2, 3, 4, 5, -6))
     return batch
@@ -87,15 +87,15 @@ def assign(node: Running, task_id: uuid.UUID) -> _native.PolicyBatch:
 def test_the_policy_is_told_limits_and_takes_an_attempt_back(node: Running) -> None:
     register(node)
     node.native.watch_agent("a", True)
-    task_id = submit(node, preemptible=True, concurrency={"key": "k", "max": 2}, gang={"id": "g", "size": 1})
+    task_id = submit(node, preemptible=True, start=cmd.StartRules(cmd.Concurrency("k", 2), gang=cmd.Gang("g", 1)))
     batch = assign(node, task_id)
-    assert json.loads(batch.limits) == [{"limit": 1, "key": 1, "max": 2, "rate": 0, "per_minute": 0}]
-    assert json.loads(batch.gangs) == [{"gang": 1, "size": 1}]
-    assert (batch.limit, batch.gang, batch.flags) == (struct.pack("<I", 1), struct.pack("<I", 1), b"\x01")
-    node.until(lambda notice: notice[0] == 4)
+    assert json.loads(batch.objects("limits")) == [{"limit": 1, "key": 1, "max": 2, "rate": 0, "per_minute": 0}]
+    assert json.loads(batch.objects("gangs")) == [{"gang": 1, "size": 1}]
+    assert [batch.column(name) for name in ("limit", "gang", "flags")] == [("<u4", b"\1\0\0\0")] * 2 + [("<u1", b"\1")]
+    node.until(lambda notice: notice[0] == Notice.AGENT)
     epoch, agent = struct.pack("<I", 1), struct.pack("<I", 0)
     node.native.policy_revoke(batch.term, task_id.bytes, epoch, agent, b"\x00")
-    node.until(lambda notice: notice[0] == 4)
+    node.until(lambda notice: notice[0] == Notice.AGENT)
     _, assignments, commands = node.native.assignments("a", json.dumps([[str(task_id), 1]]).encode(), 10)
     assert json.loads(assignments) == []
     assert json.loads(commands) == [{"kind": "revoke", "task_id": str(task_id), "epoch": 1, "reason": "preempted"}]
@@ -109,21 +109,21 @@ def test_a_clone_gets_the_payload_of_its_task(node: Running) -> None:
     node.native.watch_agent("a", True)
     node.native.watch_agent("b", True)
     batch = assign(node, task_id)
-    node.until(lambda notice: notice == (4, "a", False, task_id.bytes))
-    node.propose({"start": {"task_id": str(task_id), "epoch": 1, "agent_id": "a"}})
+    node.until(lambda notice: notice == (Notice.AGENT, "a", False, task_id.bytes))
+    node.propose(cmd.Start(str(task_id), 1, "a"))
     agent_epoch = register(node, "b")
     second = node.native.policy_wait(5_000)
-    while not (second and json.loads(second.agents)):
+    while not (second and json.loads(second.objects("agents"))):
         second = node.native.policy_wait(5_000)
-    [agent] = json.loads(second.agents)
+    [agent] = json.loads(second.objects("agents"))
     columns = struct.pack("<I", 1), struct.pack("<I", agent["agent"]), struct.pack("<Q", agent_epoch)
     node.native.policy_clone(batch.term, task_id.bytes, *columns, bytes(12))
-    node.until(lambda notice: notice[:2] == (4, "b") and notice[3])
+    node.until(lambda notice: notice[:2] == (Notice.AGENT, "b") and notice[3])
     _, assignments, _ = node.native.assignments("b", b"[]", 10)
     [clone] = json.loads(assignments)
     assert clone["task_id"] != str(task_id) and clone["task_data"] == {"n": 1}
-    node.propose({"complete": {"task_id": clone["task_id"], "epoch": 1, "agent_id": "b", "result": 2}})
-    assert node.native.task_result(task_id.bytes)[1:] == (COMPLETED, b"2")
+    node.propose(cmd.Complete(clone["task_id"], 1, "b", msgspec.Raw(b"2")))
+    assert node.native.task_result(task_id.bytes)[1:] == (TaskStatus.COMPLETED, b"2")
 
 
 def test_a_stream_tells_what_notices_name(node: Running) -> None:
@@ -133,7 +133,7 @@ def test_a_stream_tells_what_notices_name(node: Running) -> None:
     node.native.watch_agent("a", True)
     task_id = submit(node, payload={"n": 1})
     assign(node, task_id)
-    _, _, *news = node.until(lambda notice: notice[0] == 4)
+    _, _, *news = node.until(lambda notice: notice[0] == Notice.AGENT)
     stream.note(*news)
     lines, *rest = stream.read(1 << 20)
     assert (json.loads(lines)["assign"]["task_id"], rest) == (str(task_id), [False, [], ""])
@@ -141,7 +141,7 @@ def test_a_stream_tells_what_notices_name(node: Running) -> None:
     assert stream.read(1 << 20)[0] == b""
     register(node)
     assert stream.read(1 << 20)[3] == ""
-    stream.note(*node.until(lambda notice: notice[0] == 4)[2:])
+    stream.note(*node.until(lambda notice: notice[0] == Notice.AGENT)[2:])
     assert stream.read(1 << 20)[3] == "stale_agent"
     with pytest.raises(ValueError, match="16"):
         stream.note(False, b"x")
@@ -161,16 +161,15 @@ def test_a_task_is_submitted_assigned_and_completed(node: Running) -> None:
     task_id = submit(node, payload={"n": 1})
     node.native.watch_task(task_id.bytes, True)
     assign(node, task_id)
-    assert node.until(lambda notice: notice[0] == 4) == (4, "a", False, task_id.bytes)
+    assert node.until(lambda notice: notice[0] == Notice.AGENT) == (Notice.AGENT, "a", False, task_id.bytes)
     _, assignments, commands = node.native.assignments("a", b"[]", 10)
     [assignment] = json.loads(assignments)
     assert (assignment["task_id"], assignment["epoch"], assignment["task_data"]) == (str(task_id), 1, {"n": 1})
     assert json.loads(commands) == []
-    done = {"task_id": str(task_id), "epoch": 1, "agent_id": "a", "result": {"ok": True}}
-    [outcome] = node.propose({"complete": done})
-    assert outcome[2] == COMPLETED
-    node.until(lambda notice: notice == (3, task_id.bytes, COMPLETED))
-    assert node.native.task_result(task_id.bytes)[1:] == (COMPLETED, b'{"ok": true}')
+    [outcome] = node.propose(cmd.Complete(str(task_id), 1, "a", msgspec.Raw(b'{"ok": true}')))
+    assert outcome[2] == TaskStatus.COMPLETED
+    node.until(lambda notice: notice == (Notice.TASK, task_id.bytes, TaskStatus.COMPLETED))
+    assert node.native.task_result(task_id.bytes)[1:] == (TaskStatus.COMPLETED, b'{"ok": true}')
 
 
 def test_many_tasks_are_passed_over_and_read_together(node: Running) -> None:
@@ -179,14 +178,14 @@ def test_many_tasks_are_passed_over_and_read_together(node: Running) -> None:
     done = submit(node)
     node.native.watch_agent("a", True)
     assign(node, done)
-    node.until(lambda notice: notice[0] == 4)
-    node.propose({"complete": {"task_id": str(done), "epoch": 1, "agent_id": "a", "result": [1]}})
+    node.until(lambda notice: notice[0] == Notice.AGENT)
+    node.propose(cmd.Complete(str(done), 1, "a", msgspec.Raw(b"[1]")))
     unknown, ready = uuid.uuid4().bytes, submit(node).bytes
-    assert node.native.unsettled(done.bytes + ready + unknown) == (2, b"\0")
-    assert node.native.unsettled(done.bytes + unknown) == (0, b"\1\0")
+    assert node.native.unsettled(done.bytes + ready + unknown) == (Notice.BEATEN, b"\0")
+    assert node.native.unsettled(done.bytes + unknown) == (Notice.PROPOSED, b"\1\0")
     for passed in (b"", b"\1"):
         _, count, items = node.native.completed(done.bytes + ready, passed, 1 << 20)
-        assert (count, json.loads(items)) == (1, {"id": str(done), "status": "completed", "result": [1]})
+        assert (count, json.loads(items)) == (Notice.READABLE, {"id": str(done), "status": "completed", "result": [1]})
     with pytest.raises(ValueError, match="16 bytes"):
         node.native.unsettled(b"short")
 
@@ -196,20 +195,19 @@ def test_a_user_s_json_crosses_byte_for_byte(node: Running) -> None:
     payload = b'{"kept" : [1.50, 1e400, "\\ud83d\\ude00"],  "deep":' + b"[" * 500 + b"]" * 500 + b"}"
     command = b'[{"submit":{"tenant":"default","tasks":[{"id":"%s","task_type":"t","payload":%s}]}}]'
     token = node.native.propose(command % (str(task_id).encode(), payload), 5_000)
-    node.until(lambda notice: notice[:3] == (0, token, 0))
+    node.until(lambda notice: notice[:3] == (Notice.PROPOSED, token, 0))
     _, task = node.native.task(task_id.bytes, False, False)
     assert task is not None and b'"task_data":' + payload + b"," in task
     _, _, rows = node.native.raft_log(1, 100)
     assert any(payload in row for row in rows)
 
 
-def test_the_documented_form_of_every_command_is_read(node: Running) -> None:
-    """The example in `wire.rs` is what callers copy: each command of it has an outcome, refused or not."""
-    source = (Path(__file__).resolve().parents[2] / "rust/native/src/wire.rs").read_text()
-    example = source.split("//! ```json\n")[1].split("//! ```")[0].replace("//! ", "").replace('"…"', f'"{uuid.uuid4()}"')
-    commands = json.loads(example)
-    assert len({name for command in commands for name in command}) == 43
-    assert len(node.propose(*commands)) == len(commands)
+def test_every_command_with_every_field_has_an_outcome(node: Running) -> None:
+    """Refused or not: the commands of `tests/test_commands.py`."""
+    commands = (Path(__file__).resolve().parents[2] / "rust/codec/testdata/commands.json").read_bytes()
+    token = node.native.propose(commands, 5_000)
+    _, _, end, _, outcomes = node.until(lambda notice: notice[:2] == (Notice.PROPOSED, token))
+    assert end == ProposalEnd.APPLIED and len(outcomes) == len(json.loads(commands))
 
 
 @pytest.mark.parametrize(
@@ -230,8 +228,8 @@ def test_what_is_no_array_of_commands_is_a_value_error(node: Running, commands: 
 
 
 def test_a_refusal_says_why(node: Running) -> None:
-    [outcome] = node.propose({"cancel": {"task_id": str(uuid.uuid4())}})
-    assert outcome[0] == REFUSED_NOT_FOUND and outcome[10]
+    [outcome] = node.propose(cmd.Cancel(str(uuid.uuid4())))
+    assert outcome[0] == Refusal.NOT_FOUND and outcome[10]
 
 
 def test_reads_of_what_is_unknown_have_no_answer(node: Running) -> None:
@@ -243,7 +241,7 @@ def test_reads_of_what_is_unknown_have_no_answer(node: Running) -> None:
     assert native.task_result(nobody)[1:] == (-1, None)
     assert native.task_status(nobody)[1] == -1
     assert native.agent("nobody")[1] is None
-    assert native.agent_epoch("nobody")[1:] == (0, -1)
+    assert native.agent_epoch("nobody")[1:] == (Notice.PROPOSED, -1)
     assert native.key("default", "k")[1:] == (None, 0)
     with pytest.raises(ValueError):
         native.task(b"short", False, False)
@@ -253,9 +251,9 @@ def test_reads_of_what_is_unknown_have_no_answer(node: Running) -> None:
 
 def test_a_key_and_its_events(node: Running) -> None:
     node.native.watch_events(True)
-    [outcome] = node.propose({"put_key": {"tenant": "default", "key": "k", "value": [1]}})
+    [outcome] = node.propose(cmd.PutKey("default", "k", msgspec.Raw(b"[1]")))
     revision = outcome[11]
-    node.until(lambda notice: notice[0] == 5 and notice[1] >= revision)
+    node.until(lambda notice: notice[0] == Notice.EVENTS and notice[1] >= revision)
     _, key, key_revision = node.native.key("default", "k")
     assert key is not None and json.loads(key)["value"] == [1] and key_revision == revision
     newest, oldest, rows = node.native.events(revision, 10)
@@ -265,14 +263,14 @@ def test_a_key_and_its_events(node: Running) -> None:
 def test_reads_beats_and_snapshots_complete(node: Running) -> None:
     agent_epoch = register(node)
     token = node.native.read_index(5_000)
-    assert node.until(lambda notice: notice[:2] == (1, token)) == (1, token, True)
+    assert node.until(lambda notice: notice[:2] == (Notice.READABLE, token)) == (Notice.READABLE, token, True)
     token = node.native.beat([("a", agent_epoch, (1, 2, 3)), ("a", agent_epoch + 1, None), ("nobody", 1, None)], 5_000)
-    beats = [node.until(lambda notice, at=at: notice[:2] == (2, token + at)) for at in range(3)]  # type: ignore[misc]
+    beats = [node.until(lambda notice, at=at: notice[:2] == (Notice.BEATEN, token + at)) for at in range(3)]  # type: ignore[misc]
     assert beats[0][2] > 0 and not beats[0][4]
     assert beats[1][2] == 0 and beats[1][4]
     assert beats[2][2] == 0 and beats[2][5]
-    token = node.native.snapshot(5_000)
-    assert node.until(lambda notice: notice[:2] == (6, token))[2]
+    token = node.native.snapshot()
+    assert node.until(lambda notice: notice[:2] == (Notice.DONE, token))[2]
 
 
 def test_a_page_of_tasks_leads_to_the_next(node: Running) -> None:

@@ -4,7 +4,7 @@ import re
 import tomllib
 from pathlib import Path
 
-import taskquorum._native as native
+import taskquorum_server._native as native
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = re.findall(r'^    mutant\("([a-z-]+)"', (ROOT / "rust/mutant/src/list.rs").read_text(), re.MULTILINE)

@@ -11,9 +11,8 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from bench.cluster import Cluster
-
 from taskquorum import Agent
+from testkit.cluster import Cluster
 
 
 @pytest.fixture(scope="module")

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
 from taskquorum import Agent, Client, Task
-from taskquorum.certs import init
+from taskquorum.common.tls import trusting
 from taskquorum.errors import ForbiddenError, NotFoundError, UnauthorizedError
-from taskquorum.tls import trusting
+from taskquorum_server.tools.certificates import init
+from testkit.cluster import Cluster, Node, until
 
 ADMIN = "0123456789abcdef" * 4
 

@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node
+
+from testkit.cluster import Cluster, Node
 from trust.raw_agent import RawAgent
 
 pytestmark = pytest.mark.cluster

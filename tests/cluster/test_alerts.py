@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from bench.cluster import Cluster, Node, until
-from bench.proxy import DelayProxy
 
 from taskquorum import Agent, Client, Task
-from taskquorum.alerts import NAMES, NODE_TWIN
-from taskquorum.webhook import signature
+from taskquorum_server.alerts.rules import NAMES, NODE_TWIN
+from taskquorum_server.alerts.webhook import signature
+from testkit.cluster import Cluster, Node, until
+from testkit.proxy import DelayProxy
 
 pytestmark = pytest.mark.cluster
 
@@ -98,10 +98,8 @@ def watched() -> Iterator[Watched]:
     hook, links = ThreadingHTTPServer(("127.0.0.1", 0), Hook), DelayProxy(0)
     threading.Thread(target=hook.serve_forever, daemon=True).start()
     cluster = Cluster(3, raft_address=lambda name, port: f"127.0.0.1:{links.front(port)}")
-    settings = cluster.directory / "node.toml"
-    settings.write_text(SETTINGS.format(port=hook.server_port))
+    cluster.configure(SETTINGS.format(port=hook.server_port))
     for node in cluster.nodes.values():
-        node.command += ["--config", str(settings)]
         node.environment["TASKQUORUM_ALERT_SECRET"] = SECRET
     try:
         with cluster:

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
-from taskquorum.process import child_environment
+from taskquorum.common.process import child_environment
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 

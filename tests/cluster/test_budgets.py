@@ -6,9 +6,9 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, until
 
 from taskquorum import Agent, Client, Context, ProblemError, Task, TaskFailed
+from testkit.cluster import Cluster, until
 
 pytestmark = pytest.mark.cluster
 

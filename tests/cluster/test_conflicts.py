@@ -10,10 +10,10 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 import pytest
-from bench.cluster import Cluster
 
 from taskquorum import Agent, Client, Context, Task
 from taskquorum.errors import ConflictError
+from testkit.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 

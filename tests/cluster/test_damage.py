@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
-from taskquorum.process import free_ports
+from testkit.cluster import Cluster, Node, until
+from testkit.ports import free_ports
 
 KEYS = 30
 

@@ -1,6 +1,7 @@
 """The commands of the documentation, page by page, against real nodes.
 
-Elsewhere run: deploy.md (tests/docker), mirror.md (tests/mirror has its options and a database), and what only calls `make`.
+Elsewhere run: what deploy.md does with containers (tests/docker), mirror.md (tests/mirror has its options and a database), and
+what only calls `make`.
 """
 
 import json
@@ -9,18 +10,27 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
-from bench.cluster import Cluster, until
 
-from taskquorum.process import free_ports
+import taskquorum
+from taskquorum import Agent, Client, Task
+from testkit.cluster import Cluster, until
+from testkit.ports import free_ports
+from testkit.process import Process
 
 pytestmark = pytest.mark.cluster
 
+Serving = Callable[[Agent], AbstractContextManager[None]]
+
 DOCS = Path(__file__).parents[2] / "docs"
-ELSEWHERE = {"deploy.md", "mirror.md", "failpoints.md", "trust-mutants.md"}
+ELSEWHERE = {"deploy.md", "mirror.md", "failpoints.md", "mutants.md"}
 WORKFLOW = {
     "name": "small",
     "workflow": {
@@ -31,12 +41,21 @@ WORKFLOW = {
 }  # fmt: skip
 
 
-def run_page(name: str, cluster: Cluster, folder: Path, instead: Mapping[str, str] | None = None) -> str:
-    """Runs the shell blocks of a page as one script, with some texts replaced; what it printed.
+def run_python(name: str, **names: Any) -> dict[str, Any]:
+    """Runs the Python blocks of a page as one program that has `taskquorum` imported and knows `names`; all names it has then."""
+    program = "\n".join(re.findall(r"^```python\n(.*?)^```", (DOCS / name).read_text(), re.M | re.S))
+    known = {public: getattr(taskquorum, public) for public in taskquorum.__all__} | names
+    exec(compile(program, name, "exec"), known)
+    return known
+
+
+def run_page(name: str, cluster: Cluster, folder: Path, instead: Mapping[str, str] | None = None, before: str = "") -> str:
+    """Runs the shell blocks of a page, those `before` a heading, as one script with some texts replaced; what it printed.
 
     A node that the page starts is waited for until it is ready, and ends with the script. What a page installs is there.
     """
     text = (DOCS / name).read_text()
+    text = text[: text.index(before)] if before else text
     commands = "\n".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)).replace("\\\n", " ")
     for old, new in (instead or {}).items():
         assert old in commands, old
@@ -50,7 +69,7 @@ def run_page(name: str, cluster: Cluster, folder: Path, instead: Mapping[str, st
     environment = {
         **os.environ,
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
-        "TASKQUORUM_SERVER": ",".join(node.url for node in cluster.nodes.values()),
+        "TASKQUORUM_SERVER": cluster.servers,
         "TASKQUORUM_HTTP": f"127.0.0.1:{http}",
         "TASKQUORUM_RAFT": f"127.0.0.1:{raft}",
     }
@@ -64,12 +83,10 @@ def run_page(name: str, cluster: Cluster, folder: Path, instead: Mapping[str, st
 @pytest.fixture(scope="module", autouse=True)
 def agent(shared: Cluster) -> Iterator[None]:
     """One of those that `taskquorum dev` starts."""
-    servers = ",".join(node.url for node in shared.nodes.values())
     command = [sys.executable, "-m", "taskquorum", "agent", "taskquorum.demo.basic:agent", "--id", "agent-1", "--slots", "8"]
-    with subprocess.Popen([*command, "--server", servers]) as process:
+    with Process([*command, "--server", shared.servers]):
         until(lambda: shared.leader().call("GET", "/agents/agent-1").status == 200, "the agent is registered")
         yield
-        process.terminate()
 
 
 def test_every_page_with_commands_is_run() -> None:
@@ -89,12 +106,89 @@ def test_graphs(shared: Cluster, tmp_path: Path) -> None:
     run_page("graphs.md", shared, tmp_path)
 
 
-def test_state(shared: Cluster, tmp_path: Path) -> None:
+def test_task_that_adds_tasks(shared: Cluster, serving: Serving) -> None:
+    agent = Agent(shared.follower().url)
+
+    async def find_pages(url: str) -> list[dict[str, str]]:
+        return [{"path": f"{url}/{name}"} for name in ("a", "b")]
+
+    run_python("graphs.md", agent=agent, find_pages=find_pages)
+    agent.task("read")(lambda ctx, page: page["path"])
+    with serving(agent), Client(shared.follower().url) as client:
+        result = client.submit(Task("crawl", {"url": "x"}), wait=True, timeout_s=60).result
+        assert result == {"x/a": "x/a", "x/b": "x/b"}
+
+
+def test_keys(shared: Cluster, tmp_path: Path) -> None:
+    assert "workers/w1 up" in run_page("keys.md", shared, tmp_path)
+
+
+def test_transactions(shared: Cluster, tmp_path: Path) -> None:
+    assert '"succeeded":true' in run_page("transactions.md", shared, tmp_path).replace(" ", "")
+    with Client(shared.follower().url) as client:
+        names = run_python("transactions.md", client=client)
+        assert client.kv_get("stock").value == 39
+    assert shared.leader().call("GET", f"/tasks/distributed/{names['task_id']}").body["task_type"] == "ship"
+
+
+def test_locks(shared: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "report.sh").write_text("#!/bin/sh\necho done > report\n")
     (tmp_path / "report.sh").chmod(0o755)
-    run_page("state.md", shared, tmp_path)
+    run_page("locks.md", shared, tmp_path)
     assert (tmp_path / "report").exists()
-    assert shared.leader().call("GET", "/budgets/survey").body["parent"] == "research"
+    monkeypatch.chdir(tmp_path)
+    printed: list[bool] = []
+    names = run_python("locks.md", server=shared.follower().url, print_page=lambda: printed.append(True))
+    assert printed and names["fence"].highest == names["lock"].token
+
+
+def test_conflicts(shared: Cluster, tmp_path: Path) -> None:
+    assert "doc:42" in run_page("conflicts.md", shared, tmp_path)
+    assert shared.leader().call("GET", "/settings").body["conflicts"]["task_types"] == {"deploy": "reject"}
+
+
+def test_budgets(shared: Cluster, tmp_path: Path, serving: Serving) -> None:
+    run_page("budgets.md", shared, tmp_path)
+    url = shared.follower().url
+
+    async def ask_model(quota: str, question: str) -> SimpleNamespace:
+        return SimpleNamespace(tokens=1200, price=500, text=f"{quota}: {question}")
+
+    agent = Agent(url)
+    with Client(url) as client:
+        names = run_python("budgets.md", client=client, agent=agent, ask_model=ask_model)
+        with serving(agent):
+            assert client.wait(names["task"].id, timeout_s=60).result == "openai: Why?"
+    spent = {name: shared.leader().call("GET", f"/budgets/{name}").body for name in ("survey", "research")}
+    assert spent["survey"]["parent"] == "research"
+
+
+def test_people(shared: Cluster, tmp_path: Path, serving: Serving) -> None:
+    node, paid = shared.follower(), []
+
+    async def transfer(invoice: dict[str, int], fence: int) -> None:
+        paid.append(invoice["amount"])
+
+    agent = Agent(node.url)
+    run_python("people.md", agent=agent, transfer=transfer)
+    with serving(agent), Client(node.url) as client:
+        task = client.submit(Task("pay", {"amount": 120}))
+        until(lambda: client.get(task.id).status == "input_required", "the task asks")
+        assert task.id[:8] in run_page("people.md", shared, tmp_path, {"input ID": f"input {task.id}"})
+        assert client.wait(task.id, timeout_s=60).result is True
+    assert paid == [120]
+
+
+def test_negotiation(shared: Cluster, serving: Serving) -> None:
+    url = shared.follower().url
+    agent = Agent(url, id="translator")
+    agent.task("translate")(lambda ctx, data: data["language"])
+    with serving(agent), Client(url) as client:
+        until(lambda: shared.leader().call("GET", "/agents/translator").status == 200, "the agent is registered")
+        soon = datetime.now(UTC) + timedelta(minutes=5)
+        names = run_python("negotiation.md", client=client, agent=agent, soon=soon)
+        assert client.wait(names["task"].id, timeout_s=60).result == "fr"
+        assert client.negotiation(names["task"].id)["bids"][0]["cost"] == 9
 
 
 def test_scheduling(shared: Cluster, tmp_path: Path) -> None:
@@ -110,6 +204,44 @@ def test_backup(shared: Cluster, tmp_path: Path) -> None:
     instead = {"http://127.0.0.1:8080": shared.follower().url, "/data/node-1": str(tmp_path / "node-1")}
     run_page("backup.md", shared, tmp_path, instead)
     assert (tmp_path / "node-1").is_dir()
+
+
+def test_troubleshooting(shared: Cluster, tmp_path: Path) -> None:
+    """The data directory is that of a release's golden files."""
+    shutil.unpack_archive(Path(__file__).parents[1] / "golden" / "v0.1.0" / "clean.tar.gz", tmp_path, filter="data")
+    subprocess.run([sys.executable, "-m", "taskquorum", "certs", "init", tmp_path / "certs", "--node", "node-1"], check=True)
+    instead = {"transfer node-2": f"transfer {shared.follower().name}", "/var/lib/taskquorum": str(tmp_path / "node-1")}
+    assert "log.last_index" in run_page("troubleshooting.md", shared, tmp_path, instead)
+
+
+def test_deploy(tmp_path: Path) -> None:
+    """Three nodes with the page's settings, on this machine; each starts when the page has made its certificate."""
+    block = (DOCS / "deploy.md").read_text().partition("```ini\n")[2].partition("```")[0]
+    settings = dict(line.split("=", 1) for line in block.splitlines())
+    cluster = Cluster(3)
+    for name, node in cluster.nodes.items():
+        own = {
+            "TASKQUORUM_NODE_ID": name,
+            "TASKQUORUM_DATA_DIR": str(cluster.data[name]),
+            "TASKQUORUM_CLUSTER": ",".join(f"{peer}={address}" for peer, address in cluster.raft.items()),
+            "TASKQUORUM_HTTP": f"127.0.0.1:{node.http_port}",
+            "TASKQUORUM_RAFT": cluster.raft[name],
+        }
+        files = {"/etc/taskquorum/admin-token": str(tmp_path / "admin-token"), "/etc/taskquorum": str(tmp_path / "certs")}
+        for key, value in settings.items():
+            for old, new in files.items():
+                value = value.replace(old, new)
+            node.environment[key] = own.get(key, value.replace("node-1", name))
+        last = tmp_path / "certs" / "node-3.pem"
+        serve = f"until test -s {last}; do sleep 0.1; done; exec {sys.executable} -m taskquorum serve"
+        node.command = ["bash", "-c", serve]
+        node.start()
+    try:
+        port = cluster.nodes["node-1"].http_port
+        printed = run_page("deploy.md", cluster, tmp_path, {"tasks.example.org:8080": f"localhost:{port}"}, "\n## Docker\n")
+    finally:
+        cluster.stop()
+    assert "tokens" in printed and printed.splitlines()[-1].startswith("tq_")
 
 
 def test_alerts(shared: Cluster, tmp_path: Path) -> None:
@@ -132,6 +264,10 @@ def test_access(shared: Cluster, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     instead = {"tasks.example.org": "localhost", "8080": str(port), "3f9c0a1b2c4d": newest}
     assert "research" in run_page("access.md", shared, tmp_path, instead)
+
+
+def test_testing(shared: Cluster) -> None:
+    assert "leader_kill: 1 runs, 0 violations" in run_page("testing.md", shared, DOCS.parent)
 
 
 def test_operations(shared: Cluster, tmp_path: Path) -> None:

@@ -4,7 +4,8 @@ import socket
 import uuid
 
 import pytest
-from bench.cluster import Cluster, Node, until
+
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster
+
+from testkit.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 
@@ -30,7 +31,7 @@ def printed(example: "subprocess.Popen[str]") -> str:
 
 def told(cluster: Cluster, name: str) -> Any:
     """What an example prints as JSON."""
-    return json.loads(printed(start(name, ",".join(node.url for node in cluster.nodes.values()))))
+    return json.loads(printed(start(name, cluster.servers)))
 
 
 def test_a_singleton_job_runs_once_at_a_time(shared: Cluster, tmp_path: Path) -> None:

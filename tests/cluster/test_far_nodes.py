@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 
 import pytest
-from bench.cluster import Cluster
-from bench.proxy import DelayProxy
 
 from taskquorum import Agent, Client, Context, Task
+from testkit.cluster import Cluster
+from testkit.proxy import DelayProxy
 
 pytestmark = pytest.mark.cluster
 

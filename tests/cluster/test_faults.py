@@ -4,18 +4,15 @@ The bounds are those of the issue with room for a loaded machine; what was measu
 """
 
 import random
-import subprocess
 import sys
 import threading
 import time
 import uuid
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
-from taskquorum.process import child_environment
+from testkit.cluster import Cluster, Node, until
+from testkit.process import Process
 
 pytestmark = pytest.mark.cluster
 
@@ -149,19 +146,11 @@ def test_a_wiped_node_waits_and_says_so(cluster: Cluster) -> None:
     until(lambda: f"{node.name} is not ready: cluster" in node.log_tail(), "the process says what it waits for")
 
 
-@contextmanager
-def agent_process(cluster: Cluster, name: str) -> Iterator[subprocess.Popen[bytes]]:
+def agent_process(cluster: Cluster, name: str) -> Process:
     """A real agent process that serves the types of `taskquorum.demo.basic`."""
-    servers = ",".join(node.url for node in cluster.nodes.values())
     command = [sys.executable, "-m", "taskquorum", "agent", "taskquorum.demo.basic:agent"]
-    command += ["--id", name, "--slots", "1", "--capability", "basic=1", "--server", servers]
-    with (cluster.directory / f"{name}.log").open("ab") as log:
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=child_environment())
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait(10)
+    command += ["--id", name, "--slots", "1", "--capability", "basic=1", "--server", cluster.servers]
+    return Process(command, cluster.directory / f"{name}.log")
 
 
 def test_a_killed_agents_task_runs_elsewhere(cluster: Cluster) -> None:

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node, until
+
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node, until
+
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 

@@ -9,10 +9,15 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from bench.cluster import Answer, Cluster, Node, until
 
 from taskquorum import Agent, AsyncClient, Client, Context, Task
 from taskquorum.errors import ConflictError
+from testkit.cluster import (
+    Answer,
+    Cluster,
+    Node,
+    until,
+)
 
 pytestmark = pytest.mark.cluster
 
@@ -130,7 +135,7 @@ async def test_a_cancelled_wait_leaves_no_lock_behind(shared: Cluster) -> None:
 
 
 def test_a_command_runs_one_at_a_time(shared: Cluster) -> None:
-    servers = ",".join(node.url for node in shared.nodes.values())
+    servers = shared.servers
     command = [sys.executable, "-m", "taskquorum", "lock", "run", "nightly", "--server", servers, "--"]
     script = "import os, sys; sys.exit(3 if int(os.environ['TASKQUORUM_LOCK_TOKEN']) > 0 else 0)"
     ended = subprocess.run([*command, sys.executable, "-c", script], env=os.environ, capture_output=True, timeout=60, check=False)

@@ -10,10 +10,10 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from bench.cluster import Cluster, Node, until
-from trust.verify import Load, verify
 
-from taskquorum.process import child_environment
+from taskquorum.common.process import child_environment
+from testkit.cluster import Cluster, Node, until
+from trust.verify import Load, verify
 
 pytestmark = pytest.mark.cluster
 REMOVED_CODE = 3
@@ -28,7 +28,7 @@ def grown() -> Iterator[Cluster]:
 
 def command(cluster: Cluster, *arguments: str, code: int = 0) -> dict[str, object]:
     """`taskquorum cluster ARGUMENTS --json` against all nodes; its answer, or the error's text under `error`."""
-    servers = ",".join(node.url for node in cluster.nodes.values())
+    servers = cluster.servers
     line = [sys.executable, "-m", "taskquorum", "cluster", *arguments, "--json", "--server", servers]
     done = subprocess.run(line, capture_output=True, text=True, timeout=180, env=child_environment(), check=False)
     assert done.returncode == code, done.stderr
@@ -130,12 +130,9 @@ def test_the_leader_is_removed_and_what_would_lose_the_quorum_is_not(grown: Clus
 @pytest.mark.timeout(300)
 def test_a_spare_takes_the_place_of_a_voter_that_was_killed() -> None:
     cluster = Cluster(3)
-    config = cluster.directory / "settings.toml"
-    config.write_text("[node]\nreplace_dead_ms = 4000\n")
-    for node in cluster.nodes.values():
-        node.command += ["--config", str(config)]
+    cluster.configure("[node]\nreplace_dead_ms = 4000\n")
     with cluster:
-        spare = cluster.join("node-4", "--config", str(config))
+        spare = cluster.join("node-4")
         assert command(cluster, "add", "node-4", "--address", cluster.raft["node-4"], "--role", "learner")["done"] is True
         cluster.wait_ready(spare)
         leader = cluster.leader()

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from bench.cluster import Cluster, Node, until
+
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 

@@ -11,8 +11,9 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node, until
+
 from bench.observers import observer_node
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 

@@ -3,10 +3,11 @@
 from datetime import datetime
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
-from taskquorum.api import calendars, wire
-from taskquorum.scheduling.constants import WEIGHTS
+from taskquorum_server.features.schedules import calendars
+from taskquorum_server.node.units import wall_us
+from taskquorum_server.scheduling.constants import WEIGHTS
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
@@ -67,7 +68,7 @@ def test_each_due_time_has_one_task_though_leaders_die(cluster: Cluster) -> None
     body = {"every_ms": every_ms, "overlap": "queue", "catch_up_ms": 60_000, "task": {"task_type": "tick"}}
     written = node.call("PUT", "/schedules/tick", body)
     assert written.status == 201, written.raw
-    first_us = wire.wall_us(datetime.fromisoformat(written.body["next_at"]))
+    first_us = wall_us(datetime.fromisoformat(written.body["next_at"]))
 
     def shown() -> dict[str, str] | None:
         answer = next((a for n in cluster.alive if (a := n.try_call("GET", "/schedules/tick")) and a.status == 200), None)
@@ -76,7 +77,7 @@ def test_each_due_time_has_one_task_though_leaders_die(cluster: Cluster) -> None
     for _ in range(3):
         before = until(shown, "the schedule has fired")["last_at"]
         leader = cluster.leader()
-        next_us = wire.wall_us(datetime.fromisoformat(leader.call("GET", "/schedules/tick").body["next_at"]))
+        next_us = wall_us(datetime.fromisoformat(leader.call("GET", "/schedules/tick").body["next_at"]))
         path = f"/tasks/distributed/{calendars.task_id('default', 'tick', next_us)}"
         until(lambda path=path, leader=leader: leader.call("GET", path).status == 200, "the next due time comes")
         leader.kill()

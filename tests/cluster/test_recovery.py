@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
 from taskquorum import Agent, Context
-from taskquorum.process import free_ports
+from testkit.cluster import Cluster, Node, until
+from testkit.ports import free_ports
 
 pytestmark = pytest.mark.cluster
 

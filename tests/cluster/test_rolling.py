@@ -8,9 +8,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
 from taskquorum import Agent, AsyncClient, Context, Task, TaskquorumError
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 

@@ -2,12 +2,12 @@
 
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node, until
-from bench.filling import fill
+
+from testkit.cluster import Cluster, Node, until
+from testkit.filling import fill
 
 pytestmark = pytest.mark.cluster
 
@@ -21,12 +21,10 @@ keep_bytes = 1048576
 
 
 @pytest.fixture
-def slow(tmp_path: Path) -> Iterator[Cluster]:
+def slow() -> Iterator[Cluster]:
     """Three nodes that keep little log and send snapshots slowly."""
-    (tmp_path / "settings.toml").write_text(SETTINGS)
     cluster = Cluster(3)
-    for node in cluster.nodes.values():
-        node.command += ["--config", str(tmp_path / "settings.toml")]
+    cluster.configure(SETTINGS)
     with cluster:
         yield cluster
 

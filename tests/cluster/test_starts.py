@@ -8,10 +8,10 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster
 
 from taskquorum import Agent, Client, Context, Task
-from taskquorum.task import Submitted
+from taskquorum.client.task import Submitted
+from testkit.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 import pytest
-from bench.cluster import Cluster, until
 
 from taskquorum import Agent, AsyncClient, Client, Context, Task, TaskFailed, TaskState
+from taskquorum.client.sync_client import SyncTransaction
 from taskquorum.errors import GoneError, NotFoundError, ProblemError
-from taskquorum.transaction import SyncTransaction
+from testkit.cluster import Cluster, until
 
 pytestmark = pytest.mark.cluster
 

@@ -6,11 +6,11 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from taskquorum import Agent, Client
+from testkit.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 

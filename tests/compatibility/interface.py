@@ -17,10 +17,10 @@ import click
 import typer
 
 import taskquorum
-from taskquorum import config
-from taskquorum.api.openapi import document
-from taskquorum.api.routes import ROUTES
 from taskquorum.cli.application import app
+from taskquorum_server import config
+from taskquorum_server.http.openapi import document
+from taskquorum_server.routes import ROUTES
 
 DEPTH_MAX = 8
 FOR_AGENT = "(the agent calls this)"

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from bench.cluster import Cluster, Node, until
 
 from taskquorum import Client, Dag, Task
-from taskquorum.process import child_environment
+from taskquorum.common.process import child_environment
+from testkit.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 WORKER = Path(__file__).with_name("worker.py")
@@ -26,8 +26,7 @@ def _environment(node_or_agent: dict[str, str]) -> dict[str, str]:
 
 @contextmanager
 def agent(cluster: Cluster, name: str, environment: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    servers = ",".join(node.url for node in cluster.nodes.values())
-    process = subprocess.Popen([sys.executable, str(WORKER), servers, name], env=_environment(environment))
+    process = subprocess.Popen([sys.executable, str(WORKER), cluster.servers, name], env=_environment(environment))
     try:
         yield process
     finally:

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
 from tests.compatibility.interface import describe
 
 VERSIONS = sorted(Path(__file__).parent.glob("*.json"))

@@ -7,9 +7,9 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from taskquorum import environment
-from taskquorum.api.routes import ROUTES
-from taskquorum.config import VARIABLES, load_config
+from taskquorum_server import environment
+from taskquorum_server.config import VARIABLES, load_config
+from taskquorum_server.routes import ROUTES
 
 VERSIONS = ("1.30", kubernetes_validate.latest_version())
 SCHEMALESS = "kustomize.config.k8s.io/v1beta1"
@@ -89,4 +89,4 @@ def test_with_tls_the_probes_ask_over_https_and_the_variables_are_settings(manif
     probes = [name for name in node if name.endswith("Probe")]
     assert [changed[name]["httpGet"]["scheme"] for name in probes] == ["HTTPS"] * 3
     assert (patch["metadata"]["name"], changed["name"]) == (manifests["StatefulSet/taskquorum"]["metadata"]["name"], node["name"])
-    assert environment.unknown({item["name"]: item.get("value", "") for item in changed["env"]}, VARIABLES) == {}
+    assert environment.unknown_variables({item["name"]: item.get("value", "") for item in changed["env"]}, VARIABLES) == {}

@@ -4,7 +4,7 @@ import os
 import time
 from pathlib import Path
 
-from bench.cluster import Cluster, Node, until
+from testkit.cluster import Cluster, Node, until
 from trust.docker import Container, docker
 
 TAG = f"taskquorum-test-{os.getpid()}"

@@ -1,4 +1,4 @@
-"""The commands of docs/deploy.md, run as they stand there."""
+"""The commands of docs/deploy.md for Docker Compose. Those before them run in tests/cluster/test_documents.py."""
 
 import os
 import re
@@ -16,8 +16,10 @@ COMPOSE = 'docker-compose() { docker compose "$@"; }\n'
 
 
 def run_documented() -> int:
-    """Runs the page's shell blocks as one script; how many lines. Raises AssertionError with what was printed if one fails."""
-    blocks = re.findall(r"^```sh\n(.*?)^```$", (ROOT / "docs" / "deploy.md").read_text(), re.DOTALL | re.MULTILINE)
+    """Runs the shell blocks as one script; how many lines. Raises AssertionError with what was printed if one fails."""
+    _, heading, text = (ROOT / "docs" / "deploy.md").read_text().partition("\n## Docker Compose\n")
+    assert heading, "docs/deploy.md has no section for Docker Compose"
+    blocks = re.findall(r"^```sh\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     script = "".join(blocks)
     prelude = "set -euxo pipefail\n" + ("" if shutil.which("docker-compose") else COMPOSE)
     environment = os.environ | {"BIND": BIND, "COMPOSE_PROJECT_NAME": TAG}

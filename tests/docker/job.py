@@ -9,9 +9,9 @@ import sys
 import time
 
 from taskquorum import Client
-from taskquorum.demo.corpus import choose, default_folder
-from taskquorum.demo.plan import Plan, canonical
 from taskquorum.errors import ProblemError
+from taskquorum_server.tools.demo.corpus import choose, default_folder
+from taskquorum_server.tools.demo.plan import Plan, canonical
 
 JOB_S = 150.0
 

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+
 from trust.docker import docker
 
 from .containers import BIND, FIRST_PORT, IMAGE, TAG, Containers, Published, run

@@ -12,9 +12,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 # Suites may run beside the tests.
 os.environ.setdefault("TASKQUORUM_TRUST_PORTS", "25500")
 
-from bench.cluster import disk_directory
-from trust.failpoints import FailpointFleet, build
-from trust.fleet import BUSY
+from testkit.cluster import disk_directory
+from trust.cluster import BUSY
+from trust.failpoints import FailpointCluster, build
 from trust.suite import Skip
 
 
@@ -28,10 +28,10 @@ def failpoint_build() -> Path:
 
 
 @pytest.fixture
-def fleet(failpoint_build: Path) -> Iterator[FailpointFleet]:
+def fleet(failpoint_build: Path) -> Iterator[FailpointCluster]:
     """Three nodes with failpoints, not started."""
     directory = disk_directory("taskquorum-failpoints-")
-    made = FailpointFleet(directory, settings=BUSY)
+    made = FailpointCluster(directory, settings=BUSY)
     try:
         yield made
     finally:

@@ -6,8 +6,9 @@ See invariants.md: abort-on-panic, refuse-invariant-breach.
 import signal
 
 import pytest
-from bench.cluster import until
-from trust.failpoints import FailpointFleet
+
+from testkit.cluster import until
+from trust.failpoints import FailpointCluster
 from trust.verify import Load, converged, verify
 
 pytestmark = pytest.mark.cluster
@@ -22,14 +23,14 @@ pytestmark = pytest.mark.cluster
         ("transport::conn::read", "net"),
     ],
 )
-def test_a_panic_aborts_the_process(fleet: FailpointFleet, place: str, thread: str) -> None:
+def test_a_panic_aborts_the_process(fleet: FailpointCluster, place: str, thread: str) -> None:
     """panic in one thread of the leader → SIGABRT at once, the thread is named, the others go on, nothing is lost."""
     fleet.start()
     with Load(fleet, "panic", clients=4, rate=200) as load:
         load.wait_for(20)
         leader = fleet.leader()
         fleet.set(leader, place, "1*panic")
-        assert fleet.wait_dead(leader) == -signal.SIGABRT
+        assert leader.wait_ended() == -signal.SIGABRT
         assert f"the {thread} thread failed" in leader.log.read_text()
         load.wait_for(20)
         fleet.restart(leader)
@@ -37,7 +38,7 @@ def test_a_panic_aborts_the_process(fleet: FailpointFleet, place: str, thread: s
     assert verify(fleet, load.ledger, "panic")["lost"] == 0
 
 
-def test_a_command_that_breaks_an_invariant_is_refused_everywhere(fleet: FailpointFleet) -> None:
+def test_a_command_that_breaks_an_invariant_is_refused_everywhere(fleet: FailpointCluster) -> None:
     """The same command is treated as a breach on every node (the count runs alike from the first entry on): it is answered
     with 500 `internal_invariant`, its bytes are kept on each node, and all states stay equal."""
     # Counted commands are applied alike on all nodes; far enough in that it is one of the submits below.

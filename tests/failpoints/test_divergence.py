@@ -5,8 +5,9 @@ aside, and is installed again from the others; no acknowledged write is missing 
 """
 
 import pytest
-from bench.cluster import Node, until
-from trust.failpoints import FailpointFleet
+
+from testkit.cluster import Node, until
+from trust.failpoints import FailpointCluster
 from trust.verify import Load, status_of, verify
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
@@ -26,7 +27,7 @@ def agrees(node: Node) -> bool:
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
-def test_a_replica_that_is_apart_fences_itself_and_is_installed_again(fleet: FailpointFleet, role: str) -> None:
+def test_a_replica_that_is_apart_fences_itself_and_is_installed_again(fleet: FailpointCluster, role: str) -> None:
     fleet.start()
     run = f"divergence-{role}"
     with Load(fleet, run, clients=4, rate=100) as load:

@@ -6,9 +6,10 @@ import signal
 from pathlib import Path
 
 import pytest
-from bench.cluster import until
+
+from testkit.cluster import until
 from trust.crashes import CASES, Reach, behind, cut_off
-from trust.failpoints import CRASH, FailpointFleet
+from trust.failpoints import CRASH, FailpointCluster
 from trust.verify import Load
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -19,11 +20,11 @@ STOP = {place for trigger, place, _ in CASES if trigger.name == "stop"}
 
 
 def test_every_place_has_a_case() -> None:
-    named = set(re.findall(r"^\| `([a-z_:]+)` \|", (ROOT / "docs" / "failpoints.md").read_text(), re.MULTILINE))
+    named = set(re.findall(r"^\| `([a-z_]+::[a-z_:]+)` \|", (ROOT / "docs" / "failpoints.md").read_text(), re.MULTILINE))
     assert {place for _, place, _ in CASES} == named
 
 
-def test_every_place_is_reached(fleet: FailpointFleet) -> None:
+def test_every_place_is_reached(fleet: FailpointCluster) -> None:
     """found · load · checkpoint · a node far behind · entries of a cut-off leader · leadership handed over · stops."""
     seen: set[str] = set()
 
@@ -61,7 +62,7 @@ def test_every_place_is_reached(fleet: FailpointFleet) -> None:
     assert not missing, f"never reached: {sorted(missing)}"
 
 
-def test_a_crash_is_told_apart_from_another_end(fleet: FailpointFleet) -> None:
+def test_a_crash_is_told_apart_from_another_end(fleet: FailpointCluster) -> None:
     fleet.start()
     with Load(fleet, "crash", clients=2, rate=100) as load:
         load.wait_for(5)

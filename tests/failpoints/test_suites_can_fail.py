@@ -4,7 +4,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from bench.cluster import disk_directory
+
+from testkit.cluster import disk_directory
 from trust.lossy import binary
 from trust.suite import Skip, Violation
 from trust.suites import power

@@ -3,10 +3,10 @@
 import re
 from pathlib import Path
 
-import taskquorum
+import taskquorum_server
 
 ROOT = Path(__file__).resolve().parents[2]
-NAMES = re.findall(r"^\| `([a-z_:]+)` \|", (ROOT / "docs" / "failpoints.md").read_text(), re.MULTILINE)
+NAMES = re.findall(r"^\| `([a-z_]+::[a-z_:]+)` \|", (ROOT / "docs" / "failpoints.md").read_text(), re.MULTILINE)
 
 
 def named_in(package: Path) -> set[str]:
@@ -19,8 +19,8 @@ def named_in(package: Path) -> set[str]:
 
 def test_the_installed_package_has_none() -> None:
     assert len(NAMES) >= 40
-    assert named_in(Path(taskquorum.__file__).parent) == set()
+    assert named_in(Path(taskquorum_server.__file__).parent) == set()
 
 
 def test_the_build_with_failpoints_has_all(failpoint_build: Path) -> None:
-    assert named_in(failpoint_build / "taskquorum") == {*NAMES, "FAILPOINTS"}
+    assert named_in(failpoint_build / "taskquorum_server") == {*NAMES, "FAILPOINTS"}

@@ -16,7 +16,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
-from bench.cluster import Cluster, Node, until  # noqa: E402
+from testkit.cluster import Cluster, Node, until  # noqa: E402
 
 KINDS = ("clean", "killed")
 PADDING = {"text": "golden " * 16}

@@ -12,8 +12,8 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from bench.cluster import POLL_S
-from bench.postgres import Postgres, programs
+from testkit.cluster import POLL_S
+from testkit.postgres import Postgres, programs
 
 T = TypeVar("T")
 _numbers = itertools.count(1)

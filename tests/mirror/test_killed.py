@@ -11,12 +11,12 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
-from bench.cluster import Cluster, Node
-from bench.postgres import Postgres
 
 from taskquorum import Agent, AsyncClient, Dag, Task
-from taskquorum.process import child_environment
-from taskquorum.stops import TaskFailed
+from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.common.process import child_environment
+from testkit.cluster import Cluster, Node
+from testkit.postgres import Postgres
 
 from .conftest import Database, eventually
 

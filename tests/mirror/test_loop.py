@@ -12,16 +12,16 @@ import msgspec
 import pytest
 
 from taskquorum.errors import GoneError
-from taskquorum.task_row import ForgottenTask, LogRow, TaskRow
+from taskquorum_server.features.tasks.rows import ForgottenTask, LogRow, TaskRow
 
 from .conftest import Database
 
 pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 
-from taskquorum.mirror import loop
-from taskquorum.mirror.schema import MirrorError, migrate
-from taskquorum.mirror.source import ClusterView, TaskPage
-from taskquorum.mirror.writer import Place, Writer
+from taskquorum_server.mirror import loop
+from taskquorum_server.mirror.schema import MirrorError, migrate
+from taskquorum_server.mirror.source import ClusterView, TaskPage
+from taskquorum_server.mirror.writer import Place, Writer
 
 TIMES = {"created_at": "2026-11-24T12:00:00.000001Z", "started_at": None, "completed_at": None}
 COLUMNS = {"parent_task_id": None, "task_type": "t", "task_data": None, "assigned_agent_id": None, **TIMES}

@@ -4,10 +4,10 @@ from collections.abc import AsyncGenerator, Mapping
 
 import pytest
 
+from taskquorum.client.transport import Link
+from taskquorum.common.sse import SseMessage
 from taskquorum.errors import GoneError
-from taskquorum.link import Link
-from taskquorum.mirror.source import Source
-from taskquorum.sse import SseMessage
+from taskquorum_server.mirror.source import Source
 
 
 class Cut(Link):

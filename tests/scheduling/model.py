@@ -7,15 +7,16 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.columns import Times
-from taskquorum.scheduling.predict import Predictor
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.columns import Times
+from taskquorum_server.scheduling.feed import ArrayBatch
+from taskquorum_server.scheduling.prediction import Predictor
 
 OPS = {"ready": 1, "gone": 2, "taken": 3, "freed": 4}
 
 
 @dataclass
-class FakeBatch:
+class FakeBatch(ArrayBatch):
     """A `PolicyBatch` built row by row."""
 
     reset: bool = False
@@ -41,11 +42,11 @@ class FakeBatch:
     def add(self, op: str, task: int, **row: int) -> None:
         self.rows.append({"op": op, "task": task, **row})
 
-    def _column(self, name: str, kind: type) -> bytes:
-        return np.array([row.get(name, 0) for row in self.rows], kind).tobytes()
+    def _column(self, name: str, kind: type) -> np.ndarray:
+        return np.array([row.get(name, 0) for row in self.rows], kind)
 
-    op = property(lambda self: bytes(OPS[row["op"]] for row in self.rows))
-    task = property(lambda self: b"".join(task_id(row["task"]) for row in self.rows))
+    op = property(lambda self: np.array([OPS[row["op"]] for row in self.rows], np.uint8))
+    task = property(lambda self: np.frombuffer(b"".join(task_id(row["task"]) for row in self.rows), np.uint64))
     epoch = property(lambda self: self._column("epoch", np.uint32))
     klass = property(lambda self: self._column("klass", np.uint32))
     agent = property(lambda self: self._column("agent", np.uint32))
@@ -63,22 +64,22 @@ class FakeBatch:
     gangs = property(lambda self: json.dumps(self.told_gangs).encode())
     expected_us = property(lambda self: self._column("expected", np.uint64))
     run_us = property(lambda self: self._column("run_us", np.uint64))
-    quality_bp = property(lambda self: np.array([row.get("quality", -1) for row in self.rows], np.int16).tobytes())
+    quality_bp = property(lambda self: np.array([row.get("quality", -1) for row in self.rows], np.int16))
     size_hint = property(lambda self: self._column("size", np.uint64))
     success = property(lambda self: self._column("success", np.uint8))
-    load_agent = property(lambda self: np.array([agent for agent, _ in self.told_loads], np.uint32).tobytes())
-    load_bp = property(lambda self: np.array([load for _, load in self.told_loads], np.uint16).tobytes())
-    weights = property(lambda self: np.array(self.told_weights, np.uint16).tobytes())
-    share_tenant = property(lambda self: np.array([tenant for tenant, _ in self.told_shares], np.uint32).tobytes())
-    share_weight = property(lambda self: np.array([weight for _, weight in self.told_shares], np.uint32).tobytes())
-    load_age_ms = property(lambda self: np.array(self.load_ages_ms or [0] * len(self.told_loads), np.uint32).tobytes())
-    progress_task = property(lambda self: b"".join(task_id(task) for task, *_ in self.told_progress))
-    progress_bp = property(lambda self: np.array([bp for _, bp, _ in self.told_progress], np.uint16).tobytes())
-    progress_flags = property(lambda self: bytes(flags for *_, flags in self.told_progress))
+    load_agent = property(lambda self: np.array([agent for agent, _ in self.told_loads], np.uint32))
+    load_bp = property(lambda self: np.array([load for _, load in self.told_loads], np.uint16))
+    weights = property(lambda self: np.array(self.told_weights, np.uint16))
+    share_tenant = property(lambda self: np.array([tenant for tenant, _ in self.told_shares], np.uint32))
+    share_weight = property(lambda self: np.array([weight for _, weight in self.told_shares], np.uint32))
+    load_age_ms = property(lambda self: np.array(self.load_ages_ms or [0] * len(self.told_loads), np.uint32))
+    progress_task = property(lambda self: np.frombuffer(b"".join(task_id(task) for task, *_ in self.told_progress), np.uint64))
+    progress_bp = property(lambda self: np.array([bp for _, bp, _ in self.told_progress], np.uint16))
+    progress_flags = property(lambda self: np.array([flags for *_, flags in self.told_progress], np.uint8))
     classes = property(lambda self: json.dumps(self.told_classes).encode())
     agents = property(lambda self: json.dumps(self.told_agents).encode())
     graphs = property(lambda self: json.dumps(self.told_graphs).encode())
-    graphs_ended = property(lambda self: np.array(self.told_graphs_ended, np.uint32).tobytes())
+    graphs_ended = property(lambda self: np.array(self.told_graphs_ended, np.uint32))
     excluded = property(lambda self: json.dumps(self.told_excluded).encode())
 
 
@@ -142,7 +143,7 @@ class Model:
                 (o * (k.SCALE - k.LOAD_ALPHA) + n * k.LOAD_ALPHA) // k.SCALE for o, n in zip(old, load, strict=True)
             ]
         for row in batch.rows:
-            if row["op"] == "ready" and ln_size(row) and self.predictor.cold(np.array([row["klass"]]))[0]:
+            if row["op"] == "ready" and ln_size(row) and self.predictor.without_samples(np.array([row["klass"]]))[0]:
                 self.sizes.setdefault(row["klass"], []).append(ln_size(row))
                 self.times.size[row["klass"]] = sum(self.sizes[row["klass"]]) / len(self.sizes[row["klass"]])
         ended = []

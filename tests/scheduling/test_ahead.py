@@ -9,8 +9,8 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, agent_told, class_told, task_id
 
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.policy import Decisions, Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.policy import Decisions, Policy
 
 SECOND_US = 1_000_000
 
@@ -36,7 +36,7 @@ def pairs(found: Decisions | None) -> list[tuple[int, int]]:
 def ahead(policy: Policy, batch: FakeBatch, now: int = SECOND_US) -> list[tuple[int, int]]:
     policy.apply(batch, 0)
     assert policy.decide(now) is None
-    return pairs(policy.fetch_ahead(now))
+    return pairs(policy.prefetch(now))
 
 
 def test_one_task_an_agent_goes_ahead_and_the_first_in_line_first() -> None:
@@ -45,7 +45,7 @@ def test_one_task_an_agent_goes_ahead_and_the_first_in_line_first() -> None:
         batch.add("ready", task, order=task, ready=task, flags=col.IDEMPOTENT)
     found = ahead(policy, batch)
     assert {task for task, _ in found} == {1, 2} and {agent for _, agent in found} == {0, 1}
-    assert policy.fetch_ahead(SECOND_US) is None, "each has one"
+    assert policy.prefetch(SECOND_US) is None, "each has one"
     assert policy.view.queued == 1 and policy.view.pending == 0
     assert policy.view.fleet.agents.leased[:2, 0].tolist() == [1, 1], "they take nothing"
 
@@ -59,7 +59,7 @@ def test_an_agent_with_room_gets_the_task_that_waited_longest_whoever_has_it() -
     policy.apply(FakeBatch(told_agents=[agent_told(1, resources=[["slots", 1]])]), 0)
     assert pairs(policy.decide(SECOND_US)) == [(1, 1)]
     assert policy.decide(SECOND_US) is None
-    assert pairs(policy.fetch_ahead(SECOND_US)) == [(2, 0)]
+    assert pairs(policy.prefetch(SECOND_US)) == [(2, 0)]
 
 
 def test_a_task_that_began_where_it_was_at_hand_is_followed_by_the_next() -> None:
@@ -72,7 +72,7 @@ def test_a_task_that_began_where_it_was_at_hand_is_followed_by_the_next() -> Non
     begun.add("taken", 1, agent=0, flags=col.IDEMPOTENT)
     policy.apply(begun, SECOND_US)
     assert policy.decide(SECOND_US) is None
-    assert pairs(policy.fetch_ahead(2 * SECOND_US)) == [(2, 0)]
+    assert pairs(policy.prefetch(2 * SECOND_US)) == [(2, 0)]
 
 
 def test_what_could_hold_something_up_is_not_fetched_ahead() -> None:
@@ -115,7 +115,7 @@ def test_a_new_leader_learns_who_has_what_at_hand() -> None:
     back = FakeBatch()
     back.add("ready", 1, order=1, epoch=1, flags=col.IDEMPOTENT)
     policy.apply(back, 0)
-    assert pairs(policy.fetch_ahead(SECOND_US)) == [(1, 0)], "it was recalled"
+    assert pairs(policy.prefetch(SECOND_US)) == [(1, 0)], "it was recalled"
 
 
 def test_without_room_a_task_that_is_cancelled_leaves_its_agent_free_for_another() -> None:
@@ -126,5 +126,5 @@ def test_without_room_a_task_that_is_cancelled_leaves_its_agent_free_for_another
     gone = FakeBatch()
     gone.add("gone", 1)
     policy.apply(gone, 0)
-    assert pairs(policy.fetch_ahead(SECOND_US)) == [(2, 0)]
+    assert pairs(policy.prefetch(SECOND_US)) == [(2, 0)]
     assert policy.view.queued == 0

@@ -17,10 +17,9 @@ from bench.scheduling.__main__ import main
 from bench.scheduling.engine import waits_s
 from bench.scheduling.generate_swf import trace
 from bench.scheduling.page import lines, page
-
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.policy import Policy
 
 SHARED = ROOT.parent / "shared" / "data"
 

@@ -13,8 +13,8 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, agent_told, class_told
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.policy import Policy
 
 SIZE = 1000
 

@@ -8,9 +8,9 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, agent_told, class_told
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling import direct
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling import direct
+from taskquorum_server.scheduling.policy import Policy
 
 Told = list[tuple[str, list[list[int]]]]
 
@@ -36,7 +36,7 @@ class Leader:
         decisions = self.policy.decide(self.now_us)
         if decisions is None:
             return []
-        beside = self.policy.direct.beside(decisions.rows, self.now_us)
+        beside = self.policy.direct.with_decision(decisions.rows, self.now_us)
         agent = int.from_bytes(decisions.agents[:4], "little")
         ended = FakeBatch()
         ended.add("taken", self.tasks, klass=klass, agent=agent)
@@ -46,7 +46,7 @@ class Leader:
 
     def changed(self) -> Told:
         return [
-            (task_type, sorted(agents)) for task_type, agents, _ in json.loads(self.policy.direct.changed(self.now_us) or b"[]")
+            (task_type, sorted(agents)) for task_type, agents, _ in json.loads(self.policy.direct.updates(self.now_us) or b"[]")
         ]
 
 
@@ -54,7 +54,7 @@ def test_agents_that_differ_by_their_load_alone_are_named_once() -> None:
     leader = Leader([class_told(0)], [agent_told(0), agent_told(1), agent_told(2, task_types=["other"])])
     assert leader.task() == [("t", [[0, 10], [1, 11]])]
     assert leader.task() == [] and leader.changed() == []
-    leader.now_us += direct.RENEWED_US
+    leader.now_us += direct.RENEWAL_US
     assert leader.task() == [("t", [[0, 10], [1, 11]])], "what was told may not have reached the log"
     leader.policy.direct.clear()
     assert leader.task() != [], "nor what was not taken"
@@ -134,5 +134,5 @@ def test_what_waits_is_taken_without_a_decision_while_it_is_alike() -> None:
         leader.tell(ready)
         decisions = leader.policy.decide(leader.now_us)
         assert decisions is not None and len(decisions) == 2
-        told = json.loads(leader.policy.direct.beside(decisions.rows, leader.now_us) or b"[]")
+        told = json.loads(leader.policy.direct.with_decision(decisions.rows, leader.now_us) or b"[]")
         assert told == ([["t", [[0, 10]], alike_until]] if alike_until else [])

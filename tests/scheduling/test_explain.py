@@ -11,10 +11,10 @@ sys.path.insert(0, str(Path(__file__).parent))
 from model import FakeBatch, Model, agent_told, class_told, task_id
 from test_policy import histories, pairs, start
 
-from taskquorum.model import SCORE_TERMS
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.explain import explain
-from taskquorum.scheduling.policy import Policy
+from taskquorum.common.protocol import SCORE_TERMS
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.explain import explain
+from taskquorum_server.scheduling.policy import Policy
 
 ALL = 1000
 

@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.flow_kernels import assign
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.kernels.flow_kernels import assign
 
 linear_sum_assignment = pytest.importorskip("scipy.optimize").linear_sum_assignment
 

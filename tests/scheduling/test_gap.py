@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from taskquorum.scheduling.gap import solve
-from taskquorum.scheduling.gap_kernels import greedy
+from taskquorum_server.scheduling.generalized_assignment import solve
+from taskquorum_server.scheduling.kernels.generalized_assignment_kernels import greedy
 
 
 @pytest.fixture(scope="module", autouse=True)

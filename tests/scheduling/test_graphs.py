@@ -13,11 +13,11 @@ sys.path.insert(0, str(Path(__file__).parent))
 from model import FakeBatch, agent_told, class_told
 from test_policy import pairs
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling import rank_kernels
-from taskquorum.scheduling.feed import GraphTold
-from taskquorum.scheduling.policy import Policy
-from taskquorum.scheduling.units import Units, by_number, position_of
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.feed import GraphUpdate
+from taskquorum_server.scheduling.kernels import rank_kernels
+from taskquorum_server.scheduling.policy import Policy
+from taskquorum_server.scheduling.task_graphs import TaskGraphs, by_number, position_of
 
 SECOND = 1_000_000
 
@@ -125,29 +125,29 @@ NONE = np.zeros(2)
 
 def test_a_unit_knows_what_is_left_of_it() -> None:
     """0 → 1 → 3 and 0 → 2 → 3; 2 is of the longer class."""
-    units = Units()
+    units = TaskGraphs()
     edges = [(0, 1), (0, 2), (1, 3), (2, 3)]
-    units.tell(GraphTold(7, [(0, 0), (1, 0), (2, 1), (3, 0)], edges), MEDIAN, NONE, SHARE, 2)
+    units.replace(GraphUpdate(7, [(0, 0), (1, 0), (2, 1), (3, 0)], edges), MEDIAN, NONE, SHARE, 2)
     assert units.area(7) == (0.5 + 0.5 + 1.0 + 0.5) * SECOND
     first, second = units.keys(7, np.array([2, 1]), np.zeros(2, np.int64))
     assert first[0] < first[1], "the longer branch goes first"
     assert position_of(second).tolist() == [2, 1]
-    units.finished(7, np.array([0, 0]), SHARE)
-    units.finished(7, np.array([0, 99]), SHARE)
+    units.mark_done(7, np.array([0, 0]), SHARE)
+    units.mark_done(7, np.array([0, 99]), SHARE)
     assert units.area(7) == 2.0 * SECOND, "a task ends once"
-    units.forget(7)
+    units.remove(7)
     assert units.area(7) == 0.0 and len(units) == 0
-    units.moved(MEDIAN, NONE, SHARE)
-    assert units.moved(MEDIAN * 9, NONE, SHARE) == [], "what is forgotten is not ranked"
+    units.rerank(MEDIAN, NONE, SHARE)
+    assert units.rerank(MEDIAN * 9, NONE, SHARE) == [], "what is forgotten is not ranked"
 
 
 def test_transfers_lengthen_a_path_and_take_no_share() -> None:
     """0 → 1 → 2 → 3 of 1 s each, beside 4 of 4.5 s: with 0.5 s on the way to each agent, the chain is the longer one."""
     edges, tasks = [(0, 1), (1, 2), (2, 3)], [(0, 0), (1, 0), (2, 0), (3, 0), (4, 1)]
     median = np.array([1.0, 4.5]) * SECOND
-    units = Units()
+    units = TaskGraphs()
     for transfer, chain_first in ((NONE, False), (NONE + 0.5 * SECOND, True)):
-        units.tell(GraphTold(1, tasks, edges), median, transfer, SHARE, 2)
+        units.replace(GraphUpdate(1, tasks, edges), median, transfer, SHARE, 2)
         first, _ = units.keys(1, np.array([0, 4]), np.zeros(2, np.int64))
         assert (first[0] < first[1]) == chain_first
         assert units.area(1) == (4 * 0.5 + 4.5 * 0.25) * SECOND
@@ -170,11 +170,11 @@ def test_a_transfer_is_what_an_attempt_took_beside_its_run() -> None:
 
 
 def test_ranks_are_made_anew_a_few_at_a_time() -> None:
-    units = Units()
-    units.moved(MEDIAN, NONE, SHARE)
+    units = TaskGraphs()
+    units.rerank(MEDIAN, NONE, SHARE)
     for unit in range(1, k.RANKED_AT_ONCE + 11):
-        units.tell(GraphTold(unit, [(0, 0)], []), MEDIAN, NONE, SHARE, 2)
-    turns = [units.moved(MEDIAN * 2, NONE, SHARE) for _ in range(3)]
+        units.replace(GraphUpdate(unit, [(0, 0)], []), MEDIAN, NONE, SHARE, 2)
+    turns = [units.rerank(MEDIAN * 2, NONE, SHARE) for _ in range(3)]
     assert [len(turn) for turn in turns] == [k.RANKED_AT_ONCE, 10, 0]
     assert sorted(turns[0] + turns[1]) == list(range(1, k.RANKED_AT_ONCE + 11))
 
@@ -201,23 +201,23 @@ def test_a_graph_that_ended_is_forgotten() -> None:
 def test_a_graph_that_has_grown_takes_the_place_of_what_was_told_before() -> None:
     """class 0 is gone from the graph when it is told again: a prediction of it then concerns nobody"""
     median = np.full(2, float(SECOND))
-    units = Units()
-    units.tell(GraphTold(unit=1, tasks=[(1, 0)]), median, NONE, np.ones(2), 4)
-    units.tell(GraphTold(unit=1, tasks=[(2, 1), (3, 1)], edges=[(2, 3)]), median, NONE, np.ones(2), 4)
+    units = TaskGraphs()
+    units.replace(GraphUpdate(unit=1, tasks=[(1, 0)]), median, NONE, np.ones(2), 4)
+    units.replace(GraphUpdate(unit=1, tasks=[(2, 1), (3, 1)], edges=[(2, 3)]), median, NONE, np.ones(2), 4)
     assert units.area(1) == 2 * SECOND
-    assert units.moved(median, NONE, np.ones(2)) == []
-    units.forget(1)
-    assert units.moved(median * 9, NONE, np.ones(2)) == []
+    assert units.rerank(median, NONE, np.ones(2)) == []
+    units.remove(1)
+    assert units.rerank(median * 9, NONE, np.ones(2)) == []
 
 
 def test_ranks_follow_the_predictions() -> None:
-    units = Units()
-    assert units.moved(MEDIAN, NONE, SHARE) == []
-    units.tell(GraphTold(1, [(0, 0), (1, 1)], []), MEDIAN, NONE, SHARE, 2)
+    units = TaskGraphs()
+    assert units.rerank(MEDIAN, NONE, SHARE) == []
+    units.replace(GraphUpdate(1, [(0, 0), (1, 1)], []), MEDIAN, NONE, SHARE, 2)
     first, _ = units.keys(1, np.array([0, 1]), np.zeros(2, np.int64))
     assert first[0] > first[1]
-    assert units.moved(MEDIAN * 1.1, NONE, SHARE) == [], "a tenth more is no news"
-    assert units.moved(np.array([9.0, 4.0]) * SECOND, NONE, SHARE) == [1]
+    assert units.rerank(MEDIAN * 1.1, NONE, SHARE) == [], "a tenth more is no news"
+    assert units.rerank(np.array([9.0, 4.0]) * SECOND, NONE, SHARE) == [1]
     first, _ = units.keys(1, np.array([0, 1]), np.zeros(2, np.int64))
     assert first[0] < first[1]
 

@@ -9,11 +9,16 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, agent_told, class_told, task_id
 
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.beats import Beats
-from taskquorum.scheduling.movement import DRAINED, PREEMPTED, REBALANCED, Revocations
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.failure_detector import FailureDetector
+from taskquorum_server.scheduling.movement import (
+    DRAINED,
+    PREEMPTED,
+    REBALANCED,
+    Revocations,
+)
+from taskquorum_server.scheduling.policy import Policy
 
 SECOND_US = 1_000_000
 
@@ -40,8 +45,8 @@ def proceed(policy: Policy, paces: dict[int, float], seconds: int, start: int = 
             done[task] += pace
         batch = FakeBatch(told_progress=[(task, int(bp), col.CHECKPOINTED) for task, bp in done.items()])
         policy.apply(batch, now)
-        assert policy.decide(now) is None or policy._movement.promised is False
-        found = [(now, item) for item in items(policy.move(now))]
+        assert policy.decide(now) is None or policy._movement.has_reservations is False
+        found = [(now, item) for item in items(policy.revoke(now))]
         if found:
             return found
     return []
@@ -96,11 +101,11 @@ def test_a_critical_task_takes_the_place_of_a_batch_task_that_allows_it() -> Non
     waits.add("ready", 9, order=9, priority=9, ready=now)
     policy.apply(waits, now)
     assert policy.decide(now) is None
-    assert items(policy.move(now)) == [], "it has only just come"
+    assert items(policy.revoke(now)) == [], "it has only just come"
     now += SECOND_US
     assert policy.decide(now) is None
-    assert items(policy.move(now)) == [(3, 2, PREEMPTED)]
-    assert items(policy.move(now + SECOND_US)) == []
+    assert items(policy.revoke(now)) == [(3, 2, PREEMPTED)]
+    assert items(policy.revoke(now + SECOND_US)) == []
     freed = FakeBatch()
     freed.add("freed", 3, agent=2)
     freed.add("ready", 3, order=0, ready=now, flags=col.PREEMPTIBLE)
@@ -115,13 +120,13 @@ def test_what_has_only_begun_may_be_preempted_whatever_it_allows() -> None:
     policy.apply(batch, 0)
     now = 9 * SECOND_US
     assert policy.decide(now) is None
-    assert items(policy.move(now)) == [], "interactive is one class above batch, not two"
+    assert items(policy.revoke(now)) == [], "interactive is one class above batch, not two"
     higher = FakeBatch()
     higher.add("gone", 9)
     higher.add("ready", 10, priority=10, ready=1)
     policy.apply(higher, now)
     assert policy.decide(now) is None
-    assert items(policy.move(now + SECOND_US // 2)) == [(1, 0, PREEMPTED)]
+    assert items(policy.revoke(now + SECOND_US // 2)) == [(1, 0, PREEMPTED)]
 
 
 def test_a_drain_moves_what_cannot_end_in_time() -> None:
@@ -131,7 +136,7 @@ def test_a_drain_moves_what_cannot_end_in_time() -> None:
     policy.apply(batch, 0)
     drains = agent_told(0, resources=[["slots", 2]], placeable=False, drain_until_us=30 * SECOND_US)
     policy.apply(FakeBatch(told_agents=[drains]), 0)
-    assert items(policy.move(0)) == [(2, 0, DRAINED)]
+    assert items(policy.revoke(0)) == [(2, 0, DRAINED)]
 
 
 def test_an_agent_whose_beats_are_late_for_it_gets_no_work() -> None:
@@ -145,10 +150,10 @@ def test_an_agent_whose_beats_are_late_for_it_gets_no_work() -> None:
     assert policy.decide(late) is None
     policy.apply(FakeBatch(heartbeat_ms=500, told_loads=[(0, (10, 10, 10))], load_ages_ms=[100]), late)
     assert len(policy.decide(late)) == 1
-    beats, at = Beats(1), 0
+    beats, at = FailureDetector(1), 0
     for turn in range(40):
         at += (200_000, 1_800_000)[turn % 2]
-        beats.hear(np.array([0]), np.array([at]), 500_000)
+        beats.record_heartbeats(np.array([0]), np.array([at]), 500_000)
     assert not beats.suspected(at + 3_000_000)[0] and beats.suspected(at + 9_000_000)[0]
 
 
@@ -163,14 +168,14 @@ def test_a_straggler_gets_a_clone_on_an_idle_agent() -> None:
     started.add("taken", 1, agent=0, epoch=5, flags=col.IDEMPOTENT)
     started.add("taken", 2, agent=1)
     policy.apply(started, 0)
-    assert policy.move(5 * SECOND_US) is None and policy.clone(5 * SECOND_US) is None, "it is late, but not by much yet"
+    assert policy.revoke(5 * SECOND_US) is None and policy.clone(5 * SECOND_US) is None, "it is late, but not by much yet"
     now = 9 * SECOND_US
-    assert policy.move(now) is None
+    assert policy.revoke(now) is None
     found = policy.clone(now)
     assert found is not None
     assert (found.task_ids, np.frombuffer(found.epochs, np.uint32).tolist()) == (task_id(1), [5])
     assert np.frombuffer(found.agents, np.uint32)[0] in (2, 3)
-    assert policy.move(now + SECOND_US) is None and policy.clone(now + SECOND_US) is None
+    assert policy.revoke(now + SECOND_US) is None and policy.clone(now + SECOND_US) is None
 
 
 def test_an_agent_that_was_slow_recovers_while_nothing_runs() -> None:
@@ -191,5 +196,5 @@ def test_an_agent_that_was_slow_recovers_while_nothing_runs() -> None:
     assert policy.decide(now) is None
     for _ in range(1_500):
         now += k.MOVE_BEAT_US
-        policy.move(now)
+        policy.revoke(now)
     assert policy.decide(now) is not None

@@ -1,21 +1,30 @@
 """What counts as an assignment's latency: from when it was possible, not from when its task began to wait."""
 
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
 
-from taskquorum.scheduling import placements
-from taskquorum.scheduling.columns import DIRECT, OP_FREED, OP_GONE, OP_TAKEN
-from taskquorum.scheduling.placements import Placements
+from taskquorum_server.scheduling import placement_latency
+from taskquorum_server.scheduling.columns import (
+    DIRECT,
+    OP_FREED,
+    OP_GONE,
+    OP_TAKEN,
+)
+from taskquorum_server.scheduling.feed import ArrayBatch
+from taskquorum_server.scheduling.placement_latency import PlacementLatency
 
 FIRST, SECOND = (np.array([7, number], np.uint64).tobytes() for number in (1, 2))
 
 
-def news(*deltas: tuple[int, bytes], flags: int = 0, reset: bool = False) -> Any:
-    op, task = bytes(kind for kind, _ in deltas), b"".join(task for _, task in deltas)
-    return SimpleNamespace(reset=reset, leader=True, op=op, task=task, flags=bytes([flags] * len(deltas)))
+def news(*deltas: tuple[int, bytes], flags: int = 0, reset: bool = False) -> ArrayBatch:
+    batch = ArrayBatch()
+    batch.reset = reset
+    batch.op = np.array([kind for kind, _ in deltas], np.uint8)
+    batch.task = np.frombuffer(b"".join(task for _, task in deltas), np.uint64)
+    batch.flags = np.full(len(deltas), flags, np.uint8)
+    return batch
 
 
 class Policy:
@@ -23,17 +32,17 @@ class Policy:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0
-        monkeypatch.setattr(placements, "_now_us", lambda: self.now)
-        self.seen = Placements()
+        monkeypatch.setattr(placement_latency, "_now_us", lambda: self.now)
+        self.seen = PlacementLatency()
 
-    def hears(self, at: int, batch: Any = None, asked: int | None = None) -> None:
+    def on_batch(self, at: int, batch: Any = None, asked: int | None = None) -> None:
         self.now = at - 50_000 if asked is None else asked
-        self.seen.asks()
+        self.seen.on_wait()
         self.now = at
-        self.seen.hears(batch)
+        self.seen.on_batch(batch)
 
-    def proposes(self, task: bytes, ready: int) -> None:
-        self.seen.proposes(task, np.array([ready + 1_000_000]), self.now + 1_000_000)
+    def on_proposed(self, task: bytes, ready: int) -> None:
+        self.seen.on_proposed(task, np.array([ready + 1_000_000]), self.now + 1_000_000)
 
     def took(self) -> tuple[int, int]:
         shown = self.seen.counters()["placement_us"]
@@ -43,31 +52,31 @@ class Policy:
 def test_waiting_for_an_agent_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     """A task waits for 100 ms until an attempt ends elsewhere; its own assignment is committed 3 ms later."""
     policy = Policy(monkeypatch)
-    policy.seen.rests()
-    policy.hears(100_000, news((OP_FREED, SECOND)))
-    policy.proposes(FIRST, ready=0)
-    policy.hears(103_000, news((OP_TAKEN, FIRST)))
+    policy.seen.on_idle()
+    policy.on_batch(100_000, news((OP_FREED, SECOND)))
+    policy.on_proposed(FIRST, ready=0)
+    policy.on_batch(103_000, news((OP_TAKEN, FIRST)))
     assert policy.took() == (1, 3_000)
 
 
 def test_waiting_for_the_policy_does(monkeypatch: pytest.MonkeyPatch) -> None:
     """An agent was free: it counts from ready. Room that was there when the policy asked may be as old as its last look."""
     policy = Policy(monkeypatch)
-    policy.hears(10_000, news())
-    policy.proposes(FIRST, ready=9_000)
-    policy.seen.rests()
-    policy.hears(30_000, news((OP_TAKEN, FIRST), (OP_FREED, FIRST)), asked=29_990)
+    policy.on_batch(10_000, news())
+    policy.on_proposed(FIRST, ready=9_000)
+    policy.seen.on_idle()
+    policy.on_batch(30_000, news((OP_TAKEN, FIRST), (OP_FREED, FIRST)), asked=29_990)
     assert policy.took() == (1, 20_000)
-    policy.proposes(SECOND, ready=0)
+    policy.on_proposed(SECOND, ready=0)
     policy.now = 40_000
     assert policy.seen.counters()["placement_oldest_seconds"] == 0.03
 
 
 def test_what_the_log_refuses_is_counted_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     policy = Policy(monkeypatch)
-    policy.hears(1_000, news())
-    policy.proposes(FIRST, ready=1_000)
-    policy.hears(2_000, news((OP_GONE, FIRST)))
+    policy.on_batch(1_000, news())
+    policy.on_proposed(FIRST, ready=1_000)
+    policy.on_batch(2_000, news((OP_GONE, FIRST)))
     shown = policy.seen.counters()
     assert (shown["placements_refused"], shown["placement_oldest_seconds"], policy.took()) == (1, 0.0, (0, 0))
 
@@ -75,8 +84,8 @@ def test_what_the_log_refuses_is_counted_apart(monkeypatch: pytest.MonkeyPatch) 
 def test_what_the_log_hands_over_by_itself_took_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two such hand-overs count; those that a new leader is told of were counted where they happened."""
     policy = Policy(monkeypatch)
-    policy.hears(1_000, news((OP_TAKEN, FIRST), flags=DIRECT, reset=True))
+    policy.on_batch(1_000, news((OP_TAKEN, FIRST), flags=DIRECT, reset=True))
     assert policy.took() == (0, 0)
-    policy.hears(2_000, news((OP_TAKEN, FIRST), (OP_TAKEN, SECOND), flags=DIRECT))
+    policy.on_batch(2_000, news((OP_TAKEN, FIRST), (OP_TAKEN, SECOND), flags=DIRECT))
     assert policy.took() == (2, 0)
     assert policy.seen.counters()["placement_us"]["buckets"][0] == (200, 2)

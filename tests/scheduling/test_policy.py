@@ -12,9 +12,9 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, Model, agent_told, class_told, task_id
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.policy import Decisions, Policy
-from taskquorum.scheduling.runner import run_policy
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.policy import Decisions, Policy
+from taskquorum_server.scheduling.runner import run_policy
 
 TOLD = ("klass", "priority", "order", "position", "tenant", "ready", "expected", "size")
 NUMBER_OF = {task_id(number): number for number in range(4096)}
@@ -157,7 +157,7 @@ def test_weights_can_be_set_while_it_runs() -> None:
         policy.view.weights[term] = k.SCALE
         decisions = policy.decide(0)
         assert [chosen for _, chosen, _ in pairs(decisions)] == [agent]
-        policy.take_back(decisions)
+        policy.requeue(decisions)
 
 
 def test_a_slice_has_the_widths_that_the_log_takes() -> None:
@@ -299,10 +299,10 @@ def test_the_log_is_told_once_what_will_be_late() -> None:
     policy.apply(told, 0)
 
     def late(at: int) -> list[tuple[int, int, int]]:
-        found = policy.late(at)
+        found = policy.forecast_deadlines(at)
         if found is None:
             return []
-        policy.told(found)
+        policy.mark_reported(found)
         ids = [NUMBER_OF[found.task_ids[n : n + 16]] for n in range(0, len(found.task_ids), 16)]
         times = [np.frombuffer(column, np.uint64).tolist() for column in (found.ends_in_ms, found.graph_ends_in_ms)]
         return list(zip(ids, *times, strict=True))

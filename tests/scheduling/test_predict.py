@@ -13,7 +13,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 from model import FakeBatch, agent_told, class_told
 from test_policy import start
 
-from taskquorum.scheduling.policy import Policy
+from taskquorum_server.scheduling.policy import Policy
 
 SECOND = 1_000_000
 

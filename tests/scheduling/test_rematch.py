@@ -12,12 +12,12 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, agent_told, class_told
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.gap_search_kernels import search
-from taskquorum.scheduling.kernels import match_mix
-from taskquorum.scheduling.policy import Decisions, Policy
-from taskquorum.scheduling.rematch_kernels import put_back, rematch
-from taskquorum.scheduling.runner import warm
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.kernels.generalized_assignment_search import search
+from taskquorum_server.scheduling.kernels.match_kernels import match_mix
+from taskquorum_server.scheduling.kernels.slice_kernels import put_back, rematch
+from taskquorum_server.scheduling.policy import Decisions, Policy
+from taskquorum_server.scheduling.warmup import warm
 
 
 def total(decisions: Decisions) -> int:

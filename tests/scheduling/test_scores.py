@@ -12,9 +12,9 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, agent_told, class_told
 
-from taskquorum.scheduling import constants as k
-from taskquorum.scheduling.kernels import match_row
-from taskquorum.scheduling.policy import Decisions, Policy
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.kernels.match_kernels import match_row
+from taskquorum_server.scheduling.policy import Decisions, Policy
 
 
 def told(levels: np.ndarray, needs: list[dict[int, int]], slots: int = 20, least: int = 0) -> FakeBatch:

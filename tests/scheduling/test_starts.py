@@ -10,8 +10,8 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from model import FakeBatch, agent_told, class_told, task_id
 
-from taskquorum.scheduling import columns as col
-from taskquorum.scheduling.policy import Decisions, Policy
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling.policy import Decisions, Policy
 
 SECOND_US = 1_000_000
 
@@ -87,7 +87,7 @@ def test_starts_at_a_rate_lie_an_interval_apart() -> None:
         started = numbers(policy.decide(now))
         found += [(now, task) for task in started]
         if not started:
-            now += policy.sleeps_ms(now) * 1000
+            now += policy.idle_ms(now) * 1000
     assert found == [(0, 0), (SECOND_US, 1), (2 * SECOND_US, 2)]
 
 
@@ -110,7 +110,7 @@ def test_a_gang_starts_whole_or_not_at_all() -> None:
     decisions = policy.decide(0)
     assert sorted(numbers(decisions)) == [0, 1, 2, 3]
     assert decisions is not None and sorted(np.frombuffer(decisions.agents, np.uint32).tolist()) == [0, 0, 1, 1]
-    policy.take_back(decisions)
+    policy.requeue(decisions)
     assert sorted(numbers(policy.decide(0))) == [0, 1, 2, 3], "a decision that was not proposed is taken again"
 
 
@@ -160,10 +160,10 @@ def test_a_task_that_runs_out_of_time_moves_one_class_up() -> None:
         batch.add("ready", number, order=number, ready=1)
     batch.add("ready", 8, order=8, ready=1, deadline=4 * SECOND_US)
     policy.apply(batch, 0)
-    policy.take_back(policy.decide(0))
-    assert policy.sleeps_ms(0) == 100, "it looks for deadlines that will be missed"
-    policy.late(SECOND_US // 10)
-    assert policy.sleeps_ms(SECOND_US // 10) == 1, "and then for tasks to move up"
+    policy.requeue(policy.decide(0))
+    assert policy.idle_ms(0) == 100, "it looks for deadlines that will be missed"
+    policy.forecast_deadlines(SECOND_US // 10)
+    assert policy.idle_ms(SECOND_US // 10) == 1, "and then for tasks to move up"
     assert numbers(policy.decide(SECOND_US // 5)) == [0]
     policy.apply(told("freed", 0, agent=0, run_us=SECOND_US, success=1), 2 * SECOND_US)
     assert numbers(policy.decide(2 * SECOND_US)) == [8]

@@ -8,7 +8,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 from model import FakeBatch, agent_told, class_told
 from test_policy import start
 
-from taskquorum.api.untaken import Untaken, untaken
+from taskquorum_server.alerts.unplaceable_tasks import Unplaceable, unplaceable
 
 
 def test_a_busy_agent_counts_and_one_that_lacks_something_does_not() -> None:
@@ -24,14 +24,14 @@ def test_a_busy_agent_counts_and_one_that_lacks_something_does_not() -> None:
     for number, klass in enumerate((0, 1, 1, 2), 2):
         batch.add("ready", number, klass=klass)
     policy.apply(batch, 0)
-    assert untaken(policy, 0) == Untaken(3, ("ocr", "known"))
+    assert unplaceable(policy, 0) == Unplaceable(3, ("ocr", "known"))
 
 
 def test_without_an_agent_nothing_is_taken_and_without_tasks_nothing_waits() -> None:
     policy, batch = start([class_told(0, task_type="t")], [])
     policy.apply(batch, 0)
-    assert untaken(policy, 0) == Untaken()
+    assert unplaceable(policy, 0) == Unplaceable()
     batch = FakeBatch()
     batch.add("ready", 1)
     policy.apply(batch, 0)
-    assert untaken(policy, 0) == Untaken(1, ("t",))
+    assert unplaceable(policy, 0) == Unplaceable(1, ("t",))

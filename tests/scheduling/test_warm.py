@@ -9,8 +9,8 @@ from pathlib import Path
 
 from numba.core.dispatcher import Dispatcher
 
-from taskquorum import scheduling
-from taskquorum.scheduling.runner import warm
+from taskquorum_server import scheduling
+from taskquorum_server.scheduling.warmup import warm
 
 BASELINES = {"group_kernels.shuffled"}
 """Only the benchmarks call these."""
@@ -19,7 +19,7 @@ BASELINES = {"group_kernels.shuffled"}
 def test_a_warm_node_has_every_kernel_in_machine_code() -> None:
     warm()
     modules = [
-        importlib.import_module(f"taskquorum.scheduling.{found.name}") for found in pkgutil.iter_modules(scheduling.__path__)
+        importlib.import_module(found.name) for found in pkgutil.walk_packages(scheduling.__path__, f"{scheduling.__name__}.")
     ]
     kernels = {kernel for module in modules for kernel in vars(module).values() if isinstance(kernel, Dispatcher)}
     assert len(kernels) > 100
@@ -34,7 +34,7 @@ def test_a_warm_node_has_every_kernel_in_machine_code() -> None:
 
 def test_kernels_are_read_where_they_cannot_be_written() -> None:
     """As in an image with a read-only root: numba's own places would all refuse."""
-    program = "from taskquorum.scheduling.runner import warm; warm()"
-    places = {"NUMBA_CACHE_LOCATOR_CLASSES": "taskquorum.scheduling.installed.InstalledKernels"}
+    program = "from taskquorum_server.scheduling.warmup import warm; warm()"
+    places = {"NUMBA_CACHE_LOCATOR_CLASSES": "taskquorum_server.scheduling.kernels.readonly_cache.InstalledKernels"}
     done = subprocess.run([sys.executable, "-c", program], env=os.environ | places, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr

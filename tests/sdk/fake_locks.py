@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
-from taskquorum.lock_hold import OWNER
+from taskquorum.client.lock_hold import OWNER
 
 T = TypeVar("T")
 

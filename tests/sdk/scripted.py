@@ -18,7 +18,12 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from taskquorum import Context, TaskFailed
-from taskquorum.values import NotJsonError, decode, encode, printable
+from taskquorum.common.json_values import (
+    NotJsonError,
+    decode,
+    encode,
+    printable,
+)
 
 Script = list[list[Any]]
 

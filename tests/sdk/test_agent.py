@@ -11,8 +11,17 @@ from typing import Any
 
 import pytest
 
-from taskquorum import Agent, AsyncClient, Context, Dag, LeaseLost, Task, TaskFailed, agent_executor
-from taskquorum.agent import Counts
+from taskquorum import (
+    Agent,
+    AsyncClient,
+    Context,
+    Dag,
+    LeaseLost,
+    Task,
+    TaskFailed,
+)
+from taskquorum.agent import executor
+from taskquorum.agent.config import Counts
 from taskquorum.errors import UnauthorizedError
 
 from .fake import fake_servers
@@ -206,7 +215,7 @@ async def test_a_plain_function_that_hangs_holds_up_no_other_attempt(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """One slot; the server takes the attempt away, whose function goes on → the next one runs beside it, and the log says so."""
-    monkeypatch.setattr(agent_executor, "CLEANUP_S", 0.01)
+    monkeypatch.setattr(executor, "CLEANUP_S", 0.01)
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
         begun, released = threading.Event(), threading.Event()

@@ -9,8 +9,14 @@ from typing import Any
 
 import pytest
 
-from taskquorum import Agent, AsyncClient, Context, Task, agent_channel, agent_registration
-from taskquorum.agent import Counts
+from taskquorum import (
+    Agent,
+    AsyncClient,
+    Context,
+    Task,
+)
+from taskquorum.agent import channel, registration
+from taskquorum.agent.config import Counts
 
 from .fake import FakeServer, fake_servers
 from .fake_cluster import FakeCluster
@@ -113,12 +119,12 @@ async def test_a_start_to_be_confirmed_is_told_before_the_function_is_called() -
 async def test_behind_a_proxy_that_holds_answers_back_the_agent_polls(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(agent_channel, "FIRST_LINE_S", 0.05)
+    monkeypatch.setattr(channel, "FIRST_LINE_S", 0.05)
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.holds_streams = True
         async with running(echoing(servers[0])):
             assert (await client.submit(Task("echo", 7), wait=True, timeout_s=10)).result == 7
-        assert len(cluster.streams) == agent_channel.SILENT_STREAMS_MAX
+        assert len(cluster.streams) == channel.EMPTY_STREAMS_MAX
         assert sum("holds long answers back" in record.message for record in caplog.records) == 1
 
 
@@ -142,12 +148,12 @@ async def test_a_second_process_with_the_same_id_waits_and_says_why(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """`first` works; `second` is told, waits, and takes over when `first` has left."""
-    monkeypatch.setattr(agent_registration, "IN_USE_FIRST_S", 0.05)
+    monkeypatch.setattr(registration, "IN_USE_FIRST_S", 0.05)
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         first, second = (echoing(servers[0], id="worker") for _ in range(2))
         async with running(first):
             await cluster.until(lambda: "worker" in cluster.agents)
-            monkeypatch.setattr(agent_registration, "_process", (0, ""))
+            monkeypatch.setattr(registration, "_process", (0, ""))
             stop = asyncio.Event()
             waiting = asyncio.create_task(second.serve(stop))
             await _requests(cluster, servers[0], "POST /api/v1/agents", 4)
@@ -173,13 +179,13 @@ async def test_processes_that_void_each_others_registration_do_not_storm(monkeyp
         pauses.append(delay)
         return await slept(0, result)
 
-    monkeypatch.setattr(agent_registration.asyncio, "sleep", sleep)
+    monkeypatch.setattr(registration.asyncio, "sleep", sleep)
     async with fake_servers(is_old=True) as (cluster, servers):
         async with running(echoing(servers[0], id="worker")):
             for number in range(1, 6):
                 await cluster.until(lambda number=number: cluster.agents.get("worker", {}).get("epoch") == 2 * number - 1)
                 cluster.agents["worker"]["epoch"] += 1
-        growing = [pause for pause in pauses if pause >= agent_registration.AGAIN_FIRST_S]
+        growing = [pause for pause in pauses if pause >= registration.AGAIN_FIRST_S]
         assert growing[:3] == [0.5, 1.0, 2.0]
 
 

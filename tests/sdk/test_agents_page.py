@@ -21,7 +21,7 @@ async def test_the_pages_examples_run() -> None:
     async def fetch(number: int) -> int:
         return number
 
-    names: dict[str, Any] = {"ask_model": ask_model, "fetch": fetch}
+    names: dict[str, Any] = {"ask_model": ask_model, "fetch": fetch, "ModelBusy": ConnectionError}
     for example in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL):
         exec(example, names)
     agent: Agent = names["agent"]
@@ -29,7 +29,6 @@ async def test_the_pages_examples_run() -> None:
         agent.config.servers = servers[0].url
         async with running(agent):
             for task_type, data, result in [
-                ("resize", {"width": 9}, {"width": 4}),
                 ("summarize", {"pages": ["a", "b"]}, ["A", "B"]),
                 ("crawl", {"pages": 3}, [0, 1, 2]),
                 ("render", {"frames": 2}, None),

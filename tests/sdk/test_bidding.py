@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 from taskquorum import Bid
-from taskquorum.bidding import Bidding, Call
+from taskquorum.agent.bidding import Bidding, Call
 
 
 async def test_a_function_that_fails_or_exits_refuses_with_its_reason() -> None:

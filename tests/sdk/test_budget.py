@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, AsyncClient, BudgetExhausted, Context, Task
-from taskquorum.lease import Lease
+from taskquorum.common.lease import Lease
 
 from .fake import fake_servers
 from .test_agent import running

@@ -6,15 +6,8 @@ import asyncio
 import json
 import os
 import signal
-import struct
 import sys
 from pathlib import Path
-from typing import Any
-
-import pytest
-
-from taskquorum.cli import wire
-from taskquorum.cli.inspect import CannotInspect, inspect_directory
 
 from .fake import FakeServer, fake_servers
 
@@ -124,91 +117,3 @@ async def test_watching_a_task_that_has_ended_ends_at_once() -> None:
         await cluster.touch(cluster.tasks[json.loads(out)["id"]], "failed")
         out, _ = await run("watch", json.loads(out)["id"], "--json", server=servers[0], code=1)
         assert json.loads(out)["type"] == "failed"
-
-
-# ---- inspect -------------------------------------------------------------------------------------
-
-
-def varint(value: int) -> bytes:
-    out = b""
-    while value > 0x7F:
-        out += bytes([value & 0x7F | 0x80])
-        value >>= 7
-    return out + bytes([value])
-
-
-def message(*fields: tuple[int, Any]) -> bytes:
-    """A protobuf message: ints as varints, bytes as length-delimited, ("fixed", n) as fixed64."""
-    out = b""
-    for tag, value in fields:
-        if isinstance(value, bytes):
-            out += varint(tag << 3 | 2) + varint(len(value)) + value
-        elif isinstance(value, tuple):
-            out += varint(tag << 3 | 1) + struct.pack("<Q", value[1])
-        else:
-            out += varint(tag << 3) + varint(value)
-    return out
-
-
-def frame(payload: bytes) -> bytes:
-    return struct.pack("<IBBHI", len(payload), 1, 1, 0, 0) + payload
-
-
-@pytest.fixture
-def data_dir(tmp_path: Path) -> Path:
-    """A data directory of a node that applied 7 entries, in the names and bytes of rust/store."""
-    rocksdict = pytest.importorskip("rocksdict")
-    log = rocksdict.Rdict(str(tmp_path / "log"), rocksdict.Options(raw_mode=True))
-    meta = log.create_column_family("meta", rocksdict.Options(raw_mode=True))
-    entries = log.create_column_family("entries", rocksdict.Options(raw_mode=True))
-    meta[b"identity"] = frame(message((1, ("fixed", 0xABC)), (2, b"node-1"), (3, ("fixed", 0x99))))
-    meta[b"hard_state"] = frame(message((1, 4), (2, ("fixed", 0xABC)), (3, 7)))
-    meta[b"base"] = frame(message((1, 5), (2, 3), (4, b"state-2")))
-    submit, assign = message((1, ("fixed", 1)), (11, b"")), message((4, 4), (40, b""))
-    payload = frame(message((1, 10), (4, submit), (4, assign)))
-    entries[(6).to_bytes(8, "big")] = frame(message((1, 6), (2, 4), (4, b"")))
-    entries[(7).to_bytes(8, "big")] = frame(message((1, 7), (2, 4), (4, payload)))
-    log.close()
-    state = rocksdict.Rdict(str(tmp_path / "state-2"), rocksdict.Options(raw_mode=True))
-    for name in ("meta", "task", "blob", "agent", "member", "session", "key", "idempotency", "event", "index"):
-        state.create_column_family(name, rocksdict.Options(raw_mode=True))
-    voters = message((1, struct.pack("<QQ", 0xABC, 0xDEF)))
-    counts = b"".join(map(varint, [0, 0, 0, 2]))
-    row = message((1, 7), (2, 4), (3, voters), (4, 12), (9, ("fixed", 0x99)), (11, 2), (13, counts))
-    state.get_column_family("meta")[b""] = b"\x01" + row
-    state.get_column_family("task")[b"t" * 16] = b"\x01"
-    state.close()
-    return tmp_path
-
-
-def test_inspect_reads_a_stopped_nodes_files_and_writes_nothing(data_dir: Path) -> None:
-    before = {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")}
-    found = inspect_directory(data_dir, 10)
-    assert {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")} == before
-    assert found["identity"] == {"node_id": "node-1", "raft_id": f"{0xABC:016x}", "cluster_id": f"{0x99:016x}"}
-    assert (found["log"]["term"], found["log"]["commit"], found["log"]["first_index"]) == (4, 7, 6)
-    assert [entry["commands"] for entry in found["log"]["entries"]] == [[], ["submit", "assign"]]
-    assert found["state"]["applied_index"] == 7
-    assert found["state"]["voters"] == [f"{0xABC:016x}", f"{0xDEF:016x}"]
-    assert found["state"]["tasks_by_status"] == {"ready": 2}
-    assert found["state"]["rows"]["task"] == 1
-
-
-def test_inspect_refuses_a_directory_in_use(data_dir: Path) -> None:
-    import fcntl
-
-    with (data_dir / "LOCK").open("wb") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        with pytest.raises(CannotInspect, match="in use"):
-            inspect_directory(data_dir, 10)
-    with pytest.raises(CannotInspect, match="no data directory"):
-        inspect_directory(data_dir / "log", 10)
-
-
-@pytest.mark.parametrize("raw", [b"", b"\x08", b"\x0b\x00", b"\x12\x05ab", b"\xff" * 12])
-def test_damaged_messages_are_told_not_guessed(raw: bytes) -> None:
-    if raw:
-        with pytest.raises(wire.Undecodable):
-            wire.message(raw)
-    with pytest.raises(wire.Undecodable):
-        wire.frame_payload(raw)

@@ -11,9 +11,10 @@ import pytest
 
 import taskquorum
 from taskquorum import AsyncClient, Client, Dag, ServerUnreachableError, Task, errors
+from taskquorum.client.task import Submitted, TaskState
+from taskquorum.common.ids import uuid7
+from taskquorum.common.sse import SseMessage, SseParser
 from taskquorum.errors import NotFoundError, PreconditionFailedError, ProblemError
-from taskquorum.sse import SseMessage, SseParser
-from taskquorum.task import Submitted, TaskState, uuid7
 
 from .fake import fake_servers
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from taskquorum import Cancelled, Context, LeaseLost
-from taskquorum.lease import Lease
-from taskquorum.stops import Suspended
+from taskquorum.agent.exceptions import Suspended
+from taskquorum.common.lease import Lease
 
 
 def context(lease: Lease) -> Context:

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, AsyncClient
+from taskquorum.client.task import WatchEvent
 from taskquorum.demo import text
-from taskquorum.demo.board import Board, percentile
-from taskquorum.demo.corpus import NoCorpus, choose
-from taskquorum.demo.drive import AGENTS
-from taskquorum.demo.findings import Findings
-from taskquorum.demo.plan import NEEDS, Plan, canonical
-from taskquorum.demo.report import render
 from taskquorum.demo.work import agent as demo_agent
-from taskquorum.task import WatchEvent
+from taskquorum_server.tools.demo.board import Board, percentile
+from taskquorum_server.tools.demo.corpus import NoCorpus, choose
+from taskquorum_server.tools.demo.drive import AGENTS
+from taskquorum_server.tools.demo.findings import Findings
+from taskquorum_server.tools.demo.plan import NEEDS, Plan, canonical
+from taskquorum_server.tools.demo.report import render
 
 from .fake import fake_servers
 from .test_agent import running

@@ -10,9 +10,9 @@ from typing import Any
 import orjson
 import pytest
 
-from taskquorum.demo import DemoOptions
-from taskquorum.demo.drive import Course
-from taskquorum.dev import AgentSpec, Child, Fleet
+from taskquorum_server.tools.demo import DemoOptions
+from taskquorum_server.tools.demo.drive import Course
+from taskquorum_server.tools.dev_cluster import AgentSpec, Child, Fleet
 
 from .fake import FakeServer
 from .fake_cluster import FakeCluster

@@ -12,8 +12,8 @@ import pytest
 from aiohttp import web
 
 from taskquorum import AsyncClient, ServerUnreachableError, Task
-from taskquorum.certs import init
 from taskquorum.errors import StorageFullError
+from taskquorum_server.tools.certificates import init
 
 from .fake import fake_servers, problem
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskquorum import load
+from taskquorum.agent import machine_load
 
 
 def test_the_network_is_its_busiest_direction(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -16,10 +16,10 @@ def test_the_network_is_its_busiest_direction(monkeypatch: pytest.MonkeyPatch) -
     def counters(pernic: bool) -> dict[str, SimpleNamespace]:
         return {name: SimpleNamespace(bytes_recv=got, bytes_sent=sent) for name, (got, sent) in carried.items()}
 
-    monkeypatch.setattr(load.psutil, "net_io_counters", counters)
-    monkeypatch.setattr(load.psutil, "net_if_stats", lambda: {"eth0": SimpleNamespace(speed=100)})
-    monkeypatch.setattr(load.time, "monotonic", lambda: now[0])
-    reader = load.Load()
+    monkeypatch.setattr(machine_load.psutil, "net_io_counters", counters)
+    monkeypatch.setattr(machine_load.psutil, "net_if_stats", lambda: {"eth0": SimpleNamespace(speed=100)})
+    monkeypatch.setattr(machine_load.time, "monotonic", lambda: now[0])
+    reader = machine_load.Load()
     carried |= {"lo": (10**9, 10**9), "eth0": (1000, 2_500_000)}
     now[0] += 1.0
     read = reader.read()
@@ -39,8 +39,8 @@ def test_in_a_container_its_own_limits_count(tmp_path: Path, monkeypatch: pytest
     }
     for name, text in files.items():
         (tmp_path / name).write_text(text)
-    monkeypatch.setattr(load, "CGROUPS", tmp_path)
-    group = load.Cgroup()
+    monkeypatch.setattr(machine_load, "CGROUPS", tmp_path)
+    group = machine_load.Cgroup()
     (tmp_path / "cpu.stat").write_text("usage_usec 7000000\n")
     assert (group.cpu(2.0), group.memory()) == (0.5, 0.5)
 
@@ -48,6 +48,6 @@ def test_in_a_container_its_own_limits_count(tmp_path: Path, monkeypatch: pytest
 def test_without_limits_the_machine_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "cpu.max").write_text("max 100000\n")
     (tmp_path / "memory.max").write_text("max\n")
-    monkeypatch.setattr(load, "CGROUPS", tmp_path)
-    group = load.Cgroup()
+    monkeypatch.setattr(machine_load, "CGROUPS", tmp_path)
+    group = machine_load.Cgroup()
     assert (group.cpu(1.0), group.memory()) == (None, None)

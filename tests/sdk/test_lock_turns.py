@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from taskquorum import AsyncClient, Client, LockLost, ServerUnreachableError
+from taskquorum.cli.process_group import signals
+from taskquorum.client.locks import Hold, Lock
+from taskquorum.client.transport import Link
+from taskquorum.common.lease import lease_clock
 from taskquorum.errors import ConflictError
-from taskquorum.job import signals
-from taskquorum.lease import lease_clock
-from taskquorum.link import Link
-from taskquorum.locks import Hold, Lock
 
 from .fake_locks import fake_locks, in_a_thread
 
@@ -182,7 +182,7 @@ def test_a_lock_is_lost_when_the_machine_slept_for_longer(monkeypatch: pytest.Mo
     with in_a_thread(fake_locks()) as (_, url), Client(url) as client:
         with pytest.raises(LockLost), client.lock("door") as lock:
             lock.check()
-            monkeypatch.setattr("taskquorum.lock_hold.lease_clock", lambda: lease_clock() + 3_600)
+            monkeypatch.setattr("taskquorum.client.lock_hold.lease_clock", lambda: lease_clock() + 3_600)
             lock.check()
         assert lease_clock.args == (time.CLOCK_BOOTTIME,)  # type: ignore[attr-defined]
 

@@ -12,8 +12,15 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from taskquorum import AsyncClient, Client, Fence, LockLost, StaleToken, lock_hold, locks
-from taskquorum.link import Link
+from taskquorum import (
+    AsyncClient,
+    Client,
+    Fence,
+    LockLost,
+    StaleToken,
+)
+from taskquorum.client import lock_hold, locks
+from taskquorum.client.transport import Link
 
 from .fake_locks import in_a_thread
 

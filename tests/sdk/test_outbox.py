@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from taskquorum.agent_journal import Journal
-from taskquorum.agent_outbox import Batch, Entry, Outbox
-from taskquorum.lease import Lease
+from taskquorum.agent.journal import Journal
+from taskquorum.agent.outbox import Batch, Entry, Outbox
+from taskquorum.common.lease import Lease
 
 
 class Scene:
@@ -31,13 +31,13 @@ def test_of_one_attempt_one_report_is_under_way() -> None:
     scene = Scene()
     a = scene.begin("a")
     a.journal.log("one")
-    scene.outbox.note(a)
+    scene.outbox.mark_ready(a)
     first = scene.take()
     a.journal.log("two")
     scene.end(a)
     assert not scene.take()
     a.report = None  # It was accepted.
-    scene.outbox.land(first)
+    scene.outbox.complete(first)
     second = scene.take()
     assert [report.sequence for _, report in second.reports] == [2]
     assert second.results == [a]
@@ -47,12 +47,12 @@ def test_what_got_no_answer_goes_again_as_it_was_and_before_what_came_later() ->
     scene = Scene()
     a, b = scene.begin("a"), scene.begin("b")
     a.journal.log("one")
-    scene.outbox.note(a)
+    scene.outbox.mark_ready(a)
     lost = scene.take()
     a.journal.log("two")
     scene.end(a)
     scene.end(b)
-    scene.outbox.put_back(lost)
+    scene.outbox.requeue(lost)
     again = scene.take()
     assert again.entries == [a, b]
     [(_, report)] = again.reports
@@ -65,7 +65,7 @@ def test_a_refused_request_is_sent_attempt_by_attempt() -> None:
     entries = [scene.begin(name) for name in "abc"]
     for entry in entries:
         scene.end(entry)
-    scene.outbox.put_back(scene.take(), apart=True)
+    scene.outbox.requeue(scene.take(), separately=True)
     assert [scene.take().results for _ in entries] == [[entry] for entry in entries]
 
 
@@ -89,13 +89,13 @@ def test_an_attempt_that_is_handed_over_again_goes_on_counting() -> None:
     scene = Scene()
     a = scene.begin("a")
     a.journal.log("one")
-    scene.outbox.note(a)
+    scene.outbox.mark_ready(a)
     scene.take()
     scene.outbox.drop(a)
     scene.lease.lose(a.key)
     again = scene.begin("a")
     again.journal.log("two")
-    scene.outbox.note(again)
+    scene.outbox.mark_ready(again)
     assert [report.sequence for _, report in scene.take().reports] == [2]
 
 
@@ -105,7 +105,7 @@ def test_nothing_goes_while_the_lease_is_over_and_what_is_lost_never() -> None:
     scene.end(a)
     scene.end(b)
     assert not scene.take(3.0)
-    scene.lease.beaten(3.5, 4000, [a.key, b.key], [a.key], 3.6)
+    scene.lease.renewed(3.5, 4000, [a.key, b.key], [a.key], 3.6)
     batch, lost = scene.outbox.take(3.7)
     assert (batch.results, lost) == ([a], [b])
 

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from taskquorum.process import held_ports
+from taskquorum.common.process import held_ports
 
 
 def test_a_held_port_is_for_who_names_it() -> None:

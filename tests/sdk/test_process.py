@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from taskquorum import Agent, AsyncClient, Task, agent_process
+from taskquorum import Agent, AsyncClient, Task
+from taskquorum.agent import process_isolation
 
 from . import isolated
 from .fake import fake_servers
@@ -59,7 +60,7 @@ async def test_a_crash_fails_its_attempt_and_no_other() -> None:
 
 
 async def test_a_cancel_reaches_the_process_and_the_end_of_its_time_kills_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(agent_process, "KILL_AFTER_S", 0.1)
+    monkeypatch.setattr(process_isolation, "KILL_AFTER_S", 0.1)
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=2, isolation="process")
         agent.add("sleep", isolated.sleep)

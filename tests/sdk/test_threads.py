@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from queue import SimpleQueue
 
-from taskquorum.threads import Threads
+from taskquorum.agent.threads import Threads
 
 
 def test_a_thread_is_used_again_and_one_that_hangs_holds_up_nobody() -> None:

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from taskquorum.client_state import StateCalls
+from taskquorum.client.state import StateCalls
+from taskquorum.client.task import Page, Task
+from taskquorum.client.transaction import Transaction
+from taskquorum.common.json_values import decode, encode
 from taskquorum.errors import ConflictError, GoneError, NotFoundError
-from taskquorum.task import Page, Task
-from taskquorum.transaction import Transaction
-from taskquorum.values import decode, encode
 
 
 class Store(StateCalls):

@@ -9,8 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from yarl import URL
 
+from taskquorum.common.urls import (
+    parse_servers,
+    segment,
+    state_path,
+    url_of,
+)
 from taskquorum.errors import InvalidError
-from taskquorum.urls import parse_servers, segment, state_path, url_of
 
 names = st.text(st.characters(exclude_categories=["Cs"]), min_size=1)
 tricky = st.lists(st.sampled_from(["", ".", "..", "a", "%2F", "?", "#", "é", "e\u0301", " "]), min_size=2).map("/".join)

@@ -18,7 +18,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskquorum.values import NotJsonError, decode, encode, printable
+from taskquorum.common.json_values import (
+    NotJsonError,
+    decode,
+    encode,
+    printable,
+)
 
 
 class Colour(enum.Enum):

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from taskquorum.wfformat import read_workflow
+from taskquorum.cli.wfformat import read_workflow
 
 from .fake import fake_servers
 from .test_cli import run

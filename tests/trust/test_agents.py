@@ -3,7 +3,8 @@
 from typing import Any
 
 import pytest
-from bench.cluster import Answer
+
+from testkit.cluster import Answer
 from trust.suite import Violation
 from trust.suites.agents import judge_one, refused
 

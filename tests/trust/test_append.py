@@ -4,6 +4,7 @@ order."""
 import random
 
 import pytest
+
 from trust.append import Append, Read, Txn, check, lost
 
 

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+
 from trust.asking import Answer
 from trust.history import History, check, checker, now_us
 from trust.suite import Skip, Violation

@@ -1,6 +1,7 @@
 """The check of what nodes hold against what clients were told: each planted fault is found, and nothing else."""
 
 import pytest
+
 from trust.ledger import Ack, Findings, Ledger, compare, judge
 from trust.suite import Violation
 

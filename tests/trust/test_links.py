@@ -3,6 +3,7 @@
 import random
 
 import pytest
+
 from trust.links import SHAPES, Partition, both, partition
 
 NAMES = tuple(f"node-{number}" for number in range(1, 6))

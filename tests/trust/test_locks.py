@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+
 from trust.suite import Violation
 from trust.suites.locks import Resource
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from trust.netns import Namespaces, NetnsCluster
-from trust.suite import Skip
 
-from trust import netns
+from testkit import netns
+from testkit.netns import Namespaces, NetnsCluster
+from trust.suite import Skip
 
 # Answers each datagram to port 26900 with "heard", and says on its standard output who was heard.
 ECHO = """

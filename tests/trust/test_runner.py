@@ -6,14 +6,14 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+
+from trust import report, results
 from trust.runner import ERRORS_MAX, run
 from trust.suite import Counts, RunOne, Suite, Violation
 
-from trust import report, results
-
 
 def suite_of(run_one: RunOne) -> Suite:
-    return Suite(name="planted", id="R0", title="planted", full=10, cut=1, run_one=run_one)
+    return Suite(name="planted", title="planted", full=10, cut=1, run_one=run_one)
 
 
 def test_an_interrupted_count_goes_on_where_it_stopped(tmp_path: Path) -> None:
@@ -78,20 +78,20 @@ def test_a_shared_session_is_opened_again_after_a_violation(tmp_path: Path) -> N
 
         yield run_one
 
-    totals = run(Suite("planted", "R0", "planted", 5, 1, session=session), 5, out=tmp_path)
+    totals = run(Suite("planted", "planted", 5, 1, session=session), 5, out=tmp_path)
     assert (opened, totals.runs, totals.violations) == (2, 5, 1)
 
 
-def test_campaigns_add_up_and_the_table_names_their_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_campaigns_add_up_and_the_table_shows_the_newest_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "CAMPAIGNS", tmp_path / "campaigns.json")
-    monkeypatch.setattr(report, "_title", lambda name: ("R0", "planted"))
+    monkeypatch.setattr(report, "rows", lambda: [report.Row("planted", "a bug", 5_000), report.Row("other", "not run", 7)])
     for first in (1, 3):
         for seed in (first, first + 1):
             line = {
                 "suite": "planted",
                 "seed": seed,
                 "result": "ok",
-                "counts": {"lost": 0, "acknowledged": 5, "shape": "ring", "seconds_max": seed},
+                "counts": {"lost": 0, "acknowledged": 5, "shape": "ring", "gap_s_max": seed},
             }
             line |= {"seconds": 1.0, "commit": "abc", "machine": "a box", "at": "2026-01-02T03:04:05Z"}
             results.append(tmp_path, "planted", line)
@@ -100,10 +100,15 @@ def test_campaigns_add_up_and_the_table_names_their_seeds(tmp_path: Path, monkey
     assert (campaign["runs"], campaign["ranges"], campaign["counts"]) == (
         4,
         [[1, 4]],
-        {"lost": 0, "acknowledged": 20, "seconds_max": 4},
+        {"lost": 0, "acknowledged": 20, "gap_s_max": 4},
     )
-    row = next(line for line in report.table([campaign]).splitlines() if "planted" in line)
-    assert row == "| R0 | planted · ring | 4 | 0 | 0 lost, 20 acknowledged, 4 seconds at most | 1–4 | `abc` | 2026-01-02 |"
+    older = campaign | {"commit": "old", "violations": 3, "to": "2025-01-02T03:04:05Z"}
+    shown = report.table([campaign, older])
+    assert (
+        "| `planted` | a bug | 4 | 5,000 | 0 | 20 acknowledged writes, 0 lost, longest gap in acknowledgements 4 s | `abc` |"
+        in shown
+    )
+    assert "| `other` | not run | none | 7 | | | |" in shown
 
 
 def test_a_record_names_the_build_that_ran(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

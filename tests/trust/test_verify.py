@@ -4,7 +4,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from bench.cluster import Answer, Cluster
+
+from testkit.cluster import Answer, Cluster
 from trust.ledger import Ack, Ledger
 from trust.suite import Violation
 from trust.verify import verify

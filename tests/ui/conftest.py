@@ -9,11 +9,10 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from bench.browser import browser, missing
-from bench.cluster import Cluster
-from bench.stage import at_work, fill
-
 from taskquorum import Client
+from testkit.browser import browser, missing
+from testkit.cluster import Cluster
+from testkit.stage import at_work, fill
 
 
 class Stage(NamedTuple):

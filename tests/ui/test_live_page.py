@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from bench.browser import Watched
-from bench.cluster import until
 
 from taskquorum import Agent, Client, Context, Task
+from testkit.browser import Watched
+from testkit.cluster import until
 
 from .conftest import Stage
 

@@ -1,4 +1,4 @@
-"""R7: agents that come back from the dead, and clients that ask twice: nothing is done twice, epochs fence.
+"""Agents that come back from the dead, and clients that ask twice: nothing is done twice, epochs fence.
 
 Four shapes, by seed, on one cluster of three real nodes:
 
@@ -17,7 +17,6 @@ import contextlib
 import os
 import random
 import signal
-import subprocess
 import sys
 import threading
 import time
@@ -26,10 +25,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from bench.cluster import Node, until
-
-from taskquorum.process import child_environment
-from trust.fleet import Fleet
+from testkit.cluster import Node, until
+from testkit.process import Process
+from trust.cluster import SuiteCluster
 from trust.ledger import OP_LABEL, Ack, Ledger
 from trust.raw_agent import Attempt, RawAgent
 from trust.suite import Counts, RunOne, Suite, Violation
@@ -54,11 +52,11 @@ def submit(node: Node, task_type: str, data: object = None, count: int = TASKS) 
     return [item["id"] for item in answer.body["items"]]
 
 
-def get(fleet: Fleet, task_id: str) -> dict[str, Any]:
+def get(cluster: SuiteCluster, task_id: str) -> dict[str, Any]:
     """The task, read from any node that answers."""
 
     def found() -> dict[str, Any] | None:
-        for node in fleet.alive:
+        for node in cluster.alive:
             answer = node.try_call("GET", f"/tasks/distributed/{task_id}?include=events")
             if answer is not None and answer.status == 200:
                 task: dict[str, Any] = answer.body
@@ -68,10 +66,10 @@ def get(fleet: Fleet, task_id: str) -> dict[str, Any]:
     return until(found, f"task {task_id} can be read", END_S)
 
 
-def judge(fleet: Fleet, accepted: dict[str, Any]) -> None:
+def judge(cluster: SuiteCluster, accepted: dict[str, Any]) -> None:
     """Each task (id → the one result that was accepted) ended once, with that result, and its epochs only grew."""
     for task_id, result in accepted.items():
-        judge_one(get(fleet, task_id), result)
+        judge_one(get(cluster, task_id), result)
 
 
 def judge_one(task: dict[str, Any], result: object) -> None:
@@ -103,42 +101,39 @@ def refused(answer: Any, what: str) -> int:
 class Workers:
     """Two SDK agents in processes of their own."""
 
-    def __init__(self, fleet: Fleet, directory: Path, task_type: str) -> None:
-        servers = ",".join(node.url for node in fleet.nodes.values())
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+    def __init__(self, cluster: SuiteCluster, directory: Path, task_type: str) -> None:
+        self.processes: dict[str, Process] = {}
         self.names = [f"{task_type}-a", f"{task_type}-b"]
         for name in self.names:
-            command = [sys.executable, "-m", "trust.worker", "--servers", servers, "--id", name, "--type", task_type]
-            with (directory / f"{name}.log").open("wb") as log:
-                self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log, env=child_environment())
+            command = [sys.executable, "-m", "trust.worker", "--servers", cluster.servers, "--id", name, "--type", task_type]
+            self.processes[name] = Process(command, directory / f"{name}.log")
+            self.processes[name].start()
 
     def close(self) -> None:
         for process in self.processes.values():
-            process.send_signal(signal.SIGCONT)
             process.kill()
-            process.wait(10)
 
 
-def holders(fleet: Fleet, tasks: Sequence[str]) -> dict[str, tuple[str, int]] | None:
+def holders(cluster: SuiteCluster, tasks: Sequence[str]) -> dict[str, tuple[str, int]] | None:
     """Task → (agent, epoch), once each of them runs."""
-    found = {task_id: get(fleet, task_id) for task_id in tasks}
+    found = {task_id: get(cluster, task_id) for task_id in tasks}
     if any(task["status"] != "running" for task in found.values()):
         return None
     return {task_id: (task["assigned_agent_id"], task["epoch"]) for task_id, task in found.items()}
 
 
-def stopped(fleet: Fleet, seed: int, workdir: Path) -> Counts:
+def stopped(cluster: SuiteCluster, seed: int, workdir: Path) -> Counts:
     """SIGSTOP past the lease."""
     run, released = f"stopped-{seed}", workdir / "release"
-    workers = Workers(fleet, workdir, run)
+    workers = Workers(cluster, workdir, run)
     try:
-        tasks = submit(fleet.leader(), run, {"until": str(released)})
-        first = until(lambda: holders(fleet, tasks), "the tasks run", END_S)
+        tasks = submit(cluster.leader(), run, {"until": str(released)})
+        first = until(lambda: holders(cluster, tasks), "the tasks run", END_S)
         victim = first[tasks[0]][0]
         os.kill(workers.processes[victim].pid, signal.SIGSTOP)
 
         def moved() -> dict[str, tuple[str, int]] | None:
-            now = holders(fleet, tasks)
+            now = holders(cluster, tasks)
             return now if now is not None and all(agent != victim for agent, _ in now.values()) else None
 
         second = until(moved, f"the tasks of {victim} run at the other agent", REASSIGNED_S)
@@ -152,28 +147,28 @@ def stopped(fleet: Fleet, seed: int, workdir: Path) -> Counts:
             os.kill(workers.processes[victim].pid, signal.SIGCONT)
         released.touch()
         accepted = {task_id: {"agent": agent, "epoch": epoch} for task_id, (agent, epoch) in second.items()}
-        until(lambda: all(get(fleet, task_id)["status"] == "completed" for task_id in tasks), "the tasks complete", END_S)
+        until(lambda: all(get(cluster, task_id)["status"] == "completed" for task_id in tasks), "the tasks complete", END_S)
         os.kill(workers.processes[victim].pid, signal.SIGCONT)
 
         # More than the other has slots for: the one that came back must take some.
-        more = submit(fleet.leader(), run, {"until": str(workdir / "more")}, SLOTS + 1)
-        again = until(lambda: holders(fleet, more), f"{victim} takes work again", END_S)
+        more = submit(cluster.leader(), run, {"until": str(workdir / "more")}, SLOTS + 1)
+        again = until(lambda: holders(cluster, more), f"{victim} takes work again", END_S)
         (workdir / "more").touch()
-        until(lambda: all(get(fleet, task_id)["status"] == "completed" for task_id in more), "these complete", END_S)
+        until(lambda: all(get(cluster, task_id)["status"] == "completed" for task_id in more), "these complete", END_S)
         accepted |= {task_id: {"agent": agent, "epoch": epoch} for task_id, (agent, epoch) in again.items()}
-        judge(fleet, accepted)
+        judge(cluster, accepted)
     finally:
         workers.close()
     return {"tasks": len(tasks) + len(more), "fenced": len(lost)}
 
 
-def zombie(fleet: Fleet, seed: int, workdir: Path) -> Counts:
+def zombie(cluster: SuiteCluster, seed: int, workdir: Path) -> Counts:
     """A late completion under an old epoch."""
-    run, nodes = f"zombie-{seed}", list(fleet.nodes.values())
+    run, nodes = f"zombie-{seed}", list(cluster.nodes.values())
     old = RawAgent(nodes, f"{run}-old", run)
     new = RawAgent(nodes[::-1], f"{run}-new", run)
     old.register()
-    tasks = submit(fleet.leader(), run)
+    tasks = submit(cluster.leader(), run)
     until(lambda: old.poll() and len(old.held) == TASKS, "the old agent holds the tasks", END_S)
     old.poll(wait_ms=0)
     attempts: dict[str, Attempt] = {attempt[0]: attempt for attempt in old.held}
@@ -200,14 +195,14 @@ def zombie(fleet: Fleet, seed: int, workdir: Path) -> Counts:
     answer = old.poll(wait_ms=0, results=results)
     if any(item["accepted"] for item in answer["results"]):
         raise Violation(f"a poll's late results were accepted: {answer['results']}")
-    judge(fleet, accepted)
+    judge(cluster, accepted)
     return {"tasks": len(tasks), "fenced": fenced + len(results)}
 
 
-def duplicate(fleet: Fleet, seed: int, workdir: Path) -> Counts:
+def duplicate(cluster: SuiteCluster, seed: int, workdir: Path) -> Counts:
     """The same submits before, during and after a failover."""
     run, choice, ledger = f"duplicate-{seed}", random.Random(seed), Ledger()
-    nodes = list(fleet.nodes.values())
+    nodes = list(cluster.nodes.values())
     keys = [f"{run}-{number}" for number in range(SUBMITS)]
     ledger.sent.update(keys)
 
@@ -220,7 +215,7 @@ def duplicate(fleet: Fleet, seed: int, workdir: Path) -> Counts:
         ledger.acknowledge(Ack(key, answer.body["id"], sent_at, time.monotonic(), node.name))
         return True
 
-    leader = fleet.leader()
+    leader = cluster.leader()
     threads = [threading.Thread(target=send, args=(key, choice.choice(nodes), choice.uniform(0.005, 0.3))) for key in keys]
     for thread in threads[: SUBMITS // 2]:
         thread.start()
@@ -245,32 +240,32 @@ def duplicate(fleet: Fleet, seed: int, workdir: Path) -> Counts:
         if kind == "stop":
             os.kill(leader.pid, signal.SIGCONT)
     if kind == "kill":
-        fleet.restart(leader)
+        cluster.restart(leader)
     for key in keys:
         until(lambda key=key: send(key, leader, 3.0), f"{leader.name} acknowledges {key} too", END_S)
-    counts = verify(fleet, ledger, run)
+    counts = verify(cluster, ledger, run)
     return counts | {"unanswered_at_first": SUBMITS - answered_first}
 
 
-def clock(fleet: Fleet, seed: int, workdir: Path) -> Counts:
+def clock(cluster: SuiteCluster, seed: int, workdir: Path) -> Counts:
     """The leader's wall clock is an hour off."""
     run = f"clock-{seed}"
-    nodes = list(fleet.nodes.values())
+    nodes = list(cluster.nodes.values())
     skewed = nodes[seed // 4 % len(nodes)]
     hour = "+3600" if seed // 4 % 2 else "-3600"
     faithful = RawAgent(nodes, f"{run}-faithful", run, slots=TASKS)
     silent = RawAgent(nodes, f"{run}-silent", run, slots=TASKS)
     for agent in (faithful, silent):
         agent.register()
-    tasks = submit(fleet.leader(), run, count=2 * TASKS)
+    tasks = submit(cluster.leader(), run, count=2 * TASKS)
     both = lambda: faithful.poll(200) and silent.poll(200) and len(faithful.held) == len(silent.held) == TASKS  # noqa: E731
     until(both, "both agents hold tasks", END_S)
     with beating([faithful, silent]):
         skewed.kill()
         skewed.environment |= {"LD_PRELOAD": str(FAKETIME), "FAKETIME": hour, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
         try:
-            fleet.restart(skewed)
-            lead(fleet, skewed)
+            cluster.restart(skewed)
+            lead(cluster, skewed)
             alert = lambda: any(alert["name"] == "clock_skew" for node in nodes for alert in status(node)["alerts"])  # noqa: E731
             until(alert, "an alert tells the clocks' difference", END_S)
         finally:
@@ -296,9 +291,9 @@ def clock(fleet: Fleet, seed: int, workdir: Path) -> Counts:
         if faithful.complete(attempt, f"taken {attempt[0]}").status != 200:
             raise Violation(f"the holder's completion of {attempt} was refused")
         accepted[attempt[0]] = f"taken {attempt[0]}"
-    judge(fleet, accepted)
+    judge(cluster, accepted)
     skewed.kill()
-    fleet.restart(skewed)
+    cluster.restart(skewed)
     return {"tasks": len(tasks), "fenced": fenced, "lease_s_max": round(lease_s, 3)}
 
 
@@ -329,14 +324,14 @@ def status(node: Node) -> dict[str, Any]:
     return answer.body if answer is not None and answer.status == 200 else {"alerts": []}
 
 
-def lead(fleet: Fleet, node: Node) -> None:
+def lead(cluster: SuiteCluster, node: Node) -> None:
     """Hands leadership to a node."""
 
     def leads() -> bool:
-        leader = fleet.leader()
+        leader = cluster.leader()
         if leader is not node:
             leader.try_call("POST", "/cluster/transfer-leader", {"to": node.name})
-        return fleet.leader_now() is node
+        return cluster.leader_now() is node
 
     until(leads, f"{node.name} leads", END_S)
 
@@ -347,7 +342,7 @@ SHAPES = (stopped, zombie, duplicate, clock)
 @contextmanager
 def session(directory: Path) -> Iterator[RunOne]:
     """One cluster for many runs, made anew now and then."""
-    running: list[Fleet] = []
+    running: list[SuiteCluster] = []
     used = [0]
     skipped: set[str] = set()
 
@@ -356,7 +351,7 @@ def session(directory: Path) -> Iterator[RunOne]:
             while running:
                 running.pop().stop()
             (directory / f"cluster-{seed}").mkdir()
-            running.append(Fleet(directory / f"cluster-{seed}"))
+            running.append(SuiteCluster(directory / f"cluster-{seed}"))
             running[0].start()
             used[0] = 0
         used[0] += 1
@@ -375,4 +370,10 @@ def session(directory: Path) -> Iterator[RunOne]:
             running.pop().stop()
 
 
-SUITE = Suite(name="agents", id="R7", title="zombies, duplicates and clocks", full=200, cut=8, session=session)
+SUITE = Suite(
+    name="agents",
+    title="agents paused past their lease, late results, repeated submits, wrong clocks",
+    full=200,
+    cut=8,
+    session=session,
+)

@@ -1,4 +1,4 @@
-"""R11: transactions over several lists happen whole and one after the other, while nodes are killed, stopped and cut off.
+"""Transactions over several lists happen whole and one after the other, while nodes are killed, stopped and cut off.
 
 A run is 20,000 appends and reads by 12 clients, each asking any node, under the faults of suite `linear`. The history is checked
 by `trust/append.py`: no anomaly of Adya's, also in real time, and at the end every acknowledged append is there, on all nodes. A
@@ -9,8 +9,8 @@ import asyncio
 from pathlib import Path
 
 import orjson
-from bench.cluster import Cluster, until
 
+from testkit.cluster import Cluster, until
 from trust.append import Anomaly, Read, Txn, check, lost
 from trust.append_clients import Lists
 from trust.history import History
@@ -77,4 +77,4 @@ def _converge(cluster: Cluster) -> None:
         raise Violation(str(error)) from error
 
 
-SUITE = Suite(name="append", id="R11", title="transactions on lists: no anomaly under faults", full=50, cut=1, run_one=record)
+SUITE = Suite(name="append", title="transactions over several lists under the faults of `linear`", full=50, cut=1, run_one=record)

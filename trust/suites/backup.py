@@ -11,10 +11,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.cluster import Cluster, Node, until
-
-from taskquorum.backup import BackupFailedError, restore_backup, save_backup, verify_backup
 from taskquorum.errors import TaskquorumError
+from taskquorum_server.tools.backup import (
+    BackupFailedError,
+    restore_backup,
+    save_backup,
+    verify_backup,
+)
+from testkit.cluster import Cluster, Node, until
 from trust.suite import Counts, RunOne, Suite, Violation
 
 WRITES_BEFORE, WRITES_AFTER = 60, 20
@@ -169,4 +173,6 @@ def session(directory: Path) -> Iterator[RunOne]:
         yield lambda seed, workdir: run_one(cluster, seed, workdir)
 
 
-SUITE = Suite(name="backup", id="R9", title="backup under load, restored", full=100, cut=2, session=session)
+SUITE = Suite(
+    name="backup", title="a backup is taken under load and restored into a new cluster", full=100, cut=2, session=session
+)

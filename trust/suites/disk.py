@@ -1,4 +1,4 @@
-"""A disk that fails or is slow on a minority (R8): EIO, ENOSPC, short writes, 100 ms to 5 s.
+"""A disk that fails or is slow on a minority: EIO, ENOSPC, short writes, 100 ms to 5 s.
 
 A node whose write or sync failed stops with a message that names the file, and tries nothing again; the others go on. It comes
 back by a start, and after a failed sync the power goes, too: what the disk only pretended to hold must not have counted. A
@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from trust.fleet import BUSY, Fleet
+from trust.cluster import BUSY, SuiteCluster
 from trust.lossy import LossyDisk
 from trust.suite import Counts, RunOne, Suite, Violation
 from trust.suites.power import NODES, cut
@@ -56,24 +56,24 @@ def inject(disk: LossyDisk, shape: tuple[str, str, bool], path: str, choice: ran
         disk.rule(operation, action, path, skip=skip, count=1000 if action == "error=ENOSPC" else count)
 
 
-def run_one(fleet: Fleet, disks: Mapping[str, LossyDisk], seed: int) -> Counts:
+def run_one(cluster: SuiteCluster, disks: Mapping[str, LossyDisk], seed: int) -> Counts:
     """One fault on one node."""
     shape = SHAPES[seed % len(SHAPES)]
     choice = random.Random(seed)
     path = choice.choice(PATHS)
     run = f"disk-{seed}"
     counts: Counts = {}
-    with Load(fleet, run, seed, clients=8, rate=300) as load:
+    with Load(cluster, run, seed, clients=8, rate=300) as load:
         load.wait_for(30)
         leads = choice.random() < 0.5
-        node = fleet.leader() if leads else choice.choice([n for n in fleet.nodes.values() if n is not fleet.leader()])
+        node = cluster.leader() if leads else choice.choice([n for n in cluster.nodes.values() if n is not cluster.leader()])
         disk = disks[node.name]
         said = len(node.log.read_text(errors="replace"))
         before = disk.obey("stats")["hits"]
         inject(disk, shape, path, choice)
         began = time.monotonic()
         if shape[2]:
-            fleet.wait_dead(node, STOP_S)
+            node.wait_ended(STOP_S)
             counts["stop_s_max"] = round(time.monotonic() - began, 2)
             text = node.log.read_text(errors="replace")[said:]
             if not all(part in text for part in SAYS):
@@ -92,10 +92,10 @@ def run_one(fleet: Fleet, disks: Mapping[str, LossyDisk], seed: int) -> Counts:
             disk.obey("rules-clear")
             if not node.alive:
                 raise Violation(f"{node.name} stopped although nothing failed:\n{node.log_tail()}")
-        fleet.wait_back()
+        cluster.wait_back()
         load.wait_for(20)
     name = f"{shape[0]} {shape[1]}".strip()
-    return verify(fleet, load.ledger, run) | counts | {"shape": name}
+    return verify(cluster, load.ledger, run) | counts | {"shape": name}
 
 
 @contextmanager
@@ -104,8 +104,8 @@ def session(directory: Path) -> Iterator[RunOne]:
     with ExitStack() as stack:
         disks = {name: stack.enter_context(LossyDisk(directory / f"disk-{name}")) for name in NODES}
         data = {name: disk.root / "data" for name, disk in disks.items()}
-        fleet = stack.enter_context(Fleet(directory / "cluster", len(NODES), None, data, BUSY))
-        yield lambda seed, _: run_one(fleet, disks, seed)
+        cluster = stack.enter_context(SuiteCluster(directory / "cluster", len(NODES), None, data, BUSY))
+        yield lambda seed, _: run_one(cluster, disks, seed)
 
 
-SUITE = Suite(name="disk", id="R8", title="failing, full and slow disks on a minority", full=400, cut=7, session=session)
+SUITE = Suite(name="disk", title="failing, full and slow disks on a minority", full=400, cut=7, session=session)

@@ -63,4 +63,4 @@ def session(directory: Path) -> Iterator[RunOne]:
         yield one
 
 
-SUITE = Suite(name="docker", id="R3", title="partitions of containers (Docker)", full=100, cut=2, session=session)
+SUITE = Suite(name="docker", title="containers cut off their network or paused", full=100, cut=2, session=session)

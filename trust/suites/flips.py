@@ -21,10 +21,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.cluster import Node, until
-
+from testkit.cluster import Node, until
 from trust import results
-from trust.fleet import Fleet
+from trust.cluster import SuiteCluster
 from trust.suite import Counts, RunOne, Suite, Violation
 from trust.verify import Load, verify
 
@@ -136,14 +135,14 @@ def set_back(data: Path, older: Path, patterns: tuple[str, ...]) -> list[str]:
 class Run:
     """One run on a shared cluster."""
 
-    def __init__(self, fleet: Fleet, seed: int, workdir: Path) -> None:
-        self.fleet = fleet
+    def __init__(self, cluster: SuiteCluster, seed: int, workdir: Path) -> None:
+        self.cluster = cluster
         self.name = f"flips-{seed}"
         self.seed = seed
         self.choice = random.Random(seed)
         self.older = workdir / "older"
-        self.victim: Node = list(fleet.nodes.values())[seed % 3]
-        self.data = fleet.data[self.victim.name]
+        self.victim: Node = list(cluster.nodes.values())[seed % 3]
+        self.data = cluster.data[self.victim.name]
         self.mode = MODES[seed % len(MODES)]
         self.kind = list(CLASSES)[self.choice.randrange(len(CLASSES))]
         if self.mode == "older":
@@ -154,7 +153,7 @@ class Run:
         """Load, damage, restart, lead, check."""
         if self.mode == "older":
             self._copy()
-        with Load(self.fleet, self.name, self.seed, clients=4) as load:
+        with Load(self.cluster, self.name, self.seed, clients=4) as load:
             load.wait_for(40)
             if self.kind == "snapshot":
                 self.victim.try_call("POST", "/cluster/snapshot", {}, timeout_s=10)
@@ -166,7 +165,7 @@ class Run:
         self._start_until_ready()
         self._ask_to_lead()
         said = self._verify_rows()
-        counts = verify(self.fleet, load.ledger, self.name, REPAIR_S)
+        counts = verify(self.cluster, load.ledger, self.name, REPAIR_S)
         self._check_kept(said, aside)
         shown = {"shape": f"{self.kind}, {self.mode}", "flips": len(damaged), "said": int(bool(said)), "harmless": int(not said)}
         return counts | shown
@@ -175,7 +174,7 @@ class Run:
         """An older copy of the stopped node's files."""
         self.victim.kill(signal.SIGTERM)
         shutil.copytree(self.data, self.older, ignore=shutil.ignore_patterns("damaged-*", "LOCK"))
-        self.fleet.restart(self.victim)
+        self.cluster.restart(self.victim)
 
     def _damage(self) -> list[str]:
         if self.mode == "older":
@@ -207,9 +206,9 @@ class Run:
 
     def _ask_to_lead(self) -> None:
         """Asks for leadership; what it then serves is checked, whether it took it or not."""
-        with_leader = until(self.fleet.leader_now, "a leader", REPAIR_S)
+        with_leader = until(self.cluster.leader_now, "a leader", REPAIR_S)
         with_leader.try_call("POST", "/cluster/transfer-leader", {"to": self.victim.name}, timeout_s=5)
-        until(self.fleet.leader_now, "a leader after the hand-over", REPAIR_S)
+        until(self.cluster.leader_now, "a leader after the hand-over", REPAIR_S)
 
     def _verify_rows(self) -> list[str]:
         """All nodes add up all rows, until they agree: a verification may be what finds the damage."""
@@ -218,7 +217,7 @@ class Run:
             if not self.victim.alive:
                 self.victim.start()
                 until(self.victim.ready, f"{self.victim.name} is ready again", REPAIR_S)
-            node = self.fleet.leader_now()
+            node = self.cluster.leader_now()
             answer = node and node.try_call("POST", "/cluster/verify", {"timeout_ms": 5000}, timeout_s=10)
             return bool(answer and answer.status == 200 and answer.body["agrees"] and len(answer.body["nodes"]) == 3)
 
@@ -232,7 +231,7 @@ class Run:
         """What every node says of the cluster, in short."""
         shown = ("leader", "node_role", "term", "applied_index", "quorum", "fenced", "writes_stopped", "waiting", "alerts")
         views = {}
-        for node in self.fleet.nodes.values():
+        for node in self.cluster.nodes.values():
             answer = node.try_call("GET", "/cluster/status")
             body = answer.body if answer is not None else {}
             verified = body.get("verification") or {}
@@ -261,16 +260,13 @@ class Run:
 @contextmanager
 def session(directory: Path) -> Iterator[RunOne]:
     """One cluster for many runs; it is made anew after a violation."""
-    settings = directory / "settings.toml"
-    settings.write_text(SETTINGS)
-    fleet = Fleet(directory)
-    for node in fleet.nodes.values():
-        node.command += ["--config", str(settings)]
-    with fleet:
-        yield lambda seed, workdir: Run(fleet, seed, workdir).run()
+    cluster = SuiteCluster(directory)
+    cluster.configure(SETTINGS)
+    with cluster:
+        yield lambda seed, workdir: Run(cluster, seed, workdir).run()
 
 
-SUITE = Suite(name="flips", id="R5", title="bytes flipped, cut, lost or set back on one node", full=700, cut=4, session=session)
+SUITE = Suite(name="flips", title="bytes flipped, cut, lost or set back on one node", full=700, cut=4, session=session)
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""R10: libFuzzer on everything that reads bytes from a disk or a peer, one minute of one target a run.
+"""libFuzzer on everything that reads bytes from a disk or a peer, one minute of one target a run.
 
 Needs cargo-fuzz (`cargo install cargo-fuzz`). The corpora stay in fuzz/corpus, so that each run starts from what earlier ones
 found; a crash keeps its input in fuzz/artifacts.
@@ -43,4 +43,6 @@ def run_one(seed: int, workdir: Path) -> Counts:
     return {"shape": target, "inputs": fuzz(target, seed, SECONDS), "seconds_fuzzed": SECONDS}
 
 
-SUITE = Suite(name="fuzz", id="R10", title="libFuzzer, a minute a run", full=1440, cut=0, run_one=run_one)
+SUITE = Suite(
+    name="fuzz", title="libFuzzer on the parsers of disk and network data, a minute a run", full=1440, cut=0, run_one=run_one
+)

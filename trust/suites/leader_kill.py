@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from trust import results
-from trust.fleet import Fleet
+from trust.cluster import SuiteCluster
 from trust.suite import Counts, RunOne, Suite
 from trust.verify import Load, verify
 
@@ -18,18 +18,18 @@ P50_S = 0.8
 LONGEST_S = 2.0
 
 
-def run_one(fleet: Fleet, seed: int) -> Counts:
+def run_one(cluster: SuiteCluster, seed: int) -> Counts:
     """One kill: load, kill, writes again, restart, check."""
     run = f"leader-kill-{seed}"
-    with Load(fleet, run, seed, clients=4, rate=200) as load:
+    with Load(cluster, run, seed, clients=4, rate=200) as load:
         load.wait_for(50)
-        leader = fleet.leader()
+        leader = cluster.leader()
         killed = leader.kill()
         recovery_s = load.first_sent_after(killed).at - killed
         load.wait_for(20)
-        fleet.restart(leader)
+        cluster.restart(leader)
         load.wait_for(20)
-    counts = verify(fleet, load.ledger, run)
+    counts = verify(cluster, load.ledger, run)
     counts |= {"within_p50": int(recovery_s <= P50_S), "within_longest": int(recovery_s <= LONGEST_S)}
     return counts | {"recovery_s_max": round(recovery_s, 3)}
 
@@ -37,11 +37,11 @@ def run_one(fleet: Fleet, seed: int) -> Counts:
 @contextmanager
 def session(directory: Path) -> Iterator[RunOne]:
     """One cluster for all kills, made anew now and then so that its state stays small."""
-    with Fleet(directory) as fleet:
-        yield lambda seed, _: run_one(fleet, seed)
+    with SuiteCluster(directory) as cluster:
+        yield lambda seed, _: run_one(cluster, seed)
 
 
-SUITE = Suite(name="leader_kill", id="R6", title="leader killed under load", full=50, cut=3, session=session)
+SUITE = Suite(name="leader_kill", title="the leader is killed under load", full=50, cut=3, session=session)
 
 
 def main() -> None:

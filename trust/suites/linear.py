@@ -1,4 +1,4 @@
-"""R3: what many clients were told by real processes, while these are killed, stopped, cut off and led by others, fits one order.
+"""What many clients were told by real processes, while these are killed, stopped, cut off and led by others, fits one order.
 
 A run is 20,000 operations on keys, locks and tasks (docs/history-format.md) by 24 clients and 4 agents, each asking any node,
 with a fault every second or two: SIGKILL and restart, SIGSTOP for a while, a hand-over of leadership, a node whose disk is
@@ -20,20 +20,24 @@ import threading
 import time
 from pathlib import Path
 
-from bench.cluster import Cluster, Node, until
-
-from trust import history, key_clients, lock_clients, netns, task_clients
+from testkit import netns
+from testkit.cluster import Cluster, Node, until
+from testkit.netns import NetnsCluster
+from trust import (
+    history,
+    key_clients,
+    lock_clients,
+    task_clients,
+)
 from trust.asking import Client
-from trust.fleet import Fleet
+from trust.cluster import FrameFaultCluster, SuiteCluster
+from trust.frame_proxy import NO_FAULTS, FrameFaults
 from trust.history import History
 from trust.key_clients import Keys
 from trust.links import SHAPES, partition
 from trust.lock_clients import Locks
-from trust.netns import NetnsCluster
-from trust.proxy import CALM, Trouble
 from trust.suite import Counts, Skip, Suite, Violation
 from trust.task_clients import Tasks
-from trust.troubled import TroubledCluster
 from trust.verify import CONVERGE_S, converged
 
 OPERATIONS = 20_000
@@ -116,7 +120,7 @@ class Faults:
         """Until the event is set; everything is mended when it returns."""
         kinds = [self.kill, self.stop, self.transfer, self.replace]
         kinds += [self.cut, self.cut] if isinstance(self.cluster, NetnsCluster) else []
-        kinds += [self.trouble, self.trouble, self.trouble] if isinstance(self.cluster, TroubledCluster) else []
+        kinds += [self.frame_faults] * 3 if isinstance(self.cluster, FrameFaultCluster) else []
         began = time.monotonic()
         while not self._over.wait(self.choice.uniform(0.3, 1.2)):
             if time.monotonic() - began > RUN_S:
@@ -173,17 +177,17 @@ class Faults:
             self.cluster.network.cut(())
         self.counts["cuts"] += 1
 
-    def trouble(self) -> None:
-        """Two of the troubles at once, on all links, delays among them."""
-        assert isinstance(self.cluster, TroubledCluster)
-        much = {"lose": 0.05, "double": 0.2, "swap": 0.2, "damage": 0.005}
-        chosen = {name: much[name] for name in self.choice.sample(sorted(much), 2)}
+    def frame_faults(self) -> None:
+        """Two kinds at once, on all links, and delays."""
+        assert isinstance(self.cluster, FrameFaultCluster)
+        kinds = {"corrupt": 0.005, "duplicate": 0.2, "drop": 0.05, "reorder": 0.2}
+        chosen = dict(self.choice.sample(list(kinds.items()), 2))
         proxy = self.cluster.proxy
-        proxy.trouble = Trouble(delay_ms=self.choice.choice([(0, 0), (0, 20), (5, 60)]), **chosen)
+        proxy.faults = FrameFaults(delay_ms=self.choice.choice([(0, 0), (0, 20), (5, 60)]), **chosen)
         try:
             self._over.wait(self.choice.uniform(0.5, 3.0))
         finally:
-            proxy.trouble = CALM
+            proxy.faults = NO_FAULTS
         self.counts["troubles"] += 1
 
     def transfer(self) -> None:
@@ -195,11 +199,11 @@ def make_cluster(directory: Path, seed: int) -> Cluster:
     """Three or five nodes: every third seed behind a proxy, else in namespaces where those can be made."""
     nodes = 3 if seed % 2 else 5
     if seed % 3 == 0:
-        return TroubledCluster(directory, nodes, seed)
+        return FrameFaultCluster(directory, nodes, seed)
     try:
         netns.need()
     except Skip:
-        return Fleet(directory, nodes)
+        return SuiteCluster(directory, nodes)
     return NetnsCluster(directory, nodes)
 
 
@@ -221,15 +225,13 @@ def record(seed: int, workdir: Path, operations: int = OPERATIONS, reading: str 
             until(lambda: converged(cluster.nodes.values()), "all nodes have applied the same", CONVERGE_S)
         except TimeoutError as error:
             raise Violation(str(error)) from error
-        where = {NetnsCluster: "namespaces", TroubledCluster: "troubled links"}.get(type(cluster), "loopback")
+        where = {NetnsCluster: "namespaces", FrameFaultCluster: "troubled links"}.get(type(cluster), "loopback")
         shape = f"{len(cluster.nodes)} nodes, {where}"
     history.check(recorded.path)
     return {"shape": shape, "operations": recorded.operations, "unknown": recorded.unknown, **faults.counts}
 
 
-SUITE = Suite(
-    name="linear", id="R3", title="linearizability of keys, locks and tasks under faults", full=30, cut=1, run_one=record
-)
+SUITE = Suite(name="linear", title="keys, locks and tasks must be linearizable under faults", full=30, cut=1, run_one=record)
 
 
 def main() -> int:

@@ -1,4 +1,4 @@
-"""R7: a lock's holder is stopped past its time, wakes up and goes on writing: the resource takes nothing from it.
+"""A lock's holder is stopped past its time, wakes up and goes on writing: the resource takes nothing from it.
 
 Three processes (`trust.lock_holder`) take turns with one lock of a cluster of three real nodes. A run stops (SIGSTOP) the one
 that has it until another has written under a newer token, and lets it go on. What it writes then is too late: the fence must
@@ -8,17 +8,15 @@ refuse it. The same effects go to an unguarded file as well, which shows what ha
 import fcntl
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from bench.cluster import until
-
-from taskquorum.process import child_environment
-from trust.fleet import Fleet
+from testkit.cluster import until
+from testkit.process import Process
+from trust.cluster import SuiteCluster
 from trust.suite import Counts, RunOne, Suite, Violation
 
 LOCK = "resource"
@@ -27,7 +25,7 @@ TURN_S = 30.0
 
 Hold = tuple[str, int]
 """Owner and token."""
-Holders = dict[str, "subprocess.Popen[bytes]"]
+Holders = dict[str, Process]
 
 
 def tokens(lines: Sequence[str]) -> list[int]:
@@ -92,8 +90,8 @@ class Resource:
 class Lock:
     """The lock as the cluster shows it."""
 
-    def __init__(self, fleet: Fleet) -> None:
-        self._nodes = list(fleet.nodes.values())
+    def __init__(self, cluster: SuiteCluster) -> None:
+        self._nodes = list(cluster.nodes.values())
 
     def holder(self) -> Hold | None:
         shown = self._shown()
@@ -134,19 +132,19 @@ def stop_one(lock: Lock, holders: Holders, resource: Resource) -> None:
 @contextmanager
 def session(directory: Path) -> Iterator[RunOne]:
     """One cluster and its three holders for all runs."""
-    fleet = Fleet(directory / "cluster")
+    cluster = SuiteCluster(directory / "cluster")
     holders: Holders = {}
     try:
-        fleet.start()
+        cluster.start()
         resource = Resource(directory)
-        servers = ",".join(node.url for node in fleet.nodes.values())
         for name in HOLDERS:
-            command = [sys.executable, "-m", "trust.lock_holder", "--servers", servers, "--id", name, "--lock", LOCK]
-            holders[name] = subprocess.Popen([*command, "--directory", str(directory)], env=child_environment())
+            command = [sys.executable, "-m", "trust.lock_holder", "--servers", cluster.servers, "--id", name, "--lock", LOCK]
+            holders[name] = Process([*command, "--directory", str(directory)])
+            holders[name].start()
 
         def one(seed: int, workdir: Path) -> Counts:
             refused, unfenced = len(resource.refused.read()), late(tokens(resource.plain.read()))
-            stop_one(Lock(fleet), holders, resource)
+            stop_one(Lock(cluster), holders, resource)
             resource.judge()
             return {
                 "pauses": 1,
@@ -158,8 +156,7 @@ def session(directory: Path) -> Iterator[RunOne]:
     finally:
         for process in holders.values():
             process.kill()
-            process.wait(10)
-        fleet.stop()
+        cluster.stop()
 
 
-SUITE = Suite(name="locks", id="R7", title="holders of a lock that stood still", full=500, cut=10, session=session)
+SUITE = Suite(name="locks", title="lock holders paused past their lease must be fenced", full=500, cut=10, session=session)

@@ -14,10 +14,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from bench.cluster import Node, until
-
-from taskquorum.process import child_environment
-from trust.fleet import Fleet
+from taskquorum.common.process import child_environment
+from testkit.cluster import Node, until
+from trust.cluster import SuiteCluster
 from trust.suite import Counts, Suite, Violation
 from trust.verify import Load, verify
 
@@ -31,12 +30,12 @@ SHAPES = ("replace", "add", "remove")
 class Changes:
     """The changes of one run, and the load's view of who is there."""
 
-    def __init__(self, fleet: Fleet, seed: int) -> None:
-        self.fleet = fleet
+    def __init__(self, cluster: SuiteCluster, seed: int) -> None:
+        self.cluster = cluster
         self.choice = random.Random(seed)
         self.made: Counts = {"replaced": 0, "added": 0, "removed": 0, "killed": 0}
         self.slowest_s = 0.0
-        self._next = len(fleet.nodes) + 1
+        self._next = len(cluster.nodes) + 1
 
     def step(self, kind: str) -> None:
         """One change with a kill somewhere in it, until it is made."""
@@ -45,13 +44,13 @@ class Changes:
         self.slowest_s = max(self.slowest_s, time.monotonic() - began)
 
     def _members(self) -> list[Node]:
-        return list(self.fleet.nodes.values())
+        return list(self.cluster.nodes.values())
 
     def _replace(self) -> None:
         """The node's files are gone: an empty directory takes its place by one command."""
         lost = self.choice.choice(self._members())
         lost.kill()
-        self.fleet.wipe(lost)
+        self.cluster.wipe(lost)
         lost.start()
         self._change(lost, "replace", lost.name)
         self.made["replaced"] += 1
@@ -59,20 +58,20 @@ class Changes:
     def _add(self) -> None:
         name = f"node-{self._next}"
         self._next += 1
-        node = self.fleet.join(name)
-        self._change(node, "add", name, "--address", self.fleet.raft[name])
+        node = self.cluster.join(name)
+        self._change(node, "add", name, "--address", self.cluster.raft[name])
         self.made["added"] += 1
 
     def _remove(self) -> None:
         """Any of them, the leader too; three stay."""
-        if len(self.fleet.nodes) <= 3:
+        if len(self.cluster.nodes) <= 3:
             self._add()
         leaving = self.choice.choice(self._members())
         self._change(leaving, "remove", leaving.name)
-        code = self.fleet.wait_dead(leaving)
+        code = leaving.wait_ended()
         if code != REMOVED_CODE:
             raise Violation(f"the removed {leaving.name} ended with {code}, not {REMOVED_CODE}:\n{leaving.log_tail()}")
-        self.fleet.forget(leaving)
+        self.cluster.forget(leaving)
         self.made["removed"] += 1
 
     def _change(self, subject: Node, *arguments: str) -> None:
@@ -81,7 +80,7 @@ class Changes:
         delay_s = self.choice.uniform(0.0, 1.5)
         killer = threading.Timer(delay_s, self._kill_and_restart, (victim,))
         # A lost node and a killed one of three together are no minority: then the kill comes after the change.
-        together = arguments[0] == "replace" and len(self.fleet.nodes) < 5
+        together = arguments[0] == "replace" and len(self.cluster.nodes) < 5
         if not together:
             killer.start()
         deadline = time.monotonic() + CHANGE_S
@@ -116,26 +115,28 @@ def run_one(seed: int, workdir: Path) -> Counts:
     """One run: `STEPS` changes, the first of a shape that goes round with the seeds."""
     run = f"membership-{seed}"
     shape = SHAPES[seed % len(SHAPES)]
-    with Fleet(workdir) as fleet:
-        changes = Changes(fleet, seed)
+    with SuiteCluster(workdir) as cluster:
+        changes = Changes(cluster, seed)
         kinds = [shape] + [changes.choice.choice(SHAPES) for _ in range(STEPS - 1)]
-        with Load(fleet, run, seed, clients=4, rate=100) as load:
+        with Load(cluster, run, seed, clients=4, rate=100) as load:
             load.wait_for(30)
             for kind in kinds:
                 changes.step(kind)
                 load.wait_for(20, 60)
-        counts = verify(fleet, load.ledger, run)
-        _at_rest(fleet)
+        counts = verify(cluster, load.ledger, run)
+        _at_rest(cluster)
     return counts | changes.made | {"shape": shape, "slowest_s_max": round(changes.slowest_s, 1)}
 
 
-def _at_rest(fleet: Fleet) -> None:
+def _at_rest(cluster: SuiteCluster) -> None:
     """The cluster's members are the nodes that run, all settled, and every one of them votes."""
-    found = fleet.leader().call("GET", "/cluster/status").body
+    found = cluster.leader().call("GET", "/cluster/status").body
     names = {node["node_id"] for node in found["nodes"]}
     membership = found["membership"]
-    if names != set(fleet.nodes) or set(membership["voters"]) != names or membership["joint"] or membership["changes"]:
-        raise Violation(f"the cluster is not what was asked for: {sorted(fleet.nodes)} run, and {json.dumps(membership)}")
+    if names != set(cluster.nodes) or set(membership["voters"]) != names or membership["joint"] or membership["changes"]:
+        raise Violation(f"the cluster is not what was asked for: {sorted(cluster.nodes)} run, and {json.dumps(membership)}")
 
 
-SUITE = Suite(name="membership", id="R9", title="nodes join, leave and are replaced", full=100, cut=1, run_one=run_one)
+SUITE = Suite(
+    name="membership", title="nodes are added, removed and replaced under load and `kill -9`", full=100, cut=1, run_one=run_one
+)

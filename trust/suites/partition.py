@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from trust import netns
+from testkit import netns
+from testkit.netns import NetnsCluster
 from trust.links import SHAPES, Partition, partition
-from trust.netns import NetnsCluster
 from trust.partitioned import HOLD_S, look_at, run_partition
 from trust.probes import Probes
 from trust.renewed import renewed
@@ -64,8 +64,7 @@ def session(directory: Path) -> Iterator[RunOne]:
 
 SUITE = Suite(
     name="partition",
-    id="R3",
-    title="partitions of five hosts (namespaces)",
+    title="partitions of five hosts (network namespaces)",
     full=100 * len(SHAPES),
     cut=2 * len(SHAPES),
     session=session,

@@ -1,4 +1,4 @@
-"""Power loss (R4): of one node or of all at once, under load, with pauses before it, and with torn writes.
+"""Power loss: of one node or of all at once, under load, with pauses before it, and with torn writes.
 
 Each node's data lies on a lossy disk. The power goes at a random moment, or exactly at a chosen write or sync: the disk
 answers nothing from there on, the processes are killed, and what was not synced is dropped or torn. Then they start again,
@@ -12,9 +12,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from bench.cluster import Node
-
-from trust.fleet import BUSY, Fleet
+from testkit.cluster import Node
+from trust.cluster import BUSY, SuiteCluster
 from trust.lossy import LOSSES, LossyDisk
 from trust.suite import Counts, RunOne, Suite
 from trust.verify import Load, verify
@@ -53,15 +52,15 @@ def cut(disks: Mapping[str, LossyDisk], victims: list[Node], loss: str, seed: in
     return total
 
 
-def run_one(fleet: Fleet, disks: Mapping[str, LossyDisk], seed: int) -> Counts:
+def run_one(cluster: SuiteCluster, disks: Mapping[str, LossyDisk], seed: int) -> Counts:
     """One loss of power."""
     who, loss = SHAPES[seed % len(SHAPES)]
     choice = random.Random(seed)
     run = f"power-{seed}"
-    with Load(fleet, run, seed, clients=8, rate=400) as load:
+    with Load(cluster, run, seed, clients=8, rate=400) as load:
         load.wait_for(choice.randrange(20, 120))
-        nodes = list(fleet.nodes.values())
-        victims = nodes if who.startswith("all") else [fleet.leader() if choice.random() < 0.5 else choice.choice(nodes)]
+        nodes = list(cluster.nodes.values())
+        victims = nodes if who.startswith("all") else [cluster.leader() if choice.random() < 0.5 else choice.choice(nodes)]
         if who.endswith("paused"):
             paused = choice.choice(victims)
             paused.process.send_signal(signal.SIGSTOP)
@@ -77,9 +76,9 @@ def run_one(fleet: Fleet, disks: Mapping[str, LossyDisk], seed: int) -> Counts:
         lost = cut(disks, victims, loss, seed)
         for node in victims:
             node.start()
-        fleet.wait_back()
+        cluster.wait_back()
         load.wait_for(20)
-    counts = verify(fleet, load.ledger, run)
+    counts = verify(cluster, load.ledger, run)
     return counts | {f"operations_{name}": lost[name] for name in ("lost", "kept", "torn")} | {"shape": f"{who}, {loss}"}
 
 
@@ -91,17 +90,17 @@ def session(
     with ExitStack() as stack:
         disks = {name: stack.enter_context(LossyDisk(directory / f"disk-{name}")) for name in NODES}
         data = {name: disk.root / "data" for name, disk in disks.items()}
-        fleet = stack.enter_context(Fleet(directory / "cluster", len(NODES), environment, data, settings))
-        stack.callback(_keep, directory, fleet, disks)
-        yield lambda seed, _: run_one(fleet, disks, seed)
+        cluster = stack.enter_context(SuiteCluster(directory / "cluster", len(NODES), environment, data, settings))
+        stack.callback(_keep, directory, cluster, disks)
+        yield lambda seed, _: run_one(cluster, disks, seed)
 
 
-def _keep(directory: Path, fleet: Fleet, disks: Mapping[str, LossyDisk]) -> None:
+def _keep(directory: Path, cluster: SuiteCluster, disks: Mapping[str, LossyDisk]) -> None:
     """Copies the disks out before they are unmounted: they are what a bad run is studied by."""
-    fleet.kill_all()
+    cluster.kill_all()
     for name, disk in disks.items():
         disk.obey("kill")
         disk.obey(f"save {directory / 'kept' / name}")
 
 
-SUITE = Suite(name="power", id="R4", title="power loss under load", full=200, cut=6, session=session)
+SUITE = Suite(name="power", title="one or all nodes lose power under load", full=200, cut=6, session=session)

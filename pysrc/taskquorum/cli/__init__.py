@@ -7,9 +7,10 @@ exits 0 when the thing asked for was done, 1 when it was refused or failed, 2 fo
 from __future__ import annotations
 
 import sys
+from importlib import import_module
 
+from taskquorum.common.process import die_with_parent
 from taskquorum.errors import TaskquorumError
-from taskquorum.process import die_with_parent
 
 
 def main() -> None:
@@ -18,9 +19,7 @@ def main() -> None:
     try:
         if sys.argv[1:2] == ["serve"]:
             # A node starts without what clients and agents need, which takes longer to load than the rest of it.
-            from taskquorum.cli.serve import alone
-
-            alone(sys.argv[2:])
+            import_module("taskquorum_server.cli.serve").alone(sys.argv[2:])
         else:
             from taskquorum.cli.application import app
 

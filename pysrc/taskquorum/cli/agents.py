@@ -7,9 +7,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from taskquorum.agent_registration import cordoned
+from taskquorum.agent.registration import cordoned
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_json, print_rows, say
-from taskquorum.sync import Client
+from taskquorum.client.sync_client import Client
 
 app = typer.Typer(help="The agents, and what keeps them from work.", invoke_without_command=True)
 

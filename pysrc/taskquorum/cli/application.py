@@ -1,26 +1,29 @@
-"""All commands of the command line, as one application."""
+"""All commands of the command line, as one application.
+
+Those that need the server are its own: they are added where it is installed, and nothing else here knows of it.
+"""
 
 from __future__ import annotations
+
+from importlib import import_module
+from importlib.util import find_spec
 
 import typer
 
 from taskquorum.cli import (
-    access,
+    agent,
     agents,
-    allowance,
-    backup,
+    budgets,
     cluster,
     conflicts,
     documents,
     graphs,
-    inspect,
+    human_input,
     kv,
     lock,
-    mirror,
-    people,
-    run,
     submit,
     tasks,
+    tokens,
 )
 
 app = typer.Typer(
@@ -30,14 +33,13 @@ app = typer.Typer(
     add_completion=False,
     pretty_exceptions_enable=False,
 )
-run.register(app)
+if find_spec("taskquorum_server") is not None:
+    import_module("taskquorum_server.cli").register(app)
+agent.register(app)
 submit.register(app)
 tasks.register(app)
 graphs.register(app)
-inspect.register(app)
-people.register(app)
-backup.register(app)
-mirror.register(app)
+human_input.register(app)
 app.add_typer(cluster.app, name="cluster")
 app.add_typer(agents.app, name="agents")
 kv.register(app)
@@ -48,8 +50,7 @@ app.add_typer(documents.tenants, name="tenant")
 app.add_typer(documents.pauses, name="pause")
 app.add_typer(documents.templates, name="template")
 app.add_typer(documents.schedules, name="schedule")
-app.add_typer(allowance.budgets, name="budget")
-app.add_typer(allowance.quotas, name="quota")
-app.add_typer(access.tokens, name="token")
-app.add_typer(access.certs, name="certs")
-app.callback()(access.credentials)
+app.add_typer(budgets.budgets, name="budget")
+app.add_typer(budgets.quotas, name="quota")
+app.add_typer(tokens.tokens, name="token")
+app.callback()(tokens.credentials)

@@ -10,8 +10,8 @@ from typing import Annotated, Any
 import typer
 
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows
+from taskquorum.client.sync_client import Client
 from taskquorum.errors import NotFoundError
-from taskquorum.sync import Client
 
 app = typer.Typer(help="The cluster and its nodes.", no_args_is_help=True)
 NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="The node's id.")]

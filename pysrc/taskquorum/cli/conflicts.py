@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows, text
-from taskquorum.sync import Client
+from taskquorum.client.sync_client import Client
 
 app = typer.Typer(help="Who clashed with whom, who won, and why.", no_args_is_help=True)
 ConflictArgument = Annotated[str, typer.Argument(metavar="CONFLICT", help="Its id, as `list` shows it.")]

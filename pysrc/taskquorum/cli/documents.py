@@ -14,7 +14,7 @@ import typer
 
 from taskquorum.cli.files import read_json, read_value
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows
-from taskquorum.sync import Client
+from taskquorum.client.sync_client import Client
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME")]
 MembersArgument = Annotated[list[str], typer.Argument(metavar="NAME=VALUE…|@FILE|-")]

@@ -15,7 +15,7 @@ from typing import Any, Final
 import orjson
 
 from taskquorum.cli.output import say
-from taskquorum.json_text import explain, utf8
+from taskquorum.common.json_errors import explain, utf8
 
 FILE_BYTES_MAX: Final = 256 << 20
 _LONG: Final = re.compile(rb"[0-9]{19}")

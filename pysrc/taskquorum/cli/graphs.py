@@ -10,9 +10,9 @@ import typer
 
 from taskquorum.cli.files import read_json
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows, say
-from taskquorum.model import DAG_TASKS_MAX
-from taskquorum.sync import Client
-from taskquorum.wfformat import read_workflow
+from taskquorum.cli.wfformat import read_workflow
+from taskquorum.client.sync_client import Client
+from taskquorum.common.protocol import DAG_TASKS_MAX
 
 
 def register(app: typer.Typer) -> None:

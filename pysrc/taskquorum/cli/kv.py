@@ -10,7 +10,7 @@ import typer
 
 from taskquorum.cli.files import read_json, read_text, read_value
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json
-from taskquorum.sync import Client
+from taskquorum.client.sync_client import Client
 
 app = typer.Typer(help="Keys of the replicated store.", no_args_is_help=True)
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY")]

@@ -10,10 +10,10 @@ from typing import Annotated, Any
 import typer
 
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows, say
-from taskquorum.client_locks import LockMode
-from taskquorum.job import Job, forwarding
-from taskquorum.locks import Lock, new_owner
-from taskquorum.sync import Client
+from taskquorum.cli.process_group import Job, forwarding
+from taskquorum.client.lock_calls import LockMode
+from taskquorum.client.locks import Lock, new_owner
+from taskquorum.client.sync_client import Client
 
 app = typer.Typer(help="Locks with fencing tokens.", no_args_is_help=True)
 NameArgument = Annotated[str, typer.Argument(metavar="NAME")]
@@ -75,7 +75,7 @@ def _who(party: Mapping[str, Any]) -> str:
 
 @app.command("list")
 def listing(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """The locks that somebody has."""
+    """List held locks."""
     with Client(server) as client:
         page = client.locks()
         items = list(page.items)

@@ -16,8 +16,8 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from taskquorum.client.transport import DEFAULT_SERVER
 from taskquorum.errors import ProblemError
-from taskquorum.link import DEFAULT_SERVER
 
 ServerOption = Annotated[
     str,

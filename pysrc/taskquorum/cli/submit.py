@@ -19,10 +19,11 @@ from taskquorum.cli.files import read_text
 from taskquorum.cli.graphs import print_plan
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, on_terminal, print_json, print_rows, say
 from taskquorum.cli.tasks import follow, print_tasks
+from taskquorum.client.sync_client import Client
+from taskquorum.client.task import warned
+from taskquorum.common.ids import uuid7
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX
 from taskquorum.errors import ServerUnreachableError, TaskquorumError
-from taskquorum.model import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX
-from taskquorum.sync import Client
-from taskquorum.task import uuid7, warned
 
 ATTEMPTS: Final = 3
 """Of a batch without an answer."""

@@ -11,12 +11,13 @@ from typing import Annotated, Any, Final
 import typer
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
-from taskquorum.api.explained import phrase
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, on_terminal, print_fields, print_json, print_rows, say, text
+from taskquorum.client.sync_client import Client
+from taskquorum.client.task import TaskState, WatchEvent
+from taskquorum.common.explanation import phrase
+from taskquorum.common.ids import is_uuid
+from taskquorum.common.protocol import LIST_LIMIT_MAX, SCORE_TERMS, SETTLED_STATUSES
 from taskquorum.errors import NotFoundError
-from taskquorum.model import LIST_LIMIT_MAX, SCORE_TERMS, is_uuid
-from taskquorum.sync import Client
-from taskquorum.task import SETTLED, TaskState, WatchEvent
 
 TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task's id, or the 8 characters that the live page shows.")]
 SEARCHED_MAX: Final = 10_000
@@ -100,18 +101,18 @@ def explain(
 ) -> None:
     """Say why a task is where it is, what would make it run, and how each agent stands to it."""
     with Client(server) as client:
-        told = client.explain(whole_id(client, task_id), agents=agents)
+        explained = client.explain(whole_id(client, task_id), agents=agents)
     if json:
-        print_json(told)
+        print_json(explained)
         return
-    print_fields({name: told[name] for name in ("id", "status", "why", "would_run", "predicted_start", "predicted_end")})
-    weighed = [told["decision"], told["decision"]["instead_of"]] if told["decision"] else []
+    print_fields({name: explained[name] for name in ("id", "status", "why", "would_run", "predicted_start", "predicted_end")})
+    weighed = [explained["decision"], explained["decision"]["instead_of"]] if explained["decision"] else []
     rows = [
         [one["agent_id"], "chosen" if at == 0 else "next best", None, *one["terms"].values()]
         for at, one in enumerate(weighed)
         if one
     ]
-    for one in told["candidates"] or ():
+    for one in explained["candidates"] or ():
         lacks = "; ".join(phrase(lack) for lack in one["lacks"])
         rows.append([one["agent_id"], lacks or "could take it", one.get("score"), *one.get("terms", {}).values()])
     if rows:
@@ -173,13 +174,13 @@ def watch(
             # Asked for before the task is looked at: whatever comes after that look is watched.
             from_revision = client.list(limit=1).revision + 1
             state = client.get(task_id)
-            if state.status in SETTLED:
+            if state.status in SETTLED_STATUSES:
                 _print_event(WatchEvent(from_revision - 1, "task", state.status, state.id, state.raw), json)
                 raise typer.Exit(0 if state.succeeded else 1)
         events = client.watch(kinds=kinds.split(",") if task_id is None else ["task"], task=task_id, from_revision=from_revision)
         for event in events:
             _print_event(event, json)
-            if task_id is not None and event.id == task_id and event.object.get("status") in SETTLED:
+            if task_id is not None and event.id == task_id and event.object.get("status") in SETTLED_STATUSES:
                 raise typer.Exit(0 if event.object["status"] == "completed" else 1)
 
 
@@ -204,7 +205,7 @@ def follow(client: Client, task_id: str, *, quiet: bool) -> TaskState:
         while True:
             state = client.get(task_id)
             _advance(progress, bar, state)
-            if state.status in SETTLED:
+            if state.status in SETTLED_STATUSES:
                 return client.wait(task_id)
             try:
                 client.wait(task_id, timeout_s=0.5)
@@ -215,7 +216,9 @@ def follow(client: Client, task_id: str, *, quiet: bool) -> TaskState:
 def _advance(progress: Progress, bar: TaskID, state: TaskState) -> None:
     join = state.raw.get("join") or {}
     done = join["ended"] / join["children"] if join.get("children") else float(state.raw.get("progress") or 0.0)
-    progress.update(bar, completed=1.0 if state.status in SETTLED else done, description=f"{state.status} {state.id[:18]}")
+    progress.update(
+        bar, completed=1.0 if state.status in SETTLED_STATUSES else done, description=f"{state.status} {state.id[:18]}"
+    )
 
 
 def cancel(

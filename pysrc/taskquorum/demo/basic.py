@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from taskquorum.agent import Agent
-from taskquorum.context import Context
-from taskquorum.stops import TaskFailed
-from taskquorum.task import Dag, Task
+from taskquorum.agent.agent import Agent
+from taskquorum.agent.context import Context
+from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.client.task import Dag, Task
 
 SLEEP_S_MAX = 3_600.0
 SLEEP_STEP_S = 0.1

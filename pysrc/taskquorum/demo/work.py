@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from taskquorum.agent import Agent
-from taskquorum.context import Context
+from taskquorum.agent.agent import Agent
+from taskquorum.agent.context import Context
+from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.demo import text
-from taskquorum.stops import TaskFailed
 
 agent = Agent()
 

@@ -7,6 +7,7 @@
 //! This file holds what every command travels in; the commands lie in one file for each who asks.
 
 use prost::{Message, Oneof};
+use serde::Deserialize;
 
 use crate::document::DocumentKind;
 
@@ -90,9 +91,11 @@ pub struct Command {
     pub body: Option<Body>,
 }
 
-#[derive(Clone, PartialEq, Oneof)]
+#[derive(Clone, PartialEq, Oneof, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Body {
     #[prost(message, tag = "10")]
+    #[serde(skip_deserializing)]
     OpenSession(OpenSession),
     #[prost(message, tag = "11")]
     Submit(Submit),
@@ -130,22 +133,30 @@ pub enum Body {
     ResetAgent(ResetAgent),
     #[prost(message, tag = "29")]
     Audit(Audit),
-    // From 40: leader-only. They carry a term and no session.
+    // From 40: leader-only. They carry a term and no session, and are made by the node itself.
     #[prost(message, tag = "40")]
+    #[serde(skip_deserializing)]
     Assign(Assign),
     #[prost(message, tag = "41")]
+    #[serde(skip_deserializing)]
     Expire(Expire),
     #[prost(message, tag = "42")]
+    #[serde(skip_deserializing)]
     Retention(Retention),
     #[prost(message, tag = "43")]
+    #[serde(skip_deserializing)]
     HashCheck(HashCheck),
     #[prost(message, tag = "44")]
+    #[serde(skip_deserializing)]
     ClockAdvance(ClockAdvance),
     #[prost(message, tag = "45")]
+    #[serde(skip_deserializing)]
     Revoke(Revoke),
     #[prost(message, tag = "46")]
+    #[serde(skip_deserializing)]
     RaiseVersion(RaiseVersion),
     #[prost(message, tag = "47")]
+    #[serde(skip_deserializing)]
     Forecast(Forecast),
     // 50 to 59: membership. The first three are anybody's, the others the leader's own.
     #[prost(message, tag = "50")]
@@ -155,12 +166,16 @@ pub enum Body {
     #[prost(message, tag = "52")]
     ReplaceMember(ReplaceMember),
     #[prost(message, tag = "53")]
+    #[serde(skip_deserializing)]
     AdmitMember(AdmitMember),
     #[prost(message, tag = "54")]
+    #[serde(skip_deserializing)]
     SettleMember(SettleMember),
     #[prost(message, tag = "55")]
+    #[serde(skip_deserializing)]
     SwapVoter(SwapVoter),
     #[prost(message, tag = "56")]
+    #[serde(skip_deserializing)]
     FenceMember(FenceMember),
     // From 60: the operator's documents.
     #[prost(message, tag = "60")]

@@ -12,6 +12,7 @@ pub mod document;
 pub mod frame;
 pub mod id;
 pub mod integrity;
+pub mod json;
 pub mod log;
 pub mod outcome;
 pub mod pattern;

@@ -163,14 +163,14 @@ impl Consensus {
         self.raw.raft.become_follower(term, 0);
     }
 
-    /// A fenced member stores and acknowledges entries, and installs snapshots; it votes for nobody and
+    /// A fenced member stores and acknowledges entries, and installs snapshots; it grants no vote and
     /// never campaigns. One that has no configuration gets that of the next snapshot.
     pub fn set_fenced(&mut self, fenced: bool) {
         self.fenced = fenced;
     }
 
-    /// Asks the leader for a snapshot of everything up to this log's end; false if it cannot be asked
-    /// now, or was asked already.
+    /// Asks the leader for a snapshot of everything up to this log's end, so that installing it cuts off nothing
+    /// that was acknowledged; false if it cannot be asked now, or was asked already.
     pub fn request_snapshot(&mut self) -> bool {
         self.raw.request_snapshot().is_ok()
     }
@@ -250,7 +250,7 @@ impl Consensus {
         self.raw.mut_store().offer_snapshot(snapshot);
     }
 
-    /// The checkpoint of the snapshot at `index` is gone: it is offered to nobody any more.
+    /// The checkpoint of the snapshot at `index` is gone: it is not offered any more.
     pub fn withdraw_snapshot(&mut self, index: u64) {
         self.raw.mut_store().withdraw_snapshot(index);
     }

@@ -10,6 +10,19 @@
 //!
 //! The caller's loop: feed inputs ([`Consensus::tick`], [`Consensus::step`], [`Consensus::propose`] …),
 //! then call [`Consensus::ready`] until it returns `None` and carry out each [`Round`].
+//!
+//! Faults of raft-rs 0.7.0 that this crate works around. Check them when the crate is upgraded:
+//! * `batch_append` joins entries to an append that names another index, so a follower acknowledges entries that it never
+//!   had. It is off; `coalesce` joins appends instead (`tests/append_shape.rs`).
+//! * Election timeouts come from the thread's random generator: `timeout` draws them from a seed.
+//! * A member that waits for a snapshot panics when it campaigns: it neither ticks nor takes a transfer
+//!   (`tests/snapshot_wait.rs`).
+//! * A heartbeat that commits beyond the log panics: it is [`ConsensusError::LostEntries`] (`tests/lost_entries.rs`).
+//! * A commit index that moved alone is not reported as changed: the next write saves it (`tests/saved_commit.rs`).
+//! * A leader without a vote leads on: `membership` makes it step down.
+//! * A snapshot that does not name its receiver is dropped there: the caller makes a new one.
+//! * A member that a snapshot brought up to date stays in probe until the next entry: one that has the whole log counts as
+//!   caught up (`tests/after_snapshot.rs`).
 
 mod coalesce;
 mod config;

@@ -2,7 +2,8 @@
 //! invariants.md: one-configuration-change).
 //!
 //! A change of one member is a simple one. More than one goes through a joint configuration, which
-//! stays until [`Consensus::leave_joint`]: whoever leads then finishes it.
+//! stays until [`Consensus::leave_joint`]: the next leader finishes it. raft-rs could leave it automatically, but proposes
+//! that inside its apply, where no test and no mutant can intervene.
 
 use codec::log::ConfState;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};

@@ -8,7 +8,7 @@ use codec::command::{Body, Cancel, Join, JoinPolicy, Submit, TaskSpec};
 use codec::document::Retention as Limits;
 use codec::row::{Cf, ReadError, StateRead, index};
 use common::{Cluster, Rows, id, spec, submit};
-use machine::Forgotten;
+use machine::RetentionCursor;
 
 /// Rows that note where scans of ended tasks begin.
 struct Noted<'a>(&'a Rows, RefCell<Vec<Vec<u8>>>);
@@ -35,7 +35,7 @@ fn each_step_begins_where_the_last_one_did() {
         cluster.run(vec![Body::Cancel(Cancel { task_id: id(number).to_vec(), ..Cancel::default() })]);
     }
     let limits = Limits { tasks_max: 0, ..Limits::default() };
-    let (mut forgotten, mut starts, mut counts) = (Forgotten::default(), Vec::new(), Vec::new());
+    let (mut forgotten, mut starts, mut counts) = (RetentionCursor::default(), Vec::new(), Vec::new());
     let last = cluster.rows.family(Cf::Index).map(|(key, _)| key.to_vec()).filter(|key| key[0] == index::BY_END).last();
     for look in 0..5 {
         if look == 4 {
@@ -77,7 +77,7 @@ fn what_a_live_task_keeps_stops_nothing_else() {
         cluster.run(vec![Body::Cancel(Cancel { task_id: id(number).to_vec(), ..Cancel::default() })]);
     }
     let limits = Limits { tasks_max: 0, ..Limits::default() };
-    let mut forgotten = Forgotten::default();
+    let mut forgotten = RetentionCursor::default();
     let found = cluster.machine.retention(&cluster.rows, &limits, 10, &mut forgotten).expect("readable").expect("something");
     assert_eq!(found.task_ids, [id(30).to_vec()]);
     cluster.run(vec![Body::Retention(found), Body::Cancel(Cancel { task_id: id(1).to_vec(), ..Cancel::default() })]);

@@ -1,4 +1,4 @@
-//! Bugs planted on purpose: what the simulator must be able to notice (docs/trust-mutants.md).
+//! Bugs planted on purpose: what the simulator must be able to notice (docs/mutants.md).
 //!
 //! A hook in a product crate is one readable condition, `if mutant::active("name") { … }`. Without
 //! the cargo feature `mutants` [`active`] is the constant `false`, so that neither the branch nor

@@ -15,12 +15,13 @@ const fn mutant(name: &'static str, lives_in: &'static str, breaks: &'static str
     Mutant { name, breaks, lives_in }
 }
 
-/// In the order of the table in docs/trust-mutants.md.
+/// In the order of the table in docs/mutants.md.
 pub const ALL: &[Mutant] = &[
     mutant("read-context-reused", "node", "a new read index round bears the number of the one given up before"),
     mutant("read-before-first-commit", "node, consensus, raft", "a new leader serves reads before it committed in its term"),
     mutant("read-before-round", "node", "the leader answers reads before a quorum confirmed that it still leads"),
     mutant("lease-read", "consensus", "reads rest on the leader's lease instead of a round (ReadOnlyOption::LeaseBased)"),
+    // The hooks in `store` are in the memory stores, which pass the same conformance suite as those of RocksDB.
     mutant("vote-not-durable", "store", "a hard state without entries beside it is not written: term and vote are forgotten"),
     mutant("ack-before-fsync", "consensus", "a round counts as durable as soon as it is handed to the disk"),
     mutant(
@@ -31,7 +32,11 @@ pub const ALL: &[Mutant] = &[
     mutant("commit-old-term", "raft", "an entry of an old term is committed by counting its copies"),
     mutant("quorum-off-by-one", "raft", "two acknowledgements of five voters commit"),
     mutant("truncate-after-match", "raft", "an append whose entries all match cuts off what stands behind them"),
+    // Two halves: the leader counts such an acknowledgement, and a node counts that of its own disk for entries that were
+    // replaced while they were written, because raft-rs pipelines its disk as well.
     mutant("stale-pipelined-ack", "raft", "an acknowledgement of an older term counts after the log was reverted"),
+    // This one and `two-conf-changes` switch off two guards, raft-rs's and `Consensus::may_change`: with one left nothing
+    // happens.
     mutant(
         "conf-change-before-noop",
         "raft, node",
@@ -43,13 +48,16 @@ pub const ALL: &[Mutant] = &[
         "an installed snapshot's configuration is used only after the next start",
     ),
     mutant("two-conf-changes", "raft, node", "a configuration change is proposed while another is in flight"),
+    // raft-rs never steps down by itself: the hook removes our step-down and the transfer before it.
     mutant("removed-leader-leads", "node, consensus", "a leader that was removed from the configuration goes on leading"),
+    // The hooks in `sim` are in its disk: in the product these are orders of file operations, which the simulator does not run.
     mutant("install-before-durable", "sim", "the log is cleared for a snapshot whose files are not synced"),
     mutant("applied-index-apart", "store", "the applied index is durable before the rows that belong to it"),
     mutant("truncate-above-flushed", "node", "the log is cut up to the applied index, not to the flushed one"),
     mutant("torn-tail-is-corruption", "sim", "a tail torn before it was synced counts as damage"),
     mutant("corruption-is-torn-tail", "sim", "a bad record in the middle of the log counts as its end"),
     mutant("retry-applied-twice", "machine", "a session's command that was applied is applied again"),
+    // Rows are hashed, so a snapshot without them would be refused: they are lost where memory is rebuilt from rows.
     mutant("dedup-not-in-snapshot", "machine", "sessions come out of stored rows without the outcomes of their commands"),
     mutant("epoch-unchecked-at-completion", "machine", "a completion by an attempt that lost the task is accepted"),
     mutant("renew-old-epoch", "node", "a beat of an agent's older registration extends the lease of the newer one"),

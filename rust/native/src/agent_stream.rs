@@ -13,7 +13,7 @@ use crate::node::report_damage;
 /// (lines, whether there is more to read at once, tasks of other tenants, why the stream is over or "")
 type Read<'py> = (Bound<'py, PyBytes>, bool, Vec<Bound<'py, PyBytes>>, &'static str);
 
-#[pyclass(frozen, module = "taskquorum._native")]
+#[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct AgentStream {
     handle: Handle,
     /// Used by one thread at a time; the lock makes the class shareable.

@@ -9,7 +9,7 @@ use pyo3::types::PyBytes;
 use crate::convert::{bytes, failed, released};
 
 /// A backup of a node, read once from its beginning to its end.
-#[pyclass(frozen, module = "taskquorum._native")]
+#[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct Backup {
     /// Locked only without the GIL; `None` once closed.
     inner: Mutex<Option<runtime::backup::Backup>>,

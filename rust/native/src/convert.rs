@@ -6,8 +6,10 @@ use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
+use runtime::Notice;
 use runtime::query::{self, QueryError};
-use runtime::ring::Notice;
+
+use crate::names::{self, ProposalEnd};
 
 create_exception!(_native, NativeError, PyException, "A node cannot open, start or go on.");
 create_exception!(_native, Busy, PyException, "A bounded queue is full: nothing was taken.");
@@ -56,14 +58,19 @@ pub fn bytes_or_none<'py>(py: Python<'py>, bytes: Option<Vec<u8>>) -> Option<Bou
     bytes.map(|bytes| PyBytes::new(py, &bytes))
 }
 
-/// The failure of a proposal as the number that `_native.pyi` documents.
+/// How a proposal ended, as `_native.ProposalEnd` has it.
 fn proposal_end(end: ::node::ProposalEnd) -> u8 {
-    match end {
-        ::node::ProposalEnd::Applied => 0,
-        ::node::ProposalEnd::OutcomeUnknown => 1,
-        ::node::ProposalEnd::NoLeader => 2,
-        ::node::ProposalEnd::Refused => 3,
-    }
+    (match end {
+        ::node::ProposalEnd::Applied => ProposalEnd::Applied,
+        ::node::ProposalEnd::OutcomeUnknown => ProposalEnd::OutcomeUnknown,
+        ::node::ProposalEnd::NoLeader => ProposalEnd::NoLeader,
+        ::node::ProposalEnd::Refused => ProposalEnd::Refused,
+    }) as u8
+}
+
+/// What a notice is about, as `_native.Notice` has it.
+fn kind(notice: names::Notice) -> u8 {
+    notice as u8
 }
 
 /// A notice as the tuple that `_native.pyi` documents for `Node.drain`.
@@ -71,24 +78,24 @@ pub fn notice(py: Python<'_>, notice: Notice) -> PyResult<Bound<'_, PyAny>> {
     match notice {
         Notice::Proposed { token, end, revision, outcomes } => {
             let outcomes = outcomes.iter().map(|o| outcome(py, o)).collect::<PyResult<Vec<_>>>()?;
-            (0, token, proposal_end(end), revision, PyList::new(py, outcomes)?).into_bound_py_any(py)
+            (kind(names::Notice::Proposed), token, proposal_end(end), revision, PyList::new(py, outcomes)?).into_bound_py_any(py)
         }
-        Notice::Readable { token, readable } => (1, token, readable).into_bound_py_any(py),
+        Notice::Readable { token, readable } => (kind(names::Notice::Readable), token, readable).into_bound_py_any(py),
         Notice::Beaten { token, lease_ms, heartbeat_ms, stale, unknown } => {
-            (2, token, lease_ms, heartbeat_ms, stale, unknown).into_bound_py_any(py)
+            (kind(names::Notice::Beaten), token, lease_ms, heartbeat_ms, stale, unknown).into_bound_py_any(py)
         }
-        Notice::Task { task, status } => (3, bytes(py, &task.0), status as i32).into_bound_py_any(py),
+        Notice::Task { task, status } => (kind(names::Notice::Task), bytes(py, &task.0), status as i32).into_bound_py_any(py),
         Notice::Agent { agent_id, news } => {
             let tasks: Vec<u8> = news.tasks.iter().flat_map(|task| task.0).collect();
             let tasks = (!news.all).then(|| PyBytes::new(py, &tasks));
-            (4, &*agent_id, news.agent, tasks).into_bound_py_any(py)
+            (kind(names::Notice::Agent), &*agent_id, news.agent, tasks).into_bound_py_any(py)
         }
-        Notice::Events { revision } => (5, revision).into_bound_py_any(py),
-        Notice::Done { token, done, detail } => (6, token, done, detail).into_bound_py_any(py),
-        Notice::Leader { node_id, term, is_self } => (7, node_id, term, is_self).into_bound_py_any(py),
-        Notice::Stopped { detail } => (8, detail).into_bound_py_any(py),
-        Notice::Schedules => (9,).into_bound_py_any(py),
-        Notice::Lock { asked, token } => (10, asked, token).into_bound_py_any(py),
+        Notice::Events { revision } => (kind(names::Notice::Events), revision).into_bound_py_any(py),
+        Notice::Done { token, done, detail } => (kind(names::Notice::Done), token, done, detail).into_bound_py_any(py),
+        Notice::Leader { node_id, term, is_self } => (kind(names::Notice::Leader), node_id, term, is_self).into_bound_py_any(py),
+        Notice::Stopped { detail } => (kind(names::Notice::Stopped), detail).into_bound_py_any(py),
+        Notice::Schedules => (kind(names::Notice::Schedules),).into_bound_py_any(py),
+        Notice::Lock { asked, token } => (kind(names::Notice::Lock), asked, token).into_bound_py_any(py),
     }
 }
 

@@ -1,17 +1,19 @@
-//! `taskquorum._native`: the node for Python. It converts and forwards; decisions are made below.
+//! `taskquorum_server._native`: the node for Python. It converts and forwards; decisions are made below.
 //!
 //! What always holds:
 //! * the GIL is released around everything that can wait or takes more than a conversion, in one
 //!   place ([`convert::released`]);
-//! * no Raft thread ever touches Python: completions wait in the ring until Python drains them;
+//! * no Raft thread ever touches Python: completions wait in their queue until Python drains them;
 //! * a user's JSON crosses as bytes.
 
 mod agent_stream;
 mod backup;
 mod convert;
+mod inspect;
+mod limits;
+mod names;
 mod node;
 mod policy;
-mod wire;
 
 use pyo3::prelude::*;
 
@@ -45,6 +47,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<backup::Backup>()?;
     module.add_function(wrap_pyfunction!(backup::verify_backup, module)?)?;
     module.add_function(wrap_pyfunction!(backup::restore_backup, module)?)?;
+    module.add_function(wrap_pyfunction!(inspect::inspect_directory, module)?)?;
+    names::add(module)?;
+    limits::add(module)?;
     module.add_class::<agent_stream::AgentStream>()?;
     module.add_class::<node::Node>()?;
     module.add_class::<policy::PolicyBatch>()

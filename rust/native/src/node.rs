@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use codec::command::Assignment;
+use codec::json;
 use codec::row::StateRead;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
@@ -16,7 +17,6 @@ use crate::agent_stream::AgentStream;
 use crate::backup::Backup;
 use crate::convert::{busy, bytes, bytes_or_none, failed, invalid, notice, query_error, released, task_id, task_ids};
 use crate::policy::{Others, PolicyBatch, assignments, direct_types, late_tasks, revocations};
-use crate::wire;
 
 /// (revision, JSON or `None`)
 type Found<'py> = (u64, Option<Bound<'py, PyBytes>>);
@@ -26,7 +26,7 @@ type Listed<'py> = (u64, Bound<'py, PyBytes>, Option<String>, Option<u64>);
 type KeysListed<'py> = (u64, u64, Bound<'py, PyBytes>, Option<String>, Option<u64>);
 
 /// One node: consensus, log, state machine and transport, on threads of their own.
-#[pyclass(frozen, module = "taskquorum._native")]
+#[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct Node {
     node_id: String,
     /// Locked only without the GIL, so that whoever waits for it holds nobody up.
@@ -133,17 +133,17 @@ impl Node {
     // ---- completions ---------------------------------------------------------------------------
 
     fn notify_fd(&self) -> PyResult<i32> {
-        Ok(self.handle()?.ring().notify_fd())
+        Ok(self.handle()?.completions().notify_fd())
     }
 
     fn drain<'py>(&self, py: Python<'py>, limit: usize) -> PyResult<Bound<'py, PyList>> {
-        let taken = self.handle()?.ring().drain(limit);
+        let taken = self.handle()?.completions().drain(limit);
         let notices = taken.into_iter().map(|taken| notice(py, taken)).collect::<PyResult<Vec<_>>>()?;
         PyList::new(py, notices)
     }
 
     fn propose(&self, py: Python<'_>, commands: &[u8], timeout_ms: u64) -> PyResult<u64> {
-        let bodies = released(py, || wire::commands(commands)).map_err(invalid)?;
+        let bodies = released(py, || json::commands(commands)).map_err(invalid)?;
         if bodies.is_empty() {
             return Err(invalid("a group of proposals holds at least one command"));
         }
@@ -158,7 +158,7 @@ impl Node {
         self.handle()?.beat(beats, Duration::from_millis(timeout_ms)).map_err(busy)
     }
 
-    fn vouch(&self, agents: Vec<(String, u64, Option<[u32; 3]>)>) -> PyResult<()> {
+    fn report_connected(&self, agents: Vec<(String, u64, Option<[u32; 3]>)>) -> PyResult<()> {
         self.handle()?.vouch(agents).map_err(busy)
     }
 
@@ -170,9 +170,7 @@ impl Node {
         self.handle()?.await_member(node_id, Duration::from_millis(timeout_ms)).map_err(busy)
     }
 
-    fn snapshot(&self, timeout_ms: u64) -> PyResult<u64> {
-        // The disk decides how long it takes; the caller stops waiting when its own time runs out.
-        let _ = timeout_ms;
+    fn snapshot(&self) -> PyResult<u64> {
         self.handle()?.snapshot().map_err(busy)
     }
 
@@ -196,23 +194,27 @@ impl Node {
         released(py, || handle.backup()).map(Backup::from).map_err(failed)
     }
 
-    // ---- interest ------------------------------------------------------------------------------
+    // ---- subscriptions -------------------------------------------------------------------------
 
     fn watch_task(&self, task_id: &[u8], watch: bool) -> PyResult<()> {
         let task = self::task_id(task_id)?;
-        if self.handle()?.interest().watch_task(task, watch) { Ok(()) } else { Err(busy("too many tasks are watched")) }
+        if self.handle()?.subscriptions().watch_task(task, watch) { Ok(()) } else { Err(busy("too many tasks are watched")) }
     }
 
     fn watch_agent(&self, agent_id: &str, watch: bool) -> PyResult<()> {
-        if self.handle()?.interest().watch_agent(agent_id, watch) { Ok(()) } else { Err(busy("too many agents are watched")) }
+        if self.handle()?.subscriptions().watch_agent(agent_id, watch) {
+            Ok(())
+        } else {
+            Err(busy("too many agents are watched"))
+        }
     }
 
     fn watch_lock(&self, asked: u64, watch: bool) -> PyResult<()> {
-        if self.handle()?.interest().watch_lock(asked, watch) { Ok(()) } else { Err(busy("too many waits are watched")) }
+        if self.handle()?.subscriptions().watch_lock(asked, watch) { Ok(()) } else { Err(busy("too many waits are watched")) }
     }
 
     fn watch_events(&self, watch: bool) -> PyResult<()> {
-        self.handle()?.interest().watch_events(watch);
+        self.handle()?.subscriptions().watch_events(watch);
         Ok(())
     }
 
@@ -290,7 +292,7 @@ impl Node {
     }
 
     fn outlook<'py>(&self, py: Python<'py>, tenant: &str, kinds: &[u8]) -> PyResult<(u64, Bound<'py, PyBytes>)> {
-        let kinds = wire::kinds(kinds).map_err(invalid)?;
+        let kinds = json::kinds(kinds).map_err(invalid)?;
         let (revision, json) = self.read(py, |rows| query::outlook(rows, tenant, &kinds))?;
         Ok((revision, bytes(py, &json)))
     }
@@ -436,11 +438,6 @@ impl Node {
     fn due_schedules<'py>(&self, py: Python<'py>, wall_us: u64, limit: usize) -> PyResult<(Bound<'py, PyBytes>, u64)> {
         let (_, due) = self.read(py, |rows| query::due_schedules(rows, wall_us, limit))?;
         Ok((bytes(py, &due.schedules), due.next_wall_us))
-    }
-
-    fn task_pause<'py>(&self, py: Python<'py>, task_id: &[u8]) -> PyResult<Found<'py>> {
-        let id = self::task_id(task_id)?;
-        self.found(py, |rows| query::pause_of(rows, id))
     }
 
     #[expect(clippy::type_complexity, reason = "the tuple is the Python signature")]

@@ -11,7 +11,7 @@ use crate::convert::invalid;
 const TERMS: usize = 6;
 
 /// Deltas since the last batch; `_native.pyi` documents each column.
-#[pyclass(frozen, module = "taskquorum._native")]
+#[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct PolicyBatch(Batch);
 
 impl From<Batch> for PolicyBatch {
@@ -20,109 +20,51 @@ impl From<Batch> for PolicyBatch {
     }
 }
 
-/// Getters of columns: each copies its buffer once into a `bytes`.
-macro_rules! columns {
-    ($($name:ident),*) => {
-        #[pymethods]
-        impl PolicyBatch {
-            #[getter]
-            fn reset(&self) -> bool {
-                self.0.reset
-            }
-            #[getter]
-            fn leader(&self) -> bool {
-                self.0.leader
-            }
-            #[getter]
-            fn term(&self) -> u64 {
-                self.0.term
-            }
-            #[getter]
-            fn cluster_us(&self) -> u64 {
-                self.0.cluster_us
-            }
-            #[getter]
-            fn wall_us(&self) -> u64 {
-                self.0.wall_us
-            }
-            #[getter]
-            fn klass<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                PyBytes::new(py, &self.0.columns.class)
-            }
-            #[getter]
-            fn classes<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                json_array(py, &self.0.columns.classes)
-            }
-            #[getter]
-            fn agents<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                json_array(py, &self.0.columns.agents)
-            }
-            #[getter]
-            fn heartbeat_ms(&self) -> u64 {
-                self.0.heartbeat_ms
-            }
-            #[getter]
-            fn limits<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                json_array(py, &self.0.columns.limits)
-            }
-            #[getter]
-            fn gangs<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                json_array(py, &self.0.columns.gangs)
-            }
-            #[getter]
-            fn graphs<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                json_array(py, &self.0.columns.graphs)
-            }
-            #[getter]
-            fn excluded<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                json_array(py, &self.0.columns.excluded)
-            }
-            fn __len__(&self) -> usize {
-                self.0.columns.len()
-            }
-            $(
-                #[getter]
-                fn $name<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-                    PyBytes::new(py, &self.0.columns.$name)
-                }
-            )*
-        }
-    };
-}
+#[pymethods]
+impl PolicyBatch {
+    #[getter]
+    fn reset(&self) -> bool {
+        self.0.reset
+    }
 
-columns!(
-    op,
-    task,
-    epoch,
-    agent,
-    priority,
-    tenant,
-    unit,
-    order,
-    position,
-    deadline_us,
-    ready_us,
-    run_us,
-    size_hint,
-    success,
-    limit,
-    gang,
-    flags,
-    quality_bp,
-    load_agent,
-    load_bp,
-    load_age_ms,
-    progress_task,
-    progress_bp,
-    progress_flags,
-    weights,
-    share_tenant,
-    share_weight,
-    graphs_ended
-);
+    #[getter]
+    fn leader(&self) -> bool {
+        self.0.leader
+    }
 
-fn json_array<'py>(py: Python<'py>, items: &[String]) -> Bound<'py, PyBytes> {
-    PyBytes::new(py, format!("[{}]", items.join(",")).as_bytes())
+    #[getter]
+    fn term(&self) -> u64 {
+        self.0.term
+    }
+
+    #[getter]
+    fn cluster_us(&self) -> u64 {
+        self.0.cluster_us
+    }
+
+    #[getter]
+    fn wall_us(&self) -> u64 {
+        self.0.wall_us
+    }
+
+    #[getter]
+    fn heartbeat_ms(&self) -> u64 {
+        self.0.heartbeat_ms
+    }
+
+    fn column<'py>(&self, py: Python<'py>, name: &str) -> PyResult<(&'static str, Bound<'py, PyBytes>)> {
+        let (kind, column) = self.0.columns.column(name).ok_or_else(|| invalid(format!("there is no column {name:?}")))?;
+        Ok((kind, PyBytes::new(py, column)))
+    }
+
+    fn objects<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyBytes>> {
+        let objects = self.0.columns.objects(name).ok_or_else(|| invalid(format!("there are no {name:?}")))?;
+        Ok(PyBytes::new(py, format!("[{}]", objects.join(",")).as_bytes()))
+    }
+
+    fn __len__(&self) -> usize {
+        self.0.columns.len()
+    }
 }
 
 /// The next best agent of each decision (a number that no agent has for none) and its terms, as columns; both may be empty.

@@ -3,10 +3,10 @@
 use codec::log::Identity;
 
 use crate::driver::Driver;
+use crate::driver::view::NodeView;
 use crate::effect::Effect;
 use crate::event::{Event, Micros};
-use crate::observer::ObserverDriver;
-use crate::view::NodeView;
+use crate::observers::observer::ObserverDriver;
 
 /// One of the two, behind the calls they share. There are few of them in a process, and they live long.
 #[expect(clippy::large_enum_variant, reason = "one value a node")]

@@ -10,7 +10,7 @@ use codec::frame::{DecodeError, Frame};
 use codec::log::{ConfState, EntryKind, LogEntry};
 use codec::row::{AgentStatus, ReadError, StateRead};
 use codec::{EntryPayload, FrameKind, Outcome};
-use machine::{AgentState, Batch, Forgotten, LoadError, MACHINE_VERSION, Machine, SessionLookup, Signal};
+use machine::{AgentState, Batch, LoadError, MACHINE_VERSION, Machine, RetentionCursor, SessionLookup, Signal};
 use thiserror::Error;
 
 use crate::event::{AppliedBatch, AppliedReport, ApplyInput, CheckApplied, InstalledReport, Member};
@@ -31,7 +31,8 @@ pub enum ApplyError {
 }
 
 impl ApplyError {
-    /// Whether the rows cannot be what was written. The rows of a newer release, and those that the disk did not give, may be sound.
+    /// Whether the rows cannot be what was written. The rows of a newer release, and those that the disk did not give, may be
+    /// sound.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Read(error) | Self::Load(LoadError::Read(error)) => error.is_damage(),
@@ -45,7 +46,7 @@ pub struct ApplyDriver {
     machine: Machine,
     session: u64,
     leader_term: Option<u64>,
-    forgotten: Forgotten,
+    forgotten: RetentionCursor,
 }
 
 fn is_live(agent: &AgentState) -> bool {
@@ -55,7 +56,7 @@ fn is_live(agent: &AgentState) -> bool {
 impl ApplyDriver {
     /// Rebuilds the machine from stored rows.
     pub fn load(rows: &dyn StateRead, session: u64) -> Result<Self, ApplyError> {
-        Ok(Self { machine: Machine::load(rows)?, session, leader_term: None, forgotten: Forgotten::default() })
+        Ok(Self { machine: Machine::load(rows)?, session, leader_term: None, forgotten: RetentionCursor::default() })
     }
 
     pub fn machine(&self) -> &Machine {
@@ -79,7 +80,7 @@ impl ApplyDriver {
         InstalledReport { report, session_known }
     }
 
-    /// Applies one input. The caller writes `changes` in one batch and only then tells anybody.
+    /// Applies one input. The caller writes `changes` in one batch before it answers anything.
     pub fn step(&mut self, rows: &dyn StateRead, input: ApplyInput) -> Result<AppliedBatch, ApplyError> {
         match input {
             ApplyInput::Entries { entries, configurations } => self.entries(rows, entries, configurations),
@@ -95,7 +96,7 @@ impl ApplyDriver {
             }
             ApplyInput::Role { leader, term } => {
                 self.leader_term = leader.then_some(term);
-                self.forgotten = Forgotten::default();
+                self.forgotten = RetentionCursor::default();
                 Ok(AppliedBatch { report: self.report(), ..AppliedBatch::default() })
             }
             ApplyInput::Session { session } => {
@@ -258,9 +259,9 @@ mod tests {
     fn what_the_disk_does_not_give_is_no_damage() {
         let path = "IO error: While open a file for random read: /data/Corruption/state-1/000009.sst";
         for cause in ["Too many open files", "Cannot allocate memory", "Input/output error"] {
-            assert!(!is_damage(ReadError::unanswered(format!("{path}: {cause}"))), "{cause}");
+            assert!(!is_damage(ReadError::Unanswered(format!("{path}: {cause}"))), "{cause}");
         }
-        assert!(is_damage(ReadError("Corruption: block checksum mismatch in 000009.sst".into())));
-        assert!(is_damage(ReadError("a row of task cannot be decoded: truncated".into())));
+        assert!(is_damage(ReadError::Damaged("Corruption: block checksum mismatch in 000009.sst".into())));
+        assert!(is_damage(ReadError::Damaged("a row of task cannot be decoded: truncated".into())));
     }
 }

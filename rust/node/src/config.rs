@@ -96,8 +96,8 @@ impl Config {
         self.self_fence_ms.unwrap_or(self.lease_ms * FENCE_NUMERATOR / FENCE_DENOMINATOR)
     }
 
-    /// The lease that agents are told: they stop after three quarters of it (`pysrc/taskquorum/lease.py`), whatever the leader
-    /// waits for.
+    /// The lease that agents are told: they stop after three quarters of it (`pysrc/taskquorum/common/lease.py`), whatever the
+    /// leader waits for.
     pub fn told_lease_ms(&self) -> u64 {
         self.self_fence_ms() * FENCE_DENOMINATOR / FENCE_NUMERATOR
     }
@@ -107,9 +107,9 @@ impl Config {
     /// An agent must have fenced itself before any new leader can hand its task to another one
     /// (invariants.md: fence-before-reassign).
     ///
-    /// A leader that is cut off extends no lease once its newest round with a quorum is `quorum_fresh_ms` old, or when it has stepped
-    /// down, after two check-quorum intervals at most. Whoever answered that round elects nobody else for an election timeout, and
-    /// the next leader waits for a whole lease. Clocks may drift by 1 % over a lease.
+    /// A leader that is cut off extends no lease once its newest round with a quorum is `quorum_fresh_ms` old, or when it has
+    /// stepped down, after two check-quorum intervals at most. Whoever answered that round elects nobody else for an election
+    /// timeout, and the next leader waits for a whole lease. Clocks may drift by 1 % over a lease.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let fail = |field, problem: String| Err(ConfigError { field, problem });
         if self.node_id.is_empty() || self.node_id.len() > 255 {

@@ -7,30 +7,37 @@
 //! * a proposal is answered only from this node's own applied state, or when its deadline passes;
 //! * a node without a cluster neither votes nor campaigns.
 
+pub(crate) mod bootstrap;
 mod inputs;
+pub(crate) mod leader;
+pub(crate) mod node;
 mod round;
+pub(crate) mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use codec::command::Command;
 use codec::log::{ConfState, HardState, Identity, LogBase, LogEntry};
-use codec::peer::{Lane, PeerBody};
-use consensus::{Consensus, ConsensusError, Role};
+use consensus::{Consensus, ConsensusError};
 
-use crate::bootstrap::Gathering;
 use crate::clock::ClusterClock;
+use crate::compaction::Compaction;
+use crate::compaction::snapshots::Snapshots;
 use crate::config::Config;
+use crate::driver::bootstrap::EmptyPeers;
+use crate::driver::leader::Leader;
+use crate::driver::node::Node;
 use crate::effect::Effect;
-use crate::event::{AppliedReport, ApplyInput, InstalledReport, Micros, Token};
-use crate::guard::Guard;
-use crate::housekeeping::Housekeeping;
-use crate::leader::Leader;
+use crate::event::{AppliedReport, ApplyInput, InstalledReport, Micros};
+use crate::heartbeats::LocalHeartbeats;
+use crate::integrity::{Integrity, IntegrityHandler};
 use crate::leases::Leases;
-use crate::membership::Membership;
-use crate::observers::Observers;
-use crate::peers::Peers;
+use crate::membership::peers::Peers;
+use crate::membership::{Membership, MembershipHandler};
+use crate::observers::{Observers, ObserversHandler};
 use crate::reads::Reads;
 use crate::sessions::Sessions;
+use crate::transfer::Transfers;
 
 /// What a node starts with, read from its directory.
 pub struct Start {
@@ -46,57 +53,32 @@ pub struct Start {
     pub wall_us: u64,
 }
 
-/// A snapshot that has been received and is on its way through Raft.
-pub(crate) struct Incoming {
-    pub(crate) from: u64,
-    pub(crate) transfer: u64,
-    pub(crate) index: u64,
-    pub(crate) state_dir: String,
-}
-
 pub struct Driver {
-    pub(crate) config: Config,
-    pub(crate) identity: Identity,
-    pub(crate) gathering: Gathering,
-    pub(crate) consensus: Option<Consensus>,
-    pub(crate) peers: Peers,
-    pub(crate) sessions: Sessions,
-    pub(crate) session_open: bool,
-    pub(crate) session_asked_us: Option<Micros>,
-    pub(crate) reads: Reads,
-    pub(crate) leases: Leases,
-    pub(crate) leader: Leader,
-    pub(crate) membership: Membership,
-    pub(crate) clock: ClusterClock,
-    pub(crate) keeping: Housekeeping,
-    pub(crate) guard: Guard,
-    pub(crate) now_us: Micros,
-    pub(crate) wall_us: u64,
-    pub(crate) next_tick_us: Micros,
-    pub(crate) next_report_us: Micros,
-    pub(crate) applied_index: u64,
-    pub(crate) revision: u64,
-    pub(crate) hash: [u8; 16],
-    pub(crate) live_tasks: u64,
-    pub(crate) machine_version: u32,
+    node: Node,
+    empty_peers: EmptyPeers,
+    sessions: Sessions,
+    reads: Reads,
+    leases: Leases,
+    leader: Leader,
+    membership: Membership,
+    clock: ClusterClock,
+    compaction: Compaction,
+    integrity: Integrity,
+    next_tick_us: Micros,
+    next_report_us: Micros,
+    revision: u64,
+    live_tasks: u64,
     /// Commands to pack (leader) in the order they came.
-    pub(crate) incoming_commands: Vec<Command>,
-    /// Beats of local agents that wait for an answer: token → deadline.
-    pub(crate) local_beats: BTreeMap<Token, Micros>,
-    pub(crate) transfers: Vec<(Token, u64, Micros)>,
-    pub(crate) snapshot_tokens: Vec<Token>,
-    pub(crate) offers: Vec<Incoming>,
-    pub(crate) installing: Option<Incoming>,
-    pub(crate) told_leader: (u64, u64),
-    /// Who that is was told too; else it follows the entry that admitted it.
-    pub(crate) leader_named: bool,
-    pub(crate) elections: u64,
-    pub(crate) leader_changes: u64,
-    pub(crate) alerts: BTreeSet<String>,
-    pub(crate) stopping: Option<Micros>,
-    pub(crate) own_load_bp: Option<[u32; 3]>,
-    pub(crate) observers: Observers,
-    pub(crate) effects: Vec<Effect>,
+    incoming_commands: Vec<Command>,
+    heartbeats: LocalHeartbeats,
+    transfers: Transfers,
+    snapshots: Snapshots,
+    known_leader: (u64, u64),
+    /// Its name was announced too; else that follows the entry that admitted it.
+    leader_name_known: bool,
+    elections: u64,
+    leader_changes: u64,
+    observers: Observers,
 }
 
 impl Driver {
@@ -105,45 +87,42 @@ impl Driver {
         let mut driver = Self {
             sessions: Sessions::new(config.incarnation),
             reads: Reads::new(config.incarnation),
-            keeping: Housekeeping::new(0, 0),
-            guard: Guard::default(),
-            identity: start.identity,
-            gathering: Gathering::default(),
-            consensus: None,
-            peers: Peers::default(),
-            session_open: false,
-            session_asked_us: None,
+            compaction: Compaction::new(0, 0),
+            integrity: Integrity::default(),
+            empty_peers: EmptyPeers::default(),
             leases: Leases::default(),
             leader: Leader::default(),
             membership: Membership::default(),
             clock: ClusterClock::default(),
-            now_us: start.now_us,
-            wall_us: start.wall_us,
             next_tick_us: start.now_us + config.tick_us,
             next_report_us: start.now_us,
-            applied_index: 0,
             revision: 0,
-            hash: [0; 16],
             live_tasks: 0,
-            machine_version: 0,
             incoming_commands: Vec::new(),
-            local_beats: BTreeMap::new(),
-            transfers: Vec::new(),
-            snapshot_tokens: Vec::new(),
-            offers: Vec::new(),
-            installing: None,
-            told_leader: (0, 0),
-            leader_named: true,
+            heartbeats: LocalHeartbeats::default(),
+            transfers: Transfers::default(),
+            snapshots: Snapshots::default(),
+            known_leader: (0, 0),
+            leader_name_known: true,
             elections: 0,
             leader_changes: 0,
-            alerts: BTreeSet::new(),
-            stopping: None,
-            own_load_bp: None,
             observers: Observers::default(),
-            effects: Vec::new(),
-            config,
+            node: Node {
+                config,
+                identity: start.identity,
+                consensus: None,
+                peers: Peers::default(),
+                now_us: start.now_us,
+                wall_us: start.wall_us,
+                applied_index: 0,
+                hash: [0; 16],
+                machine_version: 0,
+                load_bp: None,
+                alerts: BTreeSet::new(),
+                effects: Vec::new(),
+            },
         };
-        if driver.identity.cluster_id != 0 {
+        if driver.node.identity.cluster_id != 0 {
             let base = (start.base.index, start.base.term);
             let (hard_state, configuration, entries) = (start.hard_state, start.configuration, start.entries);
             match start.loaded {
@@ -165,21 +144,22 @@ impl Driver {
         loaded: InstalledReport,
     ) -> Result<(), ConsensusError> {
         let applied_index = loaded.report.index;
-        let mut keeping = Housekeeping::new(applied_index, base.0);
-        entries.iter().for_each(|e| keeping.appended(e.index, e.data.len() as u64));
-        let start = consensus::Start { raft_id: self.identity.raft_id, hard_state, configuration, base, entries, applied_index };
-        let mut consensus = Consensus::new(&self.config.consensus, start)?;
-        // Nobody to wait for: a single voter leads at once.
-        if consensus.configuration().voters == [self.identity.raft_id] {
+        let mut compaction = Compaction::new(applied_index, base.0);
+        entries.iter().for_each(|e| compaction.appended(e.index, e.data.len() as u64));
+        let start =
+            consensus::Start { raft_id: self.node.identity.raft_id, hard_state, configuration, base, entries, applied_index };
+        let mut consensus = Consensus::new(&self.node.config.consensus, start)?;
+        // A single voter leads at once.
+        if consensus.configuration().voters == [self.node.identity.raft_id] {
             consensus.campaign()?;
         }
-        self.consensus = Some(consensus);
-        self.keeping = keeping;
+        self.node.consensus = Some(consensus);
+        self.compaction = compaction;
         // Rows without an entry hold no stamp yet.
-        if let Some(bootstrap) = &self.identity.bootstrap {
-            self.clock.observe(bootstrap.seed.as_ref().map_or(bootstrap.wall_us, |seed| seed.cluster_us), self.now_us);
+        if let Some(bootstrap) = &self.node.identity.bootstrap {
+            self.clock.observe(bootstrap.seed.as_ref().map_or(bootstrap.wall_us, |seed| seed.cluster_us), self.node.now_us);
         }
-        self.effects.push(Effect::Apply(ApplyInput::Session { session: self.sessions.session() }));
+        self.node.effects.push(Effect::Apply(ApplyInput::Session { session: self.sessions.session() }));
         self.loaded(loaded);
         Ok(())
     }
@@ -191,58 +171,84 @@ impl Driver {
         base: (u64, u64),
         entries: Vec<LogEntry>,
     ) -> Result<(), ConsensusError> {
-        let raft_id = self.identity.raft_id;
+        let raft_id = self.node.identity.raft_id;
         let configuration = ConfState::default();
-        let mut keeping = Housekeeping::new(base.0, base.0);
-        entries.iter().for_each(|e| keeping.appended(e.index, e.data.len() as u64));
+        let mut compaction = Compaction::new(base.0, base.0);
+        entries.iter().for_each(|e| compaction.appended(e.index, e.data.len() as u64));
         let start = consensus::Start { raft_id, hard_state, configuration, base, entries, applied_index: base.0 };
-        let mut consensus = Consensus::new(&self.config.consensus, start)?;
+        let mut consensus = Consensus::new(&self.node.config.consensus, start)?;
         consensus.set_fenced(true);
-        self.consensus = Some(consensus);
-        self.keeping = keeping;
-        self.guard = Guard::without_state();
-        self.effects.push(Effect::Apply(ApplyInput::Session { session: self.sessions.session() }));
+        self.node.consensus = Some(consensus);
+        self.compaction = compaction;
+        self.integrity = Integrity::without_state();
+        self.node.effects.push(Effect::Apply(ApplyInput::Session { session: self.sessions.session() }));
         Ok(())
     }
 
-    pub(crate) fn loaded(&mut self, loaded: InstalledReport) {
+    fn loaded(&mut self, loaded: InstalledReport) {
         let report = loaded.report;
-        self.applied_index = report.index;
-        self.session_open = loaded.session_known;
+        self.node.applied_index = report.index;
+        self.sessions.set_open(loaded.session_known);
         self.leases.reset_agents(&report.agents);
         let agents_known = AppliedReport { agents: Vec::new(), ..report };
         self.applied(agents_known);
-        self.guard_loaded();
+        self.integrity_handler().loaded();
     }
 
-    pub(crate) fn send(&mut self, to: u64, lane: Lane, body: PeerBody) {
-        self.effects.push(Effect::Send { to, lane, body });
+    pub(crate) fn integrity_handler(&mut self) -> IntegrityHandler<'_> {
+        IntegrityHandler {
+            installing: self.snapshots.is_installing(),
+            node: &mut self.node,
+            integrity: &mut self.integrity,
+            leader: &mut self.leader,
+            reads: &mut self.reads,
+            heartbeats: &mut self.heartbeats,
+            leases: &self.leases,
+            compaction: &self.compaction,
+        }
     }
 
-    pub(crate) fn halt(&mut self, reason: String) {
-        self.effects.push(Effect::Halt { reason });
+    pub(crate) fn membership_handler(&mut self) -> MembershipHandler<'_> {
+        MembershipHandler {
+            node: &mut self.node,
+            membership: &mut self.membership,
+            leader: &mut self.leader,
+            reads: &mut self.reads,
+            compaction: &mut self.compaction,
+        }
+    }
+
+    pub(crate) fn observers_handler(&mut self) -> ObserversHandler<'_> {
+        ObserversHandler {
+            node: &mut self.node,
+            observers: &mut self.observers,
+            leader: &mut self.leader,
+            sessions: &mut self.sessions,
+            compaction: &mut self.compaction,
+        }
+    }
+
+    /// Says what is wrong with the state that this node was started without.
+    pub fn explain_fence(&mut self, reason: String) {
+        self.integrity.explain_fence(reason);
     }
 
     /// The consensus below: term, role, indexes, configuration. `None` without a cluster.
     pub fn consensus(&self) -> Option<&Consensus> {
-        self.consensus.as_ref()
+        self.node.consensus.as_ref()
     }
 
     pub fn is_leader(&self) -> bool {
-        self.consensus.as_ref().is_some_and(|c| c.role() == Role::Leader)
-    }
-
-    pub(crate) fn leader_peer(&self) -> Option<u64> {
-        self.consensus.as_ref().map(Consensus::leader).filter(|id| *id != 0 && *id != self.identity.raft_id)
+        self.node.is_leader()
     }
 
     /// When the driver wants to be ticked next, in monotonic time.
     pub fn next_wake_us(&self) -> Micros {
-        self.observers_due_us().map_or(self.next_tick_us, |due| due.clamp(self.now_us, self.next_tick_us))
+        self.observers.due_us().map_or(self.next_tick_us, |due| due.clamp(self.node.now_us, self.next_tick_us))
     }
 
     pub fn identity(&self) -> &Identity {
-        &self.identity
+        &self.node.identity
     }
 
     /// Number of this process's session.

@@ -128,7 +128,7 @@ pub enum Event {
     Stop,
 }
 
-/// What the apply side tells the raft side after each batch.
+/// What the apply side reports to the raft side after each batch.
 #[derive(Debug, Default)]
 pub struct AppliedReport {
     pub index: u64,

@@ -2,6 +2,9 @@
 //!
 //! The leader alone extends a lease, and only while a quorum has confirmed a recent round. A new
 //! leader grants every live agent one full lease from the first entry of its own term.
+//!
+//! The rounds are read index rounds, which the leader shares with reads: raft-rs does not say when a round of heartbeats
+//! began, but a read index round is confirmed only by answers that came after it began.
 
 use std::collections::{BTreeMap, BTreeSet};
 

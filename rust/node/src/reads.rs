@@ -62,12 +62,12 @@ impl Reads {
         }
     }
 
-    /// Whether anybody waits for this round or the next.
+    /// Whether a reader waits for this round or the next.
     pub fn any_waits(&self) -> bool {
         !self.waiting.is_empty() || !self.rounds.is_empty()
     }
 
-    /// Begins a round with everybody who waits, if none is young; returns its number.
+    /// Begins a round with all readers that wait, if none is young; returns its number.
     pub fn begin(&mut self, now_us: Micros) -> Option<u64> {
         if self.rounds.back().is_some_and(|latest| now_us < latest.begun_us + ROUND_US) {
             return None;

@@ -1,12 +1,13 @@
 //! The proposals of this node's callers, each applied at most once (invariants.md: command-applied-once).
 //!
-//! A command gets the next sequence when there is room in the window, is handed to whoever leads,
+//! A command gets the next sequence when there is room in the window, is handed to the leader,
 //! and handed over again until its outcome has been applied here. A caller whose deadline passes
-//! is told what is known; its sequences then count as resolved, so that a late arrival is refused.
+//! gets what is known; its sequences then count as resolved, so that a late arrival is refused.
+//! After an installed snapshot, too, a command is handed over again: the machine answers with the outcome that it saved.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use codec::command::{Body, Command};
+use codec::command::{Body, Command, OpenSession};
 use codec::{Outcome, Refusal};
 
 use crate::effect::ProposalEnd;
@@ -15,6 +16,8 @@ use crate::event::{Micros, Token};
 /// Sequences above the low-water mark: as many outcomes as the machine keeps for a session.
 pub const WINDOW: u64 = 4_096;
 const RESEND_US: Micros = 1_000_000;
+/// The leader is asked again for the session after this pause.
+const OPEN_AGAIN_US: Micros = 500_000;
 
 struct Pending {
     token: Token,
@@ -43,6 +46,9 @@ pub struct Ended {
 
 pub struct Sessions {
     session: u64,
+    /// The log has opened it; until then no other command of it counts.
+    open: bool,
+    asked_us: Option<Micros>,
     next_sequence: u64,
     pending: BTreeMap<u64, Pending>,
     unsent: BTreeSet<u64>,
@@ -56,6 +62,8 @@ impl Sessions {
     pub fn new(session: u64) -> Self {
         Self {
             session,
+            open: false,
+            asked_us: None,
             next_sequence: 1,
             pending: BTreeMap::new(),
             unsent: BTreeSet::new(),
@@ -68,6 +76,11 @@ impl Sessions {
 
     pub fn session(&self) -> u64 {
         self.session
+    }
+
+    /// Whether the session is open in the applied state.
+    pub fn set_open(&mut self, open: bool) {
+        self.open = open;
     }
 
     /// Commands waiting or under way.
@@ -89,8 +102,21 @@ impl Sessions {
         self.pending.first_key_value().map_or(self.next_sequence, |(sequence, _)| *sequence)
     }
 
+    /// What to hand to the leader now: the opening of the session until it is open, then commands.
+    pub fn take_commands(&mut self, now_us: Micros, node_id: &str) -> Vec<Command> {
+        if self.open {
+            return self.take_unsent(now_us);
+        }
+        if node_id.is_empty() || self.asked_us.is_some_and(|at| now_us < at + OPEN_AGAIN_US) {
+            return Vec::new();
+        }
+        self.asked_us = Some(now_us);
+        let body = Some(Body::OpenSession(OpenSession { node_id: node_id.to_owned() }));
+        vec![Command { session: self.session, body, ..Command::default() }]
+    }
+
     /// Commands to hand to the leader now: new ones as the window allows, and those due again.
-    pub fn take_unsent(&mut self, now_us: Micros) -> Vec<Command> {
+    fn take_unsent(&mut self, now_us: Micros) -> Vec<Command> {
         while let Some(&(at_us, sequence)) = self.resend.first() {
             if at_us > now_us {
                 break;
@@ -125,6 +151,7 @@ impl Sessions {
 
     /// Hands everything under way over again: the leader has changed or come back.
     pub fn resend_all(&mut self) {
+        self.asked_us = None;
         self.resend.clear();
         self.unsent.extend(self.pending.keys());
     }

@@ -2,83 +2,86 @@
 
 use consensus::Consensus;
 
-use crate::driver::Driver;
+use crate::driver::node::Node;
 use crate::effect::Effect;
 use crate::event::{Micros, Token};
 
-impl Driver {
-    pub(crate) fn transfer_leader(&mut self, token: Token, to: Option<&str>, deadline_us: Micros) {
-        let refuse = |driver: &mut Self, detail: String| driver.effects.push(Effect::CompleteTask { token, done: false, detail });
-        if !self.is_leader() {
-            return refuse(self, "this node is not the leader".into());
+/// Longer than an election needs: then a node that leads stops all the same.
+const STOP_US: Micros = 1_500_000;
+
+#[derive(Default)]
+pub(crate) struct Transfers {
+    /// Callers that wait: token, the member that is to lead, deadline.
+    open: Vec<(Token, u64, Micros)>,
+    /// This node stops as soon as another one leads, and at this time in any case.
+    stopping: Option<Micros>,
+}
+
+impl Transfers {
+    pub(crate) fn begin(&mut self, node: &mut Node, token: Token, to: Option<&str>, deadline_us: Micros) {
+        if !node.is_leader() {
+            return node.complete_task(token, false, "this node is not the leader");
         }
         let target = match to {
-            Some(name) => self.peers.raft_id(name),
-            None => self.most_caught_up(),
+            Some(name) => node.peers.raft_id(name),
+            None => node.most_caught_up_of(|_| true),
         };
         match target {
             None => {
-                refuse(self, to.map_or("no other member can lead".into(), |name| format!("{name} is no member of the cluster")))
+                let no_member = |name| format!("{name} is no member of the cluster");
+                node.complete_task(token, false, to.map_or("no other member can lead".into(), no_member));
             }
-            Some(raft_id) if raft_id == self.identity.raft_id => {
-                self.effects.push(Effect::CompleteTask { token, done: true, detail: "it leads already".into() });
-            }
+            Some(raft_id) if raft_id == node.identity.raft_id => node.complete_task(token, true, "it leads already"),
             Some(raft_id) => {
-                if let Some(consensus) = &mut self.consensus {
+                if let Some(consensus) = &mut node.consensus {
                     consensus.transfer_leader(raft_id);
                 }
-                self.transfers.push((token, raft_id, deadline_us));
+                self.open.push((token, raft_id, deadline_us));
             }
         }
     }
 
-    pub(crate) fn most_caught_up(&self) -> Option<u64> {
-        self.most_caught_up_of(|_| true)
-    }
-
-    /// The voter to hand leadership to, among those that `fits`.
-    pub(crate) fn most_caught_up_of(&self, fits: impl Fn(&u64) -> bool) -> Option<u64> {
-        let consensus = self.consensus.as_ref()?;
-        let voters = &consensus.configuration().voters;
-        let mut progress = consensus.progress();
-        progress.retain(|p| p.raft_id != self.identity.raft_id && p.recently_active && voters.contains(&p.raft_id));
-        progress.retain(|p| fits(&p.raft_id));
-        progress.into_iter().max_by_key(|p| p.match_index).map(|p| p.raft_id)
-    }
-
-    pub(crate) fn check_transfers(&mut self) {
-        let leader = self.consensus.as_ref().map_or(0, Consensus::leader);
-        let (now_us, own) = (self.now_us, self.identity.raft_id);
-        let mut open = Vec::new();
-        for (token, to, deadline_us) in std::mem::take(&mut self.transfers) {
-            if leader == to || (leader != 0 && leader != own) {
-                self.effects.push(Effect::CompleteTask { token, done: leader == to, detail: String::new() });
-            } else if now_us >= deadline_us {
-                let detail = "leadership did not move before the deadline".into();
-                self.effects.push(Effect::CompleteTask { token, done: false, detail });
+    /// Part of a tick: answers callers whose transfer is over.
+    pub(crate) fn tick(&mut self, node: &mut Node) {
+        let leader = node.consensus.as_ref().map_or(0, Consensus::leader);
+        let (now_us, own) = (node.now_us, node.identity.raft_id);
+        self.open.retain(|(token, to, deadline_us)| {
+            if leader == *to || (leader != 0 && leader != own) {
+                node.complete_task(*token, leader == *to, "");
+            } else if now_us >= *deadline_us {
+                node.complete_task(*token, false, "leadership did not move before the deadline");
             } else {
-                open.push((token, to, deadline_us));
+                return true;
             }
-        }
-        self.transfers = open;
-        if self.stopping.is_some() && !self.is_leader() {
-            self.stopping = None;
-            self.effects.push(Effect::StopReady);
+            false
+        });
+        if !node.is_leader() {
+            self.finish_stop(node);
         }
     }
 
-    pub(crate) fn stop(&mut self) {
-        self.leave_observers();
-        let target = if self.is_leader() { self.most_caught_up() } else { None };
-        match target {
-            Some(to) => {
-                if let Some(consensus) = &mut self.consensus {
-                    consensus.transfer_leader(to);
-                }
-                // Longer than an election needs; then it stops as it is.
-                self.stopping = Some(self.now_us + 1_500_000);
+    /// Part of a tick: no other member took leadership over in time.
+    pub(crate) fn expire_stop(&mut self, node: &mut Node) {
+        if self.stopping.is_some_and(|at| node.now_us >= at) {
+            self.finish_stop(node);
+        }
+    }
+
+    fn finish_stop(&mut self, node: &mut Node) {
+        if self.stopping.take().is_some() {
+            node.effects.push(Effect::StopReady);
+        }
+    }
+
+    /// This node is to stop: a leader hands over first.
+    pub(crate) fn stop(&mut self, node: &mut Node) {
+        let target = if node.is_leader() { node.most_caught_up_of(|_| true) } else { None };
+        match (target, &mut node.consensus) {
+            (Some(to), Some(consensus)) => {
+                consensus.transfer_leader(to);
+                self.stopping = Some(node.now_us + STOP_US);
             }
-            None => self.effects.push(Effect::StopReady),
+            _ => node.effects.push(Effect::StopReady),
         }
     }
 }

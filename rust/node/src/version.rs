@@ -5,29 +5,32 @@ use codec::command::{Body, RaiseVersion};
 use codec::row::MemberRole;
 use machine::MACHINE_VERSION;
 
-use crate::driver::Driver;
+use crate::driver::leader::Leader;
+use crate::driver::node::Node;
+use crate::observers::Observers;
 
 /// What to raise the version to, if anything: the highest that all members can apply.
 fn next_version(current: u32, members: impl Iterator<Item = u32>) -> Option<u32> {
     Some(members.fold(MACHINE_VERSION, u32::min)).filter(|all| *all > current)
 }
 
-impl Driver {
-    pub(crate) fn lead_version(&mut self) {
-        if self.machine_version >= MACHINE_VERSION || self.leader.version_asked {
+impl Leader {
+    /// Proposes the highest version that all members can apply, once.
+    pub(crate) fn raise_version(&mut self, node: &Node, observers: &Observers) {
+        if node.machine_version >= MACHINE_VERSION || self.version_asked {
             return;
         }
-        let own = self.identity.raft_id;
-        let observed = self.observers_versions();
+        let own = node.identity.raft_id;
+        let observed = observers.machine_versions();
         let can = |raft_id: u64, role: MemberRole| match role {
             _ if raft_id == own => MACHINE_VERSION,
             MemberRole::Observer => observed.get(&raft_id).copied().unwrap_or(0),
-            _ => self.peers.machine_version_max(raft_id),
+            _ => node.peers.machine_version_max(raft_id),
         };
-        let members = self.peers.members().iter().map(|member| can(member.raft_id, member.role));
-        if let Some(machine_version) = next_version(self.machine_version, members) {
-            self.leader.version_asked = true;
-            self.leader.push(Body::RaiseVersion(RaiseVersion { machine_version }));
+        let members = node.peers.members().iter().map(|member| can(member.raft_id, member.role));
+        if let Some(machine_version) = next_version(node.machine_version, members) {
+            self.version_asked = true;
+            self.push(Body::RaiseVersion(RaiseVersion { machine_version }));
         }
     }
 }

@@ -5,7 +5,7 @@
 //!  callers (Handle) ─┐            ┌─▶ log writer: drain ≤ 1 MB, one sync ─┐
 //!  net ──────────────┼─▶ raft ────┼─▶ apply: one write a batch ───────────┼─▶ raft
 //!  snapshot threads ─┘   │        └─▶ disk, reader, sender ───────────────┘
-//!                        └─▶ net, ring
+//!                        └─▶ net, completion queue
 //! ```
 //!
 //! What always holds:
@@ -15,47 +15,20 @@
 //!   printed;
 //! * a failed write or sync stops the node: nothing is tried again on that disk;
 //! * a thread without work blocks.
+//!
+//! Folders: `host` runs the loops of the crate `loops` in threads, `snapshot` moves checkpoints between nodes, `telemetry` is
+//! what a node measures and logs; [`query`] answers reads, [`feed`] tells the policy, [`backup`] copies the state.
 
 pub mod backup;
 pub mod feed;
-pub mod interest;
-pub mod query;
-pub mod ring;
-
-mod agent_news;
-mod apply_thread;
-mod attempts;
-mod checkpoints;
-mod clock;
-mod config;
-mod disk_thread;
-mod handle;
 mod host;
-mod incoming;
-mod load;
-mod log_lines;
-mod log_repeats;
-mod log_writer;
-mod metrics;
-mod net;
-mod parts;
-mod raft_thread;
-mod rate;
-mod service;
-mod snapshot_in;
-mod snapshot_out;
-mod state_cell;
-mod threads;
-mod trace;
-mod transfers;
-mod verifier;
-mod wake;
+pub mod query;
+mod snapshot;
+mod telemetry;
 
-pub use agent_news::AgentNews;
-pub use config::{ClusterNode, Config, ConfigError, NodeRole, TlsFiles};
-pub use handle::{Busy, Handle};
-pub use host::{HostConfig, ObserverHost};
-pub use log_lines::{log_as_node, log_as_text};
-pub use metrics::{Counters, Histogram, HistogramView};
-pub use service::{OpenError, Service};
-pub use transfers::{Direction, TransferView, Transfers};
+pub use host::{
+    AgentNews, Busy, ClusterNode, Config, ConfigError, Handle, HostConfig, NodeRole, Notice, ObserverHost, OpenError, Service,
+    TlsFiles,
+};
+pub use snapshot::{Direction, TransferView, Transfers};
+pub use telemetry::{Counters, Histogram, HistogramView, NetTraffic, QueueDepths, log_as_node, log_as_text};

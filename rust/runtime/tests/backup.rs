@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use codec::command::{Body, PutKey};
 use codec::log::{Bootstrap, BootstrapMember, Seed};
 use node::{ProposalEnd, Token};
+use runtime::Notice;
 use runtime::backup::{restore, verify};
-use runtime::ring::Notice;
 use runtime::{ClusterNode, Config, Handle, Service};
 use store::rocks::{DataDirectory, RocksOptions};
 use store::{LogStore, StateStore};
@@ -37,12 +37,12 @@ impl Node {
                 return None;
             }
             let left = until.saturating_duration_since(Instant::now());
-            let mut poll = libc::pollfd { fd: self.handle.ring().notify_fd(), events: libc::POLLIN, revents: 0 };
+            let mut poll = libc::pollfd { fd: self.handle.completions().notify_fd(), events: libc::POLLIN, revents: 0 };
             // SAFETY: one valid `pollfd`.
             let ready = unsafe { libc::poll(&mut poll, 1, left.as_millis() as i32) };
             assert_eq!(ready, 1, "{}: no answer; {:?}", self.handle.node_id(), self.handle.view());
             let mut found = None;
-            for notice in self.handle.ring().drain(1_000) {
+            for notice in self.handle.completions().drain(1_000) {
                 match notice {
                     Notice::Leader { node_id, .. } => self.leader = node_id.is_some(),
                     Notice::Stopped { detail } => panic!("{} stopped: {detail}", self.handle.node_id()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use codec::command::{Body, PutKey};
 use node::{ProposalEnd, Token};
-use runtime::ring::Notice;
+use runtime::Notice;
 use runtime::{Config, Service};
 
 use support::{Node, TIMEOUT, configs};

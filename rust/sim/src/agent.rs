@@ -1,11 +1,12 @@
 //! Agents: register, beat, poll, work, report; and what makes them dangerous: they stand still
 //! beyond their lease, wake up, and go on as if nothing had been.
 
+mod poll;
+
 use std::collections::BTreeMap;
 
-use codec::command::{Amount, Bid, Body, Complete, Expand, Fail, KeyRead, PlaceBids, Plan, RegisterAgent, Spend, Start};
+use codec::command::{Amount, Body, Complete, Expand, Fail, KeyRead, Plan, RegisterAgent, Spend};
 use codec::peer::{Beat, BeatAnswer};
-use codec::row::{Cf, StateRead, Status, TaskRow, index};
 use codec::{Outcome, Refusal, TaskId};
 use node::{Event, ProposalEnd};
 
@@ -13,7 +14,7 @@ use crate::client::{TASK_TOKENS, tokens};
 use crate::crash::is_deadly;
 use crate::host::Waiter;
 use crate::invariant::Violation;
-use crate::outcome::{bids, children, question};
+use crate::outcome::{children, question};
 use crate::queue::Time;
 use crate::rng::Rng;
 use crate::start::node_id;
@@ -23,7 +24,6 @@ const BEAT_US: u64 = 500_000;
 /// The agent stops its tasks this long after it sent the last answered beat.
 pub const SELF_FENCE_US: u64 = 3_000_000;
 const DEADLINE_US: u64 = 2_000_000;
-const POLL_US: u64 = 400_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AgentStep {
@@ -282,99 +282,6 @@ impl World {
             this.fenced_from = this.fenced_from.max(sent);
         }
         Ok(())
-    }
-
-    /// Reads this node's state, as `runtime::query::assignments` does: what is not held is new.
-    fn poll(&mut self, agent: usize) {
-        let now = self.now;
-        let this = &mut self.agents[agent];
-        let (serial, node) = (this.serial, this.node);
-        let when = now + POLL_US + this.rng.below(100_000);
-        if this.epoch == 0 || now > this.fence_at() || !self.hosts[node].up() {
-            self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Poll });
-            return;
-        }
-        let state = &self.hosts[node].disk.state;
-        let mut found = Vec::new();
-        let prefix = index::by_agent_prefix(&this.id);
-        let scanned = StateRead::scan(state, Cf::Index, &prefix, &prefix, &mut |key, _| {
-            found.extend(key.get(key.len() - 16..).and_then(|id| TaskId::from_slice(id).ok()));
-            true
-        });
-        scanned.expect("a state that works");
-        let row_of = |id: &TaskId| {
-            let value = StateRead::get(state, Cf::Task, &id.0).expect("a state that works")?;
-            codec::row::decode::<TaskRow>(&value).ok()
-        };
-        let (shares, saves) = (self.budget.shares, self.budget.crashes);
-        let (mut to_start, mut begun, mut refused) = (Vec::new(), Vec::new(), Vec::new());
-        this.ahead = None;
-        // (epoch, whether this agent holds it) of what was looked at.
-        let mut seen: BTreeMap<TaskId, Option<(u32, bool)>> = BTreeMap::new();
-        for id in &found {
-            let row = row_of(id);
-            seen.insert(*id, row.as_ref().map(|row| (row.epoch, row.assigned_agent_id == this.id)));
-            if let Some(row) = row.as_ref().filter(|row| row.ahead_agent_id == this.id && !this.held.contains_key(id)) {
-                this.ahead = Some((*id, row.epoch + 1, row.plans));
-            }
-            let Some(row) = row.filter(|row| row.assigned_agent_id == this.id) else { continue };
-            let status = Status::try_from(row.status).unwrap_or(Status::Ready);
-            if status == Status::Assigned && this.held.get(id).is_some_and(|h| h.epoch == row.epoch) {
-                to_start.push((*id, row.epoch));
-            }
-            let to_do = matches!(status, Status::Assigned | Status::Running);
-            if to_do && this.held.get(id).is_none_or(|h| h.epoch < row.epoch) {
-                if row.status() == Status::Assigned && !row.negotiated && row.sharing.is_some() && this.rng.chance(2_000) {
-                    // It was awarded, and is not wanted any more.
-                    refused.push(Bid { task_id: id.to_vec(), refusal: "changed its mind".into(), ..Bid::default() });
-                    continue;
-                }
-                let (fails, asks) = (this.rng.chance(1_500), shares && this.rng.chance(800));
-                let plans = row.plans;
-                let (task, epoch, done) = (*id, row.epoch, now + this.rng.skewed(5_000, 700_000));
-                let confirms = row.confirm_start && !is_released(agent);
-                let waits_us = confirms.then_some(done - now);
-                let held = Held { epoch, fails, reporting: false, expanded: false, plans, asks, waits_us };
-                this.held.insert(*id, held);
-                if confirms {
-                    to_start.push((*id, row.epoch));
-                    continue;
-                }
-                begun.push((done, AgentStep::Report { task, epoch }));
-                if saves && this.rng.chance(5_000) {
-                    begun.push((this.rng.range(now, done), AgentStep::Save { task, epoch, sequence: 1 }));
-                }
-                if this.rng.chance(1_000) {
-                    begun.push((this.rng.range(now, done), AgentStep::Expand { task, epoch }));
-                }
-                if row.reservation.is_some() && this.rng.chance(3_000) {
-                    begun.push((this.rng.range(now, done), AgentStep::Spend { task, epoch }));
-                }
-                to_start.push((*id, row.epoch));
-            }
-        }
-        // What another attempt has taken over, or has ended, is dropped.
-        let look = |id: &TaskId| row_of(id).map(|row| (row.epoch, row.assigned_agent_id == this.id));
-        this.held.retain(|id, held| match seen.get(id).copied().unwrap_or_else(|| look(id)) {
-            Some((epoch, own)) if epoch == held.epoch => own,
-            Some((epoch, _)) => epoch < held.epoch,
-            None => true,
-        });
-        let agent_id = this.id.clone();
-        let bids = [refused, bids(&mut this.rng, &this.id, state)].concat();
-        if !bids.is_empty() {
-            let agent_epoch = this.epoch;
-            self.propose_for_agent(agent, Body::PlaceBids(PlaceBids { agent_id: agent_id.clone(), agent_epoch, bids }));
-        }
-        for (when, step) in begun {
-            self.queue.push(when, What::Agent { agent, serial, step });
-        }
-        for (id, epoch) in to_start {
-            let start = Body::Start(Start { task_id: id.to_vec(), epoch, agent_id: agent_id.clone() });
-            let request = self.propose_for_agent(agent, start);
-            self.agents[agent].starts.insert(request, (id, epoch));
-        }
-        self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Poll });
     }
 
     /// Adds one to three children, some of which wait for the one before, and says so again until it is heard.

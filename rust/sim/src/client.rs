@@ -432,7 +432,7 @@ impl World {
         let floor = self.clients[client].floor;
         let operation = self.clients[client].operation.clone();
         let host = &self.hosts[at];
-        let revision = host.process.as_ref().and_then(|p| p.apply.as_ref()).map_or(0, |a| a.machine().revision());
+        let revision = host.process.as_ref().and_then(|p| p.apply.machine()).map_or(0, |machine| machine.revision());
         self.report.reads += 1;
         self.invariants.reads.read(at, revision, floor).map_err(|v| v.at(self.now))?;
         match &operation {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use codec::log::{HardState, Identity, LogBase, LogEntry};
 use codec::row::StateRead;
+use loops::{DiskHost, LogBatch};
 use store::memory::{MemoryDisk, MemoryLog, MemoryState};
 use store::{LogStore, StateStore, StoreError, meta_of};
 
@@ -37,14 +38,6 @@ pub struct Disk {
     state_unsynced: bool,
 }
 
-/// A log write that has begun: one batch, one sync.
-#[derive(Debug)]
-pub struct Writing {
-    pub number: u64,
-    pub entries: Vec<LogEntry>,
-    pub hard_state: Option<HardState>,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
     Kill,
@@ -57,6 +50,45 @@ pub struct Found {
     pub hard_state: HardState,
     pub base: LogBase,
     pub entries: Vec<LogEntry>,
+}
+
+/// Name of a checkpoint that has none yet.
+const DRAFT: &str = "snapshots/making";
+
+impl DiskHost for Disk {
+    type Copy = MemoryState;
+
+    fn flush(&mut self) -> Result<u64, StoreError> {
+        self.state_unsynced = false;
+        self.state.flush()
+    }
+
+    /// All but the newest go.
+    fn prune(&mut self) -> Result<(), StoreError> {
+        let newest = self.checkpoints.pop_last();
+        for index in std::mem::replace(&mut self.checkpoints, newest.into_iter().collect()) {
+            self.directories.remove(&Self::checkpoint_path(index));
+        }
+        self.directories.remove(Path::new(DRAFT));
+        Ok(())
+    }
+
+    fn copy(&mut self) -> Result<MemoryState, StoreError> {
+        self.state.checkpoint(Path::new(DRAFT))?;
+        MemoryState::open(&self.directories, Path::new(DRAFT))
+    }
+
+    fn name(&mut self, _: MemoryState, index: u64) -> Result<(), StoreError> {
+        if self.checkpoints.insert(index) {
+            self.directories.copy(Path::new(DRAFT), &self.directories, &Self::checkpoint_path(index));
+        }
+        self.directories.remove(Path::new(DRAFT));
+        Ok(())
+    }
+
+    fn remove(&mut self, state_dir: &str) {
+        self.directories.remove(Path::new(state_dir));
+    }
 }
 
 impl Disk {
@@ -91,37 +123,10 @@ impl Disk {
         name
     }
 
-    /// Copies the state under the name of its applied index; all but it and the newest before go.
-    ///
-    /// # Errors
-    /// Of the state store.
-    pub fn checkpoint(&mut self) -> Result<codec::row::MetaRow, StoreError> {
-        let newest = self.checkpoints.last().copied();
-        let directories = self.directories.clone();
-        self.checkpoints.retain(|index| {
-            let keep = Some(*index) == newest;
-            if !keep {
-                directories.remove(&Self::checkpoint_path(*index));
-            }
-            keep
-        });
-        let meta = meta_of(&self.state).map_err(|e| StoreError::Unusable(e.to_string()))?;
-        let meta = meta.ok_or_else(|| StoreError::Unusable("the state holds no meta row".to_owned()))?;
-        if self.checkpoints.insert(meta.applied_index) {
-            self.state.checkpoint(&Self::checkpoint_path(meta.applied_index))?;
-        }
-        Ok(meta)
-    }
-
     /// Uses another state directory from here on.
-    ///
-    /// # Errors
-    /// If it is not there.
-    pub fn switch_state(&mut self, state_dir: &str) -> Result<(), StoreError> {
-        self.state = MemoryState::open(&self.directories, Path::new(state_dir))?;
-        state_dir.clone_into(&mut self.state_dir);
+    pub fn use_state(&mut self, state: MemoryState, state_dir: String) {
+        (self.state, self.state_dir) = (state, state_dir);
         self.state_unsynced = mutant::active("install-before-durable");
-        Ok(())
     }
 
     /// A record in the middle of what was synced goes bad. False if there is none: the log is too short.
@@ -139,7 +144,7 @@ impl Disk {
     }
 
     /// The process is gone; `writing` had begun. Returns what became of that write.
-    pub fn crash(&mut self, how: Crash, writing: Option<Writing>, rng: &mut Rng) -> &'static str {
+    pub fn crash(&mut self, how: Crash, writing: Option<LogBatch>, rng: &mut Rng) -> &'static str {
         let mut fate = "nothing was being written";
         let mut log = std::mem::replace(&mut self.log, MemoryLog::new(FIRST_STATE_DIR)).reopen();
         if let Some(writing) = writing {
@@ -182,15 +187,6 @@ impl Disk {
         Ok(found)
     }
 
-    /// Makes every row written before durable.
-    ///
-    /// # Errors
-    /// Of the state store.
-    pub fn flush(&mut self) -> Result<u64, StoreError> {
-        self.state_unsynced = false;
-        self.state.flush()
-    }
-
     fn examine(&mut self) -> Result<Found, String> {
         // What was never synced may be torn, and is no loss; what was synced must be sound.
         if std::mem::take(&mut self.torn_tail) && mutant::active("torn-tail-is-corruption") {
@@ -204,7 +200,8 @@ impl Disk {
         }
         let base = self.log.base().clone();
         if base.state_dir != self.state_dir {
-            self.switch_state(&base.state_dir).map_err(|e| e.to_string())?;
+            let state = MemoryState::open(&self.directories, Path::new(&base.state_dir)).map_err(|e| e.to_string())?;
+            self.use_state(state, base.state_dir.clone());
         }
         let meta = meta_of(&self.state as &dyn StateRead).map_err(|e| e.to_string())?;
         let last = self.log.last_index();

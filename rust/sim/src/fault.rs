@@ -79,12 +79,7 @@ impl World {
                 self.block(planned, blocked);
             }
             Kind::Flap => self.queue.push(now, What::Flap { planned, blocked: true }),
-            Kind::LossyNet => {
-                let weather = &mut self.network.weather;
-                weather.drop_bp = dice.range(100, 2_500);
-                weather.duplicate_bp = dice.range(100, 2_500);
-                weather.reorder_bp = dice.range(500, 5_000);
-            }
+            Kind::LossyNet => self.lose_messages(&mut dice),
             Kind::SlowNet => self.network.weather.delay_us = (dice.range(1_000, 50_000), dice.range(60_000, 300_000)),
             Kind::Reset => {
                 let other = self.some_node(dice.number());
@@ -95,50 +90,16 @@ impl World {
             Kind::Kill => self.crash(some, Crash::Kill, lasts),
             Kind::KillLeader => self.crash(leader, Crash::Kill, lasts),
             Kind::Power => self.crash(some, Crash::Power, lasts),
-            Kind::KillAll | Kind::PowerAll => {
-                let how = if kind == Kind::KillAll { Crash::Kill } else { Crash::Power };
-                for at in 0..hosts {
-                    let down_us = dice.range(50_000, 600_000);
-                    self.crash(at, how, down_us);
-                }
-            }
-            Kind::Pause | Kind::PauseLeader => {
-                let at = if kind == Kind::Pause { some } else { leader };
-                if let Some(process) = &mut self.hosts[at].process {
-                    process.paused_until = now + lasts;
-                }
-            }
+            Kind::KillAll => self.crash_all(Crash::Kill, &mut dice),
+            Kind::PowerAll => self.crash_all(Crash::Power, &mut dice),
+            Kind::Pause => self.pause(some, lasts),
+            Kind::PauseLeader => self.pause(leader, lasts),
             Kind::WriteError => self.hosts[some].fail_next_write = true,
             Kind::SlowDisk => self.hosts[some].slow_disk = (dice.range(100_000, 2_000_000), now + lasts),
             Kind::StallDisk => self.hosts[leader].slow_disk = (dice.range(300_000, 3_000_000), now + 1 + lasts / 20),
-            Kind::TransferLeader | Kind::TakeSnapshot => {
-                let token = self.token();
-                let at = if kind == Kind::TakeSnapshot { some } else { leader };
-                let deadline_us = self.hosts[at].clock.mono_us(now) + 2_000_000;
-                let to = dice.chance(5_000).then(|| crate::start::node_id(some));
-                let event = match kind {
-                    Kind::TakeSnapshot => Event::TakeSnapshot { token },
-                    _ => Event::TransferLeader { token, to, deadline_us },
-                };
-                self.tell(at, event);
-            }
-            Kind::BreakTransfers => {
-                for from in 0..hosts {
-                    let sending = self.hosts[from].process.as_ref().and_then(|p| p.sending.as_ref()).map(|t| t.number);
-                    if let Some(transfer) = sending {
-                        let number = self.hosts[from].number;
-                        self.transfer_ended(from, number, transfer, false);
-                    }
-                }
-            }
-            Kind::SlowMinority => {
-                let with = (leader + 1 + dice.below(hosts as u64 - 1) as usize) % hosts;
-                let off = |at: usize| at == leader || at == with;
-                let all = (0..hosts).flat_map(|a| (0..hosts).map(move |b| (a, b)));
-                let blocked = all.filter(|(a, b)| off(*a) != off(*b)).collect();
-                self.block(planned, blocked);
-                self.hosts[with].slow_disk = (2 * (lasts + dice.range(200_000, 1_500_000)), now + lasts);
-            }
+            Kind::TransferLeader | Kind::TakeSnapshot => self.administer(kind, some, leader, &mut dice),
+            Kind::BreakTransfers => self.break_transfers(),
+            Kind::SlowMinority => self.slow_minority(planned, leader, lasts, &mut dice),
             Kind::Rot => {
                 if self.hosts[some].up() && self.hosts[some].disk.rot(&mut dice) {
                     self.crash(some, Crash::Power, lasts);
@@ -167,6 +128,61 @@ impl World {
             self.queue.push(now + lasts, What::Recover { planned });
         }
         Ok(())
+    }
+
+    /// The network drops, repeats and reorders messages.
+    fn lose_messages(&mut self, dice: &mut Rng) {
+        let weather = &mut self.network.weather;
+        weather.drop_bp = dice.range(100, 2_500);
+        weather.duplicate_bp = dice.range(100, 2_500);
+        weather.reorder_bp = dice.range(500, 5_000);
+    }
+
+    fn crash_all(&mut self, how: Crash, dice: &mut Rng) {
+        for at in 0..self.hosts.len() {
+            let down_us = dice.range(50_000, 600_000);
+            self.crash(at, how, down_us);
+        }
+    }
+
+    fn pause(&mut self, at: usize, lasts: Time) {
+        if let Some(process) = &mut self.hosts[at].process {
+            process.paused_until = self.now + lasts;
+        }
+    }
+
+    /// What an operator asks of a node, at a moment that may not suit it.
+    fn administer(&mut self, kind: Kind, some: usize, leader: usize, dice: &mut Rng) {
+        let token = self.token();
+        let at = if kind == Kind::TakeSnapshot { some } else { leader };
+        let deadline_us = self.hosts[at].clock.mono_us(self.now) + 2_000_000;
+        let to = dice.chance(5_000).then(|| crate::start::node_id(some));
+        let event = match kind {
+            Kind::TakeSnapshot => Event::TakeSnapshot { token },
+            _ => Event::TransferLeader { token, to, deadline_us },
+        };
+        self.tell(at, event);
+    }
+
+    fn break_transfers(&mut self) {
+        for from in 0..self.hosts.len() {
+            let sending = self.hosts[from].process.as_ref().and_then(|p| p.sending.as_ref()).map(|t| t.number);
+            if let Some(transfer) = sending {
+                let number = self.hosts[from].number;
+                self.transfer_ended(from, number, transfer, false);
+            }
+        }
+    }
+
+    /// The leader and one more are cut off from the others, and the disk of that one is slow.
+    fn slow_minority(&mut self, planned: usize, leader: usize, lasts: Time, dice: &mut Rng) {
+        let (now, hosts) = (self.now, self.hosts.len());
+        let with = (leader + 1 + dice.below(hosts as u64 - 1) as usize) % hosts;
+        let off = |at: usize| at == leader || at == with;
+        let all = (0..hosts).flat_map(|a| (0..hosts).map(move |b| (a, b)));
+        let blocked = all.filter(|(a, b)| off(*a) != off(*b)).collect();
+        self.block(planned, blocked);
+        self.hosts[with].slow_disk = (2 * (lasts + dice.range(200_000, 1_500_000)), now + lasts);
     }
 
     fn block(&mut self, planned: usize, blocked: BTreeSet<(usize, usize)>) {

@@ -3,14 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use codec::log::{HardState, Identity, LogBase, LogEntry};
+use codec::log::{Identity, LogBase, LogEntry};
 use codec::peer::Hello;
 use consensus::Consensus;
-use node::{ApplyDriver, ApplyInput, Event, NodeDriver, Token};
+use loops::{ApplyLoop, ApplyRequest, DiskRequest, LogRequest, LogWriter, RaftLoop, SnapshotQueue};
+use node::{ApplyDriver, Event, NodeDriver, Token};
 
 use crate::clock::Clock;
-use crate::disk::{Disk, Writing};
+use crate::disk::Disk;
 use crate::queue::Time;
+
+/// As `runtime::Config` has it.
+const LOG_BATCH_BYTES_MAX: usize = 1 << 20;
+const APPLY_BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// What a directory is to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,39 +49,6 @@ pub struct Host {
     pub restart_at: Option<Time>,
 }
 
-/// What waits for the log writer (`runtime::log_writer`).
-#[derive(Debug)]
-pub enum LogRequest {
-    Persist(Writing),
-    Truncate { base_index: u64 },
-    Install { number: u64, base: LogBase, hard_state: HardState },
-}
-
-/// What the log writer is at.
-#[derive(Debug)]
-pub enum LogWork {
-    Write(Writing),
-    Install { number: u64, base: LogBase, hard_state: HardState },
-}
-
-/// What waits for the apply thread (`runtime::apply_thread`).
-#[derive(Debug)]
-pub enum ApplyRequest {
-    Input(ApplyInput),
-    /// Runs once the log has recorded the install under this number.
-    Install {
-        number: u64,
-        state_dir: String,
-        index: u64,
-    },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskRequest {
-    Flush,
-    Checkpoint,
-}
-
 /// Who waits for an answer of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiter {
@@ -103,27 +75,29 @@ pub struct Shadow {
 }
 
 pub struct Process {
-    pub driver: NodeDriver,
-    pub apply: Option<ApplyDriver>,
+    pub raft: RaftLoop,
+    pub apply: ApplyLoop,
     pub incarnation: u64,
     /// What it says of itself to everybody; the rest is filled in for each connection.
     pub hello: Hello,
-    pub inbox: Vec<Event>,
+    pub inbox: VecDeque<Event>,
     pub turn_at: Option<Time>,
     pub paused_until: Time,
+    pub log: LogWriter,
     pub log_queue: VecDeque<LogRequest>,
-    pub log_work: Option<LogWork>,
+    /// What the log writer is at.
+    pub log_work: Option<LogRequest>,
     pub apply_queue: VecDeque<ApplyRequest>,
     pub applying: bool,
     pub disk_queue: VecDeque<DiskRequest>,
     pub disk_busy: bool,
-    /// Number of the last install that the log has recorded.
-    pub install_logged: u64,
+    /// Installs that the log has recorded, and the apply side has not begun.
+    pub installs_logged: u32,
     pub waiters: BTreeMap<Token, Waiter>,
     pub shadow: Shadow,
-    /// One transfer at a time; others wait.
+    pub snapshots: SnapshotQueue,
+    /// The transfer under way.
     pub sending: Option<Transfer>,
-    pub to_send: VecDeque<Transfer>,
     pub policy_due: bool,
     /// Raft ids that were removed: their streams are closed, and they are told so.
     pub refused: BTreeSet<u64>,
@@ -132,9 +106,38 @@ pub struct Process {
 }
 
 impl Process {
+    /// A process that has done nothing yet.
+    pub fn new(driver: NodeDriver, apply: Option<ApplyDriver>, hello: Hello, shadow: Shadow) -> Self {
+        let incarnation = hello.incarnation;
+        Self {
+            raft: RaftLoop::new(driver),
+            apply: ApplyLoop::new(apply, incarnation, false, APPLY_BATCH_BYTES_MAX),
+            incarnation,
+            hello,
+            inbox: VecDeque::new(),
+            turn_at: None,
+            paused_until: 0,
+            log: LogWriter::new(LOG_BATCH_BYTES_MAX),
+            log_queue: VecDeque::new(),
+            log_work: None,
+            apply_queue: VecDeque::new(),
+            applying: false,
+            disk_queue: VecDeque::new(),
+            disk_busy: false,
+            installs_logged: 0,
+            waiters: BTreeMap::new(),
+            shadow,
+            snapshots: SnapshotQueue::default(),
+            sending: None,
+            policy_due: false,
+            refused: BTreeSet::new(),
+            dialed: BTreeSet::new(),
+        }
+    }
+
     /// Raft below; an observer has none.
     pub fn consensus(&self) -> Option<&Consensus> {
-        match &self.driver {
+        match self.raft.driver() {
             NodeDriver::Voter(driver) => driver.consensus(),
             NodeDriver::Observer(_) => None,
         }

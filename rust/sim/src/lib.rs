@@ -1,4 +1,4 @@
-//! The deterministic simulator: whole clusters in one thread around the real `node` crate, with
+//! The deterministic simulator: whole clusters in one thread around the real `loops` and `node`, with
 //! `consensus` and `machine` inside and the memory stores of `store` below. Only disk, network,
 //! clock, threads, clients and agents are fakes.
 //!
@@ -9,6 +9,7 @@
 //! * a run ends with a cluster that converged, or with the first [`Violation`].
 
 mod agent;
+mod apply_side;
 mod client;
 mod clock;
 mod crash;
@@ -24,6 +25,7 @@ mod policy;
 pub mod profile;
 mod queue;
 mod raft_side;
+mod raft_turn;
 pub mod rng;
 mod run;
 pub mod shrink;

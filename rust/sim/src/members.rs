@@ -139,7 +139,7 @@ impl World {
         let known: Vec<u64> = self.invariants.replay.machine().members().map(|(_, m)| m.raft_id).collect();
         for at in 0..self.hosts.len() {
             let host = &self.hosts[at];
-            let outside = host.process.as_ref().is_some_and(|p| p.driver.identity().cluster_id == 0);
+            let outside = host.process.as_ref().is_some_and(|p| p.raft.driver().identity().cluster_id == 0);
             if outside && !known.contains(&host.raft_id) {
                 self.stop(at, Crash::Kill);
                 self.hosts[at].part = Part::Gone;

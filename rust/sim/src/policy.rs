@@ -37,9 +37,7 @@ impl World {
         }
         let Some(process) = self.hosts[at].process(number) else { return };
         process.policy_due = false;
-        let Some(apply) = &process.apply else { return };
-        let Some(term) = apply.leader_term() else { return };
-        let machine = apply.machine();
+        let (Some(machine), Some(term)) = (process.apply.machine(), process.apply.leader_term()) else { return };
         let revoked = if self.rng.chance(1_000) { revocations(machine, &mut self.rng) } else { Vec::new() };
         let mut items = assignments(machine, self.rng.chance(500));
         fetch_ahead(machine, &mut items);

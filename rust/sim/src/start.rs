@@ -1,20 +1,32 @@
 //! Processes begin and end, and connections with them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
 use codec::log::Identity;
 use codec::peer::{Hello, PeerBody};
+use loops::{LogRequest, SnapshotNews, write_first_rows};
 use machine::{MACHINE_VERSION, Machine};
-use node::{ApplyDriver, Config, Driver, Event, NodeDriver, ObserverDriver, ObserverStart, Start};
+use node::{ApplyDriver, ApplyError, Config, Driver, Event, NodeDriver, ObserverDriver, ObserverStart, Start};
+use store::memory::MemoryState;
 use store::{StateStore, meta_of};
 
 use crate::disk::{Crash, Disk};
-use crate::host::{Host, LogWork, Part, Process, Shadow};
+use crate::host::{Host, Part, Process, Shadow};
 use crate::invariant::Violation;
 use crate::world::{Delivery, What, World};
 
 pub fn node_id(at: usize) -> String {
     format!("n{:03}", at + 1)
+}
+
+/// The machine of a node that has entered a cluster.
+fn load_rows(rows: &MemoryState, identity: &Identity, incarnation: u64) -> Result<Option<ApplyDriver>, ApplyError> {
+    if identity.cluster_id == 0 {
+        return Ok(None);
+    }
+    if let (Ok(None), Some(bootstrap)) = (meta_of(rows), &identity.bootstrap) {
+        // Ended between saving who it is and writing the first rows.
+        write_first_rows(rows, bootstrap).expect("a state that works");
+    }
+    ApplyDriver::load(rows, incarnation).map(Some)
 }
 
 impl World {
@@ -82,19 +94,10 @@ impl World {
             }
             Err(error) => return Err(self.violation("durability", format!("n{} cannot open its directory: {error}", at + 1))),
         };
-        let mut apply = None;
-        if found.identity.cluster_id != 0 {
-            let rows = &host.disk.state;
-            if let (Ok(None), Some(bootstrap)) = (meta_of(rows), &found.identity.bootstrap) {
-                // Ended between saving who it is and writing the first rows.
-                rows.write(&Machine::bootstrap_rows(bootstrap)).expect("a state that works");
-                rows.flush().expect("a state that works");
-            }
-            match ApplyDriver::load(rows, incarnation) {
-                Ok(driver) => apply = Some(driver),
-                Err(error) => return Err(self.violation("durability", format!("n{} cannot load its rows: {error}", at + 1))),
-            }
-        }
+        let apply = match load_rows(&host.disk.state, &found.identity, incarnation) {
+            Ok(apply) => apply,
+            Err(error) => return Err(self.violation("durability", format!("n{} cannot load its rows: {error}", at + 1))),
+        };
         let shadow = Shadow::new(&found.base, &found.entries);
         let hello = Hello {
             node_id: host.node_id.clone(),
@@ -125,29 +128,7 @@ impl World {
                 Err(error) => return Err(self.violation("durability", format!("n{} cannot start: {error}", at + 1))),
             }
         };
-        host.process = Some(Process {
-            driver,
-            apply,
-            incarnation,
-            hello,
-            inbox: Vec::new(),
-            turn_at: None,
-            paused_until: 0,
-            log_queue: VecDeque::new(),
-            log_work: None,
-            apply_queue: VecDeque::new(),
-            applying: false,
-            disk_queue: VecDeque::new(),
-            disk_busy: false,
-            install_logged: 0,
-            waiters: BTreeMap::new(),
-            shadow,
-            sending: None,
-            to_send: VecDeque::new(),
-            policy_due: false,
-            refused: BTreeSet::new(),
-            dialed: BTreeSet::new(),
-        });
+        host.process = Some(Process::new(driver, apply, hello, shadow));
         self.invariants.started(&self.hosts, at).map_err(|v| v.at(now))?;
         self.trace.fold(now, 5, at as u64, incarnation);
         self.trace.say(now, || format!("n{}: starts", at + 1));
@@ -168,7 +149,7 @@ impl World {
         host.fail_next_write = false;
         host.slow_disk = (0, 0);
         let writing = match process.log_work {
-            Some(LogWork::Write(writing)) => Some(writing),
+            Some(LogRequest::Persist(writing)) => Some(writing),
             _ => None,
         };
         let fate = host.disk.crash(how, writing, &mut self.rng);
@@ -220,7 +201,7 @@ impl World {
     fn hello(&self, of: usize, to: usize) -> Option<Hello> {
         let process = self.hosts[of].process.as_ref()?;
         let you_were_removed = process.refused.contains(&self.hosts[to].raft_id);
-        let cluster_id = process.driver.identity().cluster_id;
+        let cluster_id = process.raft.driver().identity().cluster_id;
         Some(Hello { cluster_id, you_were_removed, ..process.hello.clone() })
     }
 
@@ -253,7 +234,7 @@ impl World {
         self.trace.fold(self.now, 8, a as u64, b as u64);
         for (at, peer) in [(a, b), (b, a)] {
             let raft_id = self.hosts[peer].raft_id;
-            self.break_transfer(at, raft_id);
+            self.transfer_news(at, SnapshotNews::Broken { to: raft_id });
             self.tell(at, Event::PeerDown { raft_id });
         }
         if self.hosts[a].up() && self.hosts[b].up() {
@@ -272,7 +253,10 @@ impl World {
         }
         self.trace.fold(self.now, 9, from as u64, to as u64);
         match body {
-            PeerBody::SnapshotAnswer(answer) => self.snapshot_answered(to, &answer),
+            PeerBody::SnapshotAnswer(answer) => {
+                let from = self.hosts[from].raft_id;
+                self.transfer_news(to, SnapshotNews::Answer { from, answer });
+            }
             body => {
                 let from = self.hosts[from].raft_id;
                 self.tell(to, Event::Received { from, body });

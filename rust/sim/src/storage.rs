@@ -1,27 +1,33 @@
 //! What a node's other threads do: write the log in batches, apply, flush, copy, read old entries.
 
+use loops::{ApplyRequest, DiskRequest, Fetch, Input, LogAnswers, LogBatch, LogRequest, read_entries, work_on_disk};
 use node::{ApplyInput, Event};
-use store::{LogStore, StoreError};
+use store::LogStore;
 
 use crate::agent::AgentStep;
-use crate::disk::Writing;
-use crate::host::{ApplyRequest, DiskRequest, LogRequest, LogWork};
+use crate::apply_side::{ApplySide, Told};
+use crate::host::Host;
 use crate::invariant::Violation;
 use crate::world::{What, World};
 
-/// Requests merged into one append, and into one apply batch.
-const BATCH_MAX: usize = 256;
+/// What the log writer has answered.
+#[derive(Default)]
+pub struct Answers {
+    persisted: Option<u64>,
+    installed: bool,
+}
 
-impl Writing {
-    /// Adds a later request, as `runtime::log_writer` does: its entries replace what they conflict with.
-    fn add(&mut self, later: Writing) {
-        self.number = later.number;
-        if let Some(first) = later.entries.first() {
-            let keep = self.entries.partition_point(|e| e.index < first.index);
-            self.entries.truncate(keep);
-        }
-        self.entries.extend(later.entries);
-        self.hard_state = later.hard_state.or(self.hard_state.take());
+impl LogAnswers for Answers {
+    fn synced(&mut self, _: &LogBatch) {}
+
+    fn persisted(&mut self, number: u64) {
+        self.persisted = Some(number);
+    }
+
+    fn identity_saved(&mut self) {}
+
+    fn installed(&mut self) {
+        self.installed = true;
     }
 }
 
@@ -37,36 +43,20 @@ impl World {
     /// Takes what waits, up to a bound, unless a write is under way.
     pub(crate) fn start_log(&mut self, at: usize) {
         loop {
-            let number = self.hosts[at].number;
-            let Some(process) = &mut self.hosts[at].process else { return };
+            let host = &mut self.hosts[at];
+            let (number, Some(process)) = (host.number, &mut host.process) else { return };
             if process.log_work.is_some() {
                 return;
             }
-            let work = match process.log_queue.pop_front() {
-                None => return,
-                Some(LogRequest::Persist(mut writing)) => {
-                    for _ in 0..BATCH_MAX {
-                        match process.log_queue.pop_front() {
-                            Some(LogRequest::Persist(later)) => writing.add(later),
-                            Some(other) => {
-                                process.log_queue.push_front(other);
-                                break;
-                            }
-                            None => break,
-                        }
-                    }
-                    LogWork::Write(writing)
+            let Some(work) = process.log.take(|| process.log_queue.pop_front()) else { return };
+            if matches!(work, LogRequest::Truncate { .. }) {
+                // Not synced: no time passes.
+                if let Err(error) = process.log.write(&mut host.disk.log, work, &mut Answers::default()) {
+                    self.halt_on_disk(at, &error.to_string());
+                    return;
                 }
-                Some(LogRequest::Install { number, base, hard_state }) => LogWork::Install { number, base, hard_state },
-                Some(LogRequest::Truncate { base_index }) => {
-                    // Not synced: no time passes.
-                    if let Err(error) = self.hosts[at].disk.log.truncate_prefix(base_index) {
-                        self.halt_on_disk(at, &error.to_string());
-                        return;
-                    }
-                    continue;
-                }
-            };
+                continue;
+            }
             process.log_work = Some(work);
             let (low, high) = self.budget.sync_us;
             let when = self.now + self.rng.skewed(low, high) + self.slowness(at);
@@ -87,33 +77,29 @@ impl World {
         let Some(process) = &mut host.process else { return Ok(()) };
         let Some(work) = process.log_work.take() else { return Ok(()) };
         self.trace.fold(now, 2, at as u64, 0);
-        if std::mem::take(&mut host.fail_next_write) {
+        let failing = std::mem::take(&mut host.fail_next_write);
+        if failing {
             // What the disk holds after a failed sync is unknown: the batch may be there, whole.
-            if let LogWork::Write(writing) = work
+            if let LogRequest::Persist(batch) = &work
                 && self.rng.chance(5_000)
             {
-                let _ = self.hosts[at].disk.log.append(&writing.entries, writing.hard_state.as_ref());
+                let _ = host.disk.log.append(&batch.entries, batch.hard_state.as_ref());
             }
-            self.hosts[at].disk.log.fail_next_write();
-            self.halt_on_disk(at, "the log cannot be written: injected failure");
-            return Ok(());
+            host.disk.log.fail_next_write();
         }
-        let done = match work {
-            LogWork::Write(writing) => {
-                let written = host.disk.log.append(&writing.entries, writing.hard_state.as_ref());
-                written.map(|()| writing.number)
-            }
-            LogWork::Install { number, base, hard_state } => {
-                process.install_logged = number;
-                host.disk.log.install(base, &hard_state).map(|()| number)
-            }
-        };
-        match done {
-            Ok(number) => {
-                self.invariants.log_written(&self.hosts, at).map_err(|v| v.at(now))?;
-                self.tell(at, Event::Persisted { number });
+        let mut answers = Answers::default();
+        match process.log.write(&mut host.disk.log, work, &mut answers) {
+            Err(_) if failing && answers.persisted.is_none() => {
+                self.halt_on_disk(at, "the log cannot be written: injected failure");
+                return Ok(());
             }
             Err(error) => return Err(self.violation("log order", format!("n{}: {error}", at + 1))),
+            Ok(()) => {}
+        }
+        process.installs_logged += u32::from(answers.installed);
+        self.invariants.log_written(&self.hosts, at).map_err(|v| v.at(now))?;
+        if let Some(number) = answers.persisted {
+            self.tell(at, Event::Persisted { number });
         }
         self.start_log(at);
         self.start_apply(at);
@@ -127,10 +113,10 @@ impl World {
         let host = &mut self.hosts[at];
         let (number, stalled) = (host.number, host.apply_stalled_until);
         let Some(process) = &mut host.process else { return };
-        let ready = match process.apply_queue.front() {
+        let ready = match process.apply.peek().or(process.apply_queue.front()) {
             None => false,
-            Some(ApplyRequest::Input(_)) => true,
-            Some(ApplyRequest::Install { number, .. }) => process.install_logged >= *number,
+            Some(ApplyRequest::Install { .. }) => process.installs_logged > 0,
+            Some(_) => true,
         };
         if process.applying || !ready {
             return;
@@ -146,77 +132,50 @@ impl World {
         }
         let Some(process) = self.hosts[at].process(number) else { return Ok(()) };
         process.applying = false;
-        let Some(request) = process.apply_queue.pop_front() else { return Ok(()) };
-        match request {
-            ApplyRequest::Install { state_dir, index, .. } => self.switch_state(at, &state_dir, index)?,
-            ApplyRequest::Input(ApplyInput::Entries { mut entries, mut configurations }) => {
-                for _ in 0..BATCH_MAX {
-                    match process.apply_queue.pop_front() {
-                        Some(ApplyRequest::Input(ApplyInput::Entries { entries: more, configurations: with })) => {
-                            entries.extend(more);
-                            configurations.extend(with);
-                        }
-                        Some(other) => {
-                            process.apply_queue.push_front(other);
-                            break;
-                        }
-                        None => break,
-                    }
-                }
-                let checked = self.invariants.committed(&self.hosts, &entries, &configurations, at, &self.agents, self.now);
+        let Some(request) = process.apply.take(|| process.apply_queue.pop_front()) else { return Ok(()) };
+        match &request {
+            ApplyRequest::Install { .. } => process.installs_logged -= 1,
+            ApplyRequest::Input(ApplyInput::Entries { entries, configurations }) => {
+                let checked = self.invariants.committed(&self.hosts, entries, configurations, at, &self.agents, self.now);
                 checked.map_err(|v| v.at(self.now))?;
-                self.apply(at, ApplyInput::Entries { entries, configurations })?;
             }
-            ApplyRequest::Input(input) => self.apply(at, input)?,
+            _ => {}
         }
+        self.apply(at, request)?;
         self.start_apply(at);
         Ok(())
     }
 
-    fn apply(&mut self, at: usize, input: ApplyInput) -> Result<(), Violation> {
+    pub(crate) fn apply(&mut self, at: usize, request: ApplyRequest) -> Result<(), Violation> {
         let now = self.now;
-        let answered = matches!(input, ApplyInput::Entries { .. } | ApplyInput::LookForDue { .. });
-        let host = &mut self.hosts[at];
-        let Some(process) = &mut host.process else { return Ok(()) };
-        let Some(driver) = &mut process.apply else {
-            return match input {
-                ApplyInput::Entries { .. } => Err(self.violation("halt", format!("n{}: entries before the first rows", at + 1))),
-                _ => Ok(()),
-            };
-        };
-        let mut batch = match driver.step(&host.disk.state, input) {
-            Ok(batch) => batch,
-            Err(error) => return Err(self.violation("halt", format!("n{} cannot apply: {error}", at + 1))),
-        };
-        if !batch.changes.is_empty() {
-            if host.fail_next_write && self.rng.chance(2_000) {
-                host.fail_next_write = false;
-                self.halt_on_disk(at, "the state cannot be written: injected failure");
+        let Host { disk, process, fail_next_write, .. } = &mut self.hosts[at];
+        let Some(process) = process else { return Ok(()) };
+        let (rng, invariants) = (&mut self.rng, &mut self.invariants);
+        let mut side = ApplySide { at, disk, fail_next_write, rng, invariants, told: Told::default() };
+        let done = process.apply.apply(request, &mut side);
+        let (told, leads) = (side.told, process.apply.leader_term().is_some());
+        match done {
+            Err(reason) if told.write_failed => {
+                self.halt_on_disk(at, &reason);
                 return Ok(());
             }
-            let changes = std::mem::take(&mut batch.changes);
-            host.disk.state.write_owned(changes).expect("a state that works");
+            Err(reason) => return Err(self.violation("halt", format!("n{} cannot apply: {reason}", at + 1))),
+            Ok(()) => told.check.map_err(|v| v.at(now))?,
         }
-        self.trace.fold(now, 3, at as u64, batch.report.index);
-        self.invariants.applied(at, &batch.report).map_err(|v| v.at(now))?;
-        self.invariants.signals(at, &batch.signals).map_err(|v| v.at(now))?;
-        let leads = process.apply.as_ref().is_some_and(|a| a.leader_term().is_some());
-        for signal in &batch.signals {
-            if let machine::Signal::Assigned { agent, .. } | machine::Signal::Command { agent, .. } = signal
-                && let Some(index) = self.agents.iter().position(|a| a.id == **agent && a.node == at)
-            {
+        if let Some(index) = told.applied {
+            self.trace.fold(now, 3, at as u64, index);
+        }
+        for agent in told.agents {
+            if let Some(index) = self.agents.iter().position(|a| a.id == *agent && a.node == at) {
                 let (serial, when) = (self.agents[index].serial, now + self.rng.range(500, 5_000));
                 self.queue.push(when, What::Agent { agent: index, serial, step: AgentStep::Poll });
             }
         }
-        if leads {
+        if leads && told.applied.is_some() {
             self.ask_policy(at);
         }
-        if answered {
-            self.tell(at, Event::Applied(batch.report));
-        }
-        if let (Some(rest), Some(process)) = (batch.rest, &mut self.hosts[at].process) {
-            process.apply_queue.push_front(ApplyRequest::Input(rest));
+        for event in told.events {
+            self.tell(at, event);
         }
         Ok(())
     }
@@ -248,44 +207,31 @@ impl World {
         let host = &mut self.hosts[at];
         let Some(process) = host.process(number) else { return Ok(()) };
         process.disk_busy = false;
-        let request = process.disk_queue.pop_front();
-        let event = match request {
-            None => return Ok(()),
-            Some(DiskRequest::Flush) => host.disk.flush().map(|applied_index| Event::Flushed { applied_index }),
-            Some(DiskRequest::Checkpoint) => host.disk.checkpoint().map(|meta| Event::SnapshotMade {
-                index: meta.applied_index,
-                term: meta.applied_term,
-                configuration: meta.configuration.unwrap_or_default(),
-            }),
-        };
-        match event {
-            Ok(event) => self.tell(at, event),
-            Err(error) => self.halt_on_disk(at, &error.to_string()),
+        let Some(request) = process.disk_queue.pop_front() else { return Ok(()) };
+        match work_on_disk(request, &mut host.disk) {
+            None => {}
+            Some(Input::Halt(reason)) => self.halt_on_disk(at, &reason),
+            Some(answer) => self.answer(at, answer),
         }
         self.start_disk(at);
         Ok(())
     }
 
-    pub(crate) fn fetched(
-        &mut self,
-        at: usize,
-        number: u64,
-        fetch: u64,
-        low: u64,
-        high: u64,
-        bytes_max: u64,
-    ) -> Result<(), Violation> {
+    pub(crate) fn fetched(&mut self, at: usize, number: u64, fetch: Fetch) -> Result<(), Violation> {
         let host = &mut self.hosts[at];
         if host.number != number || host.process.is_none() {
             return Ok(());
         }
-        let entries = match host.disk.log.entries(low, high, bytes_max) {
-            Ok(entries) => entries,
-            // The log was cut meanwhile: without entries the follower is sent a snapshot.
-            Err(StoreError::Compacted { .. } | StoreError::Unavailable { .. }) => Vec::new(),
-            Err(error) => return Err(self.violation("halt", format!("n{}: {error}", at + 1))),
-        };
-        self.tell(at, Event::EntriesFetched { fetch, entries });
+        match read_entries(host.disk.log.reader().as_ref(), fetch) {
+            Input::Halt(reason) => return Err(self.violation("halt", format!("n{}: {reason}", at + 1))),
+            answer => self.answer(at, answer),
+        }
         Ok(())
+    }
+
+    fn answer(&mut self, at: usize, answer: Input) {
+        if let Input::Event(event) = answer {
+            self.tell(at, event);
+        }
     }
 }

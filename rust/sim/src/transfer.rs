@@ -3,11 +3,9 @@
 
 use std::path::PathBuf;
 
-use codec::peer::SnapshotAnswer;
-use machine::Machine;
-use node::{ApplyDriver, Event};
+use loops::{Progress, SnapshotNews, verify_snapshot};
+use node::Event;
 use store::memory::MemoryState;
-use store::meta_of;
 
 use crate::disk::Disk;
 use crate::host::Transfer;
@@ -24,7 +22,11 @@ impl World {
         if process.sending.is_some() {
             return;
         }
-        let Some(transfer) = process.to_send.pop_front() else { return };
+        let Some((to, raft_message)) = process.snapshots.take_next() else { return };
+        self.next_transfer += 1;
+        process.snapshots.begin(to, self.next_transfer);
+        let index = consensus::snapshot_index(&raft_message).unwrap_or_default();
+        let transfer = Transfer { number: self.next_transfer, to, index, raft_message };
         process.sending = Some(transfer.clone());
         let to = self.host_of(transfer.to);
         let sendable = self.hosts[at].disk.checkpoints.contains(&transfer.index)
@@ -50,18 +52,15 @@ impl World {
         self.start_transfer(from);
     }
 
-    pub(crate) fn snapshot_answered(&mut self, at: usize, answer: &SnapshotAnswer) {
+    pub(crate) fn transfer_news(&mut self, at: usize, news: SnapshotNews) {
         let number = self.hosts[at].number;
-        self.transfer_ended(at, number, answer.transfer, answer.installed);
-    }
-
-    /// All transfers of a node to a peer break with the connection.
-    pub(crate) fn break_transfer(&mut self, from: usize, to: u64) {
-        let number = self.hosts[from].number;
-        let Some(process) = &self.hosts[from].process else { return };
-        if let Some(sending) = process.sending.as_ref().filter(|t| t.to == to) {
-            let transfer = sending.number;
-            self.transfer_ended(from, number, transfer, false);
+        let Some(process) = &mut self.hosts[at].process else { return };
+        let heard = process.snapshots.hear(news);
+        let transfer = process.sending.as_ref().map_or(0, |t| t.number);
+        match heard {
+            Ok(Progress::Installed) => self.transfer_ended(at, number, transfer, true),
+            Err(_) => self.transfer_ended(at, number, transfer, false),
+            Ok(_) => self.start_transfer(at),
         }
     }
 
@@ -101,38 +100,10 @@ impl World {
         let Ok(state) = MemoryState::open(&self.hosts[to].disk.directories, path) else {
             return bad(format!("snapshot {index} cannot be opened"));
         };
-        let Ok(Some(meta)) = meta_of(&state) else { return bad(format!("snapshot {index} holds no meta row")) };
-        if meta.applied_index != index {
-            return bad(format!("the snapshot holds the state at {}, not at {index}", meta.applied_index));
-        }
-        match Machine::hash_of_rows(&state) {
-            Ok(hash) if hash.as_slice() == meta.hash => {}
-            _ => return bad(format!("the rows of snapshot {index} do not add up to its hash")),
-        }
-        self.invariants.snapshot(&meta).map_err(|v| v.at(self.now))
-    }
-
-    /// The log names the new directory: the apply side uses it from here on.
-    pub(crate) fn switch_state(&mut self, at: usize, state_dir: &str, index: u64) -> Result<(), Violation> {
-        let host = &mut self.hosts[at];
-        if let Err(error) = host.disk.switch_state(state_dir) {
-            return Err(self.violation("snapshot equals replay", format!("n{}: {error}", at + 1)));
-        }
-        let Some(process) = &mut host.process else { return Ok(()) };
-        let loaded = ApplyDriver::load(&host.disk.state, process.incarnation);
-        let driver = match loaded {
-            Ok(driver) => driver,
-            Err(error) => return Err(self.violation("snapshot equals replay", format!("n{}: {error}", at + 1))),
+        let meta = match verify_snapshot(&state, index) {
+            Ok(meta) => meta,
+            Err(reason) => return bad(reason),
         };
-        if driver.machine().applied_index() != index {
-            let found = driver.machine().applied_index();
-            let text = format!("n{}: the directory holds the state at {found}, but the log was cut at {index}", at + 1);
-            return Err(self.violation("snapshot equals replay", text));
-        }
-        let report = driver.loaded_report();
-        process.apply = Some(driver);
-        self.invariants.installed(at, index);
-        self.tell(at, Event::SnapshotInstalled(report));
-        Ok(())
+        self.invariants.snapshot(&meta).map_err(|v| v.at(self.now))
     }
 }

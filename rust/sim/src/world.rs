@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use codec::peer::PeerBody;
+use loops::Fetch;
 use node::Event;
 
 use crate::agent::{Agent, AgentStep};
@@ -40,10 +41,7 @@ pub enum What {
     Fetched {
         at: usize,
         number: u64,
-        fetch: u64,
-        low: u64,
-        high: u64,
-        bytes_max: u64,
+        fetch: Fetch,
     },
     Deliver(Box<Delivery>),
     Dial {
@@ -198,7 +196,7 @@ impl World {
             What::LogDone { at, number } => self.log_done(at, number),
             What::ApplyDone { at, number } => self.apply_done(at, number),
             What::DiskDone { at, number } => self.disk_done(at, number),
-            What::Fetched { at, number, fetch, low, high, bytes_max } => self.fetched(at, number, fetch, low, high, bytes_max),
+            What::Fetched { at, number, fetch } => self.fetched(at, number, fetch),
             What::Deliver(delivery) => {
                 self.deliver(*delivery);
                 Ok(())
@@ -256,7 +254,7 @@ impl World {
     pub fn tell(&mut self, at: usize, event: Event) {
         let soon = self.now + 5 + self.rng.below(200);
         if let Some(process) = &mut self.hosts[at].process {
-            process.inbox.push(event);
+            process.inbox.push_back(event);
             self.wake(at, soon);
         }
     }
@@ -277,7 +275,7 @@ impl World {
     pub fn leader(&self) -> Option<usize> {
         let leads = |host: &Host| {
             let process = host.process.as_ref()?;
-            process.driver.is_leader().then(|| process.consensus().map_or(0, consensus::Consensus::term))
+            process.raft.driver().is_leader().then(|| process.consensus().map_or(0, consensus::Consensus::term))
         };
         (0..self.hosts.len()).filter_map(|at| leads(&self.hosts[at]).map(|term| (term, at))).max().map(|(_, at)| at)
     }

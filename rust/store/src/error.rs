@@ -5,9 +5,6 @@ use std::path::{Path, PathBuf};
 use codec::row::ReadError;
 use thiserror::Error;
 
-/// How RocksDB's word for it begins.
-const CORRUPTION: &str = "Corruption";
-
 /// Bytes on the disk that cannot be what was written. The files stay as they are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
@@ -49,9 +46,12 @@ pub enum StoreError {
     /// The disk or the database failed; the store is poisoned from here on.
     #[error("{what}: {cause}")]
     Failed { what: String, cause: String },
-    /// An earlier write failed, so what the disk holds is unknown.
+    /// A write met files that are not what was written; the store is poisoned from here on.
+    #[error("{what}: {cause}")]
+    Corrupt { what: String, cause: String },
+    /// An earlier write failed, with this error, so what the disk holds is unknown.
     #[error("an earlier write failed ({0}): this node must stop, and start again from its disk")]
-    Poisoned(String),
+    Poisoned(Box<Self>),
 }
 
 fn holder(pid: &Option<u32>) -> String {
@@ -70,11 +70,16 @@ impl StoreError {
         Self::Damaged(Damage { path: path.into(), what: what.into() })
     }
 
+    /// What the calls after this failure are refused with.
+    pub(crate) fn poisons(&self) -> Self {
+        Self::Poisoned(Box::new(self.clone()))
+    }
+
     /// Rows of the state in `path` could not be read.
     pub fn unread(path: &Path, error: &ReadError) -> Self {
-        match error.is_damage() {
-            true => Self::damaged(path, error.to_string()),
-            false => Self::failed(format!("cannot read {}", path.display()), &error.0),
+        match error {
+            ReadError::Damaged(_) => Self::damaged(path, error.to_string()),
+            ReadError::Unanswered(cause) => Self::failed(format!("cannot read {}", path.display()), cause),
         }
     }
 
@@ -82,10 +87,8 @@ impl StoreError {
     /// memory, is no damage: the files are sound.
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Damaged(_) => true,
-            Self::Failed { cause, .. } => cause.starts_with(CORRUPTION),
-            // It holds the text of a failure, whose cause stands last.
-            Self::Poisoned(failure) => failure.contains(&format!(": {CORRUPTION}")),
+            Self::Damaged(_) | Self::Corrupt { .. } => true,
+            Self::Poisoned(failure) => failure.is_damage(),
             _ => false,
         }
     }

@@ -38,7 +38,7 @@ pub trait StateStore: StateRead + Send + Sync {
 /// The meta row, or `None` before the first rows were written.
 pub fn meta_of(rows: &dyn StateRead) -> Result<Option<MetaRow>, ReadError> {
     let Some(value) = rows.get(Cf::Meta, b"")? else { return Ok(None) };
-    row::decode(&value).map(Some).map_err(|error| ReadError(format!("the meta row: {error}")))
+    row::decode(&value).map(Some).map_err(|error| ReadError::Damaged(format!("the meta row: {error}")))
 }
 
 /// The state hash by a full scan: the sum modulo 2¹²⁸ of [`row::row_hash`] over all hashed rows.

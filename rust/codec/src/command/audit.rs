@@ -1,9 +1,11 @@
 //! What operators do, on record.
 
 use prost::Message;
+use serde::Deserialize;
 
 /// Records a call that changed something for others, beside the command that it made. Texts beyond 255 bytes are cut.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Audit {
     /// Whose things were changed; "" for the cluster's own.
     #[prost(string, tag = "1")]

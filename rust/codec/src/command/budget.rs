@@ -1,11 +1,14 @@
 //! Budgets and quotas: how much tasks may spend, and how fast.
 
 use prost::Message;
+use serde::Deserialize;
 
 use super::{Amount, KeyCondition};
+use crate::json;
 
 /// Writes a budget's limits, whole. What is reserved and spent stays.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct PutBudget {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -13,6 +16,7 @@ pub struct PutBudget {
     pub id: String,
     /// By unit, each at most once; money is in millionths.
     #[prost(message, repeated, tag = "3")]
+    #[serde(deserialize_with = "json::amounts")]
     pub limits: Vec<Amount>,
     /// The budget that it is a part of, "" for none; it stays as it was at first.
     #[prost(string, tag = "4")]
@@ -21,7 +25,8 @@ pub struct PutBudget {
     pub condition: Option<KeyCondition>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct DeleteBudget {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -32,7 +37,8 @@ pub struct DeleteBudget {
 }
 
 /// Writes what a provider allows, whole; 0 is no bound.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct PutQuota {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -48,7 +54,8 @@ pub struct PutQuota {
     pub condition: Option<KeyCondition>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct DeleteQuota {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -59,18 +66,22 @@ pub struct DeleteQuota {
 }
 
 /// The attempt needs more than was reserved for it: `cost` on top, or nothing.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Spend {
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
     #[prost(string, tag = "3")]
     pub agent_id: String,
     #[prost(message, repeated, tag = "4")]
+    #[serde(deserialize_with = "json::amounts")]
     pub cost: Vec<Amount>,
     #[prost(string, tag = "5")]
     pub idempotency_key: String,
     #[prost(bytes = "vec", tag = "6")]
+    #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
 }

@@ -1,14 +1,18 @@
 //! The operator's documents (tags 60–69 of [`super::Body`]): see [`crate::document`].
 
 use prost::{Enumeration, Message};
+use serde::Deserialize;
 
 use super::{KeyCondition, Submit};
 use crate::document::DocumentKind;
+use crate::json;
 
 /// Writes a document whole.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct PutDocument {
     #[prost(enumeration = "DocumentKind", tag = "1")]
+    #[serde(deserialize_with = "json::document_kind")]
     pub kind: i32,
     /// Templates and schedules belong to a tenant; all others have "".
     #[prost(string, tag = "2")]
@@ -18,6 +22,7 @@ pub struct PutDocument {
     pub name: String,
     /// A JSON object.
     #[prost(bytes = "vec", tag = "4")]
+    #[serde(deserialize_with = "json::raw")]
     pub value: Vec<u8>,
     /// Schedules: wall time of the next firing; 0 for none.
     #[prost(uint64, tag = "5")]
@@ -26,9 +31,11 @@ pub struct PutDocument {
     pub condition: Option<KeyCondition>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct DeleteDocument {
     #[prost(enumeration = "DocumentKind", tag = "1")]
+    #[serde(deserialize_with = "json::document_kind")]
     pub kind: i32,
     #[prost(string, tag = "2")]
     pub tenant: String,
@@ -39,7 +46,8 @@ pub struct DeleteDocument {
 }
 
 /// A schedule's due time has come: its task is submitted, and the next due time is set, together or not at all.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct FireSchedule {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -55,6 +63,7 @@ pub struct FireSchedule {
     #[prost(uint64, tag = "5")]
     pub next_wall_us: u64,
     #[prost(enumeration = "Overlap", tag = "6")]
+    #[serde(deserialize_with = "json::named::<Overlap, _>")]
     pub overlap: i32,
     /// None for a due time that is passed over.
     #[prost(message, optional, tag = "7")]
@@ -65,7 +74,8 @@ pub struct FireSchedule {
 }
 
 /// What becomes of a firing while the task of the last one has not ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Overlap {
     /// There is none.

@@ -1,14 +1,18 @@
 //! How a graph grows while it runs.
 
 use prost::Message;
+use serde::Deserialize;
 
 use super::agent::Complete;
 use super::task::{Join, TaskSpec};
+use crate::json;
 
 /// A running attempt adds children to its task. They are taken whole or not at all.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Expand {
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
     /// The attempt that adds them: it must still hold the task.
     #[prost(uint32, tag = "2")]
@@ -26,11 +30,13 @@ pub struct Expand {
     pub idempotency_key: String,
     /// 16 bytes: hash of the request's body; the same key with another one is refused.
     #[prost(bytes = "vec", tag = "7")]
+    #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
 }
 
 /// What a planning task comes to: it is completed and its graph is given to its parent, in one step.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Plan {
     /// Without a result: the graph is the result.
     #[prost(message, optional, tag = "1")]

@@ -1,9 +1,11 @@
 //! Leases on keys.
 
 use prost::Message;
+use serde::Deserialize;
 
 /// Grants a lease. The same id again is refused unless the lease is the same.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct GrantLease {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -14,7 +16,8 @@ pub struct GrantLease {
 }
 
 /// The lease begins anew.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct RenewLease {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -23,7 +26,8 @@ pub struct RenewLease {
 }
 
 /// The lease ends now, and its keys with it.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct RevokeLease {
     #[prost(string, tag = "1")]
     pub tenant: String,

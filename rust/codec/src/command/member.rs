@@ -4,10 +4,14 @@
 //! what the rows want, and settles each row once it has (docs/architecture.md, "Membership").
 
 use prost::Message;
+use serde::Deserialize;
+
+use crate::json;
 
 /// Wants a node of this name in the cluster: a new one, or another role for a member. The raft id
 /// follows by [`AdmitMember`], from the directory that answers at the address.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct AddMember {
     #[prost(string, tag = "1")]
     pub node_id: String,
@@ -15,24 +19,29 @@ pub struct AddMember {
     #[prost(string, tag = "2")]
     pub address: String,
     #[prost(enumeration = "crate::row::MemberRole", tag = "3")]
+    #[serde(deserialize_with = "json::named::<crate::row::MemberRole, _>")]
     pub role: i32,
     /// Raft ids that the leader has heard lately, itself included: filled in where the command is packed.
     #[prost(fixed64, repeated, tag = "4")]
+    #[serde(skip)]
     pub alive: Vec<u64>,
 }
 
 /// Wants a member out of the cluster. Refused where the others would be no quorum.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct RemoveMember {
     #[prost(string, tag = "1")]
     pub node_id: String,
     /// As in [`AddMember`].
     #[prost(fixed64, repeated, tag = "2")]
+    #[serde(skip)]
     pub alive: Vec<u64>,
 }
 
 /// Gives the place of a node that is lost for good to an empty directory of the same name.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct ReplaceMember {
     #[prost(string, tag = "1")]
     pub node_id: String,
@@ -41,6 +50,7 @@ pub struct ReplaceMember {
     pub address: String,
     /// As in [`AddMember`].
     #[prost(fixed64, repeated, tag = "3")]
+    #[serde(skip)]
     pub alive: Vec<u64>,
 }
 

@@ -1,17 +1,24 @@
 //! What a task needs and what an agent has: levels of capabilities, amounts of resources, labels.
 
 use prost::Message;
+use serde::Deserialize;
 
-#[derive(Clone, PartialEq, Message)]
+use crate::json;
+
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Requirements {
     /// Sorted by dimension, each at most once.
     #[prost(message, repeated, tag = "1")]
+    #[serde(deserialize_with = "json::needs")]
     pub capabilities: Vec<CapabilityNeed>,
     /// Sorted by name, each at most once; `slots` is always there (default 1).
     #[prost(message, repeated, tag = "2")]
+    #[serde(default = "json::one_slot", deserialize_with = "json::resources")]
     pub resources: Vec<Amount>,
     /// Sorted by key: the agent must carry each of them; the value `a|b` is carried by `a` and by `b`.
     #[prost(message, repeated, tag = "3")]
+    #[serde(deserialize_with = "json::labels")]
     pub labels: Vec<Label>,
 }
 

@@ -1,21 +1,28 @@
 //! Tasks that agents bid for.
 
 use prost::{Enumeration, Message};
+use serde::Deserialize;
+
+use crate::json;
 
 /// The task is put out to bid before it is assigned.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Negotiate {
     #[prost(enumeration = "Matter", tag = "1")]
+    #[serde(deserialize_with = "json::named::<Matter, _>")]
     pub matter: i32,
     /// How long agents have to answer a call, and the submitter to offer another deadline; 0 for the default.
     #[prost(uint64, tag = "2")]
     pub round_ms: u64,
     #[prost(enumeration = "Unwanted", tag = "3")]
+    #[serde(deserialize_with = "json::named::<Unwanted, _>")]
     pub unwanted: i32,
 }
 
 /// What is negotiated: it decides which bid is the best.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Matter {
     /// The cheapest bid that keeps the deadline; if none does, the submitter may offer another one.
@@ -38,7 +45,8 @@ impl Matter {
 }
 
 /// What becomes of a task that nobody bids for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Unwanted {
     /// The policy assigns it like any other.
@@ -57,7 +65,8 @@ impl Unwanted {
 }
 
 /// An agent's answers to calls. One that comes too late is passed over.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct PlaceBids {
     #[prost(string, tag = "1")]
     pub agent_id: String,
@@ -67,9 +76,11 @@ pub struct PlaceBids {
     pub bids: Vec<Bid>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Bid {
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
     #[prost(uint32, tag = "2")]
     pub round: u32,
@@ -91,9 +102,11 @@ pub struct Bid {
 }
 
 /// The submitter offers another deadline: the next round begins.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct OfferDeadline {
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
     #[prost(uint64, tag = "2")]
     pub deadline_wall_us: u64,

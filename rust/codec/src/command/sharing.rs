@@ -1,11 +1,14 @@
 //! What a task shares with others: what it reads and writes, what it may spend, and what to do where tasks clash.
 
 use prost::{Enumeration, Message};
+use serde::Deserialize;
 
 use super::Negotiate;
+use crate::json;
 
 /// Absent for a task that shares nothing, which costs nothing then.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Sharing {
     /// Patterns over free resource names, `*` for any part; `state/<key>` names a key.
     #[prost(string, repeated, tag = "1")]
@@ -14,6 +17,7 @@ pub struct Sharing {
     pub writes: Vec<String>,
     /// Absent: the default of each kind of conflict.
     #[prost(message, optional, tag = "3")]
+    #[serde(deserialize_with = "json::rule")]
     pub rule: Option<ConflictRule>,
     /// The budget it spends from; empty for none.
     #[prost(string, tag = "4")]
@@ -79,7 +83,8 @@ pub enum Prefer {
     Newest = 1,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Loser {
     Wait = 0,

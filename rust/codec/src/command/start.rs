@@ -1,9 +1,11 @@
 //! What a task asks for its start besides an agent with room for it.
 
 use prost::Message;
+use serde::Deserialize;
 
 /// All of them must hold. An empty key or id is none.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct StartRules {
     #[prost(message, optional, tag = "1")]
     pub concurrency: Option<Concurrency>,
@@ -14,7 +16,8 @@ pub struct StartRules {
 }
 
 /// The task starts only while fewer than `max` attempts of its tenant with this key are held by agents.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Concurrency {
     #[prost(string, tag = "1")]
     pub key: String,
@@ -24,7 +27,8 @@ pub struct Concurrency {
 }
 
 /// Starts of its tenant with this key lie at least a minute / `per_minute` apart.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct RateLimit {
     #[prost(string, tag = "1")]
     pub key: String,
@@ -34,7 +38,8 @@ pub struct RateLimit {
 }
 
 /// `size` tasks of one tenant with this id and size get their first agents in one command, or none does.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Gang {
     #[prost(string, tag = "1")]
     pub id: String,

@@ -1,14 +1,17 @@
 //! What clients ask of tasks: a submit with everything that describes a task, and what may follow it.
 
 use prost::{Enumeration, Message};
+use serde::Deserialize;
 
 use super::need::{Amount, Label, Requirements};
 use super::sharing::Sharing;
 use super::start::StartRules;
+use crate::json;
 
 /// Submits one task, or a DAG: then `tasks[0]` is the parent (`join` set) and all others name it.
 /// It is taken whole or not at all.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Submit {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -17,36 +20,44 @@ pub struct Submit {
     pub idempotency_key: String,
     /// 16 bytes: hash of the request's body; the same id or key with another one is refused.
     #[prost(bytes = "vec", tag = "3")]
+    #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
     #[prost(message, repeated, tag = "4")]
     pub tasks: Vec<TaskSpec>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct TaskSpec {
     /// 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub id: Vec<u8>,
     /// Local name in a DAG; empty for none.
     #[prost(string, tag = "2")]
     pub name: String,
     /// 16 bytes, or empty for none.
     #[prost(bytes = "vec", tag = "3")]
+    #[serde(deserialize_with = "json::id")]
     pub parent_id: Vec<u8>,
     #[prost(string, tag = "4")]
     pub task_type: String,
     /// `task_data`: JSON text as the client sent it, never parsed here.
     #[prost(bytes = "vec", tag = "5")]
+    #[serde(default = "json::null", deserialize_with = "json::raw")]
     pub payload: Vec<u8>,
     /// −10..=10, higher first.
     #[prost(sint32, tag = "6")]
     pub priority: i32,
     #[prost(message, optional, tag = "7")]
+    #[serde(default = "json::any_agent")]
     pub requirements: Option<Requirements>,
     /// 16 bytes each; names have been resolved to ids.
     #[prost(bytes = "vec", repeated, tag = "8")]
+    #[serde(deserialize_with = "json::ids")]
     pub dependencies: Vec<Vec<u8>>,
     #[prost(enumeration = "DependencyFailure", tag = "9")]
+    #[serde(deserialize_with = "json::named::<DependencyFailure, _>")]
     pub on_dependency_failure: i32,
     /// A child whose failure does not fail its parent.
     #[prost(bool, tag = "10")]
@@ -76,8 +87,10 @@ pub struct TaskSpec {
     #[prost(uint64, tag = "19")]
     pub size_hint: u64,
     #[prost(message, repeated, tag = "20")]
+    #[serde(deserialize_with = "json::labels")]
     pub labels: Vec<Label>,
     #[prost(message, repeated, tag = "21")]
+    #[serde(deserialize_with = "json::amounts")]
     pub cost_estimate: Vec<Amount>,
     /// Set on a DAG's parent.
     #[prost(message, optional, tag = "22")]
@@ -102,7 +115,8 @@ pub struct TaskSpec {
     pub predicted_ms: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct RetryPolicy {
     /// Attempts in all that may end in a failure or timeout, ≥ 1.
     #[prost(uint32, tag = "1")]
@@ -118,16 +132,19 @@ pub struct RetryPolicy {
     pub non_retryable: Vec<String>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Join {
     #[prost(enumeration = "JoinPolicy", tag = "1")]
+    #[serde(deserialize_with = "json::named::<JoinPolicy, _>")]
     pub policy: i32,
     /// For `Quorum`: children that must complete.
     #[prost(uint32, tag = "2")]
     pub count: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum JoinPolicy {
     All = 0,
@@ -135,7 +152,8 @@ pub enum JoinPolicy {
     Quorum = 2,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum DependencyFailure {
     Fail = 0,
@@ -144,9 +162,11 @@ pub enum DependencyFailure {
 }
 
 /// Cancels a task and its children.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Cancel {
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
     /// Revoke at once instead of asking the agent first.
     #[prost(bool, tag = "2")]
@@ -156,9 +176,11 @@ pub struct Cancel {
 }
 
 /// Puts a live task back into the queue.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Reschedule {
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
     #[prost(string, repeated, tag = "2")]
     pub exclude_agents: Vec<String>,
@@ -169,8 +191,10 @@ pub struct Reschedule {
 }
 
 /// Makes a parked or failed task ready again, with all its attempts.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Retry {
     #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
 }

@@ -1,11 +1,14 @@
 //! A transaction: conditions, and what to do when they hold or do not, as one command.
 
 use prost::{Enumeration, Message, Oneof};
+use serde::Deserialize;
 
 use super::{AcquireLock, Cancel, Complete, DeleteKey, PutKey, ReleaseLock, Spend, Submit};
+use crate::json;
 
 /// All of it happens, in order, or nothing.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Txn {
     #[prost(string, tag = "1")]
     pub tenant: String,
@@ -13,6 +16,7 @@ pub struct Txn {
     #[prost(string, tag = "2")]
     pub idempotency_key: String,
     #[prost(bytes = "vec", tag = "3")]
+    #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
     /// `then` is done when all of them hold, else `otherwise`.
     #[prost(message, repeated, tag = "4")]
@@ -24,38 +28,47 @@ pub struct Txn {
 }
 
 /// Compares a field of something with a value.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct TxnCondition {
     #[prost(oneof = "TxnSubject", tags = "1, 2, 3, 4")]
     pub subject: Option<TxnSubject>,
     #[prost(string, tag = "10")]
     pub field: String,
     #[prost(enumeration = "Comparison", tag = "11")]
+    #[serde(deserialize_with = "json::named::<Comparison, _>")]
     pub comparison: i32,
     /// JSON text.
     #[prost(bytes = "vec", tag = "12")]
+    #[serde(deserialize_with = "json::raw")]
     pub value: Vec<u8>,
 }
 
-#[derive(Clone, PartialEq, Oneof)]
+#[derive(Clone, PartialEq, Oneof, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum TxnSubject {
     #[prost(string, tag = "1")]
     Key(String),
     /// 16 bytes.
     #[prost(bytes = "vec", tag = "2")]
-    Task(Vec<u8>),
+    Task(#[serde(deserialize_with = "json::id")] Vec<u8>),
     #[prost(string, tag = "3")]
     Lock(String),
     #[prost(string, tag = "4")]
     Budget(String),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Comparison {
+    #[serde(rename = "eq")]
     Equal = 0,
+    #[serde(rename = "ne")]
     NotEqual = 1,
+    #[serde(rename = "lt")]
     Less = 2,
+    #[serde(rename = "gt")]
     Greater = 3,
 }
 
@@ -72,19 +85,24 @@ impl Comparison {
 }
 
 /// One operation: the command that would do it alone.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(transparent)]
 pub struct TxnOperation {
     #[prost(oneof = "TxnStep", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub step: Option<TxnStep>,
 }
 
-#[derive(Clone, PartialEq, Oneof)]
+#[derive(Clone, PartialEq, Oneof, Deserialize)]
+#[serde(rename_all = "snake_case")] // Named like the commands that they are.
 pub enum TxnStep {
     #[prost(message, tag = "1")]
+    #[serde(rename = "put_key")]
     Put(PutKey),
     #[prost(message, tag = "2")]
+    #[serde(rename = "delete_key")]
     Delete(DeleteKey),
     #[prost(message, tag = "3")]
+    #[serde(rename = "get_key")]
     Get(GetKey),
     #[prost(message, tag = "4")]
     Submit(Submit),
@@ -94,10 +112,13 @@ pub enum TxnStep {
     Complete(Complete),
     /// It never waits.
     #[prost(message, tag = "7")]
+    #[serde(rename = "acquire_lock")]
     Acquire(AcquireLock),
     #[prost(message, tag = "8")]
+    #[serde(rename = "release_lock")]
     Release(ReleaseLock),
     #[prost(message, tag = "9")]
+    #[serde(rename = "spend")]
     Reserve(Spend),
 }
 
@@ -119,7 +140,8 @@ impl TxnStep {
 }
 
 /// Reads a key as it stands after the operations before.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct GetKey {
     #[prost(string, tag = "1")]
     pub tenant: String,

@@ -46,21 +46,18 @@ pub struct Change {
 
 /// A row could not be read: nothing more is applied (invariants.md: fail-stop-on-disk-error).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the state store cannot be read: {0}")]
-pub struct ReadError(pub String);
-
-/// How the text of a [`ReadError::unanswered`] begins.
-const UNANSWERED: &str = "no answer from the disk: ";
+pub enum ReadError {
+    /// What was read cannot be what was written.
+    #[error("the state store cannot be read: {0}")]
+    Damaged(String),
+    /// The store could not look: no file descriptor, no memory, a disk that fails. That says nothing about the rows.
+    #[error("the state store cannot be read: no answer from the disk: {0}")]
+    Unanswered(String),
+}
 
 impl ReadError {
-    /// The store could not look: no file descriptor, no memory, a disk that fails. That says nothing about the rows.
-    pub fn unanswered(cause: impl std::fmt::Display) -> Self {
-        Self(format!("{UNANSWERED}{cause}"))
-    }
-
-    /// Whether what was read cannot be what was written.
     pub fn is_damage(&self) -> bool {
-        !self.0.starts_with(UNANSWERED)
+        matches!(self, Self::Damaged(_))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Members: which nodes the cluster wants, and how far Raft's configuration has followed.
 
 use prost::{Enumeration, Message};
+use serde::Deserialize;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct MemberRow {
@@ -40,7 +41,8 @@ pub enum DrainState {
 }
 
 /// What a member is wanted to be. A row without a role is from before roles: all were voters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum MemberRole {
     Voter = 0,

@@ -8,6 +8,9 @@ use codec::{Command, EntryPayload};
 
 use super::sample::*;
 
+/// Of the attempt that reports.
+const EPOCH: u32 = 4;
+
 fn task_spec() -> TaskSpec {
     TaskSpec {
         id: id(1),
@@ -60,18 +63,44 @@ fn new_task_spec() -> TaskSpec {
 
 /// Every command body.
 pub fn bodies() -> Vec<Body> {
-    let (task_id, agent_id, epoch) = (id(1), text("agent"), 4);
-    let log = vec![LogLine { wall_us: 1, level: text("info"), text: text("line") }];
-    let assignment = Assignment {
-        task_id: id(1),
-        epoch: 3,
-        agent_id: text("agent"),
-        agent_epoch: 9,
-        terms: vec![1, -2, 3],
-        ..Assignment::default()
-    };
+    let groups = [
+        vec![Body::OpenSession(OpenSession { node_id: text("node-1") })],
+        tasks(),
+        agents(),
+        attempts(),
+        keys(),
+        vec![Body::DrainNode(DrainNode { node_id: text("node-1"), drain: true, deadline_ms: 3_600_000 })],
+        graphs(),
+        leader(),
+        vec![Body::Audit(Audit {
+            tenant: text("default"),
+            by: text("ops"),
+            action: text("PUT /settings"),
+            subject: text("weights"),
+            detail: text("more"),
+        })],
+        members(),
+        documents(),
+        leases(),
+        locks(),
+        budgets(),
+        vec![Body::ResolveConflict(ResolveConflict {
+            tenant: text("default"),
+            revision: 2,
+            position: 3,
+            winner: id(4),
+            loser: Loser::Rollback as i32,
+        })],
+        dialogue(),
+        negotiation(),
+        vec![Body::Txn(txn())],
+        vec![Body::RaiseVersion(RaiseVersion { machine_version: 2 })],
+    ];
+    groups.into_iter().flatten().collect()
+}
+
+fn tasks() -> Vec<Body> {
     vec![
-        Body::OpenSession(OpenSession { node_id: text("node-1") }),
         Body::Submit(Submit {
             tenant: text("default"),
             idempotency_key: text("key"),
@@ -86,6 +115,11 @@ pub fn bodies() -> Vec<Body> {
             not_before_wall_us: Some(7),
         }),
         Body::Retry(Retry { task_id: id(1) }),
+    ]
+}
+
+fn agents() -> Vec<Body> {
+    vec![
         Body::RegisterAgent(RegisterAgent {
             agent_id: text("agent"),
             node_id: text("node-1"),
@@ -102,10 +136,17 @@ pub fn bodies() -> Vec<Body> {
         Body::LeaveAgent(LeaveAgent { agent_id: text("agent") }),
         Body::ResetAgent(ResetAgent { agent_id: text("agent") }),
         Body::DrainAgent(DrainAgent { agent_id: text("agent"), drain: true }),
-        Body::Start(Start { task_id: id(1), epoch, agent_id: text("agent") }),
+    ]
+}
+
+/// What the holder of a task reports.
+fn attempts() -> Vec<Body> {
+    let log = vec![LogLine { wall_us: 1, level: text("info"), text: text("line") }];
+    vec![
+        Body::Start(Start { task_id: id(1), epoch: EPOCH, agent_id: text("agent") }),
         Body::Progress(Progress {
             task_id: id(1),
-            epoch,
+            epoch: EPOCH,
             agent_id: text("agent"),
             progress_bp: Some(5_000),
             message: text("half"),
@@ -115,7 +156,7 @@ pub fn bodies() -> Vec<Body> {
         }),
         Body::Complete(Complete {
             task_id: id(1),
-            epoch,
+            epoch: EPOCH,
             agent_id: text("agent"),
             result: b"[1]".to_vec(),
             cost: vec![amount()],
@@ -123,15 +164,20 @@ pub fn bodies() -> Vec<Body> {
             ..Complete::default()
         }),
         Body::Fail(Fail {
-            task_id: task_id.clone(),
-            epoch,
-            agent_id: agent_id.clone(),
+            task_id: id(1),
+            epoch: EPOCH,
+            agent_id: text("agent"),
             code: text("boom"),
             message: text("it broke"),
             retryable: true,
             retry_after_ms: Some(100),
             cost: vec![amount()],
         }),
+    ]
+}
+
+fn keys() -> Vec<Body> {
+    vec![
         Body::PutKey(PutKey {
             tenant: text("default"),
             key: text("k"),
@@ -140,10 +186,15 @@ pub fn bodies() -> Vec<Body> {
             condition: Some(KeyCondition::Revision(5)),
         }),
         Body::DeleteKey(DeleteKey { tenant: text("default"), key: text("k"), condition: Some(KeyCondition::Absent(true)) }),
-        Body::DrainNode(DrainNode { node_id: text("node-1"), drain: true, deadline_ms: 3_600_000 }),
+    ]
+}
+
+/// What the holder of a task adds to its graph.
+fn graphs() -> Vec<Body> {
+    vec![
         Body::Expand(Expand {
             task_id: id(1),
-            epoch,
+            epoch: EPOCH,
             agent_id: text("agent"),
             tasks: vec![new_task_spec()],
             join: Some(Join { policy: JoinPolicy::Any as i32, count: 0 }),
@@ -151,13 +202,27 @@ pub fn bodies() -> Vec<Body> {
             body_hash: id(9),
         }),
         Body::Plan(Plan {
-            complete: Some(Complete { task_id: id(1), epoch, agent_id: text("agent"), ..Complete::default() }),
+            complete: Some(Complete { task_id: id(1), epoch: EPOCH, agent_id: text("agent"), ..Complete::default() }),
             tasks: vec![new_task_spec()],
             join: Some(Join { policy: JoinPolicy::Any as i32, count: 0 }),
         }),
+    ]
+}
+
+/// What the leader proposes by itself.
+fn leader() -> Vec<Body> {
+    let assignment = Assignment {
+        task_id: id(1),
+        epoch: 3,
+        agent_id: text("agent"),
+        agent_epoch: 9,
+        terms: vec![1, -2, 3],
+        ..Assignment::default()
+    };
+    vec![
         Body::Assign(Assign { items: vec![assignment], ..Assign::default() }),
         Body::Expire(Expire {
-            tasks: vec![ExpiredTask { task_id: id(1), epoch, reason: ExpireReason::RunTimeout as i32 }],
+            tasks: vec![ExpiredTask { task_id: id(1), epoch: EPOCH, reason: ExpireReason::RunTimeout as i32 }],
             agents: vec![ExpiredAgent { agent_id: text("agent"), agent_epoch: 9 }],
             drained_nodes: vec![text("node-1")],
             shared: Vec::new(),
@@ -181,13 +246,11 @@ pub fn bodies() -> Vec<Body> {
             }],
         }),
         Body::Forecast(Forecast { tasks: vec![LateTask { task_id: id(1), epoch: 3, ends_in_ms: 500, graph_ends_in_ms: 900 }] }),
-        Body::Audit(Audit {
-            tenant: text("default"),
-            by: text("ops"),
-            action: text("PUT /settings"),
-            subject: text("weights"),
-            detail: text("more"),
-        }),
+    ]
+}
+
+fn members() -> Vec<Body> {
+    vec![
         Body::FenceMember(FenceMember { node_id: text("node-4"), reason: text("another hash") }),
         Body::AddMember(AddMember {
             node_id: text("node-4"),
@@ -205,6 +268,11 @@ pub fn bodies() -> Vec<Body> {
             role: MemberRole::Learner as i32,
         }),
         Body::SwapVoter(SwapVoter { learner: text("node-4"), voter: text("node-1") }),
+    ]
+}
+
+fn documents() -> Vec<Body> {
+    vec![
         Body::PutDocument(PutDocument {
             kind: DocumentKind::Schedule as i32,
             tenant: text("default"),
@@ -229,9 +297,19 @@ pub fn bodies() -> Vec<Body> {
             submit: Some(Submit { tenant: text("default"), tasks: vec![task_spec()], ..Submit::default() }),
             error: String::new(),
         }),
+    ]
+}
+
+fn leases() -> Vec<Body> {
+    vec![
         Body::GrantLease(GrantLease { tenant: text("default"), id: text("worker"), ttl_ms: 5_000 }),
         Body::RenewLease(RenewLease { tenant: text("default"), id: text("worker") }),
         Body::RevokeLease(RevokeLease { tenant: text("default"), id: text("worker") }),
+    ]
+}
+
+fn locks() -> Vec<Body> {
+    vec![
         Body::AcquireLock(AcquireLock {
             tenant: text("default"),
             name: text("door"),
@@ -246,6 +324,11 @@ pub fn bodies() -> Vec<Body> {
         Body::RenewLock(RenewLock { tenant: text("default"), name: text("door"), token: 3, owner: Some(lock_owner()) }),
         Body::ReleaseLock(ReleaseLock { tenant: text("default"), name: text("door"), token: 3, owner: Some(lock_owner()) }),
         Body::LeaveLock(LeaveLock { tenant: text("default"), name: text("door"), asked: 3 }),
+    ]
+}
+
+fn budgets() -> Vec<Body> {
+    vec![
         Body::PutBudget(PutBudget {
             tenant: text("default"),
             id: text("part"),
@@ -264,20 +347,19 @@ pub fn bodies() -> Vec<Body> {
         }),
         Body::DeleteQuota(DeleteQuota { tenant: text("default"), id: text("openai"), condition: None }),
         Body::Spend(Spend {
-            task_id: task_id.clone(),
-            epoch,
-            agent_id: agent_id.clone(),
+            task_id: id(1),
+            epoch: EPOCH,
+            agent_id: text("agent"),
             cost: vec![amount()],
             idempotency_key: text("key"),
             body_hash: id(6),
         }),
-        Body::ResolveConflict(ResolveConflict {
-            tenant: text("default"),
-            revision: 2,
-            position: 3,
-            winner: id(4),
-            loser: Loser::Rollback as i32,
-        }),
+    ]
+}
+
+/// What tasks and people say to each other.
+fn dialogue() -> Vec<Body> {
+    vec![
         Body::Suspend(Suspend {
             task_id: id(1),
             epoch: 2,
@@ -293,14 +375,17 @@ pub fn bodies() -> Vec<Body> {
         }),
         Body::GiveInput(GiveInput { task_id: id(1), epoch: 2, value: b"true".to_vec() }),
         Body::SendSignal(SendSignal { tenant: text("default"), name: text("paid"), value: b"1".to_vec() }),
+    ]
+}
+
+fn negotiation() -> Vec<Body> {
+    vec![
         Body::PlaceBids(PlaceBids {
             agent_id: text("agent"),
             agent_epoch: 2,
             bids: vec![Bid { task_id: id(1), round: 2, cost: 3, start_ms: 4, p90_ms: 5, valid_ms: 6, refusal: text("busy") }],
         }),
         Body::OfferDeadline(OfferDeadline { task_id: id(1), deadline_wall_us: 2 }),
-        Body::Txn(txn()),
-        Body::RaiseVersion(RaiseVersion { machine_version: 2 }),
     ]
 }
 

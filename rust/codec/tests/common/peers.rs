@@ -10,8 +10,8 @@ use codec::tail::*;
 use super::commands::entry;
 use super::sample::*;
 
-fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
-    let hello = Hello {
+fn hello() -> Hello {
+    Hello {
         cluster_id: 1,
         node_id: text("node-1"),
         raft_id: 3,
@@ -22,11 +22,11 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
         expected_nodes: vec![text("node-1")],
         address: text("host:5000"),
         ..Hello::default()
-    };
-    let removed = Hello { you_were_removed: true, ..hello.clone() };
-    let beat = Beat { token: 1, agent_id: text("agent"), agent_epoch: 3, load_bp: vec![1, 2, 3] };
-    let answer = BeatAnswer { token: 1, lease_ms: 4_000, stale: true, unknown: true, heartbeat_ms: 500 };
-    let report = NodeReport {
+    }
+}
+
+fn node_report() -> NodeReport {
+    NodeReport {
         applied_index: 1,
         flushed_index: 2,
         hash_index: 3,
@@ -39,10 +39,11 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
         role: text("leader"),
         machine_version_max: 0,
         fenced: String::new(),
-    };
-    let fenced = NodeReport { fenced: text("state differs"), ..report.clone() };
-    let retired = Hello { retired: vec![2, 0], damaged: text("log: checksum"), ..hello.clone() };
-    let offer = SnapshotOffer {
+    }
+}
+
+fn snapshot_offer() -> SnapshotOffer {
+    SnapshotOffer {
         transfer: 1,
         index: 2,
         term: 3,
@@ -50,7 +51,16 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
         files: vec![SnapshotFile { name: text("000001.sst"), bytes: 2, crc32c: 3 }],
         raft_message: b"raft".as_slice().into(),
         resumable: false,
-    };
+    }
+}
+
+fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
+    let (hello, report, offer) = (hello(), node_report(), snapshot_offer());
+    let removed = Hello { you_were_removed: true, ..hello.clone() };
+    let beat = Beat { token: 1, agent_id: text("agent"), agent_epoch: 3, load_bp: vec![1, 2, 3] };
+    let answer = BeatAnswer { token: 1, lease_ms: 4_000, stale: true, unknown: true, heartbeat_ms: 500 };
+    let fenced = NodeReport { fenced: text("state differs"), ..report.clone() };
+    let retired = Hello { retired: vec![2, 0], damaged: text("log: checksum"), ..hello.clone() };
     let resumable = SnapshotOffer { resumable: true, ..offer.clone() };
     let resume = SnapshotResume { transfer: 1, file: 2, offset: 3, crc32c: 4 };
     let bootstrap = Bootstrap { cluster_id: 1, members: vec![], wall_us: 3, seed: None };

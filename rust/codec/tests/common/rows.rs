@@ -12,16 +12,8 @@ fn task_row() -> TaskRow {
         name: text("first"),
         parent_id: id(2),
         task_type: text("summarize"),
-        status: Status::Running as i32,
-        assigned_agent_id: text("agent"),
-        created_wall_us: 7,
-        started_wall_us: 8,
-        completed_wall_us: 9,
         dependencies: vec![id(3)],
         priority: -1,
-        retry_count: 12,
-        epoch: 13,
-        revision: 14,
         requirements: Some(requirements()),
         not_before_wall_us: 16,
         deadline_wall_us: 17,
@@ -39,6 +31,29 @@ fn task_row() -> TaskRow {
         submit_revision: 29,
         submit_position: 30,
         body_hash: id(31),
+        payload_bytes: 50,
+        cost_estimate: vec![amount()],
+        start: None,
+        parent_epoch: 0,
+        consumes: Vec::new(),
+        produces: Vec::new(),
+        expected_ms: 0,
+        plans: false,
+        ..task_progress()
+    }
+}
+
+/// What has become of the task since it was submitted.
+fn task_progress() -> TaskRow {
+    TaskRow {
+        status: Status::Running as i32,
+        assigned_agent_id: text("agent"),
+        created_wall_us: 7,
+        started_wall_us: 8,
+        completed_wall_us: 9,
+        retry_count: 12,
+        epoch: 13,
+        revision: 14,
         error: Some(TaskError { code: text("boom"), message: text("it broke"), retryable: true }.into()),
         progress_bp: 33,
         progress_message: text("half"),
@@ -57,7 +72,6 @@ fn task_row() -> TaskRow {
         children_completed: 47,
         children_ended: 48,
         children_failed: 49,
-        payload_bytes: 50,
         result_bytes: 51,
         score_terms: vec![-5, 2],
         timeline: vec![TimelineEvent {
@@ -68,19 +82,12 @@ fn task_row() -> TaskRow {
             agent_id: text("agent"),
             reason: text("why"),
         }],
-        cost_estimate: vec![amount()],
         cost: vec![amount()],
         has_checkpoint: true,
         finished_by: text("agent"),
         finished_epoch: 58,
         assigned_agent_epoch: 59,
-        start: None,
         moved_cluster_us: 0,
-        parent_epoch: 0,
-        consumes: Vec::new(),
-        produces: Vec::new(),
-        expected_ms: 0,
-        plans: false,
         clone_id: Vec::new(),
         clone_of: Vec::new(),
         instead_of: text(""),
@@ -261,7 +268,30 @@ fn negotiation_row() -> NegotiationRow {
     }
 }
 
+fn conflict_row() -> ConflictRow {
+    ConflictRow {
+        kind: ConflictKind::State as i32,
+        subject: text("state/k"),
+        parties: vec![ConflictParty { task_id: id(1), epoch: 2, name: text("agent") }],
+        expected: text("revision 1"),
+        found: text("revision 2"),
+        rule: Some(ConflictRule { policy: ConflictPolicy::RollbackRetry as i32, ..ConflictRule::default() }),
+        winner: 1,
+        why: text("why"),
+        undone: vec![text("the attempt")],
+        revision: 10,
+        wall_us: 11,
+        resolved_revision: 12,
+        open: true,
+    }
+}
+
 pub fn row_samples() -> Vec<Sample> {
+    [scheduling_samples(), shared_samples()].into_iter().flatten().collect()
+}
+
+/// Tasks, agents and members.
+fn scheduling_samples() -> Vec<Sample> {
     let member = MemberRow {
         raft_id: 1,
         address: text("host:5000"),
@@ -277,17 +307,6 @@ pub fn row_samples() -> Vec<Sample> {
         ..member.clone()
     };
     let moved = TaskRow { start: Some(super::commands::start_rules().into()), moved_cluster_us: 71, ..task_row() };
-    let session = SessionRow { node_id: text("node-1"), resolved_below: 2, opened_revision: 3, retired: true };
-    let document = DocumentRow {
-        value: b"{}".to_vec(),
-        revision: 2,
-        create_revision: 3,
-        version: 4,
-        next_wall_us: 5,
-        last_wall_us: 6,
-        last_task_id: id(7),
-        last_error: String::new(),
-    };
     let question =
         Question { name: text("approve"), prompt: text("Pay?"), signal: text("paid"), deadline_wall_us: 4, asked_wall_us: 5 };
     let heard = vec![Heard { signal: text("paid"), revision: 2 }];
@@ -332,6 +351,23 @@ pub fn row_samples() -> Vec<Sample> {
         row_sample("member_fenced", MemberRow { fenced: true, ..MemberRow::default() }),
         row_sample("meta_audits", MetaRow { audits: 41, ..MetaRow::default() }),
         row_sample("task_late", TaskRow { expected_late: true, ..TaskRow::default() }),
+    ]
+}
+
+/// What clients and tasks share: sessions, keys, documents, budgets, locks, and the records of them.
+fn shared_samples() -> Vec<Sample> {
+    let session = SessionRow { node_id: text("node-1"), resolved_below: 2, opened_revision: 3, retired: true };
+    let document = DocumentRow {
+        value: b"{}".to_vec(),
+        revision: 2,
+        create_revision: 3,
+        version: 4,
+        next_wall_us: 5,
+        last_wall_us: 6,
+        last_task_id: id(7),
+        last_error: String::new(),
+    };
+    vec![
         row_sample("audit", audit_row()),
         row_sample("crowd", CrowdRow { since_cluster_us: 1 }),
         row_sample("dependents", DependentsRow { ended_cluster_us: 1, ended_revision: 2, next: id(3) }),
@@ -356,24 +392,7 @@ pub fn row_samples() -> Vec<Sample> {
         row_sample("quota", quota_row()),
         row_sample("task_allowance", allowed_row()),
         row_sample("task_conflict", TaskRow { conflict_revision: 120, conflict_position: 121, ..TaskRow::default() }),
-        row_sample(
-            "conflict",
-            ConflictRow {
-                kind: ConflictKind::State as i32,
-                subject: text("state/k"),
-                parties: vec![ConflictParty { task_id: id(1), epoch: 2, name: text("agent") }],
-                expected: text("revision 1"),
-                found: text("revision 2"),
-                rule: Some(ConflictRule { policy: ConflictPolicy::RollbackRetry as i32, ..ConflictRule::default() }),
-                winner: 1,
-                why: text("why"),
-                undone: vec![text("the attempt")],
-                revision: 10,
-                wall_us: 11,
-                resolved_revision: 12,
-                open: true,
-            },
-        ),
+        row_sample("conflict", conflict_row()),
         row_sample("lease", LeaseRow { ttl_ms: 1, expires_cluster_us: 2, revision: 3, create_revision: 4, ending: false }),
         row_sample("lease_ending", LeaseRow { ending: true, ..LeaseRow::default() }),
         row_sample("lock", lock_row()),

@@ -8,6 +8,42 @@ use super::{Scenario, Words};
 use crate::common::budgets;
 
 impl Scenario {
+    /// Keys and the leases that they hang on.
+    pub(crate) fn key_command(&mut self, line: &str, words: &Words<'_>) -> Option<Body> {
+        Some(match words.at(0) {
+            // put KEY VALUE [lease=ID] [if=REVISION | absent]; delete KEY
+            "put" => {
+                let absent = words.flag("absent").then_some(KeyCondition::Absent(true));
+                let condition = words.number("if").map(KeyCondition::Revision).or(absent);
+                let (key, value) = (words.at(1).into(), words.at(2).as_bytes().to_vec());
+                let lease = words.options.get("lease").copied().unwrap_or_default().into();
+                Body::PutKey(PutKey { tenant: "default".into(), key, value, lease, condition })
+            }
+            // grant LEASE ms=; renew LEASE; end LEASE
+            "grant" => {
+                let (id, ttl_ms) = (words.at(1).into(), words.number("ms").unwrap_or(1_000));
+                Body::GrantLease(GrantLease { tenant: "default".into(), id, ttl_ms })
+            }
+            "renew" => Body::RenewLease(RenewLease { tenant: "default".into(), id: words.at(1).into() }),
+            "end" => Body::RevokeLease(RevokeLease { tenant: "default".into(), id: words.at(1).into() }),
+            "txn" => self.txn(line),
+            "delete" => Body::DeleteKey(DeleteKey { tenant: "default".into(), key: words.at(1).into(), condition: None }),
+            _ => return None,
+        })
+    }
+
+    /// Locks, budgets and quotas, bids, and what people say.
+    pub(crate) fn shared_command(&mut self, words: &Words<'_>) -> Option<Body> {
+        Some(match words.at(0) {
+            // audit WHO ACTION
+            "audit" => Body::Audit(Audit { by: words.at(1).into(), action: words.at(2).into(), ..Audit::default() }),
+            verb if verb.ends_with("lock") => self.lock(verb, words),
+            "budget" | "drop-budget" | "quota" | "drop-quota" | "spend" => self.allowance(words),
+            "bid" => self.bid(words),
+            verb => return self.people(verb, words),
+        })
+    }
+
     /// An owner is a name, or `@TASK` for the attempt that holds the task.
     pub(crate) fn owner(&mut self, text: &str) -> LockOwner {
         let Some(name) = text.strip_prefix('@') else { return LockOwner { name: text.into(), ..LockOwner::default() } };

@@ -1,6 +1,8 @@
 //! Tasks and graphs, and who claims an attempt.
 
+use codec::TaskId;
 use codec::command::*;
+use codec::row::{self, Cf};
 
 use super::{Scenario, Words};
 use crate::common::{budgets, spec};
@@ -144,39 +146,105 @@ impl Scenario {
         (task.to_vec(), epoch, agent)
     }
 
-    /// Each with what waits now if that is `alike`.
-    pub(crate) fn direct(&self, agents: &[&str], alike: bool) -> Vec<DirectType> {
-        let named = |agent: &&str| {
-            let agent_epoch = self.cluster.machine.agent(agent).map_or(0, |a| a.row().agent_epoch);
-            DirectAgent { agent_id: (*agent).into(), agent_epoch }
-        };
-        let alike_until_cluster_us = if alike { self.cluster.cluster_us.max(1) } else { 0 };
-        vec![DirectType { task_type: "work".into(), agents: agents.iter().map(named).collect(), alike_until_cluster_us }]
+    /// What clients ask for.
+    pub(crate) fn task_command(&mut self, line: &str, words: &Words<'_>) -> Option<Body> {
+        Some(match words.at(0) {
+            "submit" => {
+                let spec = self.spec(words.at(1), words);
+                let idempotency_key = words.options.get("key").map(|k| (*k).to_owned()).unwrap_or_default();
+                let body_hash = words.options.get("body").map_or(vec![1; 16], |b| b.as_bytes().to_vec());
+                let tenant = words.options.get("tenant").copied().unwrap_or("default").into();
+                Body::Submit(Submit { tenant, idempotency_key, body_hash, tasks: vec![spec] })
+            }
+            "dag" => self.dag(line),
+            "expand" => self.expand(line),
+            // plan TASK [join=] then one child per `;`: completes a task submitted with `plans`
+            "plan" => {
+                let Body::Expand(Expand { task_id, epoch, agent_id, tasks, join, .. }) = self.expand(line) else {
+                    unreachable!()
+                };
+                let complete = Some(Complete { task_id, epoch, agent_id, ..Complete::default() });
+                Body::Plan(Plan { complete, tasks, join })
+            }
+            // resolve TASK winner=TASK [loser=wait|cancel|rollback]: the conflict in which the task waits, or waited last
+            "resolve" => {
+                let (waits, winner) = (self.task(words.at(1)), self.task(words.options["winner"]));
+                let (revision, position) = self.conflict_of(waits);
+                let loser = match words.options.get("loser") {
+                    Some(&"cancel") => Loser::Cancel,
+                    Some(&"rollback") => Loser::Rollback,
+                    _ => Loser::Wait,
+                } as i32;
+                Body::ResolveConflict(ResolveConflict {
+                    tenant: "default".into(),
+                    revision,
+                    position,
+                    winner: winner.to_vec(),
+                    loser,
+                })
+            }
+            // cancel TASK [kill] [grace_ms=]
+            "cancel" => {
+                let task_id = self.task(words.at(1)).to_vec();
+                Body::Cancel(Cancel { task_id, kill: words.flag("kill"), grace_ms: words.number("grace_ms").unwrap_or(30_000) })
+            }
+            // reschedule TASK [without=AGENT,…] [wait_ms=]
+            "reschedule" => Body::Reschedule(Reschedule {
+                task_id: self.task(words.at(1)).to_vec(),
+                exclude_agents: words.list("without").into_iter().map(str::to_owned).collect(),
+                priority: None,
+                not_before_wall_us: words.number("wait_ms").map(|ms| self.cluster.wall_us + ms * 1_000),
+            }),
+            "retry" => Body::Retry(Retry { task_id: self.task(words.at(1)).to_vec() }),
+            // offer TASK deadline_ms=
+            "offer" => {
+                let task_id = self.task(words.at(1)).to_vec();
+                Body::OfferDeadline(OfferDeadline { task_id, deadline_wall_us: self.deadline(words) })
+            }
+            _ => return None,
+        })
     }
 
-    pub(crate) fn assign(&mut self, words: &Words<'_>) -> Body {
-        let (task_id, epoch, _) = self.claim(words);
-        let mut items = vec![(task_id, epoch, words.at(2).to_owned())];
-        for pair in words.plain[3..].chunks(2).filter(|pair| pair.len() == 2) {
-            let task = self.task(pair[0]);
-            items.push((task.to_vec(), self.cluster.row(task).unwrap_or_default().epoch, pair[1].to_owned()));
-        }
-        let assignment = |(task_id, epoch, agent_id): (Vec<u8>, u32, String)| {
-            let agent_epoch = self.cluster.machine.agent(&agent_id).map_or(0, |a| a.row().agent_epoch);
-            Assignment {
-                task_id,
-                epoch,
-                agent_id,
-                agent_epoch,
-                terms: vec![],
-                clone: words.at(0) == "clone",
-                ahead: words.at(0) == "ahead",
-                ..Assignment::default()
+    /// The newest conflict in which a task waits, or took part.
+    pub(crate) fn conflict_of(&self, task: TaskId) -> (u64, u32) {
+        let prefix = row::index::by_conflict_prefix(task);
+        let mut keys = self.cluster.rows.family(Cf::Index).filter(|(key, _)| key.starts_with(&prefix));
+        keys.next().and_then(|(key, _)| row::index::conflict_at_end(key)).unwrap_or_default()
+    }
+
+    /// What the holder of a task says.
+    pub(crate) fn attempt_command(&mut self, words: &Words<'_>) -> Option<Body> {
+        Some(match words.at(0) {
+            // start|complete|fail TASK [epoch= agent=] [code=] [final] [cost=] [retry_after=] [read=KEY[:REVISION]]
+            "start" => {
+                let (task_id, epoch, agent_id) = self.claim(words);
+                Body::Start(Start { task_id, epoch, agent_id })
             }
-        };
-        let items = items.into_iter().map(assignment).collect();
-        let direct =
-            words.options.get("direct").map(|agents| self.direct(&agents.split(',').collect::<Vec<_>>(), words.flag("alike")));
-        Body::Assign(Assign { items, direct: direct.unwrap_or_default() })
+            // progress TASK [at=BASIS_POINTS] [sequence=] [checkpoint=]
+            "progress" => {
+                let (task_id, epoch, agent_id) = self.claim(words);
+                let progress_bp = Some(words.number("at").unwrap_or(5_000) as u32);
+                let (sequence, checkpoint) = (words.number("sequence").unwrap_or(0), words.options.get("checkpoint"));
+                let checkpoint = checkpoint.map(|json| json.as_bytes().to_vec());
+                Body::Progress(Progress { task_id, epoch, agent_id, progress_bp, checkpoint, sequence, ..Progress::default() })
+            }
+            "complete" => {
+                let (task_id, epoch, agent_id) = self.claim(words);
+                let read = words.options.get("read").map(|read| match read.split_once(':') {
+                    Some((key, revision)) => KeyRead { key: key.into(), revision: revision.parse().expect("a revision") },
+                    None => KeyRead { key: (*read).into(), revision: self.cluster.key_revision(read) },
+                });
+                let (result, reads) = (b"1".to_vec(), read.into_iter().collect());
+                Body::Complete(Complete { task_id, epoch, agent_id, result, reads, cost: cost(words), quality_bp: None })
+            }
+            "fail" => {
+                let (task_id, epoch, agent_id) = self.claim(words);
+                let code = words.options.get("code").copied().unwrap_or("boom").to_owned();
+                let (retryable, retry_after_ms) = (!words.flag("final"), words.number("retry_after"));
+                let (message, cost) = (String::new(), cost(words));
+                Body::Fail(Fail { task_id, epoch, agent_id, code, message, retryable, retry_after_ms, cost })
+            }
+            _ => return None,
+        })
     }
 }

@@ -18,21 +18,7 @@ impl Scenario {
         match words.at(0) {
             "show" => {
                 let task = self.task(words.at(1));
-                let Some(row) = self.cluster.row(task) else { return Some("no row".into()) };
-                let error = row.error.map_or(String::new(), |e| format!(" error={}", e.code));
-                let status = Status::try_from(row.status).expect("a status").name();
-                let counts = format!("failures={} retry_count={} lost={}", row.failures, row.retry_count, row.lost_agents.len());
-                let ahead =
-                    if row.ahead_agent_id.is_empty() { String::new() } else { format!(" ahead={:?}", row.ahead_agent_id) };
-                let agent = row.assigned_agent_id;
-                let counts = if row.losses == 0 { counts } else { format!("{counts} in_a_row={}", row.losses) };
-                let flag = |holds: bool, name: &str| if holds { format!(" {name}") } else { String::new() };
-                let doubts = flag(row.confirm_start, "confirm_start") + &flag(row.suspect, "alone");
-                let waits = if row.held_back == 0 { String::new() } else { format!(" waits for {}", row.held_back_by) };
-                Some(format!(
-                    "{status} epoch={} attempts={} {counts} agent={agent:?}{ahead}{error}{waits}{doubts}",
-                    row.epoch, row.attempts
-                ))
+                Some(self.show_task(task))
             }
             // answers TASK: what its next attempt gets
             "answers" => {
@@ -92,6 +78,20 @@ impl Scenario {
             }
             _ => None,
         }
+    }
+
+    fn show_task(&self, task: TaskId) -> String {
+        let Some(row) = self.cluster.row(task) else { return "no row".into() };
+        let error = row.error.map_or(String::new(), |e| format!(" error={}", e.code));
+        let status = Status::try_from(row.status).expect("a status").name();
+        let counts = format!("failures={} retry_count={} lost={}", row.failures, row.retry_count, row.lost_agents.len());
+        let ahead = if row.ahead_agent_id.is_empty() { String::new() } else { format!(" ahead={:?}", row.ahead_agent_id) };
+        let agent = row.assigned_agent_id;
+        let counts = if row.losses == 0 { counts } else { format!("{counts} in_a_row={}", row.losses) };
+        let flag = |holds: bool, name: &str| if holds { format!(" {name}") } else { String::new() };
+        let doubts = flag(row.confirm_start, "confirm_start") + &flag(row.suspect, "alone");
+        let waits = if row.held_back == 0 { String::new() } else { format!(" waits for {}", row.held_back_by) };
+        format!("{status} epoch={} attempts={} {counts} agent={agent:?}{ahead}{error}{waits}{doubts}", row.epoch, row.attempts)
     }
 
     /// The records that a command wrote, in words.

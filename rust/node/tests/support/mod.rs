@@ -6,6 +6,7 @@ pub mod members;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use codec::Outcome;
 use codec::command::Body;
 use codec::integrity::VerifyResult;
@@ -113,6 +114,46 @@ impl Host {
             fences: Vec::new(),
             retired: None,
         }
+    }
+
+    fn persist(&mut self, number: u64, entries: Vec<LogEntry>, hard_state: Option<HardState>) {
+        if let Some(first) = entries.first() {
+            self.log.retain(|e| e.index < first.index);
+            self.log.extend(entries);
+        }
+        if let Some(state) = hard_state {
+            self.hard_state = state;
+        }
+        self.driver.step(Event::Persisted { number });
+    }
+
+    /// Enters a new cluster, with its first rows.
+    fn bootstrap(&mut self, identity: Identity) {
+        let bootstrap = identity.bootstrap.clone().expect("a first configuration");
+        for change in Machine::bootstrap_rows(&bootstrap) {
+            self.rows.0.insert((change.cf, change.key), change.value.expect("a first row"));
+        }
+        self.identity = identity;
+        self.apply = Some(ApplyDriver::load(&self.rows, 0).expect("rows load"));
+    }
+
+    fn make_snapshot(&mut self) {
+        self.checkpoint = Some(self.rows.clone());
+        let machine = self.apply.as_ref().expect("a machine").machine();
+        let (index, term) = (machine.applied_index(), machine.applied_term());
+        let configuration = machine.configuration();
+        self.driver.step(Event::SnapshotMade { index, term, configuration });
+    }
+
+    /// Puts the received state in the place of this node's own.
+    fn install_snapshot(&mut self, number: u64, base: LogBase, hard_state: HardState) {
+        self.rows = self.received.take().expect("a received snapshot");
+        assert!(hard_state.term >= self.hard_state.term, "an install forgets term {}", self.hard_state.term);
+        self.base = base;
+        self.hard_state = hard_state;
+        self.log.clear();
+        self.installs += 1;
+        self.driver.step(Event::Persisted { number });
     }
 
     /// Takes the installed state into use.
@@ -250,16 +291,7 @@ impl Cluster {
     fn effect(&mut self, at: u64, effect: Effect) {
         let Some(host) = self.hosts.get_mut(&at) else { return };
         match effect {
-            Effect::Persist { number, entries, hard_state } => {
-                if let Some(first) = entries.first() {
-                    host.log.retain(|e| e.index < first.index);
-                    host.log.extend(entries);
-                }
-                if let Some(state) = hard_state {
-                    host.hard_state = state;
-                }
-                host.driver.step(Event::Persisted { number });
-            }
+            Effect::Persist { number, entries, hard_state } => host.persist(number, entries, hard_state),
             Effect::Send { to, body, .. } => {
                 if self.reaches(at, to) {
                     self.wire.push_back((at, to, body));
@@ -276,14 +308,7 @@ impl Cluster {
                 host.reads.insert(token, readable);
             }
             Effect::CompleteBeats(answers) => host.beats.extend(answers),
-            Effect::Bootstrap(identity) => {
-                let bootstrap = identity.bootstrap.clone().expect("a first configuration");
-                for change in Machine::bootstrap_rows(&bootstrap) {
-                    host.rows.0.insert((change.cf, change.key), change.value.expect("a first row"));
-                }
-                host.identity = identity;
-                host.apply = Some(ApplyDriver::load(&host.rows, 0).expect("rows load"));
-            }
+            Effect::Bootstrap(identity) => host.bootstrap(identity),
             Effect::Removed { reason } | Effect::Halt { reason } => host.halted = Some(reason),
             Effect::Flush => {
                 let applied_index = host.apply.as_ref().map_or(0, |a| a.machine().applied_index());
@@ -298,31 +323,10 @@ impl Cluster {
                 let entries = host.log.iter().filter(|e| (low..high).contains(&e.index)).cloned().collect();
                 host.driver.step(Event::EntriesFetched { fetch, entries });
             }
-            Effect::MakeSnapshot => {
-                host.checkpoint = Some(host.rows.clone());
-                let machine = host.apply.as_ref().expect("a machine").machine();
-                let (index, term) = (machine.applied_index(), machine.applied_term());
-                let configuration = machine.configuration();
-                host.driver.step(Event::SnapshotMade { index, term, configuration });
-            }
-            Effect::SendSnapshot { to, raft_message } => {
-                let rows = host.checkpoint.clone();
-                let lost = self.down.contains(&to) || self.cut.contains(&(at, to));
-                if lost {
-                    host.driver.step(Event::SnapshotSent { to, installed: false });
-                } else if let Some(receiver) = self.hosts.get_mut(&to) {
-                    receiver.received = rows;
-                    self.step(to, Event::SnapshotReceived { from: at, transfer: 1, state_dir: "state-2".into(), raft_message });
-                }
-            }
+            Effect::MakeSnapshot => host.make_snapshot(),
+            Effect::SendSnapshot { to, raft_message } => self.send_snapshot(at, to, raft_message),
             Effect::InstallSnapshot { number, base, hard_state } => {
-                host.rows = host.received.take().expect("a received snapshot");
-                assert!(hard_state.term >= host.hard_state.term, "an install forgets term {}", host.hard_state.term);
-                host.base = base;
-                host.hard_state = hard_state;
-                host.log.clear();
-                host.installs += 1;
-                host.driver.step(Event::Persisted { number });
+                host.install_snapshot(number, base, hard_state);
                 if self.applying_slowly.contains(&at) {
                     self.to_apply.push((at, None));
                 } else {
@@ -344,6 +348,19 @@ impl Cluster {
             Effect::AgentLoads(_) | Effect::AgentsLost { .. } | Effect::DropSnapshot { .. } | Effect::StopReady => {}
             Effect::Fence { reason } => host.fences.push(reason),
             Effect::Retire { reason } => host.retired = Some(reason),
+        }
+    }
+
+    /// Carries the sender's checkpoint over at once, or loses it.
+    fn send_snapshot(&mut self, at: u64, to: u64, raft_message: Bytes) {
+        let Some(host) = self.hosts.get_mut(&at) else { return };
+        let rows = host.checkpoint.clone();
+        let lost = self.down.contains(&to) || self.cut.contains(&(at, to));
+        if lost {
+            host.driver.step(Event::SnapshotSent { to, installed: false });
+        } else if let Some(receiver) = self.hosts.get_mut(&to) {
+            receiver.received = rows;
+            self.step(to, Event::SnapshotReceived { from: at, transfer: 1, state_dir: "state-2".into(), raft_message });
         }
     }
 

@@ -17,11 +17,10 @@ use store::{StateStore, meta_of};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::format::{BackupError, BackupFile, END, Manifest, header, hex};
-use crate::rate::TokenBucket;
-use crate::snapshot_out::file_names;
+use crate::snapshot::{TokenBucket, file_names};
 
 /// Backups of one node that may be under way: each holds a copy of the state on the disk.
-pub(crate) const BACKUPS_MAX: usize = 2;
+pub(super) const BACKUPS_MAX: usize = 2;
 /// Checksums are worked out at most so fast, so that a backup leaves the disk to others.
 const HASH_BYTES_PER_S: u64 = 256 << 20;
 const READ_BYTES: usize = 1 << 20;

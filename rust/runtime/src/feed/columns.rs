@@ -52,6 +52,8 @@ pub struct Columns {
     pub ready_us: Vec<u8>,
     pub run_us: Vec<u8>,
     pub size_hint: Vec<u8>,
+    /// What the submitter expects an attempt to take; 0 for unknown.
+    pub expected_us: Vec<u8>,
     pub success: Vec<u8>,
     pub limit: Vec<u8>,
     pub gang: Vec<u8>,
@@ -107,6 +109,57 @@ impl Columns {
         self.op.len()
     }
 
+    /// A column with NumPy's name of its type, one little-endian item a row: the only table of them. `_native.pyi` says what they
+    /// mean.
+    pub fn column(&self, name: &str) -> Option<(&'static str, &[u8])> {
+        Some(match name {
+            "op" => ("<u1", &self.op),
+            "task" => ("<u8", &self.task),
+            "epoch" => ("<u4", &self.epoch),
+            "klass" => ("<u4", &self.class),
+            "agent" => ("<u4", &self.agent),
+            "priority" => ("<i4", &self.priority),
+            "tenant" => ("<u4", &self.tenant),
+            "unit" => ("<u4", &self.unit),
+            "order" => ("<u8", &self.order),
+            "position" => ("<u4", &self.position),
+            "deadline_us" => ("<u8", &self.deadline_us),
+            "ready_us" => ("<u8", &self.ready_us),
+            "run_us" => ("<u8", &self.run_us),
+            "size_hint" => ("<u8", &self.size_hint),
+            "expected_us" => ("<u8", &self.expected_us),
+            "success" => ("<u1", &self.success),
+            "limit" => ("<u4", &self.limit),
+            "gang" => ("<u4", &self.gang),
+            "flags" => ("<u1", &self.flags),
+            "quality_bp" => ("<i2", &self.quality_bp),
+            "load_agent" => ("<u4", &self.load_agent),
+            "load_bp" => ("<u2", &self.load_bp),
+            "load_age_ms" => ("<u4", &self.load_age_ms),
+            "progress_task" => ("<u8", &self.progress_task),
+            "progress_bp" => ("<u2", &self.progress_bp),
+            "progress_flags" => ("<u1", &self.progress_flags),
+            "weights" => ("<u2", &self.weights),
+            "share_tenant" => ("<u4", &self.share_tenant),
+            "share_weight" => ("<u4", &self.share_weight),
+            "graphs_ended" => ("<u4", &self.graphs_ended),
+            _ => return None,
+        })
+    }
+
+    /// JSON objects about what the columns name by number.
+    pub fn objects(&self, name: &str) -> Option<&[String]> {
+        Some(match name {
+            "classes" => &self.classes,
+            "agents" => &self.agents,
+            "limits" => &self.limits,
+            "gangs" => &self.gangs,
+            "graphs" => &self.graphs,
+            "excluded" => &self.excluded,
+            _ => return None,
+        })
+    }
+
     /// Nothing to decide: loads and progress alone change no decision that was not due anyway.
     pub fn is_empty(&self) -> bool {
         self.op.is_empty() && self.agents.is_empty()
@@ -130,6 +183,7 @@ impl Columns {
         self.run_us.extend_from_slice(&row.run_us.to_le_bytes());
         let size_hint = if row.size_hint > 0 { row.size_hint } else { task.size_hint };
         self.size_hint.extend_from_slice(&size_hint.to_le_bytes());
+        self.expected_us.extend_from_slice(&task.expected_ms.saturating_mul(1_000).to_le_bytes());
         self.success.push(row.success.into());
         self.limit.extend_from_slice(&row.limit.to_le_bytes());
         self.gang.extend_from_slice(&row.gang.to_le_bytes());

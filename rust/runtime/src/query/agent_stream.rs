@@ -13,7 +13,7 @@ use codec::row::{AgentStatus, StateRead, Status, TaskRow, index};
 use super::assignments::{Held, about, assignment, drain_reason, ended_by, is_for, write_command};
 use super::json::Object;
 use super::{Result, agent_row, budget::overdrawn, indexed, limits, negotiation, task_row};
-use crate::agent_news::AgentNews;
+use crate::host::AgentNews;
 
 /// Attempts remembered beyond those that the agent holds.
 const ENDED_KEPT_MAX: usize = 256;

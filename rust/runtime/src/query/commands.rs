@@ -16,177 +16,229 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
     match body {
         Body::OpenSession(c) => object.text("node_id", &c.node_id),
         Body::Submit(c) => submit(&mut object, c),
-        Body::Cancel(c) => {
-            object.id("task_id", &c.task_id);
-            object.text("mode", if c.kill { "kill" } else { "cooperative" });
-            object.number("grace_ms", c.grace_ms);
-        }
+        Body::Cancel(c) => cancel(&mut object, c),
         Body::Reschedule(c) => reschedule(&mut object, c),
         Body::Retry(c) => object.id("task_id", &c.task_id),
         Body::RegisterAgent(c) => register(&mut object, c),
         Body::LeaveAgent(c) => object.text("agent_id", &c.agent_id),
         Body::ResetAgent(c) => object.text("agent_id", &c.agent_id),
-        Body::DrainAgent(c) => {
-            object.text("agent_id", &c.agent_id);
-            object.boolean("drain", c.drain);
-        }
+        Body::DrainAgent(c) => drain_agent(&mut object, c),
         Body::Start(c) => attempt(&mut object, &c.task_id, c.epoch, &c.agent_id),
         Body::Progress(c) => progress(&mut object, c),
         Body::Complete(c) => complete(&mut object, c),
         Body::Fail(c) => fail(&mut object, c),
-        Body::PutKey(c) => {
-            key(&mut object, &c.tenant, &c.key, c.condition.as_ref());
-            object.raw("value", &c.value);
-            object.text_or_null("lease", &c.lease);
-        }
+        Body::PutKey(c) => put_key(&mut object, c),
         Body::DeleteKey(c) => key(&mut object, &c.tenant, &c.key, c.condition.as_ref()),
-        Body::DrainNode(c) => {
-            object.text("node_id", &c.node_id);
-            object.boolean("drain", c.drain);
-            object.number("deadline_ms", c.deadline_ms);
-        }
-        Body::Expand(c) => {
-            attempt(&mut object, &c.task_id, c.epoch, &c.agent_id);
-            object.text_or_null("idempotency_key", &c.idempotency_key);
-            json::array(object.value("tasks"), &c.tasks, task);
-        }
-        Body::Plan(c) => {
-            if let Some(c) = &c.complete {
-                complete(&mut object, c);
-            }
-            json::array(object.value("tasks"), &c.tasks, task);
-        }
+        Body::DrainNode(c) => drain_node(&mut object, c),
+        Body::Expand(c) => expand(&mut object, c),
+        Body::Plan(c) => plan(&mut object, c),
         Body::Assign(c) => assign(&mut object, c),
         Body::Expire(c) => expire(&mut object, c),
         Body::Revoke(c) => revoke(&mut object, c),
-        Body::Forecast(c) => {
-            json::array(object.value("tasks"), &c.tasks, |out, task| {
-                let mut object = Object::new(out);
-                object.id("task_id", &task.task_id);
-                object.number("epoch", task.epoch.into());
-                object.number("ends_in_ms", task.ends_in_ms);
-                object.number("graph_ends_in_ms", task.graph_ends_in_ms);
-                object.end();
-            });
-        }
-        Body::Audit(c) => {
-            object.text("tenant", &c.tenant);
-            object.text("by", &c.by);
-            object.text("action", &c.action);
-            object.text("subject", &c.subject);
-            object.text("detail", &c.detail);
-        }
+        Body::Forecast(c) => forecast(&mut object, c),
+        Body::Audit(c) => audit(&mut object, c),
         Body::Retention(c) => retention(&mut object, c),
-        Body::HashCheck(c) => {
-            object.number("index", c.index);
-            object.text("hash", &hex(&c.hash));
-            if c.verify != 0 {
-                object.text("verify", &format!("{:016x}", c.verify));
-            }
-        }
+        Body::HashCheck(c) => hash_check(&mut object, c),
         Body::ClockAdvance(_) => {}
-        Body::AddMember(c) => {
-            member(&mut object, &c.node_id, &c.address);
-            object.text("role", c.role().name());
-        }
+        Body::AddMember(c) => add_member(&mut object, c),
         Body::RemoveMember(c) => object.text("node_id", &c.node_id),
         Body::ReplaceMember(c) => member(&mut object, &c.node_id, &c.address),
-        Body::AdmitMember(c) => {
-            object.text("node_id", &c.node_id);
-            object.text("raft_id", &format!("{:016x}", c.raft_id));
-        }
-        Body::SettleMember(c) => {
-            object.text("node_id", &c.node_id);
-            object.text("raft_id", &format!("{:016x}", c.raft_id));
-            object.text("state", c.state().name());
-            object.text("role", c.role().name());
-        }
-        Body::FenceMember(c) => {
-            object.text("node_id", &c.node_id);
-            object.text("reason", &c.reason);
-        }
-        Body::SwapVoter(c) => {
-            object.text("learner", &c.learner);
-            object.text("voter", &c.voter);
-        }
-        Body::PutDocument(c) => {
-            document(&mut object, c.kind(), &c.tenant, &c.name, c.condition.as_ref());
-            if c.kind() != DocumentKind::Token {
-                object.raw("value", &c.value);
-            }
-            object.time("next_at", c.next_wall_us);
-        }
+        Body::AdmitMember(c) => admit_member(&mut object, c),
+        Body::SettleMember(c) => settle_member(&mut object, c),
+        Body::FenceMember(c) => fence_member(&mut object, c),
+        Body::SwapVoter(c) => swap_voter(&mut object, c),
+        Body::PutDocument(c) => put_document(&mut object, c),
         Body::DeleteDocument(c) => document(&mut object, c.kind(), &c.tenant, &c.name, c.condition.as_ref()),
-        Body::FireSchedule(c) => {
-            object.text("schedule", &c.name);
-            object.time("due_at", c.due_wall_us);
-            object.time("next_at", c.next_wall_us);
-            if let Some(c) = &c.submit {
-                submit(&mut object, c);
-            }
-        }
-        Body::GrantLease(c) => {
-            named(&mut object, &c.tenant, &c.id);
-            object.number("ttl_ms", c.ttl_ms);
-        }
+        Body::FireSchedule(c) => fire_schedule(&mut object, c),
+        Body::GrantLease(c) => grant_lease(&mut object, c),
         Body::RenewLease(c) => named(&mut object, &c.tenant, &c.id),
         Body::RevokeLease(c) => named(&mut object, &c.tenant, &c.id),
         Body::AcquireLock(c) => acquire_lock(&mut object, c),
         Body::RenewLock(c) => held_lock(&mut object, &c.tenant, &c.name, c.token),
         Body::ReleaseLock(c) => held_lock(&mut object, &c.tenant, &c.name, c.token),
-        Body::LeaveLock(c) => {
-            object.text("tenant", &c.tenant);
-            object.text("name", &c.name);
-            object.number("asked", c.asked);
-        }
-        Body::PutBudget(c) => {
-            named(&mut object, &c.tenant, &c.id);
-            amounts(object.value("limits"), &c.limits);
-            object.text_or_null("parent", &c.parent);
-        }
+        Body::LeaveLock(c) => leave_lock(&mut object, c),
+        Body::PutBudget(c) => put_budget(&mut object, c),
         Body::DeleteBudget(c) => named(&mut object, &c.tenant, &c.id),
-        Body::PutQuota(c) => {
-            named(&mut object, &c.tenant, &c.id);
-            object.number("requests_per_minute", c.requests_per_minute);
-            object.number("tokens_per_minute", c.tokens_per_minute);
-            object.number("concurrency", c.concurrency);
-        }
+        Body::PutQuota(c) => put_quota(&mut object, c),
         Body::DeleteQuota(c) => named(&mut object, &c.tenant, &c.id),
-        Body::Spend(c) => {
-            attempt(&mut object, &c.task_id, c.epoch, &c.agent_id);
-            amounts(object.value("cost"), &c.cost);
-        }
-        Body::ResolveConflict(c) => {
-            named(&mut object, &c.tenant, &format!("{}-{}", c.revision, c.position));
-            object.id("winner", &c.winner);
-        }
-        Body::Suspend(c) => {
-            attempt(&mut object, &c.task_id, c.epoch, &c.agent_id);
-            object.text("name", &c.name);
-            object.text_or_null("prompt", &c.prompt);
-            object.text_or_null("signal", &c.signal);
-            object.raw_or_null("schema", Some(&c.schema).filter(|schema| !schema.is_empty()).map(Vec::as_slice));
-            object.time("deadline", c.deadline_wall_us);
-        }
-        Body::GiveInput(c) => {
-            object.id("task_id", &c.task_id);
-            object.number("epoch", c.epoch.into());
-            object.raw("value", &c.value);
-        }
-        Body::SendSignal(c) => {
-            object.text("tenant", &c.tenant);
-            object.text("name", &c.name);
-            object.raw("value", &c.value);
-        }
+        Body::Spend(c) => spend(&mut object, c),
+        Body::ResolveConflict(c) => resolve_conflict(&mut object, c),
+        Body::Suspend(c) => suspend(&mut object, c),
+        Body::GiveInput(c) => give_input(&mut object, c),
+        Body::SendSignal(c) => send_signal(&mut object, c),
         Body::PlaceBids(c) => bids(&mut object, c),
-        Body::OfferDeadline(c) => {
-            object.id("task_id", &c.task_id);
-            object.time("deadline", c.deadline_wall_us);
-        }
+        Body::OfferDeadline(c) => offer_deadline(&mut object, c),
         Body::Txn(c) => super::txn::write(&mut object, c),
         Body::RaiseVersion(c) => object.number("machine_version", c.machine_version.into()),
     }
     object.end();
+}
+
+fn cancel(object: &mut Object<'_>, c: &command::Cancel) {
+    object.id("task_id", &c.task_id);
+    object.text("mode", if c.kill { "kill" } else { "cooperative" });
+    object.number("grace_ms", c.grace_ms);
+}
+
+fn drain_agent(object: &mut Object<'_>, c: &command::DrainAgent) {
+    object.text("agent_id", &c.agent_id);
+    object.boolean("drain", c.drain);
+}
+
+fn put_key(object: &mut Object<'_>, c: &command::PutKey) {
+    key(object, &c.tenant, &c.key, c.condition.as_ref());
+    object.raw("value", &c.value);
+    object.text_or_null("lease", &c.lease);
+}
+
+fn drain_node(object: &mut Object<'_>, c: &command::DrainNode) {
+    object.text("node_id", &c.node_id);
+    object.boolean("drain", c.drain);
+    object.number("deadline_ms", c.deadline_ms);
+}
+
+fn expand(object: &mut Object<'_>, c: &command::Expand) {
+    attempt(object, &c.task_id, c.epoch, &c.agent_id);
+    object.text_or_null("idempotency_key", &c.idempotency_key);
+    json::array(object.value("tasks"), &c.tasks, task);
+}
+
+fn plan(object: &mut Object<'_>, c: &command::Plan) {
+    if let Some(c) = &c.complete {
+        complete(object, c);
+    }
+    json::array(object.value("tasks"), &c.tasks, task);
+}
+
+fn forecast(object: &mut Object<'_>, c: &command::Forecast) {
+    json::array(object.value("tasks"), &c.tasks, |out, task| {
+        let mut object = Object::new(out);
+        object.id("task_id", &task.task_id);
+        object.number("epoch", task.epoch.into());
+        object.number("ends_in_ms", task.ends_in_ms);
+        object.number("graph_ends_in_ms", task.graph_ends_in_ms);
+        object.end();
+    });
+}
+
+fn audit(object: &mut Object<'_>, c: &command::Audit) {
+    object.text("tenant", &c.tenant);
+    object.text("by", &c.by);
+    object.text("action", &c.action);
+    object.text("subject", &c.subject);
+    object.text("detail", &c.detail);
+}
+
+fn hash_check(object: &mut Object<'_>, c: &command::HashCheck) {
+    object.number("index", c.index);
+    object.text("hash", &hex(&c.hash));
+    if c.verify != 0 {
+        object.text("verify", &format!("{:016x}", c.verify));
+    }
+}
+
+fn add_member(object: &mut Object<'_>, c: &command::AddMember) {
+    member(object, &c.node_id, &c.address);
+    object.text("role", c.role().name());
+}
+
+fn admit_member(object: &mut Object<'_>, c: &command::AdmitMember) {
+    object.text("node_id", &c.node_id);
+    object.text("raft_id", &format!("{:016x}", c.raft_id));
+}
+
+fn settle_member(object: &mut Object<'_>, c: &command::SettleMember) {
+    object.text("node_id", &c.node_id);
+    object.text("raft_id", &format!("{:016x}", c.raft_id));
+    object.text("state", c.state().name());
+    object.text("role", c.role().name());
+}
+
+fn fence_member(object: &mut Object<'_>, c: &command::FenceMember) {
+    object.text("node_id", &c.node_id);
+    object.text("reason", &c.reason);
+}
+
+fn swap_voter(object: &mut Object<'_>, c: &command::SwapVoter) {
+    object.text("learner", &c.learner);
+    object.text("voter", &c.voter);
+}
+
+fn put_document(object: &mut Object<'_>, c: &command::PutDocument) {
+    document(object, c.kind(), &c.tenant, &c.name, c.condition.as_ref());
+    if c.kind() != DocumentKind::Token {
+        object.raw("value", &c.value);
+    }
+    object.time("next_at", c.next_wall_us);
+}
+
+fn fire_schedule(object: &mut Object<'_>, c: &command::FireSchedule) {
+    object.text("schedule", &c.name);
+    object.time("due_at", c.due_wall_us);
+    object.time("next_at", c.next_wall_us);
+    if let Some(c) = &c.submit {
+        submit(object, c);
+    }
+}
+
+fn grant_lease(object: &mut Object<'_>, c: &command::GrantLease) {
+    named(object, &c.tenant, &c.id);
+    object.number("ttl_ms", c.ttl_ms);
+}
+
+fn leave_lock(object: &mut Object<'_>, c: &command::LeaveLock) {
+    object.text("tenant", &c.tenant);
+    object.text("name", &c.name);
+    object.number("asked", c.asked);
+}
+
+fn put_budget(object: &mut Object<'_>, c: &command::PutBudget) {
+    named(object, &c.tenant, &c.id);
+    amounts(object.value("limits"), &c.limits);
+    object.text_or_null("parent", &c.parent);
+}
+
+fn put_quota(object: &mut Object<'_>, c: &command::PutQuota) {
+    named(object, &c.tenant, &c.id);
+    object.number("requests_per_minute", c.requests_per_minute);
+    object.number("tokens_per_minute", c.tokens_per_minute);
+    object.number("concurrency", c.concurrency);
+}
+
+fn spend(object: &mut Object<'_>, c: &command::Spend) {
+    attempt(object, &c.task_id, c.epoch, &c.agent_id);
+    amounts(object.value("cost"), &c.cost);
+}
+
+fn resolve_conflict(object: &mut Object<'_>, c: &command::ResolveConflict) {
+    named(object, &c.tenant, &format!("{}-{}", c.revision, c.position));
+    object.id("winner", &c.winner);
+}
+
+fn suspend(object: &mut Object<'_>, c: &command::Suspend) {
+    attempt(object, &c.task_id, c.epoch, &c.agent_id);
+    object.text("name", &c.name);
+    object.text_or_null("prompt", &c.prompt);
+    object.text_or_null("signal", &c.signal);
+    object.raw_or_null("schema", Some(&c.schema).filter(|schema| !schema.is_empty()).map(Vec::as_slice));
+    object.time("deadline", c.deadline_wall_us);
+}
+
+fn give_input(object: &mut Object<'_>, c: &command::GiveInput) {
+    object.id("task_id", &c.task_id);
+    object.number("epoch", c.epoch.into());
+    object.raw("value", &c.value);
+}
+
+fn send_signal(object: &mut Object<'_>, c: &command::SendSignal) {
+    object.text("tenant", &c.tenant);
+    object.text("name", &c.name);
+    object.raw("value", &c.value);
+}
+
+fn offer_deadline(object: &mut Object<'_>, c: &command::OfferDeadline) {
+    object.id("task_id", &c.task_id);
+    object.time("deadline", c.deadline_wall_us);
 }
 
 fn acquire_lock(object: &mut Object<'_>, c: &command::AcquireLock) {

@@ -9,7 +9,7 @@ use node::{MemberView, NodeView};
 use super::json::{self, Object};
 use super::task::levels;
 use super::{Result, meta};
-use crate::transfers::{Direction, TransferView, Transfers};
+use crate::snapshot::{Direction, TransferView, Transfers};
 
 /// The view as one JSON object: the fields of `/cluster/status`, with `nodes` as in `/cluster/nodes`, and
 /// this node's own counts. Whatever is unknown is null. `version` is this release's.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use codec::Outcome;
 use codec::command::{Body, PutKey};
 use node::{ProposalEnd, Token};
-use runtime::ring::Notice;
+use runtime::Notice;
 use runtime::{Config, Handle, Service};
 use store::StateStore;
 
@@ -31,15 +31,15 @@ impl Node {
         Self { service, handle, kept: BTreeMap::new(), leader: None }
     }
 
-    /// Blocks until the ring has something, and sorts it.
+    /// Blocks until the completion queue has something, and sorts it.
     pub fn wait_ring(&mut self, until: Instant) -> bool {
         let left = until.saturating_duration_since(Instant::now());
-        let mut poll = libc::pollfd { fd: self.handle.ring().notify_fd(), events: libc::POLLIN, revents: 0 };
+        let mut poll = libc::pollfd { fd: self.handle.completions().notify_fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: one valid `pollfd`.
         if unsafe { libc::poll(&mut poll, 1, left.as_millis() as i32) } != 1 {
             return false;
         }
-        for notice in self.handle.ring().drain(1_000) {
+        for notice in self.handle.completions().drain(1_000) {
             match notice {
                 Notice::Leader { node_id, is_self, .. } => self.leader = node_id.map(|n| (n, is_self)),
                 Notice::Stopped { detail } => panic!("{} stopped: {detail}", self.handle.node_id()),

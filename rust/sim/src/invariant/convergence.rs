@@ -14,7 +14,7 @@ fn sound(hosts: &[Host]) -> impl Iterator<Item = &Host> {
 
 /// All nodes run and follow one leader, which has committed in its term.
 pub fn one_leader(hosts: &[Host]) -> bool {
-    let leaders = hosts.iter().filter_map(|h| h.process.as_ref()).filter(|p| p.driver.is_leader());
+    let leaders = hosts.iter().filter_map(|h| h.process.as_ref()).filter(|p| p.raft.driver().is_leader());
     let Some(newest) = leaders.filter_map(|p| p.consensus()).max_by_key(|c| c.term()) else { return false };
     let configuration = newest.configuration().clone();
     let hosts: Vec<&Host> = sound(hosts).filter(|h| h.up() && has_member(&configuration, h.raft_id)).collect();
@@ -23,7 +23,7 @@ pub fn one_leader(hosts: &[Host]) -> bool {
     let established = hosts
         .iter()
         .filter_map(|h| h.process.as_ref())
-        .any(|p| p.driver.is_leader() && p.consensus().is_some_and(|c| c.raft_id() == first.0 && c.committed_in_term()));
+        .any(|p| p.raft.driver().is_leader() && p.consensus().is_some_and(|c| c.raft_id() == first.0 && c.committed_in_term()));
     first.0 != 0 && established && leaders.all(|l| l == Some(first))
 }
 
@@ -32,18 +32,18 @@ pub fn equal(hosts: &[Host], replay: &Replay) -> bool {
     let last = replay.last();
     sound(hosts).filter(|h| h.part == Part::Member).all(|host| {
         let Some(process) = &host.process else { return false };
-        let Some(apply) = &process.apply else { return false };
+        let Some(machine) = process.apply.machine() else { return false };
         let consensus = process.consensus();
-        apply.machine().applied_index() == last
+        machine.applied_index() == last
             && (host.observer || consensus.is_some_and(|c| c.last_index() == last))
-            && Some(apply.machine().hash()) == replay.entry(last).map(|e| e.state)
+            && Some(machine.hash()) == replay.entry(last).map(|e| e.state)
     })
 }
 
 pub fn describe(hosts: &[Host]) -> String {
     let one = |host: &Host| {
         let Some(process) = &host.process else { return format!("{}: down", host.node_id) };
-        let applied = process.apply.as_ref().map_or(0, |a| a.machine().applied_index());
+        let applied = process.apply.machine().map_or(0, |machine| machine.applied_index());
         let Some(c) = process.consensus() else { return format!("{}: observer applied {applied}", host.node_id) };
         format!(
             "{}: {} term {} leader {} last {} commit {} applied {applied}",

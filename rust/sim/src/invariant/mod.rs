@@ -156,6 +156,10 @@ impl Invariants {
                 self.change.append(at, entries);
                 self.matching.append(hosts, at, entries)
             }
+            Effect::Bootstrap(identity) => {
+                identity.bootstrap.iter().for_each(|bootstrap| self.bootstrapped(bootstrap));
+                Ok(())
+            }
             Effect::InstallSnapshot { base, .. } => self.configuration.installs(hosts, at, base.index),
             Effect::Send { body, .. } => durable_acks::sent(hosts, at, body),
             _ => Ok(()),

@@ -38,7 +38,7 @@ pub fn rows_equal(hosts: &[Host], replay: &Replay) -> Check {
                 return broken(NAME, text);
             }
         }
-        let Some(machine) = host.process.as_ref().and_then(|p| p.apply.as_ref()).map(|a| a.machine()) else { continue };
+        let Some(machine) = host.process.as_ref().and_then(|p| p.apply.machine()) else { continue };
         if let Some(part) = machine.difference(replay.machine()) {
             return broken(NAME, format!("{}: the {part} in memory differ from the replay's", host.node_id));
         }

@@ -29,7 +29,7 @@ pub struct MemoryLog {
     /// What a crash brings back instead of a hard state that is not synced: only in a mutant.
     synced_hard_state: Option<HardState>,
     behind: bool,
-    poisoned: Option<String>,
+    poisoned: Option<StoreError>,
     fail_next_write: bool,
 }
 
@@ -101,7 +101,7 @@ impl MemoryLog {
     fn usable(&self) -> Result<(), StoreError> {
         match &self.poisoned {
             None => Ok(()),
-            Some(cause) => Err(StoreError::Poisoned(cause.clone())),
+            Some(failure) => Err(failure.poisons()),
         }
     }
 
@@ -111,7 +111,7 @@ impl MemoryLog {
             return Ok(());
         }
         let failure = StoreError::failed("cannot write the log", "injected failure");
-        self.poisoned = Some(failure.to_string());
+        self.poisoned = Some(failure.clone());
         Err(failure)
     }
 }

@@ -38,7 +38,7 @@ struct Now {
     /// What stood in place of each write since the last flush, oldest first: what a crash brings back.
     undo: Vec<(Cf, Key, Option<Vec<u8>>)>,
     flushed_index: u64,
-    poisoned: Option<String>,
+    poisoned: Option<StoreError>,
     fail_next_write: bool,
 }
 
@@ -133,12 +133,12 @@ fn scan(family: &Family, prefix: &[u8], start: &[u8], visit: &mut dyn FnMut(&[u8
 
 impl Now {
     fn touch_disk(&mut self) -> Result<(), StoreError> {
-        if let Some(cause) = &self.poisoned {
-            return Err(StoreError::Poisoned(cause.clone()));
+        if let Some(failure) = &self.poisoned {
+            return Err(failure.poisons());
         }
         if self.fail_next_write {
             let failure = StoreError::failed("cannot write the state", "injected failure");
-            self.poisoned = Some(failure.to_string());
+            self.poisoned = Some(failure.clone());
             return Err(failure);
         }
         Ok(())

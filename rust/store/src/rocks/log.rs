@@ -29,7 +29,7 @@ pub struct RocksLog {
     witness: WitnessFile,
     /// When the oldest append that the witness does not know was synced.
     behind_since: Option<Instant>,
-    poisoned: Option<String>,
+    poisoned: Option<StoreError>,
 }
 
 /// What was found in the log database, verified from the base to the end.
@@ -139,7 +139,7 @@ impl LogFiles {
         let mut options = WriteOptions::default();
         options.set_sync(sync);
         let path = self.db.path().display();
-        let failed = |e| StoreError::failed(format!("cannot write the log {path}"), e);
+        let failed = |e| record::unwritten(format!("cannot write the log {path}"), &e);
         failpoint::point!("store::log::write_before", |reason: String| Err(StoreError::failed("cannot write the log", reason)));
         if failpoint::ENABLED {
             // With a place between the write and its sync.
@@ -239,14 +239,14 @@ impl RocksLog {
     fn usable(&self) -> Result<(), StoreError> {
         match &self.poisoned {
             None => Ok(()),
-            Some(cause) => Err(StoreError::Poisoned(cause.clone())),
+            Some(failure) => Err(failure.poisons()),
         }
     }
 
     /// Passes a result on and poisons the store if it is a failure.
     fn kept<T>(&mut self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         if let Err(error) = &result {
-            self.poisoned = Some(error.to_string());
+            self.poisoned = Some(error.clone());
         }
         result
     }

@@ -20,6 +20,7 @@ mod checks;
 mod directory;
 mod files;
 mod incoming;
+mod inspect;
 mod keys;
 mod log;
 mod observer;
@@ -33,6 +34,7 @@ mod threads;
 mod witness;
 
 pub use directory::{DataDirectory, OpenReport, Opened};
+pub use inspect::{Inspection, inspect};
 pub use keys::SEED_DIR;
 pub use log::RocksLog;
 pub use observer::{ObserverRecord, OpenedObserver};

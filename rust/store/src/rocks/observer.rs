@@ -27,7 +27,7 @@ pub struct ObserverRecord {
     identity: Option<Identity>,
     base: LogBase,
     /// An earlier write failed: what the disk holds is unknown.
-    poisoned: Option<String>,
+    poisoned: Option<StoreError>,
 }
 
 impl DataDirectory {
@@ -104,14 +104,14 @@ impl ObserverRecord {
     }
 
     fn write(&mut self) -> Result<(), StoreError> {
-        if let Some(cause) = &self.poisoned {
-            return Err(StoreError::Poisoned(cause.clone()));
+        if let Some(failure) = &self.poisoned {
+            return Err(failure.poisons());
         }
         let mut bytes = to_frame(FrameKind::LogBase, &self.base);
         if let Some(identity) = &self.identity {
             Frame::encode_message(FrameKind::Identity, identity, &mut bytes);
         }
-        files::write_durably(&self.directory, &self.path, &bytes).inspect_err(|error| self.poisoned = Some(error.to_string()))
+        files::write_durably(&self.directory, &self.path, &bytes).inspect_err(|error| self.poisoned = Some(error.clone()))
     }
 
     fn no_log<T>(&self) -> Result<T, StoreError> {

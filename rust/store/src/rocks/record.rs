@@ -27,7 +27,7 @@ pub(super) fn undecodable(path: &Path, what: String, error: DecodeError) -> Stor
 pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => true,
-        // A file that the database names is not there.
+        // A file that the database names is not there. RocksDB's bindings hand on this subcode as text alone.
         rocksdb::ErrorKind::IOError => error.as_ref().contains("No such file or directory"),
         _ => false,
     }
@@ -42,6 +42,14 @@ pub(super) fn unreadable(path: &Path, error: rocksdb::Error) -> StoreError {
         rocksdb::ErrorKind::InvalidArgument if text.contains("not opened") => StoreError::Unusable(text),
         rocksdb::ErrorKind::InvalidArgument => StoreError::damaged(path, text),
         _ => StoreError::failed(format!("cannot read {}", path.display()), error),
+    }
+}
+
+/// What a failed write of the database means.
+pub(super) fn unwritten(what: String, error: &rocksdb::Error) -> StoreError {
+    match error.kind() {
+        rocksdb::ErrorKind::Corruption => StoreError::Corrupt { what, cause: error.to_string() },
+        _ => StoreError::failed(what, error),
     }
 }
 

@@ -52,7 +52,7 @@ pub struct BlockReads {
 
 struct Status {
     flushed_index: u64,
-    poisoned: Option<String>,
+    poisoned: Option<StoreError>,
 }
 
 impl RocksState {
@@ -89,12 +89,22 @@ impl RocksState {
     /// # Errors
     /// `Damaged` if it cannot be read, `Failed` if the disk fails.
     pub fn open_read_only(path: &Path, options: &RocksOptions) -> Result<Self, StoreError> {
+        Self::read_only(path, options, options.state_database(false))
+    }
+
+    /// The same, with RocksDB's notes about it in another directory.
+    pub(super) fn open_read_only_noting(path: &Path, options: &RocksOptions, notes: &Path) -> Result<Self, StoreError> {
+        let mut database = options.state_database(false);
+        database.set_db_log_dir(notes);
+        Self::read_only(path, options, database)
+    }
+
+    fn read_only(path: &Path, options: &RocksOptions, database: Options) -> Result<Self, StoreError> {
         if !path.join("CURRENT").exists() {
             return Err(StoreError::damaged(path, "the state database is not there"));
         }
         let (cache, pace) = (options.cache(), Arc::new(Pace::default()));
         let families = options.state_families(&cache, &pace);
-        let database = options.state_database(false);
         let db = DB::open_cf_descriptors_read_only(&database, path, families, false).map_err(|e| record::unreadable(path, e))?;
         let status = Mutex::new(Status { flushed_index: 0, poisoned: None });
         Ok(Self { db, path: path.to_owned(), options: database, status, flushing: Mutex::new(()), of_agents: None, pace })
@@ -149,14 +159,14 @@ impl RocksState {
     fn usable(&self) -> Result<(), StoreError> {
         match &self.status.lock().poisoned {
             None => Ok(()),
-            Some(cause) => Err(StoreError::Poisoned(cause.clone())),
+            Some(failure) => Err(failure.poisons()),
         }
     }
 
     fn kept<T>(&self, what: &str, result: Result<T, rocksdb::Error>) -> Result<T, StoreError> {
         result.map_err(|error| {
-            let failure = StoreError::failed(format!("cannot {what} the state {}", self.path.display()), error);
-            self.status.lock().poisoned.get_or_insert_with(|| failure.to_string());
+            let failure = record::unwritten(format!("cannot {what} the state {}", self.path.display()), &error);
+            self.status.lock().poisoned.get_or_insert_with(|| failure.clone());
             failure
         })
     }
@@ -307,7 +317,7 @@ impl StateRead for View<'_> {
 
 /// What a failed read means for the rows.
 fn unread(error: rocksdb::Error) -> ReadError {
-    if record::is_damage(&error) { ReadError(error.to_string()) } else { ReadError::unanswered(error) }
+    if record::is_damage(&error) { ReadError::Damaged(error.to_string()) } else { ReadError::Unanswered(error.to_string()) }
 }
 
 fn bounded(prefix: &[u8]) -> ReadOptions {

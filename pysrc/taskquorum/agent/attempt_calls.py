@@ -1,0 +1,91 @@
+"""Requests of a task's function to the cluster while it runs, from any thread; they run on the agent's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Coroutine
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
+from taskquorum.client.locks import Hold, Lock
+from taskquorum.client.task import Submitted
+from taskquorum.client.transport import Link
+from taskquorum.common.ids import uuid7
+from taskquorum.common.lease import Key
+from taskquorum.common.urls import state_path
+from taskquorum.errors import NotFoundError, ProblemError, StaleEpochError
+
+T = TypeVar("T")
+
+
+class _AttemptHold(Hold):
+    async def acquire(self) -> None:
+        try:
+            await super().acquire()
+        except StaleEpochError as error:
+            raise LeaseLost(str(error)) from error
+
+
+class Calls:
+    """Made in the agent's loop. Each call raises LeaseLost when the attempt is no longer the agent's."""
+
+    def __init__(self, link: Link, agent_id: str) -> None:
+        self._link = link
+        self._agent_id = agent_id
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
+
+    def expand(self, key: Key, body: dict[str, Any]) -> Future[Submitted]:
+        """Adds children to the attempt's task."""
+        return asyncio.run_coroutine_threadsafe(self._expand(key, body), self._loop)
+
+    def read(self, tenant: str, key: str) -> Future[tuple[Any, int]]:
+        """A key's value and revision, None and 0 where there is none."""
+        return asyncio.run_coroutine_threadsafe(self._read(tenant, key), self._loop)
+
+    def spend(self, key: Key, cost: dict[str, int]) -> Future[None]:
+        """Reserves more for the attempt. Raises BudgetExhausted."""
+        return asyncio.run_coroutine_threadsafe(self._spend(key, cost), self._loop)
+
+    def lock(self, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
+        """A lock that the attempt will hold."""
+        return Lock(_AttemptHold(self._link, name, body, tenant=tenant, ttl_s=None, timeout_s=timeout_s), self._run)
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        """From a plain function's thread. The agent's own loop would wait for itself."""
+        if threading.get_ident() == self._thread:
+            work.close()
+            raise RuntimeError("use `async with` in an async function")
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+
+    async def _expand(self, key: Key, body: dict[str, Any]) -> Submitted:
+        """Under an idempotency key, so that a server that dies before it answers costs no second set of children."""
+        body = {**body, "agent_id": self._agent_id}
+        headers = {"Idempotency-Key": uuid7()}
+        try:
+            answer = await self._link.call("POST", f"/tasks/{key[0]}/expand", json=body, headers=headers, safe=True)
+        except StaleEpochError as error:
+            raise LeaseLost(str(error)) from error
+        return Submitted.from_wire(answer.body, answer.revision)
+
+    async def _read(self, tenant: str, key: str) -> tuple[Any, int]:
+        try:
+            found = (await self._link.call("GET", state_path(key), params={"tenant": tenant})).body
+        except NotFoundError:
+            return None, 0
+        return found["value"], int(found["revision"])
+
+    async def _spend(self, key: Key, cost: dict[str, int]) -> None:
+        """Under an idempotency key: a repeated request reserves once."""
+        body = {"agent_id": self._agent_id, "epoch": key[1], "cost": cost}
+        headers = {"Idempotency-Key": uuid7()}
+        try:
+            await self._link.call("POST", f"/tasks/{key[0]}/spend", json=body, headers=headers, safe=True)
+        except StaleEpochError as error:
+            raise LeaseLost(str(error)) from error
+        except ProblemError as error:
+            if error.code != "budget_exhausted":
+                raise
+            raise BudgetExhausted(str(error)) from error

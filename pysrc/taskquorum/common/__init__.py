@@ -1,0 +1,1 @@
+"""What clients, agents and servers share."""

@@ -1,0 +1,1 @@
+"""Alerts: their rules, the monitor that evaluates them, and the webhook that is notified."""

@@ -1,0 +1,1 @@
+"""Agents: registration, assignments, reports, heartbeats."""

@@ -1,0 +1,157 @@
+"""Agents: drain, single attempts, and what was learned of them. Registration is in `registration.py`, heartbeats in
+`heartbeats.py`, assignments and reports in `stream.py` and `report.py`; for older SDKs in `polls.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from taskquorum.common.protocol import TENANT_LABEL
+from taskquorum.errors import NotFoundError, StaleAgentError
+from taskquorum_server.auth import tenancy
+from taskquorum_server.features.agents.polls import complete_command, fail_command, progress_command
+from taskquorum_server.features.agents.schema import (
+    CompleteBody,
+    FailBody,
+    ProgressBody,
+    StartBody,
+)
+from taskquorum_server.features.tasks import planning
+from taskquorum_server.features.tasks.handlers import change, show_state
+from taskquorum_server.features.tasks.planning import Result
+from taskquorum_server.http import leader_proxy, lists, problems
+from taskquorum_server.http.call import Call
+from taskquorum_server.http.field_types import EmptyBody
+from taskquorum_server.node import commands as cmd
+from taskquorum_server.node.node import Outcome
+
+_start: Final = msgspec.json.Decoder(StartBody)
+_progress: Final = msgspec.json.Decoder(ProgressBody)
+_complete: Final = msgspec.json.Decoder(CompleteBody)
+_fail: Final = msgspec.json.Decoder(FailBody)
+_empty: Final = msgspec.json.Decoder(EmptyBody)
+
+
+def unknown_agent() -> NotFoundError:
+    return NotFoundError("there is no such agent: register", code="unknown_agent", field="id")
+
+
+def stale_agent(holder_epoch: int | None = None) -> StaleAgentError:
+    holder = None if holder_epoch is None else {"agent_epoch": holder_epoch}
+    return StaleAgentError("the agent has a newer registration", field="/agent_epoch", holder=holder)
+
+
+def start(call: Call) -> None:
+    task_id, body = call.task_id(), call.decode(_start)
+    change(call, task_id, cmd.Start(task_id, body.epoch, body.agent_id))
+
+
+def progress(call: Call) -> None:
+    task_id, body = call.task_id(), call.decode(_progress)
+    change(call, task_id, progress_command(body.agent_id, task_id, body, ""))
+
+
+def complete(call: Call) -> None:
+    task_id, body = call.task_id(), call.decode(_complete)
+    completion = complete_command(body.agent_id, task_id, body, "/result")
+
+    def on_applied(outcomes: Sequence[Outcome]) -> None:
+        planning.complete_plans(call, outcomes, lambda _: (completion, "/result"), on_complete, call.fail)
+
+    def on_complete(results: Sequence[Result]) -> None:
+        [outcome] = results
+        if not isinstance(outcome, Outcome):
+            raise outcome
+        if outcome.refusal:
+            raise problems.from_outcome(outcome)
+        show_state(call, task_id, outcome)
+
+    call.propose_all((completion,), on_applied, call.fail)
+
+
+def fail(call: Call) -> None:
+    task_id, body = call.task_id(), call.decode(_fail)
+    change(call, task_id, fail_command(body.agent_id, task_id, body.epoch, body.error, body.cost))
+
+
+def listing(call: Call) -> None:
+    """Agents by id."""
+    filters = {name: call.query[name] for name in ("status", "node_id", "label") if name in call.query}
+    read = call.services.state.agents
+    if call.tenant is not None:
+        label = filters.pop("label", None)
+        filters["label"] = (TENANT_LABEL, call.tenant)
+        if label is not None:
+            lists.answer(call, lambda query: tenancy.filter_by_label(read(query), label), filters)
+            return
+    lists.answer(call, read, filters)
+
+
+def get(call: Call) -> None:
+    """One agent. What was learned of it is on the leader, to which the request is forwarded; a local read elsewhere answers
+    null."""
+    agent_id = call.name("id")
+
+    def show() -> None:
+        revision, agent = call.services.state.agent(agent_id)
+        if agent is None:
+            raise unknown_agent()
+
+        def answer(learned: dict[str, Any] | None) -> None:
+            shown = msgspec.json.decode(agent)
+            if learned is not None and learned["suspected"] and shown["status"] == "up":
+                shown["status"] = "suspect"
+            call.object({**shown, "learned": learned}, revision)
+
+        services = call.services
+        if services.policy_queries is None or not services.node.is_leader:
+            alone = call.query.get("consistency") == "local" or leader_proxy.FORWARDED in call.request.headers
+            if alone or leader_proxy.leader_address(services) is None:
+                answer(None)
+            else:
+                leader_proxy.forward_to_leader(call)
+            return
+        # Only a process with a policy has its packages loaded.
+        from taskquorum_server.scheduling.feedback import learned
+
+        services.query_policy(learned(agent_id), answer, lambda problem: answer(None))
+
+    call.read(show)
+
+
+def _change_status(call: Call, agent_id: str, status: str, command: cmd.Command) -> None:
+    def on_applied(outcome: Outcome) -> None:
+        call.object({"agent_id": agent_id, "status": status, "revision": outcome.revision}, outcome.revision)
+
+    call.propose(command, on_applied)
+
+
+def leave(call: Call) -> None:
+    """The agent leaves: its tasks are requeued at once."""
+    agent_id = call.name("id")
+    _change_status(call, agent_id, "left", cmd.LeaveAgent(agent_id))
+
+
+def drain(call: Call) -> None:
+    agent_id = call.name("id")
+    call.decode(_empty)
+    _change_status(call, agent_id, "draining", cmd.DrainAgent(agent_id, True))
+
+
+def reset(call: Call) -> None:
+    """Forgets what was learned of the agent; its counters stay."""
+    agent_id = call.name("id")
+    call.decode(_empty)
+
+    def on_applied(outcome: Outcome) -> None:
+        shown = {"agent_id": agent_id, "agent_epoch": outcome.agent_epoch, "revision": outcome.revision}
+        call.object(shown, outcome.revision)
+
+    call.propose(cmd.ResetAgent(agent_id), on_applied)
+
+
+def resume(call: Call) -> None:
+    agent_id = call.name("id")
+    _change_status(call, agent_id, "up", cmd.DrainAgent(agent_id, False))

@@ -1,0 +1,163 @@
+"""Bodies of the calls by which agents register, report and poll."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
+
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, HELD_MAX
+from taskquorum_server.features.conflicts.schema import ReadRevisions
+from taskquorum_server.http.field_types import (
+    INTEGER_MAX,
+    TEN_YEARS_MS,
+    AgentEpoch,
+    Amount,
+    Costs,
+    Epoch,
+    Labels,
+    Level,
+    Milliseconds,
+    Moment,
+    Name,
+    Random128,
+    Resources,
+    TaskType,
+    Text,
+    Uuid,
+    WaitMs,
+    json_null,
+)
+
+
+class AgentRegister(Struct, forbid_unknown_fields=True):
+    """Capabilities are levels 0..1. `node_id` is the node whose failure domain the agent shares.
+
+    `process` tells apart who registers one id: while one process has it, another is refused (`agent_id_in_use`). The same
+    `request` again gets the same answer."""
+
+    id: Name | UnsetType = UNSET
+    node_id: Name | UnsetType = UNSET
+    capabilities: Annotated[dict[Name, Level], Meta(max_length=64)] = {}
+    resources: Resources = {}
+    labels: Labels = {}
+    task_types: Annotated[list[TaskType], Meta(max_length=1000)] = []
+    version: Annotated[str, Meta(max_length=255)] = ""
+    prefetch: Annotated[int, Meta(ge=0, le=1)] = 0
+    """Tasks that the agent can keep beyond its room, and begin by itself when one that it runs has ended."""
+    process: Random128 | UnsetType = UNSET
+    request: Random128 | UnsetType = UNSET
+
+
+class Held(Struct, forbid_unknown_fields=True):
+    task_id: Uuid
+    epoch: Epoch
+
+
+class Load(Struct, forbid_unknown_fields=True):
+    """Utilisation 0..1."""
+
+    cpu: Level = 0.0
+    memory: Level = 0.0
+    network: Level = 0.0
+
+
+class FailureError(Struct, forbid_unknown_fields=True):
+    code: Name
+    message: Text = ""
+    retryable: bool = True
+    retry_after_ms: Milliseconds | UnsetType = UNSET
+
+
+class LogLine(Struct, forbid_unknown_fields=True):
+    text: Annotated[str, Meta(max_length=16384)]
+    t: Moment | UnsetType = UNSET
+    level: Annotated[str, Meta(max_length=16)] = "info"
+
+
+class TaskFinished(Struct, forbid_unknown_fields=True):
+    """How an attempt ended: `result` with `completed`, `error` with `failed`."""
+
+    task_id: Uuid
+    epoch: Epoch
+    status: Literal["completed", "failed"]
+    result: Raw = msgspec.field(default_factory=json_null)
+    error: FailureError | UnsetType = UNSET
+    cost: Costs = {}
+    quality: Level | UnsetType = UNSET
+    read_revisions: ReadRevisions = {}
+
+
+class TaskProgress(Struct, forbid_unknown_fields=True):
+    task_id: Uuid
+    epoch: Epoch
+    progress: Level | UnsetType = UNSET
+    message: Text = ""
+    checkpoint: Raw | UnsetType = UNSET
+    log: Annotated[list[LogLine], Meta(max_length=1000)] = []
+
+
+class Bid(Struct, forbid_unknown_fields=True):
+    """An answer to a call: what the task would cost, when it would start and how long it would take in nine of ten cases, and how
+    long that stands; or why the agent refuses. A refusal also gives an awarded task back that is not held yet."""
+
+    task_id: Uuid
+    round: Annotated[int, Meta(ge=1, le=3)]
+    cost: Amount = 0
+    start_ms: Milliseconds = 0
+    p90_ms: Milliseconds | UnsetType = UNSET
+    valid_ms: Annotated[int, Meta(ge=1, le=TEN_YEARS_MS)] = 60_000
+    refuse: Annotated[str, Meta(min_length=1, max_length=4096)] | UnsetType = UNSET
+
+
+class PollBody(Struct, forbid_unknown_fields=True):
+    """A newer `poll_seq` ends the poll before it."""
+
+    agent_epoch: AgentEpoch
+    poll_seq: Annotated[int, Meta(ge=0, le=INTEGER_MAX)] = 0
+    held: Annotated[list[Held], Meta(max_length=HELD_MAX)] = []
+    ahead: Annotated[list[Held], Meta(max_length=1000)] = []
+    """What was fetched ahead and has not begun."""
+    load: Load | None = None
+    results: Annotated[list[TaskFinished], Meta(max_length=BATCH_ITEMS_MAX)] = []
+    progress: Annotated[list[TaskProgress], Meta(max_length=BATCH_ITEMS_MAX)] = []
+    bids: Annotated[list[Bid], Meta(max_length=BATCH_ITEMS_MAX)] = []
+    max: Annotated[int, Meta(ge=0, le=1000)] = 100
+    wait_ms: WaitMs = 0
+
+
+class HeartbeatBody(Struct, forbid_unknown_fields=True):
+    agent_epoch: AgentEpoch
+    held: Annotated[list[Held], Meta(max_length=HELD_MAX)] = []
+    load: Load | None = None
+
+
+class StartBody(Struct, forbid_unknown_fields=True):
+    agent_id: Name
+    epoch: Epoch
+
+
+class ProgressBody(Struct, forbid_unknown_fields=True):
+    agent_id: Name
+    epoch: Epoch
+    progress: Level | UnsetType = UNSET
+    message: Text = ""
+    checkpoint: Raw | UnsetType = UNSET
+    log: Annotated[list[LogLine], Meta(max_length=1000)] = []
+
+
+class CompleteBody(Struct, forbid_unknown_fields=True):
+    agent_id: Name
+    epoch: Epoch
+    result: Raw = msgspec.field(default_factory=json_null)
+    cost: Costs = {}
+    quality: Level | UnsetType = UNSET
+    read_revisions: ReadRevisions = {}
+
+
+class FailBody(Struct, forbid_unknown_fields=True):
+    agent_id: Name
+    epoch: Epoch
+    error: FailureError
+    cost: Costs = {}

@@ -1,0 +1,1 @@
+"""The cluster, its members and this process."""

@@ -1,0 +1,236 @@
+"""The cluster and this node: status, drain, leadership, snapshot, the Raft log, health, counters.
+
+What only shows this node's view never waits for a quorum.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+import msgspec
+
+from taskquorum.errors import ConflictError, GoneError, InvalidError, NotFoundError, UnavailableError
+from taskquorum_server.features.cluster.leadership import transfer_leadership
+from taskquorum_server.features.cluster.schema import DrainBody, TransferBody, VerifyBody
+from taskquorum_server.features.state.watch import last_event
+from taskquorum_server.http.call import SSE, Call
+from taskquorum_server.http.field_types import EmptyBody
+from taskquorum_server.http.leader_proxy import cluster_status
+from taskquorum_server.http.streams import EventStream
+from taskquorum_server.node import commands as cmd
+from taskquorum_server.node.node import Outcome
+
+LOG_ROWS: Final = 100
+LOG_ROWS_READ_MAX: Final = 256
+
+_drain: Final = msgspec.json.Decoder(DrainBody)
+_transfer: Final = msgspec.json.Decoder(TransferBody)
+_empty: Final = msgspec.json.Decoder(EmptyBody)
+_verify: Final = msgspec.json.Decoder(VerifyBody)
+
+
+def status(call: Call) -> None:
+    """This node's view of the cluster."""
+    shown = call.services.status()
+    if call.tenant is None:
+        call.json(shown)
+    else:
+        call.object(_for_caller(call, msgspec.json.decode(shown)))
+
+
+def _for_caller(call: Call, view: dict[str, Any]) -> dict[str, Any]:
+    """Capabilities of agents belong to their tenants: a caller of one tenant reads those of its own in `/agents`."""
+    if call.tenant is not None:
+        for node in view.get("nodes", ()):
+            node["capabilities"] = {}
+    return view
+
+
+def nodes(call: Call) -> None:
+    """The nodes, as this one sees them."""
+    view = _for_caller(call, cluster_status(call.services))
+    call.object({name: view.get(name) for name in ("nodes", "snapshot", "snapshot_in", "observed_by", "observed_at")})
+
+
+def stats(call: Call) -> None:
+    """Counters and percentiles of this node."""
+    status_text = call.services.state.status()
+    view = msgspec.json.decode(status_text)
+    shown = {
+        "observed_by": view.get("observed_by"),
+        "observed_at": view.get("observed_at"),
+        "tasks": view.get("tasks", {}),
+        "alerts": call.services.alerts.shown(status_text),
+        **call.services.metrics.stats(),
+    }
+    call.object(shown)
+
+
+# ---- drain ---------------------------------------------------------------------------------------
+
+
+def _remaining(call: Call, node_id: str) -> int | None:
+    """Tasks that agents of the node still hold; null when there are too many agents to read."""
+    query = msgspec.json.encode({"node_id": node_id, "limit": 1000})
+    _, items, cursor, _ = call.services.state.agents(query)
+    if cursor is not None:
+        return None
+    return sum(len(agent.get("held", ())) for agent in msgspec.json.decode(items))
+
+
+def drain(call: Call) -> None:
+    """Drains a node's agents, and transfers leadership away from it."""
+    node_id, body = call.name("id"), call.decode(_drain)
+    deadline = datetime.now(UTC) + timedelta(milliseconds=body.deadline_ms)
+
+    def applied(outcome: Outcome) -> None:
+        remaining = _remaining(call, node_id)
+        state = "drained" if remaining == 0 else "draining"
+        shown = {
+            "node_id": node_id,
+            "state": state,
+            "remaining": remaining,
+            "deadline": deadline.isoformat(timespec="microseconds").replace("+00:00", "Z"),
+            "revision": outcome.revision,
+        }
+        call.object(shown, outcome.revision, 202)
+        if call.services.node.leader == node_id:
+            transfer_leadership(call, None, lambda on_done, detail: None, lambda problem: None)
+
+    call.propose(cmd.DrainNode(node_id, True, body.deadline_ms), applied)
+
+
+def drained(call: Call) -> None:
+    """How far a node's drain is, as this node sees it."""
+    node_id = call.name("id")
+    node = next((node for node in cluster_status(call.services).get("nodes", []) if node["node_id"] == node_id), None)
+    if node is None:
+        raise NotFoundError("there is no such node")
+    shown = {
+        "node_id": node_id,
+        "state": node["drain"] or node["status"],
+        "remaining": _remaining(call, node_id),
+        "deadline": node["drain_deadline"],
+    }
+    call.object(shown)
+
+
+def resume(call: Call) -> None:
+    """Ends a node's drain."""
+    node_id = call.name("id")
+
+    def applied(outcome: Outcome) -> None:
+        shown = {"node_id": node_id, "state": "healthy", "remaining": None, "deadline": None, "revision": outcome.revision}
+        call.object(shown, outcome.revision)
+
+    call.propose(cmd.DrainNode(node_id, False), applied)
+
+
+# ---- leadership, snapshot ------------------------------------------------------------------------
+
+
+def transfer_leader(call: Call) -> None:
+    """Hands leadership to the node named, or to the most caught-up one."""
+    body = call.decode(_transfer)
+    if body.to is not None and body.to not in {node["node_id"] for node in cluster_status(call.services).get("nodes", [])}:
+        raise NotFoundError("there is no such node", field="/to")
+
+    def on_done(ok: bool, detail: str) -> None:
+        if not ok:
+            raise ConflictError(detail or "leadership was not transferred", code="not_transferred")
+        call.object({"done": True, "detail": detail})
+
+    if call.services.node.is_leader:
+        call.audit(lambda: transfer_leadership(call, body.to, on_done, call.fail))
+    else:  # The request is forwarded with the caller's token, and the leader audits it.
+        transfer_leadership(call, body.to, on_done, call.fail)
+
+
+def snapshot(call: Call) -> None:
+    """Takes a snapshot of this node's state."""
+    call.decode(_empty)
+
+    def on_done(ok: bool, detail: str) -> None:
+        if not ok:
+            raise UnavailableError(detail or "snapshot failed", code="no_snapshot")
+        call.object({"done": True, "detail": detail})
+
+    call.services.node.snapshot(on_done, call.fail)
+
+
+def verify(call: Call) -> None:
+    """Has every node recompute its state hash over all rows at one applied index, and compares."""
+    body = call.decode(_verify)
+
+    def on_done(ok: bool, detail: str) -> None:
+        view = cluster_status(call.services).get("verification")
+        if not ok or view is None:
+            raise UnavailableError(detail or "no node has verified its state", code="no_verification")
+        call.object(view)
+
+    call.services.node.verify(body.timeout_ms, on_done, call.fail)
+
+
+# ---- the Raft log --------------------------------------------------------------------------------
+
+
+def raft_log(call: Call) -> None:
+    """Rows of this node's log; with `follow` a stream of them."""
+    native = call.services.state
+    limit = call.query.get("limit", LOG_ROWS)
+    follow = call.query.get("follow", False)
+    last = last_event(call) if follow else None
+    start = call.query.get("from", 0) if last is None else last + 1
+    first, commit, rows = native.raft_log(start, limit)
+    if start and start < first:
+        raise GoneError(f"the log begins at {first}", field="from", oldest=first)
+    if not start:
+        first, commit, rows = native.raft_log(first, limit)
+    if follow:
+        if start <= commit + 1:
+            _follow(call, start or max(first, commit))
+        else:  # This node may be behind the one that the caller was connected to.
+            call.services.node.await_read_index(lambda: _follow(call, _check_stored(call, start)), call.fail)
+        return
+    start = start or first
+    shown = {
+        "items": [msgspec.Raw(row) for row in rows],
+        "next_index": start + len(rows),
+        "first_index": first,
+        "commit_index": commit,
+    }
+    call.object(shown)
+
+
+def _check_stored(call: Call, start: int) -> int:
+    """The first index of a stream. Raises InvalidError when the log ends before it, as of a read index: the index is another
+    cluster's."""
+    _, commit, _ = call.services.state.raft_log(start, 1)
+    _, _, open_rows = call.services.state.raft_log(commit + 1, LOG_ROWS_READ_MAX)
+    newest = commit + len(open_rows)
+    if start > newest + 1:
+        field = "Last-Event-ID" if "last-event-id" in call.request.headers else "from"
+        raise InvalidError(f"the newest index is {newest}", field=field, newest=newest)
+    return start
+
+
+def _follow(call: Call, start: int) -> None:
+    """Committed rows from `start` on, one message each with the index as its id."""
+    native = call.services.state
+    next_index = start
+
+    def read() -> tuple[list[bytes], bool]:
+        nonlocal next_index
+        first, commit, rows = native.raft_log(next_index, LOG_ROWS_READ_MAX)
+        if next_index < first:
+            raise GoneError(f"the log begins at {first}", field="from", oldest=first)
+        pieces = []
+        for row in rows:
+            if next_index > commit:
+                break
+            pieces.append(b"id: %d\ndata: %b\n\n" % (next_index, row.replace(b"\n", b" ")))
+            next_index += 1
+        return pieces, next_index <= commit and bool(rows)
+
+    EventStream(call, SSE, read).begin()

@@ -1,0 +1,72 @@
+"""Calls on the cluster and its members, and the probes of a process."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from taskquorum_server.auth.permissions import READS, all_tenants
+from taskquorum_server.features.cluster import answers, backup, handlers, members, schema
+from taskquorum_server.http import query
+from taskquorum_server.http.field_types import EmptyBody
+from taskquorum_server.http.route_table import EVENTS, RESUMES, queries, route
+
+ROUTES: Final = (
+    route(
+        "get_cluster_status", "GET", "/cluster/status", handlers.status, "Cluster status as this node sees it", "cluster",
+        {200: answers.ClusterStatus}, process_only=True, permission=READS,
+    ),
+    route(
+        "list_nodes", "GET", "/cluster/nodes", handlers.nodes, "List nodes as this node sees them",
+        "cluster", {200: answers.NodeList}, process_only=True, permission=READS,
+    ),
+    route(
+        "drain_node", "POST", "/cluster/nodes/{id}/drain", handlers.drain, "Drain a node: its agents get no new tasks",
+        "cluster", {202: answers.NodeDrain}, body=schema.DrainBody, permission=all_tenants("operate"),
+    ),
+    route(
+        "get_node_drain", "GET", "/cluster/nodes/{id}/drain", handlers.drained, "Progress of a node's drain", "cluster",
+        {200: answers.DrainProgress}, permission=READS,
+    ),
+    route(
+        "resume_node", "DELETE", "/cluster/nodes/{id}/drain", handlers.resume, "End a node's drain", "cluster",
+        {200: answers.NodeDrain}, permission=all_tenants("operate"),
+    ),
+    route(
+        "add_member", "POST", "/cluster/members", members.add, "Add a node, or replace a lost one",
+        "cluster",
+        {200: answers.MemberChange, 202: answers.MemberChange}, body=schema.MemberAdd, body_required=True,
+        permission=all_tenants("admin"),
+    ),
+    route(
+        "remove_member", "DELETE", "/cluster/members/{id}", members.remove, "Remove a node from the cluster", "cluster",
+        {200: answers.MemberChange, 202: answers.MemberChange}, query=queries(query.WAIT_MS), permission=all_tenants("admin"),
+    ),
+    route(
+        "transfer_leadership", "POST", "/cluster/transfer-leader", handlers.transfer_leader, "Transfer leadership",
+        "cluster", {200: answers.Done}, body=schema.TransferBody, permission=all_tenants("operate"),
+    ),
+    route(
+        "take_snapshot", "POST", "/cluster/snapshot", handlers.snapshot, "Take a snapshot of this node's state",
+        "cluster", {200: answers.Done}, body=EmptyBody, permission=all_tenants("operate"),
+    ),
+    route(
+        "verify_state", "POST", "/cluster/verify", handlers.verify, "Verify the state of every node",
+        "cluster", {200: answers.Verification}, body=schema.VerifyBody, process_only=True, permission=all_tenants("operate"),
+    ),
+    route(
+        "download_backup", "GET", "/cluster/backup", backup.backup,
+        "The state at one revision as one file (docs/backup.md)", "cluster", {200: "application/octet-stream"},
+        permission=all_tenants("admin"),
+    ),
+    route(
+        "list_log_rows", "GET", "/cluster/raft-log", handlers.raft_log, "Rows of the Raft log",
+        "cluster", {200: answers.LogRows}, media=EVENTS, headers=RESUMES, query=queries(
+            query.integer("from", 0, (1 << 62) - 1), query.integer("limit", 1, handlers.LOG_ROWS_READ_MAX),
+            query.boolean("follow", "Stream committed rows as server-sent events."),
+        ), permission=all_tenants("read"),
+    ),
+    route(
+        "get_stats", "GET", "/coordination/stats", handlers.stats, "Counters and percentiles",
+        "cluster", {200: answers.Stats}, process_only=True, permission=all_tenants("read"),
+    ),
+)  # fmt: skip

@@ -1,0 +1,1 @@
+"""Conflicts over what tasks read and write."""

@@ -1,0 +1,30 @@
+"""Calls on conflicts."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS
+from taskquorum_server.features.conflicts import handlers, schema
+from taskquorum_server.http import query
+from taskquorum_server.http.route_table import EVENTS, PAGE, RESUMES, queries, route
+
+ROUTES: Final = (
+    route(
+        "list_conflicts", "GET", "/conflicts", handlers.listing, "List conflicts, newest first", "conflicts",
+        {200: schema.ConflictList}, media=EVENTS, headers=RESUMES,
+        query=queries(
+            query.choice("kind", schema.CONFLICT_KINDS), query.uuid("task", "Those in which it took part."),
+            query.boolean("open", "Those in which a party still waits, or all others."),
+            query.boolean("follow", "Stream each as it is found or settled from now on."), query.TENANT, *PAGE,
+        ), permission=READS,
+    ),
+    route(
+        "get_conflict", "GET", "/conflicts/{id}", handlers.get, "Get a conflict: tasks, winner and reason", "conflicts",
+        {200: schema.Conflict}, query=queries(query.TENANT, query.CONSISTENCY), permission=LOOKS,
+    ),
+    route(
+        "resolve_conflict", "POST", "/conflicts/{id}/resolve", handlers.resolve, "Resolve an open conflict", "conflicts",
+        {200: schema.Conflict}, query=queries(query.TENANT), body=schema.ResolveBody, body_required=True, permission=OPERATES,
+    ),
+)  # fmt: skip

@@ -1,0 +1,30 @@
+"""The live page and what feeds it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from taskquorum_server.auth.permissions import OPEN, all_tenants
+from taskquorum_server.features.cluster.answers import ClusterViews
+from taskquorum_server.features.dashboard import handlers
+from taskquorum_server.http.route_table import SEEN, route
+from taskquorum_server.http.routing import Route
+
+ROUTES: Final = (
+    route(
+        "get_cluster_views", "GET", "/cluster/views", handlers.views, "How each node sees the others", "cluster",
+        {200: ClusterViews}, process_only=True, permission=all_tenants("read"),
+    ),
+    route(
+        "stream_live_page", "GET", "/ui/stream", handlers.stream, "Event stream of the live page",
+        "cluster", {200: "text/event-stream"}, permission=all_tenants("read"),
+    ),
+    Route("open_live_page", "GET", "/ui", handlers.folder, "Redirect to the live page", "process", answers={308: "text/plain"},
+        process_only=True, permission=OPEN,
+    ),
+    Route(
+        "get_live_page", "GET", "/ui/{file:path}", handlers.file, "The live page (docs/live-page.md)",
+        "process", answers={200: "text/html"},
+        media=("text/css", "text/javascript", "image/svg+xml"), headers=SEEN, process_only=True, permission=OPEN,
+    ),
+)  # fmt: skip

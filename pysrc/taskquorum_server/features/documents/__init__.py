@@ -1,0 +1,1 @@
+"""What operators write: settings, tenants, pauses, templates and schedules."""

@@ -1,0 +1,1 @@
+"""Keys, leases, transactions and the watch."""

@@ -1,0 +1,98 @@
+"""Why a graph failed: the task below it that failed by itself, with its error.
+
+The state keeps of a parent only that children failed. The cause is looked up on each read, so that it is found for graphs of any
+age while their tasks are retained.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, Struct
+
+from taskquorum_server._native import NESTING_MAX
+from taskquorum_server.node.protocol import Native
+
+CHILDREN_READ_MAX: Final = 8
+"""Failed children that are read of one parent. They are in the order of the submit, so the first is mostly the one that others
+depended on."""
+
+
+class _Error(Struct):
+    code: str
+    message: str
+
+
+class _Task(Struct):
+    id: str
+    tenant: str
+    task_type: str
+    status: str
+    name: str | None = None
+    optional: bool = False
+    error: _Error | None = None
+
+    @property
+    def is_secondary(self) -> bool:
+        """Whether it failed because another did, or did not have to complete."""
+        return self.optional or (self.error is not None and self.error.code == "dependency_failed")
+
+
+_decode: Final = msgspec.json.Decoder(_Task).decode
+_decode_list: Final = msgspec.json.Decoder(list[_Task]).decode
+
+
+def with_cause(native: Native, text: bytes) -> bytes:
+    """A task as JSON. Where its children failed, the error's `cause` is the one that began it, and the message names it."""
+    if b'"child_failed"' not in text:
+        return text
+    task = _decode(text)
+    cause = _root_cause(native, task)
+    if task.error is None or task.error.code != "child_failed" or cause is None:
+        return text
+    members = msgspec.json.decode(text, type=dict[str, Raw])
+    error: dict[str, Any] = msgspec.json.decode(members["error"])
+    error["message"] = f"{error['message'].partition('; the last, ')[0]}: {describe(cause)}"
+    reason = cause.error or _Error(cause.status, "")
+    error["cause"] = {
+        "task_id": cause.id, "name": cause.name, "task_type": cause.task_type, "code": reason.code, "message": reason.message,
+    }  # fmt: skip
+    return msgspec.json.encode(members | {"error": error})
+
+
+def describe_failure(native: Native, task_id: bytes) -> str:
+    """A task's error, with the task that caused it; "" for a task without an error."""
+    _, text = native.task(task_id, False, False)
+    error = None if text is None else _decode(with_cause(native, text)).error
+    return f"{error.code}: {error.message}" if error is not None else ""
+
+
+def describe(task: _Task) -> str:
+    """`fetch (download) failed: timeout: no answer in 5 s`, with the id where there is no name."""
+    error = f": {task.error.code}: {task.error.message}" if task.error is not None else ""
+    return f"{task.name or task.id} ({task.task_type}) {'was ' if task.status != 'failed' else ''}{task.status}{error}"
+
+
+def _root_cause(native: Native, task: _Task) -> _Task | None:
+    """The task that failed first by itself, some levels down; the nearest known one when its children have been deleted by
+    retention."""
+    found = None
+    for _ in range(NESTING_MAX):
+        if task.error is None or task.error.code != "child_failed":
+            break
+        child = _first_failed(native, task)
+        if child is None:
+            break
+        found = task = child
+    return found
+
+
+def _first_failed(native: Native, parent: _Task) -> _Task | None:
+    for status in ("failed", "cancelled", "skipped"):
+        query = {"tenant": parent.tenant, "parent": parent.id, "status": status, "limit": CHILDREN_READ_MAX}
+        _, items, _, _ = native.tasks(msgspec.json.encode(query))
+        children = _decode_list(items)
+        if children:
+            return min(children, key=lambda child: child.is_secondary)
+    return None

@@ -1,0 +1,121 @@
+"""A single task: from what a client sends to what its command has."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET
+
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
+from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server.features.conflicts.schema import check_patterns
+from taskquorum_server.features.tasks.schema import CapabilityNeed, Requirements, TaskSubmit
+from taskquorum_server.node import commands as cmd
+from taskquorum_server.node.units import basis_points, wall_us
+
+DEFAULT_RETRY: Final = cmd.RetryPolicy(3, 200, 2000, 60_000)
+
+
+_COPIED_FIELDS: Final = tuple(
+    field.name
+    for field in msgspec.structs.fields(cmd.TaskSpec)
+    if field.name in TaskSubmit.__struct_fields__ and not field.required and UNSET is not getattr(TaskSubmit("t"), field.name)
+)
+"""Fields of a task that its command has as they were sent: `task_spec` need not name them."""
+
+
+def task_spec(
+    task: TaskSubmit,
+    task_id: str,
+    dependencies: Sequence[str],
+    base: str,
+    priority: int = 0,
+    labels: Mapping[str, str] | None = None,
+    deadline: datetime | None = None,
+) -> cmd.TaskSpec:
+    """The task as its command has it. The last three are a DAG's defaults."""
+    if len(task.task_data) > PAYLOAD_BYTES_MAX:
+        raise ProblemError(
+            f"task_data may have {PAYLOAD_BYTES_MAX} bytes", status=413, code="payload_too_large", field=f"{base}/task_data"
+        )
+    copied = {name: getattr(task, name) for name in _COPIED_FIELDS}
+    spec = cmd.TaskSpec(task_id, task.task_type, task.task_data, _retry(task), **{**copied, "dependencies": dependencies})
+    spec.priority = priority if task.priority is UNSET else task.priority
+    if task.requirements is not UNSET:
+        spec.requirements = requirements(task.requirements)
+    spec.start, spec.sharing = _start(task, base), _sharing(task, base)
+    if task.not_before is not UNSET:
+        spec.not_before_wall_us = wall_us(task.not_before)
+    effective_deadline = deadline if task.deadline is UNSET else task.deadline
+    if effective_deadline is not None:
+        spec.deadline_wall_us = wall_us(effective_deadline)
+    if task.timeouts is not UNSET:
+        spec.queue_ms, spec.run_ms, spec.total_ms = msgspec.structs.astuple(task.timeouts)
+    spec.labels = (labels if task.labels is UNSET else task.labels) or {}
+    return spec
+
+
+def _start(task: TaskSubmit, base: str) -> cmd.StartRules | None:
+    if task.concurrency is task.rate_limit is task.gang is UNSET:
+        return None
+    rules = cmd.StartRules()
+    if task.concurrency is not UNSET:
+        rules.concurrency = cmd.Concurrency(task.concurrency.key, task.concurrency.max)
+    if task.rate_limit is not UNSET:
+        rules.rate_limit = cmd.RateLimit(task.rate_limit.key, task.rate_limit.per_minute)
+    if task.gang is not UNSET:
+        if task.negotiate is not UNSET:
+            raise InvalidError(
+                "a gang starts at once or not at all: its tasks are not given away one by one", field=f"{base}/negotiate"
+            )
+        if task.concurrency is not UNSET and task.gang.size > task.concurrency.max:
+            raise InvalidError("more than concurrency.max: the gang could never start", field=f"{base}/gang/size")
+        rules.gang = cmd.Gang(task.gang.id, task.gang.size)
+    return rules
+
+
+def _sharing(task: TaskSubmit, base: str) -> cmd.Sharing | None:
+    if not (task.reads or task.writes) and task.conflict_policy is task.budget is task.quotas is task.negotiate is UNSET:
+        return None
+    reads, writes = (check_patterns(getattr(task, name), f"{base}/{name}") for name in ("reads", "writes"))
+    shared = cmd.Sharing(reads, writes)
+    if task.conflict_policy is not UNSET:
+        shared.rule = task.conflict_policy
+    if task.budget is not UNSET:
+        shared.budget = task.budget
+    if task.quotas is not UNSET:
+        shared.quotas = task.quotas
+    if task.negotiate is not UNSET:
+        shared.negotiate = cmd.Negotiate(task.negotiate.about, task.negotiate.round_ms, task.negotiate.otherwise)
+    return shared
+
+
+def requirements(needs: Requirements) -> cmd.Requirements:
+    """What a task needs, as a submit's command has it."""
+    capabilities = {
+        dimension: cmd.CapabilityNeed(basis_points(need.min), round(need.weight * 1000))
+        if isinstance(need, CapabilityNeed)
+        else cmd.CapabilityNeed(basis_points(need))
+        for dimension, need in needs.capabilities.items()
+    }
+    return cmd.Requirements(capabilities, needs.resources, needs.labels)
+
+
+def stored_requirements(shown: Mapping[str, Any]) -> dict[str, Any]:
+    """The requirements of a submit command from those that a stored task shows."""
+    capabilities = {
+        dimension: {"min_bp": basis_points(need["min"]), "weight_milli": round(need["weight"] * 1000)}
+        for dimension, need in shown["capabilities"].items()
+    }
+    return {**shown, "capabilities": capabilities}
+
+
+def _retry(task: TaskSubmit) -> cmd.RetryPolicy:
+    policy = task.retry
+    if policy is UNSET:
+        return DEFAULT_RETRY
+    factor_milli = round(policy.factor * 1000)
+    return cmd.RetryPolicy(policy.max_attempts, policy.backoff_ms, factor_milli, policy.max_backoff_ms, policy.non_retryable)

@@ -1,0 +1,1 @@
+"""The only interface to the native node: typed commands in, outcomes out."""

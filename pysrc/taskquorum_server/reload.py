@@ -1,0 +1,101 @@
+"""Files of a node that may change while it serves: certificates, the first administrator's tokens and JWT keys.
+
+Checked every POLL_S, and at once after SIGHUP. An invalid file is logged, and what was loaded before stays in use.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+from asyncio import AbstractEventLoop, TimerHandle
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from taskquorum.errors import ConfigError
+from taskquorum_server.config import Config, check_admin_tokens, read_admin_tokens
+
+if TYPE_CHECKING:
+    from taskquorum.common.tls import Certificate
+    from taskquorum_server import _native
+    from taskquorum_server.services import Services
+
+LOG = logging.getLogger("taskquorum.reload")
+POLL_S: Final = 10.0
+
+
+class FileWatcher:
+    """Calls `read` when one of the files has changed since the last check, also behind a symbolic link."""
+
+    def __init__(self, files: tuple[Path, ...], read: Callable[[], None]) -> None:
+        self._files = files
+        self._read = read
+        self._loaded_stamps = self._stamps()
+
+    def _stamps(self) -> tuple[tuple[int, int, int] | None, ...]:
+        return tuple(map(_stamp, self._files))
+
+    def refresh(self) -> None:
+        stamps = self._stamps()
+        if stamps == self._loaded_stamps:
+            return
+        self._loaded_stamps = stamps
+        names = ", ".join(map(str, self._files))
+        try:
+            self._read()
+        except (ConfigError, OSError, ValueError) as error:
+            LOG.error("reload of %s failed, keeping what was loaded before: %s", names, error)
+        else:
+            LOG.info("reloaded %s", names)
+
+
+def _stamp(file: Path) -> tuple[int, int, int] | None:
+    try:
+        stat = os.stat(file)
+    except OSError:
+        return None
+    return stat.st_ino, stat.st_mtime_ns, stat.st_size
+
+
+def refreshers(
+    config: Config, services: Services, native: _native.Node, certificate: Certificate | None
+) -> list[Callable[[], None]]:
+    """What is to be called to bring everything up to the files."""
+    callbacks: list[Callable[[], None]] = []
+    if certificate is not None:
+        callbacks += [certificate.refresh, services.alerts.certificates.refresh]
+    ca, cert, key = config.tls_ca, config.tls_cert, config.tls_key
+    if ca is not None and cert is not None and key is not None:
+        callbacks.append(FileWatcher((ca, cert, key), lambda: native.reload_tls(str(ca), str(cert), str(key))).refresh)
+    authenticator, tokens = services.authenticator, config.admin_token_file
+    if authenticator is not None and tokens is not None:
+
+        def reload_tokens() -> None:
+            text = read_admin_tokens(tokens)
+            check_admin_tokens(text)
+            authenticator.set_admin_tokens(text)
+
+        callbacks.append(FileWatcher((tokens,), reload_tokens).refresh)
+    if authenticator is not None and config.jwt_key is not None and authenticator.jwt_verifier is not None:
+        callbacks.append(FileWatcher((config.jwt_key,), authenticator.jwt_verifier.refresh).refresh)
+    return callbacks
+
+
+def poll_files(loop: AbstractEventLoop, refresh: list[Callable[[], None]]) -> Callable[[], None]:
+    """Checks the files until the returned function is called."""
+
+    def refresh_all() -> None:
+        for refresh_file in refresh:
+            refresh_file()
+
+    timer: TimerHandle
+
+    def poll() -> None:
+        nonlocal timer
+        refresh_all()
+        timer = loop.call_later(POLL_S, poll)
+
+    loop.add_signal_handler(signal.SIGHUP, refresh_all)
+    timer = loop.call_later(POLL_S, poll)
+    return lambda: timer.cancel()

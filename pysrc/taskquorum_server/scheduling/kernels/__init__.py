@@ -1,0 +1,1 @@
+"""Placement in machine code: free functions on arrays, compiled by numba."""

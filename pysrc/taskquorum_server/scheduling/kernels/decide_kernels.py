@@ -1,0 +1,234 @@
+"""The placement of one slice: order and score put together.
+
+What always holds: a decision leases its capacity before the next one is taken; a task that can be placed is never passed
+over for one that is served after it, but where a place is kept for who is next and does not fit (reserve_kernels.py).
+"""
+
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.columns import (
+    CAPACITY,
+    HARD_ROW,
+    I64,
+    KEPT,
+    PENDING,
+    PENDING_COUNT,
+    QUEUED_COUNT,
+    SCORED_MADE,
+    SETTLED,
+    STALLED,
+    STALLED_COUNT,
+    Agents,
+    Classes,
+    Groups,
+    Match,
+    Queue,
+    Scores,
+    Shares,
+    Slice,
+    Tasks,
+    UnitCosts,
+)
+from taskquorum_server.scheduling.kernels.capacity_kernels import duration_of, lease
+from taskquorum_server.scheduling.kernels.gang_kernels import place_gang, unseat
+from taskquorum_server.scheduling.kernels.group_kernels import head, pop, uncount_queued
+from taskquorum_server.scheduling.kernels.jit import inlined, kernel
+from taskquorum_server.scheduling.kernels.limit_kernels import is_closed, start_with
+from taskquorum_server.scheduling.kernels.match_kernels import match_row, write_terms
+from taskquorum_server.scheduling.kernels.order_kernels import (
+    next_flow,
+    open_flows,
+    put,
+    sift_down,
+)
+from taskquorum_server.scheduling.kernels.reserve_kernels import (
+    is_hard,
+    kept_for,
+    may_pass,
+    needs_reservation,
+    reserve,
+)
+from taskquorum_server.scheduling.kernels.score_kernels import (
+    choose,
+    follow,
+    follow_lease,
+    row_of,
+)
+
+
+@kernel
+def _has_slot(a: Agents, agents: int) -> bool:
+    for agent in range(agents):
+        if a.placeable[agent] and a.leased[agent, 0] < a.total[agent, 0]:
+            return True
+    return False
+
+
+@kernel
+def decide(
+    t: Tasks,
+    q: Queue,
+    g: Groups,
+    c: Classes,
+    a: Agents,
+    m: Match,
+    s: Shares,
+    u: UnitCosts,
+    v: Scores,
+    out: Slice,
+    weights: I64,
+    agents: int,
+    now_us: int,
+    order: int,
+) -> int:
+    """Places up to `out.task.size` tasks at cluster time `now_us` and marks them PENDING; returns how many. `weights` i64[TERMS]
+    are those of the score terms.
+
+    Beyond a slice it goes on only while everybody got the agent he wants, so that the result is that of one slice after the
+    other. It stops early when nothing that is queued can be placed or when about DECISION_WORK scores were added up; what was
+    learned (blocked classes, stalled tasks) stands until capacity appears, so calling again goes on where this ended.
+    """
+    if not _has_slot(a, agents):
+        return 0
+    heaps, flows, spread, extra, waits = out.heaps, out.flows, out.spread, out.extra, out.waits
+    flow_count = open_flows(t, q, g, s, u, now_us, order, out.values, out.places, heaps, flows)
+    follow(c, a, m, v, weights, agents, spread)
+    waits[0] = 0
+    reserved = -1
+    reserved_at = 0
+    kept = kept_for(t, q)
+    if kept >= 0:
+        demand = c.demand[t.klass[kept]]
+        matches = m.value[match_row(c, a, m, q.cell, agents, t.klass[kept])]
+        reserved, reserved_at = reserve(t, c, a, s, matches, demand, agents, now_us, is_hard(t, kept), extra)
+    free_choice = kept < 0
+    end = min(k.SLICE_TASKS, out.task.size)
+    placed = 0
+    work = 0
+    while placed < end and work < k.DECISION_WORK:
+        flow = next_flow(s, flows, flow_count, s.total[0])
+        if flow < 0:
+            break
+        group = heaps[flows[flow, 2]]
+        klass = g.klass[group]
+        row = g.root[group]
+        if is_closed(q, s.limits, g.limit[group], now_us):
+            free_choice = False
+            _close(g, out, flow)
+            continue
+        if t.gang[row] > 0:
+            free_choice = False
+            if placed + q.gangs.size[t.gang[row]] > end:
+                break
+            found = place_gang(
+                t, q, g, c, a, m, s, v, agents, now_us, group, reserved, spread, out.members, waits, out.task[placed:],
+                out.agent[placed:], out.terms[placed:],
+            )  # fmt: skip
+            follow(c, a, m, v, weights, agents, spread)
+            work += agents * q.gangs.size[t.gang[row]]
+            if found == 0:
+                _close(g, out, flow)
+            else:
+                placed += max(found, 0)
+                _advance(t, q, g, s, u, out, flow, now_us, order)
+            continue
+        demand = c.demand[klass]
+        agent = other = -1
+        blocked = q.blocked[klass] == q.cell[CAPACITY]
+        if not blocked:
+            made = v.cell[SCORED_MADE]
+            closed = -1
+            if reserved >= 0 and row != kept and not may_pass(demand, now_us + duration_of(t, s, row), reserved_at, extra):
+                closed = reserved
+            agent, other = choose(q, c, a, m, v, agents, klass, t.excluded[row], closed)
+            work += agents * (1 + k.SCORING * (v.cell[SCORED_MADE] - made))
+            if agent < 0 and t.excluded[row] < 0 and (closed < 0 or v.value[row_of(v, c.form[klass]), closed] < 0):
+                blocked = True
+                q.blocked[klass] = q.cell[CAPACITY]
+        if agent < 0:
+            free_choice = False
+            if t.excluded[row] >= 0:
+                _stall(t, q, g, group, row)
+                _advance(t, q, g, s, u, out, flow, now_us, order)
+                continue
+            if reserved < 0 and blocked and needs_reservation(demand):
+                hard = is_hard(t, row)
+                matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
+                reserved, reserved_at = reserve(t, c, a, s, matches, demand, agents, now_us, hard, extra)
+                if hard:
+                    q.cell[HARD_ROW] = row
+                work += agents
+            _close(g, out, flow)
+            continue
+        pop(t, g, group)
+        q.cell[QUEUED_COUNT] -= 1
+        uncount_queued(t, s, row)
+        write_terms(c, a, m, klass, v.standings, spread, agent, out.terms, placed)
+        if other >= 0:
+            out.other[placed] = other
+            write_terms(c, a, m, klass, v.standings, spread, other, out.other_terms, placed)
+        out.task[placed] = row
+        out.agent[placed] = agent
+        placed += 1
+        t.state[row] = PENDING
+        q.cell[PENDING_COUNT] += 1
+        lease(t, c, a, s, row, agent, now_us)
+        start_with(s.limits, t.limit[row], now_us)
+        if row == kept:
+            reserved = kept = q.cell[HARD_ROW] = -1
+        elif agent == reserved and t.ends[row] > reserved_at:
+            for r in range(demand.size):
+                extra[r] -= demand[r]
+        follow_lease(c, a, m, v, agents, agent, spread)
+        _advance(t, q, g, s, u, out, flow, now_us, order)
+        if placed == end and free_choice and _have_room(t, c, a, out, end - k.SLICE_TASKS, end):
+            end = min(end + k.SLICE_TASKS, out.task.size)
+    if waits[0] > 0:
+        unseat(t, q, c, a, s, waits[0], out.members, waits[1])
+    q.cell[KEPT] = reserved
+    last = max(0, placed - 1) // k.SLICE_TASKS * k.SLICE_TASKS
+    q.cell[SETTLED] = 1 if _have_room(t, c, a, out, last, placed) else 0
+    return placed
+
+
+@inlined
+def _stall(t: Tasks, q: Queue, g: Groups, group: int, row: int) -> None:
+    """Sets the head of a group aside, which excludes all agents that have room."""
+    pop(t, g, group)
+    q.cell[QUEUED_COUNT] -= 1
+    t.state[row] = STALLED
+    q.stalled[q.cell[STALLED_COUNT]] = row
+    q.cell[STALLED_COUNT] += 1
+
+
+@kernel
+def _have_room(t: Tasks, c: Classes, a: Agents, out: Slice, first: int, end: int) -> bool:
+    """Whether every agent taken by tasks `first`..`end` has room for one more of the same: nobody would change places then, see
+    `rematch_kernels.shape_of`."""
+    for i in range(first, end):
+        for r in range(a.total.shape[1]):
+            if c.demand[t.klass[out.task[i]], r] > max(0, a.total[out.agent[i], r] - a.leased[out.agent[i], r]):
+                return False
+    return True
+
+
+@inlined
+def _advance(
+    t: Tasks, q: Queue, g: Groups, s: Shares, u: UnitCosts, out: Slice, flow: int, now_us: int, order: int
+) -> None:  # fmt: skip
+    """Orders the first group of a flow anew after its head left."""
+    start = out.flows[flow, 2]
+    group = out.heaps[start]
+    if head(t, q, g, group) < 0:
+        _close(g, out, flow)
+    else:
+        put(t, g, s, u, group, now_us, order, out.values, out.places)
+        sift_down(g, out.values, out.places, out.heaps, start, out.flows[flow, 3], 0)
+
+
+@inlined
+def _close(g: Groups, out: Slice, flow: int) -> None:
+    """Takes the first group of a flow out of this slice."""
+    start = out.flows[flow, 2]
+    out.flows[flow, 3] -= 1
+    out.heaps[start] = out.heaps[start + out.flows[flow, 3]]
+    sift_down(g, out.values, out.places, out.heaps, start, out.flows[flow, 3], 0)

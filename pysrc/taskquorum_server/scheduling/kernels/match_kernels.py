@@ -1,0 +1,280 @@
+"""Feasible, then score: which agents can take a class, and how good each would be.
+
+What always holds: integers only; no agent is chosen that lacks a hard need, a label, the task type or free capacity; equal
+scores go to the tightest fit, then to the lowest agent id.
+"""
+
+import numpy as np
+
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.columns import (
+    I8,
+    I16,
+    I32,
+    I64,
+    MATCH_ASKED,
+    MATCH_MADE,
+    MATCH_NEXT,
+    Agents,
+    Classes,
+    Match,
+)
+from taskquorum_server.scheduling.kernels.device_kernels import device_fit
+from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
+from taskquorum_server.scheduling.kernels.pair_kernels import BLOCK, weigh_block
+
+_SCALE = k.SCALE
+_QUANTUM = k.QUANTUM
+_NEUTRAL = k.NEUTRAL
+_FORGIVEN = k.LOAD_FORGIVEN
+_WHOLE_MAX = (1 << 31) // k.SCALE
+"""Below it a sum of weights times SCALE fits into 32 bits."""
+
+
+@kernel
+def match(c: Classes, a: Agents, klass: int, agents: int, matches: I16) -> None:
+    """Weighted mean of the learned levels a class asks for, in basis points, rounded down to QUANTUM, into `matches` i16[agents];
+    −1 where an agent lacks a hard need, a label, the task type, or could not hold the demand even when empty. A class without
+    needs is worth a full match everywhere."""
+    # Arrays are taken out of their tuples once: numba copies a whole tuple into each call that it does not inline.
+    capability, learned, total, labels, kinds = a.capability, a.learned, a.total, a.labels, a.kinds
+    dimension, least, weight = c.need_dimension, c.need_min, c.need_weight
+    demand, asked = c.demand[klass], c.labels[klass]
+    word, bit = c.kind[klass] // 64, np.uint64(c.kind[klass] % 64)
+    first, end = c.need_from[klass], c.need_from[klass] + c.need_count[klass]
+    whole = weight[first:end].sum()
+    for agent in range(agents):
+        able = (kinds[agent, word] >> bit) & np.uint64(1) != np.uint64(0)
+        for w in range(asked.size):
+            able = able and asked[w] & ~labels[agent, w] == np.uint64(0)
+        for r in range(demand.size):
+            able = able and demand[r] <= total[agent, r]
+        weighted = 0
+        for i in range(first, end):
+            able = able and max(capability[agent, dimension[i]], 0) >= least[i]
+            weighted += weight[i] * max(learned[agent, dimension[i]], 0)
+        if not able:
+            matches[agent] = -1
+        elif whole == 0:
+            matches[agent] = _SCALE
+        else:
+            matches[agent] = weighted // whole // _QUANTUM * _QUANTUM
+
+
+@kernel
+def _match_as(c: Classes, a: Agents, m: Match, klass: int, agents: int, able: I16, matches: I16) -> bool:
+    """`match` for a class of the same form as one whose matches are known: `able` i16[agents], which may be `matches` itself.
+    False, and nothing written, for weights that are too large for it."""
+    first, end = c.need_from[klass], c.need_from[klass] + c.need_count[klass]
+    whole = c.need_weight[first:end].sum()
+    if whole == 0 or whole >= _WHOLE_MAX:
+        return False
+    count = 0
+    for i in range(first, end):
+        at, weight = c.need_dimension[i], c.need_weight[i]
+        if weight >= 1 << 15:
+            return False
+        if m.level_at[at // 2] != a.version[0]:
+            _copy_pair(a, m, at // 2, agents)
+        # The two dimensions of a pair stand beside each other, for needs are told in the order of their dimensions.
+        if count == 0 or m.pair[count - 1] != at // 2:
+            m.pair[count] = at // 2
+            m.weight[count] = 0
+            count += 1
+        m.weight[count - 1] += weight << (16 * (at % 2))
+    for start in range(0, agents, BLOCK):
+        weigh_block(m.level, m.weight, m.pair, count, start, m.weighted)
+    _quantise(m.weighted, 1.0 / (whole * _QUANTUM), agents, able, matches)
+    return True
+
+
+@kernel
+def _copy_pair(a: Agents, m: Match, pair: int, agents: int) -> None:
+    """Copies two dimensions out of `Agents.learned`."""
+    m.level_at[pair] = a.version[0]
+    for agent in range(agents):
+        both = max(a.learned[agent, 2 * pair], 0)
+        if 2 * pair + 1 < a.learned.shape[1]:
+            both += max(a.learned[agent, 2 * pair + 1], 0) << 16
+        m.level[pair, agent] = both
+
+
+@kernel
+def _quantise(weighted: I32, part: float, agents: int, able: I16, matches: I16) -> None:
+    """Rounds `weighted` times `part` down to whole quanta, −1 for agents that are not able. Half a unit more keeps a whole
+    result whole; what is less than whole lacks at least one unit."""
+    for agent in range(agents):
+        quanta = np.int32((weighted[agent] + 0.5) * part)
+        matches[agent] = np.int16(np.int32(quanta * np.int32(_QUANTUM))) if able[agent] >= 0 else np.int16(-1)
+
+
+@inlined
+def match_row(c: Classes, a: Agents, m: Match, cell: I64, agents: int, klass: int) -> int:
+    """The row of `Match` for a class, computed if it is missing or older than the agents."""
+    cell[MATCH_ASKED] += 1
+    row = c.match_row[klass]
+    if row < 0 or m.at[row] != a.version[0]:
+        row = _make_row(c, a, m, cell, agents, klass)
+    return row
+
+
+@kernel
+def _make_row(c: Classes, a: Agents, m: Match, cell: I64, agents: int, klass: int) -> int:
+    cell[MATCH_MADE] += 1
+    form = c.form[klass]
+    peer = m.peer[form]
+    known = peer >= 0 and m.owner[peer] >= 0 and c.form[m.owner[peer]] == form and m.at[peer] == a.version[0]
+    row = c.match_row[klass]
+    if row < 0:
+        row = cell[MATCH_NEXT]
+        cell[MATCH_NEXT] = (row + 1) % m.owner.size
+        if m.owner[row] >= 0:
+            c.match_row[m.owner[row]] = -1
+        m.owner[row] = klass
+        m.fit_at[row] = -1
+        c.match_row[klass] = row
+    if not known or not _match_as(c, a, m, klass, agents, m.value[peer], m.value[row]):
+        match(c, a, klass, agents, m.value[row])
+    m.at[row] = a.version[0]
+    m.peer[form] = row
+    return row
+
+
+@allocating
+def match_mix(c: Classes, a: Agents, agents: int, mix: I64, able: I8) -> None:
+    """Whether each agent could ever take each class of the mix, into `able` u8[agents, mix]."""
+    matches = np.empty(agents, np.int16)
+    for i in range(mix.size):
+        match(c, a, mix[i], agents, matches)
+        able[:agents, i] = matches >= 0
+
+
+@inlined
+def stand(a: Agents, first: int, end: int, standings: I64) -> None:
+    """Fills, for agents `first`..`end`, what a class has no part in: the terms success (1) and 1 − load (2), and in cell 6 how
+    much of the agent is free.
+
+    Success is the mean of Beta(1 + successes, 1 + failures). Load is the larger of the reported load and the share of slots
+    leased, so equal agents fill evenly. Free is the sum over resources of the share not leased, the tie-break: less is a
+    tighter fit.
+    """
+    succeeded, failed, load, total, leased = a.succeeded, a.failed, a.load, a.total, a.leased
+    for agent in range(first, end):
+        busy = max(load[agent, 0], load[agent, 1], load[agent, 2])
+        if total[agent, 0] > 0:
+            busy = max(busy, leased[agent, 0] * _SCALE // total[agent, 0])
+        success = _SCALE * (1 + succeeded[agent]) // (2 + succeeded[agent] + failed[agent])
+        standings[agent, 1] = success // _QUANTUM * _QUANTUM
+        standings[agent, 2] = (_SCALE - min(max(busy, 0), _SCALE)) // _QUANTUM * _QUANTUM
+        free = 0
+        for r in range(total.shape[1]):
+            if total[agent, r] > 0:
+                free += (total[agent, r] - leased[agent, r]) * _SCALE // total[agent, r]
+        standings[agent, 6] = free
+
+
+@inlined
+def fit(total: I64, leased: I64, load: I32, measured: I64, demand: I64, agent: int) -> int:
+    """The term fit of a class on an agent, −1 where a demand does not fit into what is free.
+
+    Free is the total less what is leased, or less what the agent reports as used where a load measures the resource,
+    whichever is less. Small leftovers of the divisible resources the class asks for (not slots) are worth most.
+    """
+    share = 0
+    asked = 0
+    for r in range(demand.size):
+        if demand[r] <= 0:
+            continue
+        whole = total[agent, r]
+        free = whole - leased[agent, r]
+        column = measured[r]
+        if column >= 0:
+            used = load[agent, column] - _FORGIVEN
+            if used > 0:
+                free = min(free, whole * (_SCALE - min(used, _SCALE)) // _SCALE)
+        if demand[r] > free:
+            return -1
+        if r > 0:
+            share += (free - demand[r]) * _SCALE // whole
+            asked += 1
+    return _NEUTRAL if asked == 0 else _SCALE - min(share // asked, _SCALE)
+
+
+@kernel
+def fit_in_devices(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> int:
+    """`device_fit`, kept until the agent's leases change."""
+    row = c.match_row[klass]
+    if m.fit_at[row, agent] != a.changed[agent]:
+        m.fit_at[row, agent] = a.changed[agent]
+        m.fit[row, agent] = device_fit(a, c, m, c.demand[klass], agent)
+    return m.fit[row, agent]
+
+
+@kernel
+def fit_now(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> int:
+    """The term fit of a class on an agent as things stand, −1 where it does not fit; its static match is known."""
+    fitting = fit(a.total, a.leased, a.load, a.measured, c.demand[klass], agent)
+    if fitting >= 0 and a.device_leased.shape[1] > 0:
+        fitting = fit_in_devices(c, a, m, klass, agent)
+    return fitting
+
+
+@kernel
+def spread_of(a: Agents, node: int) -> int:
+    """The free share of a node's slots in basis points, 0..SCALE; neutral for a node without any."""
+    if a.node_total[node] <= 0:
+        return _NEUTRAL
+    return min(max(_SCALE - a.node_leased[node] * _SCALE // a.node_total[node], 0), _SCALE)
+
+
+@inlined
+def write_terms(
+    c: Classes, a: Agents, m: Match, klass: int, standings: I64, spread: I64, agent: int, terms: I16, at: int
+) -> None:  # fmt: skip
+    """Writes the score terms of a class on an agent into row `at` of `terms`, before the agent's room is leased."""
+    terms[at, k.MATCH] = m.value[c.match_row[klass], agent]
+    terms[at, k.SUCCESS] = standings[agent, k.SUCCESS]
+    terms[at, k.LOAD] = standings[agent, k.LOAD]
+    terms[at, k.FIT] = fit_now(c, a, m, klass, agent)
+    terms[at, k.DATA] = _NEUTRAL
+    terms[at, k.SPREAD] = spread[a.node[agent]]
+
+
+@inlined
+def evaluate(
+    c: Classes, a: Agents, m: Match, klass: int, standings: I64, weights: I64, first: int, end: int, scores: I64
+) -> None:  # fmt: skip
+    """Scores agents `first`..`end` for a class, whose static match is known, into `scores` (basis points times SCALE, without
+    spread), −1 where it does not fit now."""
+    row = c.match_row[klass]
+    matches, demand = m.value[row], c.demand[klass]
+    in_devices = a.device_leased.shape[1] > 0
+    fits, fit_at, changed = m.fit[row], m.fit_at[row], a.changed
+    total, leased, load, measured, placeable = a.total, a.leased, a.load, a.measured, a.placeable
+    constant = weights[k.DATA] * _NEUTRAL
+    for agent in range(first, end):
+        scores[agent] = -1
+        if matches[agent] >= 0 and placeable[agent]:
+            fitting = fit(total, leased, load, measured, demand, agent)
+            if in_devices and fitting >= 0:
+                fitting = fits[agent] if fit_at[agent] == changed[agent] else fit_in_devices(c, a, m, klass, agent)
+            if fitting >= 0:
+                scores[agent] = (
+                    weights[k.MATCH] * matches[agent]
+                    + weights[k.SUCCESS] * standings[agent, 1]
+                    + weights[k.LOAD] * standings[agent, 2]
+                    + weights[k.FIT] * fitting
+                    + constant
+                )
+
+
+@kernel
+def is_excluded(pool: I64, start: int, agent: int) -> bool:
+    """Whether an agent stands in the list that begins at `start` (−1: no list)."""
+    if start >= 0:
+        i = start
+        while pool[i] >= 0:
+            if pool[i] == agent:
+                return True
+            i += 1
+    return False

@@ -1,0 +1,201 @@
+"""Durations of tasks: what is kept of each class, and how a prediction comes of it; `prediction.py` says by which model."""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.columns import F64, I64, Times
+from taskquorum_server.scheduling.kernels.jit import kernel
+
+# Cells of a tracker.
+WEIGHT = 0
+"""Samples, faded."""
+SAMPLES = 1
+SIZE = 2
+"""Mean ln size, and of the durations (µs) the mean ln t; then the sums of squares about them."""
+MEAN = 3
+SIZE_SIZE = 4
+SIZE_TIME = 5
+TIME_TIME = 6
+FACTOR = 7
+"""q of the bound of 90 %, and of the one of 95 %."""
+LATE = 8
+LONGEST = 9
+"""Largest ln t."""
+USUAL = 10
+"""How many of the class run at a time: a running mean, with none before the first."""
+TRANSFER = 11
+"""Mean time (µs) that an attempt takes beside its run; see `learn`."""
+CELLS = 12
+
+# Cells of `Predictor.seen`.
+JUDGED = 0
+COVERED = 1
+ERROR = 2
+"""Sum of |ln(actual / predicted p50)|."""
+ASKED = 3
+"""How often the prediction of a class was asked for, and how often it was not the one that was kept."""
+MADE = 4
+SEEN = 5
+
+_NINE_OF_TEN = 1.2816
+"""Of normally distributed values, in standard deviations."""
+_FAR_BELOW, _FAR_ABOVE = -3.0, 5.0
+_HALVINGS = 16
+
+
+def trackers(rows: int) -> F64:
+    """Trackers that have seen nothing."""
+    made = np.zeros((rows, CELLS))
+    made[:, FACTOR] = k.QUANTILE_START
+    made[:, LATE] = k.LATE_START
+    return made
+
+
+@kernel
+def _take_in(row: F64, log: float, size: float, transfer: float, memory: float) -> None:
+    """Moves the moments by one duration; `size` 0 is one that was not told, `memory` what a sample weighs after the next."""
+    if row[SAMPLES] == 0:
+        row[LONGEST] = log
+    if row[SIZE] == 0.0:
+        row[SIZE] = size
+    weight = row[WEIGHT] * memory
+    more = weight + 1.0
+    off_size = size - row[SIZE] if size > 0.0 else 0.0
+    off = log - row[MEAN]
+    share = weight / more
+    row[SIZE] += off_size / more
+    row[MEAN] += off / more
+    row[SIZE_SIZE] = memory * row[SIZE_SIZE] + share * off_size * off_size
+    row[SIZE_TIME] = memory * row[SIZE_TIME] + share * off_size * off
+    row[TIME_TIME] = memory * row[TIME_TIME] + share * off * off
+    row[WEIGHT] = more
+    row[SAMPLES] += 1
+    row[TRANSFER] += (transfer - row[TRANSFER]) / min(row[SAMPLES], k.TRANSFER_SAMPLES)
+    row[LONGEST] = max(row[LONGEST], log)
+
+
+@kernel
+def _hazard(z: float) -> float:
+    """Density over survival of the normal distribution."""
+    if z > 6.0:
+        return z + 1.0 / z
+    return math.exp(-0.5 * z * z) / math.sqrt(2.0 * math.pi) / (0.5 * math.erfc(z / math.sqrt(2.0)))
+
+
+@kernel
+def fit_duration(row: F64, running: float, elapsed_us: float, prior: float) -> tuple[float, float, float]:
+    """(μ, σ, β) of a tracker whose class has `running` tasks that run for `elapsed_us` on average; `prior` is μ where
+    nothing else is known."""
+    weight = row[WEIGHT]
+    slope = min(k.SLOPE_MAX, max(0.0, (row[SIZE_TIME] + k.SLOPE_RIDGE * k.SLOPE_START) / (row[SIZE_SIZE] + k.SLOPE_RIDGE)))
+    left = max(0.0, row[TIME_TIME] - 2.0 * slope * row[SIZE_TIME] + slope * slope * row[SIZE_SIZE])
+    center = row[MEAN] if weight > 0.0 else prior
+    spread = k.SPREAD_START
+    # Only what has piled up: as many as usually run are made up for by the long ones among those that ended.
+    longer = max(0.0, running - row[USUAL]) if elapsed_us >= 1.0 else 0.0
+    log = math.log(max(elapsed_us, 1.0))
+    for _ in range(k.FIT_ROUNDS if longer > 0.0 else 1):
+        expected, variance = 0.0, 0.0
+        if longer > 0.0:
+            z = (log - center) / spread
+            hazard = _hazard(z)
+            expected = center + spread * hazard
+            variance = spread * spread * max(0.0, 1.0 + z * hazard - hazard * hazard)
+        center = (weight * row[MEAN] + longer * expected + k.PRIOR_WEIGHT * prior) / (weight + longer + k.PRIOR_WEIGHT)
+        squares = left + weight * (row[MEAN] - center) ** 2 + longer * (variance + (expected - center) ** 2)
+        squares += k.SPREAD_WEIGHT * k.SPREAD_START**2
+        spread = max(k.SPREAD_MIN, math.sqrt(squares / (weight + longer + k.SPREAD_WEIGHT)))
+    return center, spread, slope
+
+
+@kernel
+def _beyond(z: float) -> float:
+    """What nine of ten of the normally distributed values above `z` do not exceed, by what nine of ten of all do not exceed."""
+    if z < _FAR_BELOW:
+        return 1.0
+    share = (1.0 - k.QUANTILE) * math.erfc(min(z, _FAR_ABOVE) / math.sqrt(2.0))
+    low, high = _NINE_OF_TEN, _FAR_ABOVE + 1.0
+    for _ in range(_HALVINGS):
+        middle = 0.5 * (low + high)
+        if math.erfc(middle / math.sqrt(2.0)) > share:
+            low = middle
+        else:
+            high = middle
+    return low / _NINE_OF_TEN
+
+
+@kernel
+def bound_width(row: F64, center: float, spread: float) -> float:
+    """The bound of 90 % in p50s."""
+    return math.exp(max(0.0, row[FACTOR] * _beyond((math.log(k.JUDGED_US) - center) / spread) * spread))
+
+
+@kernel
+def _prior(tracker: F64, whole: F64) -> float:
+    """μ of a class that has seen nothing."""
+    if tracker[SAMPLES] > 0:
+        return float(tracker[MEAN])
+    return float(whole[MEAN]) if whole[SAMPLES] > 0 else math.log(k.DURATION_US)
+
+
+@kernel
+def settle(
+    classes: F64, types: F64, whole: F64, seen: F64, kind: I64, count: int, median: F64, late: F64, s: Times, now_us: int
+) -> None:  # fmt: skip
+    """Writes what each of `count` classes is predicted to take now: those of which a task has ended since, and those that have
+    seen nothing."""
+    seen[ASKED] += count
+    for klass in range(count):
+        row = classes[klass]
+        if row[SAMPLES] > 0 and not s.moved[klass]:
+            continue
+        seen[MADE] += 1
+        s.moved[klass] = 0
+        running = float(s.running[klass])
+        elapsed = now_us - s.started[klass] / running if running > 0.0 else 0.0
+        center, spread, slope = fit_duration(row, running, elapsed, _prior(types[kind[klass]], whole))
+        median[klass] = max(1.0, math.exp(center))
+        s.width[klass] = bound_width(row, center, spread)
+        s.straggle[klass] = math.exp(max(0.0, row[LATE] * spread))
+        s.slope[klass] = slope
+        if row[SAMPLES] > 0:
+            s.size[klass] = row[SIZE]
+        longest = max(row[LONGEST], math.log(max(elapsed, 1.0))) if row[SAMPLES] > 0 else center + k.BEYOND_START
+        s.most[klass] = math.exp(longest + k.BEYOND + k.BEYOND_START / math.sqrt(max(row[SAMPLES], 1.0)))
+        late[klass] = min(median[klass] * s.width[klass], max(median[klass], s.most[klass]))
+
+
+@kernel
+def learn(
+    classes: F64, types: F64, whole: F64, seen: F64, kind: I64, s: Times, klass: I64, run_us: I64, size: F64, expected: I64,
+    bound: I64, held: I64,
+) -> None:  # fmt: skip
+    """Takes in attempts that ended, of which `expected` and `bound` (µs, 0 for unknown) were predicted at their start.
+
+    `held` is how long each had its place, in µs. What of that is not its run went by while the decision, the task and its inputs
+    travelled to the agent, and the result back: its transfer.
+    """
+    for i in range(klass.size):
+        row = classes[klass[i]]
+        log = math.log(run_us[i])
+        if bound[i] > 0 and run_us[i] >= k.JUDGED_US:
+            seen[JUDGED] += 1
+            seen[COVERED] += run_us[i] <= bound[i]
+            seen[ERROR] += abs(log - math.log(expected[i]))
+            if row[SAMPLES] > 0:
+                step = k.QUANTILE if run_us[i] > bound[i] else k.QUANTILE - 1.0
+                row[FACTOR] = min(k.QUANTILE_MAX, max(k.QUANTILE_MIN, row[FACTOR] + k.QUANTILE_STEP * step))
+                step = k.LATE if run_us[i] > expected[i] * s.straggle[klass[i]] else k.LATE - 1.0
+                row[LATE] = min(k.QUANTILE_MAX + 1.0, max(row[FACTOR], row[LATE] + k.QUANTILE_STEP * step))
+        running = float(s.running[klass[i]])
+        memory = 1.0 - 1.0 / (k.MEMORY_SAMPLES + k.MEMORY_TURNS * max(running, row[USUAL]))
+        row[USUAL] += (running - row[USUAL]) / (k.MEMORY_SAMPLES + k.USUAL_TURNS * max(running, row[USUAL]))
+        transfer = float(min(k.TRANSFER_US_MAX, max(0, held[i] - run_us[i])))
+        _take_in(row, log, size[i], transfer, memory)
+        _take_in(types[kind[klass[i]]], log, size[i], transfer, memory)
+        _take_in(whole, log, size[i], transfer, memory)
+        s.moved[klass[i]] = 1

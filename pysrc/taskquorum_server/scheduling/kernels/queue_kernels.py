@@ -1,0 +1,320 @@
+"""The ready queue: a table from task id to row, and what a delta of the log does to a row.
+
+What always holds: a row is in the table exactly while its state is QUEUED, STALLED, PENDING or HELD. `rebuild` sweeps when
+dead rows outnumber live ones.
+"""
+
+import numpy as np
+
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.columns import (
+    CAPACITY,
+    DEAD,
+    DEAD_COUNT,
+    FREE,
+    FREE_HEAD,
+    GATHERED,
+    HARD_ROW,
+    HELD,
+    HELD_COUNT,
+    I64,
+    OP_FREED,
+    OP_GONE,
+    OP_READY,
+    OP_TAKEN,
+    PENDING,
+    PENDING_COUNT,
+    QUEUED,
+    QUEUED_COUNT,
+    SLACK_AT,
+    STALLED,
+    STALLED_AT,
+    STALLED_COUNT,
+    USED,
+    Agents,
+    Classes,
+    Deltas,
+    Groups,
+    Queue,
+    Shares,
+    Tasks,
+    UnitCosts,
+)
+from taskquorum_server.scheduling.kernels.capacity_kernels import learn_mean, lease, release
+from taskquorum_server.scheduling.kernels.gang_kernels import gather, lead, part
+from taskquorum_server.scheduling.kernels.group_kernels import (
+    count_queued,
+    forget_groups,
+    free_row,
+    push,
+    uncount_queued,
+)
+from taskquorum_server.scheduling.kernels.jit import inlined, kernel
+
+_MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
+_SHIFT = np.uint64(32)
+
+
+# ---- the table --------------------------------------------------------------------------------------------------
+
+
+@inlined
+def _home(table: I64, hi: np.uint64, lo: np.uint64) -> int:
+    mixed = (lo ^ (hi * _MULTIPLIER)) * _MULTIPLIER
+    return int(np.int64(mixed >> _SHIFT) & (table.size - 1))
+
+
+@inlined
+def find(t: Tasks, table: I64, hi: np.uint64, lo: np.uint64) -> int:
+    """The row of a task id, −1 when it is not known."""
+    at = _home(table, hi, lo)
+    while table[at] >= 0:
+        row = table[at]
+        if t.lo[row] == lo and t.hi[row] == hi:
+            return row
+        at = (at + 1) & (table.size - 1)
+    return -1
+
+
+@inlined
+def table_insert(t: Tasks, table: I64, row: int) -> None:
+    at = _home(table, t.hi[row], t.lo[row])
+    while table[at] >= 0:
+        at = (at + 1) & (table.size - 1)
+    table[at] = row
+
+
+@inlined
+def table_remove(t: Tasks, table: I64, row: int) -> None:
+    """Takes a row out and moves later entries of its run back, so that no tombstones pile up."""
+    mask = table.size - 1
+    at = _home(table, t.hi[row], t.lo[row])
+    while table[at] != row:
+        at = (at + 1) & mask
+    hole = at
+    at = (at + 1) & mask
+    while table[at] >= 0:
+        home = _home(table, t.hi[table[at]], t.lo[table[at]])
+        if ((at - home) & mask) >= ((at - hole) & mask):
+            table[hole] = table[at]
+            hole = at
+        at = (at + 1) & mask
+    table[hole] = -1
+
+
+# ---- rows -------------------------------------------------------------------------------------------------------
+
+
+@inlined
+def new_row(t: Tasks, q: Queue) -> int:
+    row = q.cell[FREE_HEAD]
+    if row >= 0:
+        q.cell[FREE_HEAD] = t.sibling[row]
+    else:
+        row = q.cell[USED]
+        q.cell[USED] += 1
+    t.excluded[row] = -1
+    t.agent[row] = -1
+    t.since[row] = 0
+    return row
+
+
+@kernel
+def twin(t: Tasks, q: Queue, row: int) -> int:
+    """Takes a QUEUED row out of the middle of its heap: a copy of it, in no heap, which the table names from now. The old row
+    is DEAD."""
+    new = new_row(t, q)
+    t.hi[new], t.lo[new], t.klass[new], t.priority[new], t.tenant[new] = (
+        t.hi[row],
+        t.lo[row],
+        t.klass[row],
+        t.priority[row],
+        t.tenant[row],
+    )
+    t.limit[new], t.gang[new], t.flags[new], t.deadline[new] = t.limit[row], t.gang[row], t.flags[row], t.deadline[row]
+    t.path[new], t.unit[new], t.first[new], t.second[new] = t.path[row], t.unit[row], t.first[row], t.second[row]
+    t.ready[new], t.expected[new], t.epoch[new], t.excluded[new] = t.ready[row], t.expected[row], t.epoch[row], t.excluded[row]
+    table_remove(t, q.table, row)
+    table_insert(t, q.table, new)
+    t.state[row] = DEAD
+    q.cell[QUEUED_COUNT] -= 1
+    q.cell[DEAD_COUNT] += 1
+    return new
+
+
+@inlined
+def _leave(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, row: int, run_us: int) -> None:
+    """Ends a row's present state: its lease is given back, a row that is in no heap is freed, a linked one becomes DEAD."""
+    table_remove(t, q.table, row)
+    if q.cell[HARD_ROW] == row:
+        q.cell[HARD_ROW] = -1
+    if t.state[row] == PENDING or t.state[row] == HELD:
+        q.cell[PENDING_COUNT if t.state[row] == PENDING else HELD_COUNT] -= 1
+        release(t, q, c, a, s, row, run_us)
+        free_row(t, q, row)
+    else:
+        uncount_queued(t, s, row)
+        state = t.state[row]
+        if state == QUEUED:
+            q.cell[QUEUED_COUNT] -= 1
+            q.cell[DEAD_COUNT] += 1
+        t.state[row] = DEAD
+        if t.gang[row] > 0:
+            part(t, q, row)
+            lead(t, q, g, t.gang[row])
+        if state == GATHERED:
+            free_row(t, q, row)
+
+
+@inlined
+def _wait(t: Tasks, q: Queue, g: Groups, s: Shares, row: int) -> None:
+    """A row waits from now, in the queue or for its gang."""
+    count_queued(t, s, row)
+    if t.gang[row] > 0:
+        gather(t, q, g, row)
+    else:
+        push(t, q, g, row)
+
+
+@inlined
+def _requeue(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, row: int) -> None:
+    q.cell[PENDING_COUNT] -= 1
+    release(t, q, c, a, s, row, 0)
+    _wait(t, q, g, s, row)
+
+
+@kernel
+def requeue(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, rows: I64) -> None:
+    """PENDING decisions, i64[n], did not come true: back into the queue."""
+    for row in rows:
+        _requeue(t, q, g, c, a, s, row)
+
+
+# ---- deltas -----------------------------------------------------------------------------------------------------
+
+
+@kernel
+def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, u: UnitCosts, d: Deltas, now_us: int) -> None:
+    """Brings the queue up to the log at cluster time `now_us`.
+
+    The caller has made room: n more task rows, every class, agent, tenant and unit known. A delta that repeats what is
+    known changes nothing, and none is refused: the log is right and this view follows. The feed does not tell the class,
+    unit and place of a row that leaves: they are written to `d` (class −1 when the task is not known).
+    """
+    for i in range(d.op.size):
+        row = find(t, q.table, d.ids[i, 0], d.ids[i, 1])
+        if d.op[i] == OP_READY:
+            if row >= 0:
+                _leave(t, q, g, c, a, s, row, 0)
+            _wait(t, q, g, s, _enter(t, q, u, d, i))
+        elif d.op[i] == OP_GONE:
+            # What an agent holds is not in the queue, so it cannot leave it: its end is told as freed.
+            if row >= 0 and t.state[row] != HELD:
+                d.unit[i], d.second[i] = t.unit[row], t.second[row]
+                _leave(t, q, g, c, a, s, row, 0)
+        elif d.op[i] == OP_TAKEN:
+            if row >= 0 and t.state[row] == PENDING and t.agent[row] == d.agent[i]:
+                t.state[row] = HELD
+                t.epoch[row] = d.epoch[i]
+                q.cell[PENDING_COUNT] -= 1
+                q.cell[HELD_COUNT] += 1
+            else:
+                if row >= 0:
+                    _leave(t, q, g, c, a, s, row, 0)
+                row = _enter(t, q, u, d, i)
+                t.state[row] = HELD
+                q.cell[HELD_COUNT] += 1
+                lease(t, c, a, s, row, int(np.int64(d.agent[i])), now_us)
+        elif d.op[i] == OP_FREED:
+            d.klass[i] = -1
+            if row >= 0:
+                d.klass[i], d.unit[i], d.second[i] = t.klass[row], t.unit[row], t.second[row]
+                d.size[i] = t.size[row]
+                if t.state[row] == HELD or t.state[row] == PENDING:
+                    d.expected[i], d.bound[i] = max(1, t.ends[row] - t.since[row]), t.bound[row]
+                    d.since[i] = t.since[row]
+            if d.run_us[i] > 0:
+                learn_mean(s, int(np.int64(d.run_us[i])))
+                a.changed[d.agent[i]] += 1
+                if d.success[i]:
+                    a.succeeded[d.agent[i]] += 1
+                else:
+                    a.failed[d.agent[i]] += 1
+            # A task that is already queued again was released when it came back.
+            if row >= 0 and (t.state[row] == HELD or t.state[row] == PENDING) and t.agent[row] == d.agent[i]:
+                _leave(t, q, g, c, a, s, row, int(np.int64(d.run_us[i])))
+
+
+@inlined
+def _enter(t: Tasks, q: Queue, u: UnitCosts, d: Deltas, i: int) -> int:
+    row = new_row(t, q)
+    t.hi[row] = d.ids[i, 0]
+    t.lo[row] = d.ids[i, 1]
+    t.klass[row] = d.klass[i]
+    t.epoch[row] = d.epoch[i]
+    t.priority[row] = d.priority[i]
+    t.tenant[row] = d.tenant[i]
+    t.limit[row] = d.limit[i]
+    t.gang[row] = d.gang[i]
+    t.flags[row] = d.flags[i]
+    t.deadline[row] = d.deadline[i]
+    t.path[row] = d.path[i]
+    if d.deadline[i] > 0:
+        look_at = np.int64(d.ready[i]) + k.SLACK_PAUSE_US
+        if q.cell[SLACK_AT] == 0 or look_at < q.cell[SLACK_AT]:
+            q.cell[SLACK_AT] = look_at
+    t.unit[row] = d.unit[i]
+    t.first[row] = d.first[i]
+    t.second[row] = d.second[i]
+    t.ready[row] = d.ready[i]
+    t.expected[row] = d.expected[i]
+    t.size[row] = d.size[i]
+    if d.unit[i] >= 0 and u.since[d.unit[i]] == 0:
+        u.since[d.unit[i]] = d.ready[i]
+    table_insert(t, q.table, row)
+    return row
+
+
+@kernel
+def expire(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, proposed_before_us: int) -> int:
+    """Takes back decisions proposed before a moment and never confirmed or refused; how many."""
+    count = 0
+    for row in range(q.cell[USED]):
+        if t.state[row] == PENDING and t.since[row] < proposed_before_us:
+            _requeue(t, q, g, c, a, s, row)
+            count += 1
+    return count
+
+
+@kernel
+def unstall(t: Tasks, q: Queue, g: Groups) -> None:
+    """Puts stalled tasks back into their heaps once capacity has appeared since they were set aside."""
+    if q.cell[STALLED_COUNT] == 0 or q.cell[STALLED_AT] == q.cell[CAPACITY]:
+        return
+    for i in range(q.cell[STALLED_COUNT]):
+        row = q.stalled[i]
+        if t.state[row] == DEAD:
+            free_row(t, q, row)
+        elif t.state[row] == STALLED:
+            push(t, q, g, row)
+    q.cell[STALLED_COUNT] = 0
+    q.cell[STALLED_AT] = q.cell[CAPACITY]
+
+
+@kernel
+def rebuild(t: Tasks, q: Queue, g: Groups) -> None:
+    """Links every live row anew and frees the dead ones, for a larger table or after many removals from the middle."""
+    q.table[:] = -1
+    forget_groups(q, g)
+    q.cell[QUEUED_COUNT] = 0
+    q.cell[DEAD_COUNT] = 0
+    q.cell[STALLED_COUNT] = 0
+    q.cell[FREE_HEAD] = -1
+    for row in range(q.cell[USED]):
+        state = t.state[row]
+        if state in (DEAD, FREE):
+            free_row(t, q, row)
+        else:
+            table_insert(t, q.table, row)
+            if state in (QUEUED, STALLED):
+                push(t, q, g, row)

@@ -1,0 +1,204 @@
+"""Who takes a task: the agents with the best and the second best score for it.
+
+A score has a part by class, the match, and one that is the same for all classes of a form (`Classes.form`). The latter is kept
+from one decision to the next for the forms decided last, so that a placement changes one agent in a few rows, and a task costs
+one addition an agent. What always holds: after `follow` the parts add up to what `evaluate` would answer now. What is leased
+from an agent counts in `Agents.changed`, everything static in `Agents.version`; when it reports another load, or closes or
+opens, the fleet clears `Scores.seen`.
+"""
+
+import numpy as np
+
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.columns import (
+    I16,
+    I32,
+    I64,
+    SCORED_ASKED,
+    SCORED_MADE,
+    SCORED_NEXT,
+    SCORED_USED,
+    SCORED_VERSION,
+    Agents,
+    Classes,
+    Match,
+    Queue,
+    Scores,
+)
+from taskquorum_server.scheduling.kernels.jit import inlined, kernel
+from taskquorum_server.scheduling.kernels.match_kernels import (
+    evaluate,
+    match_row,
+    spread_of,
+    stand,
+)
+from taskquorum_server.scheduling.kernels.pair_kernels import BLOCK
+
+# ---- what is kept -------------------------------------------------------------------------------------------------
+
+
+@kernel
+def follow(c: Classes, a: Agents, m: Match, v: Scores, weights: I64, agents: int, spread: I64) -> None:
+    """Brings everything kept up to what has changed; `spread` i64[nodes] gets that score term."""
+    same = v.cell[SCORED_VERSION] == a.version[0]
+    for term in range(weights.size):
+        same = same and v.weights[term] == weights[term]
+        v.weights[term] = weights[term]
+        v.rest[term] = 0 if term == k.MATCH else weights[term]
+    if not same:
+        v.cell[SCORED_VERSION] = a.version[0]
+        v.cell[SCORED_NEXT] = v.cell[SCORED_USED] = 0
+        v.form[:] = -1
+        v.seen[:] = -1
+    for agent in range(agents):
+        if v.seen[agent] != a.changed[agent]:
+            _score_agent(c, a, m, v, agent)
+    for node in range(a.node_total.size):
+        spread[node] = spread_of(a, node)
+    for agent in range(agents):
+        v.node[agent] = a.node[agent]
+        v.spread[agent] = weights[k.SPREAD] * spread[a.node[agent]]
+
+
+@inlined
+def follow_lease(c: Classes, a: Agents, m: Match, v: Scores, agents: int, agent: int, spread: I64) -> None:
+    """The same after a lease on one agent."""
+    _score_agent(c, a, m, v, agent)
+    node = a.node[agent]
+    spread[node] = spread_of(a, node)
+    _spread_node(v.node, v.spread, np.int32(node), np.int32(v.weights[k.SPREAD] * spread[node]), agents)
+
+
+@kernel
+def _spread_node(nodes: I32, spread: I32, node: np.int32, worth: np.int32, agents: int) -> None:
+    for agent in range(agents):
+        spread[agent] = worth if nodes[agent] == node else spread[agent]
+
+
+@inlined
+def _score_agent(c: Classes, a: Agents, m: Match, v: Scores, agent: int) -> None:
+    """Scores one agent anew for every kept form."""
+    v.seen[agent] = a.changed[agent]
+    stand(a, agent, agent + 1, v.standings)
+    for row in range(v.cell[SCORED_USED]):
+        if v.form[row] >= 0 and c.match_row[v.klass[row]] < 0:
+            v.form[row] = -1
+        if v.form[row] >= 0:
+            evaluate(c, a, m, v.klass[row], v.standings, v.rest, agent, agent + 1, v.value[row])
+
+
+@inlined
+def row_of(v: Scores, form: int) -> int:
+    """The row of `Scores.value` for a form, −1 when none is kept."""
+    v.cell[SCORED_ASKED] += 1
+    for row in range(v.cell[SCORED_USED]):
+        if v.form[row] == form:
+            return row
+    return -1
+
+
+@kernel
+def _score_form(c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int) -> int:
+    """Scores the form of a class, whose static match is known, with every agent and keeps it; its row. The one made first makes
+    room."""
+    row = v.cell[SCORED_NEXT]
+    v.cell[SCORED_NEXT] = (row + 1) % v.form.size
+    v.cell[SCORED_USED] = max(v.cell[SCORED_USED], row + 1)
+    v.cell[SCORED_MADE] += 1
+    v.form[row] = c.form[klass]
+    evaluate(c, a, m, klass, v.standings, v.rest, 0, agents, v.value[row])
+    return row
+
+
+# ---- a choice -----------------------------------------------------------------------------------------------------
+
+
+@inlined
+def choose(
+    q: Queue, c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int, excluded: int, closed: int
+) -> tuple[int, int]:
+    """The agents with the best and the second best score for a class; at ties the tightest fit, then the lowest id; −1 when none
+    fits. `excluded` is where a list of agents begins in `Queue.pool`, `closed` an agent that may not be taken (−1: none)."""
+    matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
+    row = row_of(v, c.form[klass])
+    if row < 0:
+        row = _score_form(c, a, m, v, agents, klass)
+    v.klass[row] = klass
+    _add_up(v.value[row], matches, v.spread, np.int32(v.weights[k.MATCH]), agents, v.total)
+    if closed >= 0:
+        v.total[closed] = -1
+    if excluded >= 0:
+        while q.pool[excluded] >= 0:
+            v.total[q.pool[excluded]] = -1
+            excluded += 1
+    return _best_two(v.total, v.top, v.standings, a.rank, agents)
+
+
+@kernel
+def _add_up(value: I32, matches: I16, spread: I32, weight: np.int32, agents: int, total: I32) -> None:
+    for agent in range(agents):
+        score = np.int32(np.int32(value[agent] + spread[agent]) + np.int32(weight * np.int32(matches[agent])))
+        total[agent] = score if value[agent] >= 0 else np.int32(-1)
+
+
+@kernel
+def _best_two(total: I32, top: I32, standings: I64, rank: I64, agents: int) -> tuple[int, int]:
+    """The best and the second best of `total`, where the best is taken out."""
+    blocks = (agents + BLOCK - 1) // BLOCK
+    for block in range(blocks):
+        top[block] = _highest(total, block * BLOCK)
+    best = _first(total, top, blocks, standings, rank)
+    if best < 0:
+        return -1, -1
+    total[best] = -1
+    block = best // BLOCK
+    top[block] = _highest(total, block * BLOCK)
+    return best, _first(total, top, blocks, standings, rank)
+
+
+@inlined
+def _highest(total: I32, start: int) -> int:
+    highest = total[start]
+    for at in range(start, start + BLOCK):
+        highest = max(highest, total[at])
+    return highest
+
+
+@inlined
+def _first(total: I32, top: I32, blocks: int, standings: I64, rank: I64) -> int:
+    """The agent with the highest score, −1 when there is none."""
+    highest = top[0]
+    for block in range(blocks):
+        highest = max(highest, top[block])
+    best = -1
+    if highest >= 0:
+        for block in range(blocks):
+            if top[block] == highest:
+                start = block * BLOCK
+                found, count = _find(total, start, highest)
+                if best < 0 and count == 1:
+                    best = found
+                else:
+                    for agent in range(start, start + BLOCK):
+                        if total[agent] == highest and (best < 0 or _yields(standings, rank, best, agent)):
+                            best = agent
+    return best
+
+
+@inlined
+def _find(total: I32, start: int, score: int) -> tuple[int, int]:
+    """Where a score stands first in a block, and how often: without a branch, so that it compiles to vector instructions."""
+    first, count = np.int32(BLOCK), np.int32(0)
+    for at in range(BLOCK):
+        here = total[start + at] == score
+        first = min(first, np.int32(at) if here else np.int32(BLOCK))
+        count = np.int32(count + (np.int32(1) if here else np.int32(0)))
+    return start + int(first), int(count)
+
+
+@inlined
+def _yields(standings: I64, rank: I64, agent: int, other: int) -> bool:
+    """Whether `agent` comes after `other` of the same score."""
+    if standings[agent, 6] != standings[other, 6]:
+        return standings[agent, 6] > standings[other, 6]
+    return rank[agent] > rank[other]

@@ -1,0 +1,400 @@
+"""Preemption, rebalancing and clones: attempts that are revoked because their tasks end sooner elsewhere or more urgent ones need
+their slots, and second attempts beside stragglers.
+
+What always holds: only changed conditions are corrected, never the choice of an agent as such, so nothing moves under a steady
+load; a task moves at most once in MOVE_PAUSE_US (which the log enforces too), and of all running ones at most MOVED_SHARE within
+MOVED_WINDOW_US, but one always may; the slot for which a task moves is reserved until the task arrives.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.array_growth import grown
+from taskquorum_server.scheduling.columns import F64, I64
+from taskquorum_server.scheduling.feed import Batch, column
+from taskquorum_server.scheduling.kernels import match_kernels, pace_kernels, queue_kernels
+from taskquorum_server.scheduling.kernels.group_kernels import lane_of
+from taskquorum_server.scheduling.kernels.pace_kernels import Paces
+from taskquorum_server.scheduling.view import View
+
+PREEMPTED: Final = 0
+REBALANCED: Final = 1
+DRAINED: Final = 2
+"""Reasons of a revocation, as on the log."""
+_FULL_SPEED: Final = 0.99
+"""Share of its usual speed from which on an agent counts as not slowed."""
+
+_LANE_OF: Final = np.array([lane_of(priority) for priority in range(-10, 11)])
+
+
+@dataclass(frozen=True, slots=True)
+class Revocations:
+    """Attempts to revoke, one column per field, as `policy_revoke` takes them."""
+
+    task_ids: bytes
+    epochs: bytes
+    agents: bytes
+    reasons: bytes
+
+    def __len__(self) -> int:
+        return len(self.reasons)
+
+
+@dataclass(frozen=True, slots=True)
+class Clones:
+    """Second attempts beside stragglers, one column per field, as `policy_clone` takes them."""
+
+    task_ids: bytes
+    epochs: bytes
+    agents: bytes
+    agent_epochs: bytes
+    terms: bytes
+
+    def __len__(self) -> int:
+        return len(self.task_ids) // 16
+
+
+@dataclass(slots=True)
+class _Reservation:
+    """A slot that is reserved for a task."""
+
+    agent: int
+    until_us: int
+    klass: int = -1
+    """Class whose demand is leased there meanwhile; −1 while another task still has the slot."""
+
+
+class Movement:
+    """Progress of attempts as the policy knows it, and which of them to revoke. One owner: the policy."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._paces = Paces(np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0), np.zeros(0))
+        self._slow: F64 = np.ones(0)
+        """Share of its usual speed that each agent shows now."""
+        self._idle: I64 = np.zeros(0, np.int64)
+        """Checks in a row at which each agent held nothing."""
+        self._ratio: F64 = np.zeros((0, 2))
+        """Per agent: sum of log(p50 of the class / duration) of what ended there, and how many that were."""
+        self._moved: dict[bytes, int] = {}
+        self._recent: deque[int] = deque()
+        self._reservations: dict[bytes, _Reservation] = {}
+        self._imbalanced = 0
+        self._cloned: dict[bytes, int] = {}
+        """Epochs of the attempts that have a clone."""
+        self.next_check_us = 0
+        """When `find_revocations` is due next."""
+
+    def warm_up(self) -> None:
+        """Calls every kernel once on a view with a queued task, so that none compiles while a cluster waits."""
+        row = int(np.flatnonzero(self._view.tasks.state == col.QUEUED)[0])
+        self._agents_with_room(int(self._view.tasks.klass[row]))
+        self._reserve(row, 0, 0)
+        self.place_reserved(0)
+
+    # ---- progress of attempts -------------------------------------------------------------------------------------
+
+    def apply(self, batch: Batch, now_us: int) -> None:
+        """Records progress and durations, after the view has followed the same batch."""
+        view = self._view
+        rows, agents = view.tasks.state.size, view.fleet.agents.epoch.size
+        if self._paces.at.size < rows:
+            self._paces = Paces(*(grown(array, (rows,), 0) for array in self._paces))
+        if self._slow.size < agents:
+            self._slow = grown(self._slow, (agents,), 1)
+            self._idle = grown(self._idle, (agents,), 0)
+            self._ratio = grown(self._ratio, (agents, 2), 0)
+        for klass, agent, run_us in view.ended:
+            np.add.at(self._ratio, agent, np.stack([np.log(view.shares.median[klass] / run_us), np.ones(agent.size)], axis=1))
+        if column(batch, "progress_bp").size:
+            ids = column(batch, "progress_task").reshape(-1, 2)
+            bp = column(batch, "progress_bp").astype(np.int64)
+            flags = column(batch, "progress_flags")
+            pace_kernels.note(view.tasks, view.queue, self._paces, self._slow, ids, bp, flags, now_us)
+            view.fleet.record_slowdown(self._slow)
+
+    @property
+    def slowed(self) -> bool:
+        """Whether other work slows some agent, as of the last check; only the next one detects that it no longer does."""
+        return bool((self._slow < _FULL_SPEED).any())
+
+    @property
+    def has_reservations(self) -> bool:
+        """Whether slots are reserved."""
+        return bool(self._reservations)
+
+    def _update_idle_speed(self) -> None:
+        """The load that an idle agent reports is caused by other work and slows it; for one that reports none, the slowdown
+        seen in its attempts decays."""
+        fleet = self._view.fleet
+        empty = fleet.agents.leased[: fleet.agent_count, 0] == 0
+        self._idle[: empty.size] = np.where(empty, self._idle[: empty.size] + 1, 0)
+        # The load of the last heartbeat may still be that of an attempt that has ended.
+        idle = np.flatnonzero(self._idle > k.IDLE_BEATS)
+        reports_load = fleet.failure_detector.last_heartbeat[idle] >= 0
+        load = np.maximum(fleet.newest_load[idle] - k.LOAD_FORGIVEN, 0) / k.SCALE
+        before = self._slow[idle]
+        forgotten = before + (1.0 - before) * k.MOVE_BEAT_US / k.SLOW_KEPT_US
+        self._slow[idle] = np.where(reports_load, np.maximum(1.0 - load, k.SLOW_LEAST), forgotten)
+        fleet.record_slowdown(self._slow)
+        if ((self._slow[idle] > before) & (before < _FULL_SPEED)).any():
+            self._view.queue.cell[col.CAPACITY] += 1  # Tasks without a free slot may find one now.
+
+    # ---- reserved slots -------------------------------------------------------------------------------------------
+
+    def place_reserved(self, now_us: int) -> tuple[list[int], list[int], list[NDArray[np.int16]]]:
+        """Places queued tasks on their reserved slots: rows, agents and score terms."""
+        view = self._view
+        rows: list[int] = []
+        agents: list[int] = []
+        terms: list[NDArray[np.int16]] = []
+        for task_id, reservation in list(self._reservations.items()):
+            row = self._row(task_id)
+            waits = row >= 0 and view.tasks.state[row] == col.QUEUED
+            moving = reservation.klass >= 0 and row >= 0 and not waits
+            if (not waits and not moving) or now_us >= reservation.until_us:
+                self._cancel_reservation(task_id)
+                continue
+            if not waits:
+                continue
+            if reservation.klass >= 0:
+                self._cancel_reservation(task_id)
+            terms_row = np.zeros((1, k.TERMS), np.int16)
+            view.ensure_tasks(1)
+            new = pace_kernels.place(
+                view.tasks, view.queue, view.fleet.classes, view.fleet.agents, view.fleet.match, view.shares,
+                view.fleet.agent_count, self._row(task_id), reservation.agent, now_us, terms_row,
+            )  # fmt: skip
+            if new >= 0:
+                self._reservations.pop(task_id, None)
+                rows.append(new)
+                agents.append(reservation.agent)
+                terms.append(terms_row[0])
+        return rows, agents, terms
+
+    def _row(self, task_id: bytes) -> int:
+        hi, lo = np.frombuffer(task_id, np.uint64)
+        return int(queue_kernels.find(self._view.tasks, self._view.queue.table, hi, lo))
+
+    def _reserve(self, row: int, agent: int, now_us: int, klass: int = -1) -> None:
+        self._reservations[self._id(row)] = _Reservation(agent, now_us + k.PENDING_US, klass)
+        if klass >= 0:
+            self._lease(agent, klass, 1)
+
+    def _cancel_reservation(self, task_id: bytes) -> None:
+        reservation = self._reservations.pop(task_id)
+        if reservation.klass >= 0:
+            self._lease(reservation.agent, reservation.klass, -1)
+            self._view.queue.cell[col.CAPACITY] += 1
+
+    def _lease(self, agent: int, klass: int, times: int) -> None:
+        fleet = self._view.fleet
+        demand = fleet.classes.demand[klass] * times
+        fleet.agents.leased[agent] += demand
+        fleet.agents.node_leased[fleet.agents.node[agent]] += demand[0]
+        fleet.agents.changed[agent] += 1
+
+    def _id(self, row: int) -> bytes:
+        return self._view.task_id(np.array([row], np.int64))
+
+    # ---- what to revoke -------------------------------------------------------------------------------------------
+
+    def find_revocations(self, now_us: int) -> Revocations | None:
+        """Selects attempts to revoke; None for none. To be called when `next_check_us` has come and nothing can be placed."""
+        self.next_check_us = now_us + k.MOVE_BEAT_US
+        self._update_idle_speed()
+        tasks = self._view.tasks
+        held = np.flatnonzero(tasks.state == col.HELD)
+        self._moved = {task: at for task, at in self._moved.items() if at + k.MOVE_PAUSE_US > now_us}
+        if self._moved:
+            held = np.array([row for row in held.tolist() if self._id(row) not in self._moved], np.int64)
+        if held.size == 0:
+            return None
+        found = [
+            *((row, PREEMPTED) for row in self._preempt(held, now_us)),
+            *((row, DRAINED) for row in self._drain(held, now_us)),
+            *((row, REBALANCED) for row in self._rebalance(held, now_us)),
+        ]
+        chosen = dict(reversed(found))
+        if not chosen:
+            return None
+        rows = np.fromiter(chosen, np.int64)
+        for row in rows.tolist():
+            self._moved[self._id(row)] = now_us
+        return Revocations(
+            task_ids=self._view.task_id(rows),
+            epochs=tasks.epoch[rows].astype(np.uint32).tobytes(),
+            agents=tasks.agent[rows].astype(np.uint32).tobytes(),
+            reasons=bytes(chosen.values()),
+        )
+
+    def find_clones(self, now_us: int) -> Clones | None:
+        """Idle agents for idempotent tasks that run far longer than predicted and will for long; None for nothing. To be
+        called with every `find_revocations`."""
+        view = self._view
+        t, s, a, count = view.tasks, view.shares, view.fleet.agents, view.fleet.agent_count
+        self._cloned = {task: epoch for task, epoch in self._cloned.items() if self._runs(task, epoch)}
+        budget = max(1, int(k.CLONED_SHARE * s.total[0])) - len(self._cloned)
+        held = np.flatnonzero((t.state == col.HELD) & (t.flags & col.IDEMPOTENT != 0))
+        held = held[view.predictor.known(s.median.size)[t.klass[held]]]
+        if budget <= 0 or held.size == 0:
+            return None
+        predicted = np.maximum(t.ends[held] - t.since[held], 1).astype(np.float64)
+        spread = s.late[t.klass[held]] / s.median[t.klass[held]]
+        remaining_us, _, _ = self._remaining(held, now_us)
+        straggles = (now_us - t.since[held] > predicted * spread**k.STRAGGLES_AFTER) & (remaining_us > k.STRAGGLES_ON * predicted)
+        rows: list[int] = []
+        agents: list[int] = []
+        for row in held[straggles][np.argsort(-remaining_us[straggles], kind="stable")].tolist():
+            fits = self._agents_with_room(int(t.klass[row])) & (self._slow[:count] > k.SLOWED)
+            fits[[int(t.agent[row]), *agents]] = False
+            if self._id(row) in self._cloned or not fits.any():
+                continue
+            rows.append(row)
+            agents.append(int(np.argmax(np.where(fits, self._speed(count) * self._slow[:count], 0.0))))
+            self._cloned[self._id(row)] = int(t.epoch[row])
+            if len(rows) == budget:
+                break
+        if not rows:
+            return None
+        return Clones(
+            task_ids=view.task_id(np.array(rows, np.int64)),
+            epochs=t.epoch[rows].astype(np.uint32).tobytes(),
+            agents=np.array(agents, np.uint32).tobytes(),
+            agent_epochs=a.epoch[agents].astype(np.uint64).tobytes(),
+            terms=bytes(2 * k.TERMS * len(rows)),
+        )
+
+    def _runs(self, task_id: bytes, epoch: int) -> bool:
+        row = self._row(task_id)
+        return row >= 0 and bool(self._view.tasks.state[row] == col.HELD) and int(self._view.tasks.epoch[row]) == epoch
+
+    def _speed(self, count: int) -> F64:
+        """How fast each agent is of itself, by what ended there: 1 for one that nothing is known of."""
+        found: F64 = np.exp(self._ratio[:count, 0] / (self._ratio[:count, 1] + k.SPEED_SAMPLES))
+        return found
+
+    def _agents_with_room(self, klass: int, freed: I64 | None = None) -> NDArray[np.bool_]:
+        """Which agents have room for a class now, or with `freed` i64[agents, resources] added to it."""
+        fleet = self._view.fleet
+        a, count = fleet.agents, fleet.agent_count
+        row = match_kernels.match_row(fleet.classes, a, fleet.match, self._view.queue.cell, count, klass)
+        free = (a.total - a.leased)[:count]
+        if freed is not None:
+            free = free + freed
+        fits: NDArray[np.bool_] = (
+            (fleet.match.value[row, :count] >= 0) & (a.placeable[:count] != 0) & (free >= fleet.classes.demand[klass]).all(axis=1)
+        )
+        return fits
+
+    def _preempt(self, held: I64, now_us: int) -> Iterable[int]:
+        """Rows to preempt for tasks two or more classes up that find no free slot."""
+        view = self._view
+        t, s = view.tasks, view.shares
+        waits = (t.state == col.QUEUED) & (t.priority >= 5) & (t.gang == 0) & (now_us - t.ready >= k.MOVE_BEAT_US)
+        waiting = np.flatnonzero(waits)
+        if waiting.size == 0:
+            return
+        lane = _LANE_OF[t.priority[held] + 10]
+        ran_us = now_us - t.since[held]
+        begun = ran_us < k.PREEMPT_DONE * np.maximum(t.ends[held] - t.since[held], 1)
+        may_preempt = (t.flags[held] & (col.PREEMPTIBLE | col.CHECKPOINTED) != 0) | begun
+        # Cheapest first: the lowest class, then what ran least.
+        order = np.lexsort((ran_us, -lane))
+        critical = int(s.lane_slots[col.CRITICAL])
+        taken: set[int] = set()
+        for row in waiting[np.lexsort((t.ready[waiting], -t.priority[waiting]))][: k.PREEMPT_MAX].tolist():
+            own, klass, demand = int(_LANE_OF[t.priority[row] + 10]), int(t.klass[row]), view.fleet.classes.demand[t.klass[row]]
+            capped = own == col.CRITICAL and critical >= k.CRITICAL_SLOTS * s.total[0]
+            if capped or self._id(row) in self._reservations or self._agents_with_room(klass).any():
+                continue
+            for at in order.tolist():
+                victim = int(held[at])
+                if lane[at] < own + k.PREEMPT_LANES:
+                    break
+                if not may_preempt[at] or victim in taken or not self._makes_room(victim, klass):
+                    continue
+                taken.add(victim)
+                critical += demand[0] if own == col.CRITICAL else 0
+                self._reserve(row, int(t.agent[victim]), now_us)
+                yield victim
+                break
+
+    def _makes_room(self, victim: int, klass: int) -> bool:
+        """Whether a class fits on an agent without the task in `victim`."""
+        view = self._view
+        agent = int(view.tasks.agent[victim])
+        freed = np.zeros((view.fleet.agent_count, view.fleet.agents.total.shape[1]), np.int64)
+        freed[agent] = view.fleet.classes.demand[view.tasks.klass[victim]]
+        return bool(self._agents_with_room(klass, freed)[agent])
+
+    def _drain(self, held: I64, now_us: int) -> Iterable[int]:
+        """Rows on agents whose node is drained before they are predicted to end, if other agents could take them."""
+        view = self._view
+        until = view.fleet.drain_until[view.tasks.agent[held]]
+        held, until = held[until > 0], until[until > 0]
+        if held.size == 0:
+            return
+        remaining_us, _, _ = self._remaining(held, now_us)
+        for row in held[now_us + remaining_us > until].tolist():
+            klass = int(view.tasks.klass[row])
+            whole = view.fleet.agents.leased[: view.fleet.agent_count]
+            if self._agents_with_room(klass, whole).any():
+                yield row
+
+    def _rebalance(self, held: I64, now_us: int) -> Iterable[int]:
+        """Rows that end sooner on an idle agent, although they lose by moving, from agents that have become slow."""
+        view = self._view
+        t, a, count = view.tasks, view.fleet.agents, view.fleet.agent_count
+        slow = self._slow[:count]
+        # What is taken of each agent as a share of what it has left.
+        used = (a.leased[:count, 0] / np.maximum(a.total[:count, 0], 1) / slow)[a.placeable[:count] != 0]
+        self._imbalanced = self._imbalanced + 1 if used.size and used.max() - used.mean() > k.IMBALANCE else 0
+        if self._imbalanced < k.IMBALANCE_BEATS:
+            return
+        while self._recent and self._recent[0] + k.MOVED_WINDOW_US <= now_us:
+            self._recent.popleft()
+        budget = max(1, int(k.MOVED_SHARE * view.held)) - len(self._recent)
+        held = held[slow[t.agent[held]] < k.SLOWED]
+        if budget <= 0 or held.size == 0:
+            return
+        remaining_us, rest_us, repeated_us = self._remaining(held, now_us)
+        speed = self._speed(count)
+        for at in np.argsort(-remaining_us, kind="stable").tolist():
+            row, klass = int(held[at]), int(t.klass[held[at]])
+            fits = self._agents_with_room(klass) & (slow > k.SLOWED)
+            if not fits.any():
+                continue
+            target = int(np.argmax(np.where(fits, speed * slow, 0.0)))
+            faster = speed[target] * slow[target] / speed[t.agent[row]]
+            cost = k.MOVE_COST_US + repeated_us[at] / faster
+            if remaining_us[at] - rest_us[at] / faster - cost <= max(k.MOVE_COST_TIMES * cost, k.MOVE_GAIN_US):
+                continue
+            self._reserve(row, target, now_us, klass)
+            self._recent.append(now_us)
+            yield row
+            budget -= 1
+            if budget == 0:
+                return
+
+    def _remaining(self, rows: I64, now_us: int) -> tuple[F64, F64, F64]:
+        """µs that attempts still take where they are, and, at their agent's usual speed, what is left of them and what they
+        would repeat after a move, f64[n] each."""
+        t, p = self._view.tasks, self._paces
+        slow = self._slow[t.agent[rows]]
+        known = (p.at[rows] >= t.since[rows]) & (p.usual[rows] > 0)
+        usual = np.where(known, p.usual[rows], 1.0)
+        pace = np.where(known, np.maximum(p.pace[rows], usual * k.SLOW_LEAST), 1.0)
+        left, done = (k.SCALE - p.done[rows]).astype(np.float64), (p.done[rows] - p.saved[rows]).astype(np.float64)
+        # Without reports: by the prediction; an overdue attempt is taken to run on for a share of what it ran.
+        ran_us = (now_us - t.since[rows]).astype(np.float64)
+        rest_us = np.maximum(t.ends[rows] - now_us, k.OVERDUE * ran_us)
+        remaining_us = np.where(known, np.maximum(left / pace - (now_us - p.at[rows]), 0.0), rest_us / slow)
+        return remaining_us, np.where(known, left / usual, rest_us), np.where(known, done / usual, ran_us)

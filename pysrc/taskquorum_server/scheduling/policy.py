@@ -1,0 +1,241 @@
+"""From a view to decisions: no clock, thread or node in here, so that a replay with the same batches decides the same."""
+
+from dataclasses import dataclass, replace
+
+import numpy as np
+from numpy.typing import NDArray
+
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.deadline_forecast import DeadlineForecast, Forecasts
+from taskquorum_server.scheduling.direct import DirectAssignment
+from taskquorum_server.scheduling.feed import Batch
+from taskquorum_server.scheduling.kernels import (
+    decide_kernels,
+    group_kernels,
+    queue_kernels,
+    slack_kernels,
+)
+from taskquorum_server.scheduling.movement import Clones, Movement, Revocations
+from taskquorum_server.scheduling.prefetch import Prefetch
+from taskquorum_server.scheduling.slice_optimizer import optimize_slice
+from taskquorum_server.scheduling.view import View
+
+
+@dataclass(frozen=True, slots=True)
+class Decisions:
+    """The decisions of one slice, one column per field, in the order in which the tasks are served."""
+
+    rows: NDArray[np.int64]
+    """Task rows of the view, valid until the next `apply`."""
+    task_ids: bytes
+    epochs: bytes
+    agents: bytes
+    agent_epochs: bytes
+    terms: bytes
+    devices: NDArray[np.int64]
+    """Per decision the bit set of the devices it takes on its agent, 0 for none."""
+    others: bytes = b""
+    """The runner-up of each agent, 2³² − 1 for none, and its terms; empty when that was not computed."""
+    other_terms: bytes = b""
+
+    def __len__(self) -> int:
+        return int(self.rows.size)
+
+
+class Policy:
+    """The placement policy of one leadership. One owner: the policy thread. The arguments are for baselines: another `order`
+    than BY_AREA, graphs by their ranks alone (`plans` false), attempts that stay where they are (`moves` false), and each task of
+    a slice on its own (`matches` false)."""
+
+    def __init__(self, order: int = col.BY_AREA, plans: bool = True, moves: bool = True, matches: bool = True) -> None:
+        self.view = View(order, plans)
+        self._movement = Movement(self.view) if moves else None
+        self._prefetcher = Prefetch(self.view)
+        self._deadlines = DeadlineForecast(self.view)
+        self.direct = DirectAssignment(self.view)
+        self.order = order
+        self._matches = matches
+        self._slice = self._allocate_slice()
+
+    def _allocate_slice(self) -> col.Slice:
+        """Room to work in for every group, flow, node and resource there can be."""
+        groups, i64 = self.view.groups.root.size, np.int64
+        tasks, agents = k.DECISION_TASKS, self.view.fleet.agents
+        return col.Slice(
+            task=np.zeros(tasks, i64), agent=np.zeros(tasks, i64), terms=np.zeros((tasks, k.TERMS), np.int16),
+            other=np.zeros(tasks, i64), other_terms=np.zeros((tasks, k.TERMS), np.int16), values=np.zeros(groups),
+            places=np.zeros((groups, 3), i64), heaps=np.zeros(groups, i64),
+            flows=np.zeros((col.LANES * self.view.shares.weight.size, 4), i64),
+            spread=np.zeros(agents.node_total.size, i64), extra=np.zeros(agents.total.shape[1], i64),
+            members=np.zeros(k.SLICE_TASKS, i64), waits=np.zeros(2, i64),
+        )  # fmt: skip
+
+    def apply(self, batch: Batch, now_us: int) -> None:
+        """Brings the view up to a batch at cluster time `now_us`; see `View.apply`."""
+        self.view.apply(batch, now_us)
+        if self._movement is not None:
+            if batch.reset:
+                self._movement = Movement(self.view)
+            self._movement.apply(batch, now_us)
+        self._prefetcher.apply(batch)
+        self._deadlines.apply(batch, now_us)
+        if batch.reset:
+            self.direct.clear()
+        self._resize_slice()
+
+    def _resize_slice(self) -> None:
+        view, room, agents = self.view, self._slice, self.view.fleet.agents
+        if (
+            room.values.size != view.groups.root.size
+            or len(room.flows) != col.LANES * view.shares.weight.size
+            or room.spread.size != agents.node_total.size
+            or room.extra.size != agents.total.shape[1]
+        ):
+            self._slice = self._allocate_slice()
+
+    def decide(self, now_us: int) -> Decisions | None:
+        """Places up to DECISION_TASKS on free capacity and counts them as leased; None when nothing can be placed.
+
+        `now_us` is cluster time in microseconds, from which waiting times and unconfirmed decisions (`expire`) are counted.
+        """
+        view = self.view
+        if view.fleet.refresh_placeable(now_us):
+            view.queue.cell[col.CAPACITY] += 1
+        if self._movement is not None and self._movement.has_reservations:
+            rows, agents, terms = self._movement.place_reserved(now_us)
+            self._resize_slice()
+            if rows:
+                return self._decisions(np.array(rows, np.int64), np.array(agents, np.int64), np.array(terms, np.int16))
+        if view.queue.cell[col.STALLED_COUNT] > 0:
+            queue_kernels.unstall(view.tasks, view.queue, view.groups)
+        if 0 < view.queue.cell[col.SLACK_AT] <= now_us:
+            view.ensure_tasks(k.PROMOTED_MAX)
+            self._resize_slice()
+            slack_kernels.promote(view.tasks, view.queue, view.groups, view.shares, now_us)
+        requeued = self._prefetcher.requeue_first()
+        if view.queued == 0:
+            return None
+        found, count = self._slice, self._place(now_us)
+        if requeued is not None:
+            self._prefetcher.dequeue(*requeued)
+            self._resize_slice()
+        if count == 0:
+            return None
+        if self._matches and view.queue.cell[col.SETTLED] == 0:
+            self._rematch(found, (count - 1) // k.SLICE_TASKS * k.SLICE_TASKS, count)
+        decisions = self._decisions(found.task[:count].copy(), found.agent[:count], found.terms[:count])
+        others = found.other[:count].astype(np.uint32).tobytes()
+        return replace(decisions, others=others, other_terms=found.other_terms[:count].tobytes())
+
+    def _rematch(self, found: col.Slice, first: int, end: int) -> None:
+        """Optimizes the last slice as a whole; in those before no task competed with another one."""
+        agents, terms = found.agent[first:end], found.terms[first:end]
+        alone, alone_terms = agents.copy(), terms.copy()
+        if optimize_slice(self.view, found.task[first:end], agents, terms):
+            # The runner-up of a task whose agent changed is the one that it would have got alone.
+            changed = first + np.flatnonzero(alone != agents)
+            found.other[changed], found.other_terms[changed] = alone[changed - first], alone_terms[changed - first]
+
+    def _place(self, now_us: int) -> int:
+        """Fills the columns of one decision; how many tasks it places."""
+        view = self.view
+        fleet, found = view.fleet, self._slice
+        found.other[:] = -1
+        return int(decide_kernels.decide(
+            view.tasks, view.queue, view.groups, fleet.classes, fleet.agents, fleet.match, view.shares, view.units,
+            fleet.scores, found, view.weights, fleet.agent_count, now_us, self.order,
+        ))  # fmt: skip
+
+    def prefetch(self, now_us: int) -> Decisions | None:
+        """Tasks to prefetch for agents without a free slot, each to begin when an attempt ends there; None for none. To be
+        called when nothing can be placed."""
+        view = self.view
+        if self._movement is not None and self._movement.has_reservations:
+            return None
+        ending = self._prefetcher.find_ending(now_us)
+        if ending is None:
+            return None
+        if view.queued == 0:
+            terms = np.zeros((1, k.TERMS), np.int16)
+            better = self._prefetcher.reassign(ending, terms)
+            if better is None:
+                return None
+            row, agent = better
+            return self._decisions(np.array([row], np.int64), np.array([agent], np.int64), terms)
+        self._resize_slice()
+        with self._prefetcher.vacated(ending):
+            count = self._place(now_us)
+        found = self._slice
+        rows, agents, terms = found.task[:count].copy(), found.agent[:count].copy(), found.terms[:count].copy()
+        kept = self._prefetcher.assign(rows, agents, now_us)
+        return self._decisions(rows[kept], agents[kept], terms[kept]) if kept.any() else None
+
+    def _decisions(self, rows: NDArray[np.int64], agents: NDArray[np.int64], terms: NDArray[np.int16]) -> Decisions:
+        view = self.view
+        return Decisions(
+            rows=rows,
+            task_ids=view.task_id(rows),
+            epochs=view.tasks.epoch[rows].astype(np.uint32).tobytes(),
+            agents=agents.astype(np.uint32).tobytes(),
+            agent_epochs=view.fleet.agents.epoch[agents].astype(np.uint64).tobytes(),
+            terms=terms.tobytes(),
+            devices=view.tasks.devices[rows],
+        )
+
+    def warm_up(self) -> None:
+        """Compiles kernels that a first decision does not need; see `warmup.warm`."""
+        view, none = self.view, np.zeros(0, np.int64)
+        group_kernels.reorder(view.tasks, view.queue, view.groups, none, none)
+        self._prefetcher.warm_up()
+        if self._movement is not None:
+            self._movement.warm_up()
+            self._resize_slice()
+
+    def revoke(self, now_us: int) -> Revocations | None:
+        """Attempts to revoke, when the next check is due; to be called when nothing can be placed."""
+        movement = self._movement
+        if movement is None or now_us < movement.next_check_us or (self.view.held == 0 and not movement.slowed):
+            return None
+        return movement.find_revocations(now_us)
+
+    def clone(self, now_us: int) -> Clones | None:
+        """Second attempts for stragglers; to be called after `revoke`, in the same check."""
+        if self._movement is None or self.view.held == 0 or self._movement.next_check_us != now_us + k.MOVE_BEAT_US:
+            return None
+        return self._movement.find_clones(now_us)
+
+    def forecast_deadlines(self, now_us: int) -> Forecasts | None:
+        """Tasks that are predicted to miss their deadlines, each once; to be confirmed by `mark_reported`."""
+        return self._deadlines.find_late(now_us)
+
+    def mark_reported(self, forecasts: Forecasts) -> None:
+        """The forecasts were proposed; call it before the next `apply`."""
+        self._deadlines.mark_reported(forecasts)
+
+    def idle_ms(self, now_us: int) -> int:
+        """How long nothing can be decided without a new batch: until a task can start by time alone."""
+        cell = self.view.queue.cell
+        movement_at = self._movement.next_check_us if self._movement is not None and self.view.held else 0
+        opens_at, late_at = self.view.fleet.next_uncordon_us(now_us), self._deadlines.next_check_us
+        times = (int(cell[col.WAKE_AT]), int(cell[col.SLACK_AT]), movement_at, opens_at, late_at)
+        times_left_us = [at - now_us for at in times if at > now_us]
+        return min(k.IDLE_WAIT_MS, (min(times_left_us, default=k.IDLE_WAIT_MS * 1000) + 999) // 1000)
+
+    def requeue(self, decisions: Decisions) -> None:
+        """The slice was not proposed: its tasks go back into the queue."""
+        view = self.view
+        queue_kernels.requeue(
+            view.tasks, view.queue, view.groups, view.fleet.classes, view.fleet.agents, view.shares, decisions.rows
+        )
+
+    def expire(self, now_us: int) -> int:
+        """Requeues decisions that were neither confirmed nor refused for PENDING_US; how many."""
+        view = self.view
+        if view.pending == 0:
+            return 0
+        return int(
+            queue_kernels.expire(
+                view.tasks, view.queue, view.groups, view.fleet.classes, view.fleet.agents, view.shares, now_us - k.PENDING_US
+            )
+        )

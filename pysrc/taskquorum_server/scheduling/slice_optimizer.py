@@ -1,0 +1,65 @@
+"""Chooses the algorithm by the shape of a slice: the greedy answer where it is the best, else one that places all tasks together.
+
+Equal tasks, or room for all: greedy. Different tasks for which all agents have room as if they were equal (one slot each, for
+example): a min-cost flow. Unequal tasks in little room: generalised assignment on the agents that score best. All are bounded by
+counted work, not by a clock, so that a replay decides the same.
+"""
+
+import numpy as np
+
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling import generalized_assignment
+from taskquorum_server.scheduling.columns import (
+    CAPACITY,
+    I16,
+    I64,
+    KEPT,
+)
+from taskquorum_server.scheduling.kernels import slice_kernels
+from taskquorum_server.scheduling.view import View
+
+
+def optimize_slice(view: View, rows: I64, agents: I64, terms: I16) -> int:
+    """Reassigns the agents of a slice that was just decided (`agents` i64[n] and `terms` i16[n, TERMS] in place) if that
+    raises the total score; by how much, in basis points times SCALE."""
+    fleet, cell = view.fleet, view.queue.cell
+    if rows.size < 2 or fleet.agent_count < 2:
+        return 0
+    picks = np.empty(rows.size, np.int64)
+    kept = int(cell[KEPT])
+    count, shape = slice_kernels.shape_of(view.tasks, fleet.classes, fleet.agents, rows, agents, kept, picks)
+    if shape == slice_kernels.SETTLED:
+        return 0
+    gained = slice_kernels.rematch(
+        view.tasks, fleet.classes, fleet.agents, fleet.match, cell, view.weights, fleet.agent_count, kept, rows, picks, count,
+        agents, terms,
+    )  # fmt: skip
+    if gained < 0 and shape == slice_kernels.UNEQUAL:
+        gained = by_sizes(view, kept, rows, picks, count, agents, terms)
+    if gained > 0:
+        # Tasks without room before may have some now.
+        cell[CAPACITY] += 1
+    return max(0, int(gained))
+
+
+def by_sizes(view: View, kept: int, rows: I64, picks: I64, count: int, agents: I64, terms: I16) -> int:
+    """Generalised assignment of `picks`, positions in the slice, to the agents that score best for them and those they have."""
+    t, c, a, m = view.tasks, view.fleet.classes, view.fleet.agents, view.fleet.match
+    kind, old = np.empty(count, np.int64), np.empty(count, np.int64)
+    klasses = slice_kernels.classes_of(t, rows, picks, count, kind)
+    slice_kernels.take_out(t, c, a, rows, picks, count, agents, old)
+    cost = np.empty((klasses.size, view.fleet.agent_count), np.int64)
+    slice_kernels.score_classes(c, a, m, view.queue.cell, view.weights, view.fleet.agent_count, kept, klasses, cost)
+    best = np.argsort(np.where(cost < 0, np.iinfo(np.int64).max, cost), axis=1, kind="stable")[:, : k.GAP_AGENTS]
+    near = np.union1d(old, best)
+    new = old
+    if count * near.size <= k.GAP_PAIRS:
+        near_cost = cost[:, near]
+        capacity = np.maximum(a.total[near] - a.leased[near], 0)
+        size = np.where(near_cost[:, :, None] < 0, capacity.max() + 1, c.demand[klasses][:, None, :])
+        found = generalized_assignment.solve(
+            (near_cost // k.SCALE).astype(np.int32)[kind], size[kind], capacity, k.MATCH_MS, k.GAP_SLICES
+        )
+        if (found >= 0).all():
+            new = near[found]
+    return int(slice_kernels.put_back(t, c, a, m, view.weights, rows, picks, count, old, new, agents, terms))

@@ -1,0 +1,390 @@
+"""The leader's view of queue and agents as arrays, kept up to date from the deltas of a node.
+
+What always holds: nothing is done per task in Python (a batch costs a few array calls, whatever its size).
+"""
+
+import msgspec
+import numpy as np
+from numpy.typing import DTypeLike, NDArray
+
+from taskquorum_server.scheduling import columns as col
+from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.array_growth import grown
+from taskquorum_server.scheduling.columns import (
+    Deltas,
+    Groups,
+    Queue,
+    Shares,
+    Tasks,
+    Times,
+    UnitCosts,
+)
+from taskquorum_server.scheduling.feed import (
+    Batch,
+    GraphUpdate,
+    column,
+    expected_us,
+    sizes,
+)
+from taskquorum_server.scheduling.feedback import Feedback
+from taskquorum_server.scheduling.fleet import Fleet
+from taskquorum_server.scheduling.fleet_arrays import filled, zeros
+from taskquorum_server.scheduling.kernels import group_kernels, queue_kernels
+from taskquorum_server.scheduling.prediction import Predictor
+from taskquorum_server.scheduling.start_limits import (
+    no_gangs,
+    no_limits,
+    with_new_gangs,
+    with_new_limits,
+)
+from taskquorum_server.scheduling.task_graphs import TaskGraphs, by_number, position_of
+
+_GRAPHS = msgspec.json.Decoder(list[GraphUpdate])
+_EXCLUDED = msgspec.json.Decoder(list[tuple[str, list[str]]])
+
+
+_TASK_COLUMNS: dict[str, tuple[DTypeLike, int]] = {
+    "hi": (np.uint64, 0), "lo": (np.uint64, 0), "klass": (np.int64, 0), "priority": (np.int64, 0), "tenant": (np.int64, 0),
+    "limit": (np.int64, 0), "gang": (np.int64, 0), "flags": (np.uint8, 0),
+    "deadline": (np.int64, 0), "path": (np.int64, 0),
+    "unit": (np.int64, -1), "group": (np.int64, -1), "first": (np.int64, 0), "second": (np.int64, 0), "ready": (np.int64, 0),
+    "expected": (np.int64, 0), "size": (np.float64, 0), "bound": (np.int64, 0), "epoch": (np.int64, 0), "state": (np.uint8, 0),
+    "agent": (np.int64, -1), "devices": (np.int64, 0), "since": (np.int64, 0),
+    "ends": (np.int64, 0), "charge": (np.float64, 0), "excluded": (np.int64, -1), "child": (np.int64, -1),
+    "sibling": (np.int64, -1), "after": (np.int64, -1), "previous": (np.int64, -1),
+}  # fmt: skip
+"""Type and fill value of each column of `Tasks`."""
+
+
+def _groups(rows: int) -> Groups:
+    """No groups, with room for `rows`."""
+    i64 = np.int64
+    return Groups(
+        table=filled(i64, -1, 2 * rows), unit=zeros(i64, rows), tenant=zeros(i64, rows), klass=zeros(i64, rows),
+        priority=zeros(i64, rows), limit=zeros(i64, rows), expected=zeros(np.int64, rows), root=filled(i64, -1, rows),
+        active=zeros(i64, rows), active_at=filled(i64, -1, rows), beside=zeros(i64, rows),
+    )  # fmt: skip
+
+
+class View:
+    """Everything the policy decides on. One owner: the policy thread.
+
+    `tasks`, `queue`, `groups`, `classes`, `agents`, `match`, `shares` and `units` are those of `columns`; they are replaced
+    when they grow. `weights`, i64[TERMS], are what the score terms weigh, together one SCALE; the owner may write them.
+    `order` and `plans` (whether small graphs are planned) are for baselines.
+    """
+
+    def __init__(self, order: int = col.BY_AREA, plans: bool = True) -> None:
+        self.predictor = Predictor()
+        self.feedback = Feedback()
+        self.order = order
+        self.plans = plans
+        self.weights = np.array(k.WEIGHTS, np.int64)
+        self.clear()
+
+    def clear(self) -> None:
+        """Drops queue, classes and agents (a new leadership sends them all again), and the learned durations too, as class and
+        agent numbers start anew."""
+        rows, classes = 256, 16
+        i64 = np.int64
+        self.tasks = Tasks(**{name: filled(kind, fill, rows) for name, (kind, fill) in _TASK_COLUMNS.items()})
+        self.queue = Queue(
+            table=filled(i64, -1, 2 * rows), blocked=filled(i64, -1, classes), stalled=zeros(i64, rows),
+            pool=filled(i64, -1, 64), gangs=no_gangs(), cell=zeros(i64, col.CELLS),
+        )  # fmt: skip
+        self.groups = _groups(rows)
+        self.queue.cell[col.FREE_HEAD] = -1
+        self.queue.cell[col.GROUPS_FREE] = -1
+        self.queue.cell[col.CAPACITY] = 1
+        self.queue.cell[col.HARD_ROW] = -1
+        self.queue.cell[col.KEPT] = -1
+        self.fleet = Fleet()
+        self.shares = Shares(
+            weight=np.ones(1), virtual=np.zeros(1), queued=zeros(i64, 1), leased=zeros(i64, 1), lane_pass=np.zeros(col.LANES),
+            lane_queued=zeros(i64, col.LANES), lane_slots=zeros(i64, col.LANES),
+            median=np.full(classes, float(k.DURATION_US)), late=np.full(classes, float(k.DURATION_US)),
+            share=np.zeros(classes), total=zeros(i64, 4), mean=np.zeros(col.MEANS), limits=no_limits(),
+            times=Times(
+                width=np.ones(classes), straggle=np.ones(classes), most=np.zeros(classes), slope=np.zeros(classes),
+                size=np.zeros(classes), running=zeros(i64, classes), started=zeros(i64, classes), moved=zeros(np.uint8, classes),
+            ),
+        )  # fmt: skip
+        self.graphs = TaskGraphs(self.plans)
+        self.units = UnitCosts(area=np.zeros(4), since=zeros(i64, 4))
+        self.ended: list[tuple[col.I64, col.I64, col.I64]] = []
+        """Class, agent and duration (µs) of the attempts that ended in the newest batch."""
+        self._pool = 0
+        self._sizes = np.zeros((classes, 2))
+        """Per class: sum and number of the known sizes (ln) while no task of it had ended."""
+        self.predictor = Predictor()
+        self.feedback = Feedback()
+
+    # ---- read by the runner ---------------------------------------------------------------------------------------
+
+    @property
+    def queued(self) -> int:
+        return int(self.queue.cell[col.QUEUED_COUNT])
+
+    @property
+    def pending(self) -> int:
+        return int(self.queue.cell[col.PENDING_COUNT])
+
+    @property
+    def held(self) -> int:
+        return int(self.queue.cell[col.HELD_COUNT])
+
+    @property
+    def caches(self) -> dict[str, tuple[int, int]]:
+        """By cache: lookups and misses since the last reset. `match` and `score` are of a class with all agents, `prediction`
+        is of a class."""
+        queue, scores = self.queue.cell, self.fleet.scores.cell
+        return {
+            "match": (int(queue[col.MATCH_ASKED]), int(queue[col.MATCH_MADE])),
+            "score": (int(scores[col.SCORED_ASKED]), int(scores[col.SCORED_MADE])),
+            "prediction": self.predictor.cache_counts,
+        }
+
+    def apply(self, batch: Batch, now_us: int) -> None:
+        """Brings the view up to a batch of deltas at cluster time `now_us`. Raises msgspec.DecodeError or ValueError when the
+        batch is not one."""
+        if batch.reset:
+            self.clear()
+        self.ended.clear()
+        self._apply_settings(batch, now_us)
+        op = column(batch, "op")
+        if op.size == 0:
+            return
+        agent = column(batch, "agent")
+        klass = column(batch, "klass").astype(np.int64)
+        run_us = column(batch, "run_us")
+        tenant = column(batch, "tenant")
+        unit = column(batch, "unit").astype(np.int64)
+        taken_or_freed = op >= col.OP_TAKEN
+        if taken_or_freed.any():
+            self.fleet.ensure_agents(int(agent[taken_or_freed].max()) + 1)
+        self.fleet.ensure_classes(int(klass.max()) + 1)
+        self._ensure_classes()
+        self.ensure_tasks(op.size)
+        self._ensure_tenants(int(tenant.max()) + 1)
+        self._ensure_units(int(unit.max()) + 1)
+        size = sizes(batch)
+        self._mean_sizes(op, klass, size)
+        first, second, path = self._order_keys(unit, self.size_adjustment_us(klass, size), batch)
+        deadline = column(batch, "deadline_us").astype(np.int64)
+        # Deadlines are wall time; everything here counts in cluster time.
+        deadline = np.where(deadline > 0, np.maximum(deadline - (batch.wall_us - batch.cluster_us), 1), 0)
+        unit -= 1
+        deltas = Deltas(
+            op=op, ids=column(batch, "task").reshape(-1, 2), epoch=column(batch, "epoch"), klass=klass,
+            agent=agent, priority=column(batch, "priority"), tenant=tenant, unit=unit,
+            limit=column(batch, "limit").astype(np.int64), gang=column(batch, "gang").astype(np.int64),
+            flags=column(batch, "flags"), deadline=deadline, path=path, first=first, second=second,
+            ready=column(batch, "ready_us"), expected=expected_us(batch, size),
+            success=column(batch, "success"), run_us=run_us, size=size, bound=np.zeros(op.size, np.int64),
+            since=np.full(op.size, now_us),
+        )  # fmt: skip
+        self.fleet.record_class_mix(klass[op == col.OP_READY])
+        queue_kernels.apply_deltas(
+            self.tasks, self.queue, self.groups, self.fleet.classes, self.fleet.agents, self.shares, self.units, deltas, now_us
+        )
+        ended = np.flatnonzero((run_us > 0) & (klass >= 0))
+        if ended.size:
+            self.ended.append((klass[ended], agent[ended].astype(np.int64), run_us[ended].astype(np.int64)))
+            self.predictor.learn(
+                self.fleet.classes.kind, self.shares.times, klass[ended], run_us[ended].astype(np.int64), size[ended],
+                deltas.expected[ended], deltas.bound[ended], now_us - deltas.since[ended],
+            )  # fmt: skip
+            self.feedback.observe(
+                self.fleet, klass[ended], agent[ended].astype(np.int64), deltas.success[ended],
+                column(batch, "quality_bp")[ended], run_us[ended].astype(np.int64), deltas.expected[ended], now_us,
+            )  # fmt: skip
+            self._predict(now_us)
+        if self.graphs:
+            self._update_graphs(deltas)
+        self._apply_excluded(batch.objects("excluded"))
+
+    def _apply_settings(self, batch: Batch, now_us: int) -> None:
+        """Applies all of a batch but its deltas of tasks: classes, agents, limits, gangs, weights, and graphs that ended."""
+        if self.fleet.apply_classes(batch.objects("classes")):
+            self._ensure_classes()
+            self.feedback.fold(self.fleet)
+            self._update_shares()
+            self._predict(now_us)
+        if batch.objects("limits"):
+            self.shares = self.shares._replace(limits=with_new_limits(self.shares.limits, batch, now_us))
+        if batch.objects("gangs"):
+            self.queue = self.queue._replace(gangs=with_new_gangs(self.queue.gangs, batch))
+        if self.fleet.apply_agents(batch.objects("agents")):
+            self.feedback.apply_resets(self.fleet)
+            self._update_shares()
+            self.queue.cell[col.CAPACITY] += 1
+        if self.fleet.apply_loads(batch, now_us):
+            self.queue.cell[col.CAPACITY] += 1
+        for number in column(batch, "graphs_ended").tolist():
+            self.graphs.remove(number)
+        if (weights := column(batch, "weights")).size:
+            self.weights[:] = weights
+        if (tenants_changed := column(batch, "share_tenant")).size:
+            self._ensure_tenants(int(tenants_changed.max()) + 1)
+            self.shares.weight[tenants_changed] = column(batch, "share_weight")
+
+    def _order_keys(self, unit: col.I64, longer: col.I64, batch: Batch) -> tuple[col.I64, col.I64, col.I64]:
+        """The order of each delta's task inside its group: by submit, in a graph by the graph; and what follows it there."""
+        first = column(batch, "order").astype(np.int64)
+        second = column(batch, "position").astype(np.int64)
+        path = np.zeros(second.size, np.int64)
+        if self.order == col.BY_CHANCE:
+            ids = column(batch, "task").reshape(-1, 2)
+            return group_kernels.shuffled(ids), second, path
+        if self.order != col.BY_AREA:
+            return first, second, path
+        for spec in _GRAPHS.decode(batch.objects("graphs")) if batch.objects("graphs") else ():
+            self._ensure_units(spec.unit)
+            self.graphs.replace(spec, self.shares.median, self._transfers(), self.shares.share, int(self.shares.total[0]))
+            self.units.area[spec.unit - 1] = self.graphs.area(spec.unit)
+        entering = np.flatnonzero(unit)
+        for number, rows in by_number(unit[entering], entering):
+            path[rows] = self.graphs.path(number, second[rows])
+            first[rows], second[rows] = self.graphs.keys(number, second[rows], longer[rows])
+        return first, second, path
+
+    def _mean_sizes(self, op: col.I8, klass: col.I64, size: col.F64) -> None:
+        """Of classes without an end, the p50 is taken to hold for the mean size of what waits."""
+        if not size.any():
+            return
+        sized = np.flatnonzero((op == col.OP_READY) & (size > 0))
+        sized = sized[self.predictor.without_samples(klass[sized])]
+        if sized.size == 0:
+            return
+        self._sizes = grown(self._sizes, (self.queue.blocked.size, 2), 0)
+        np.add.at(self._sizes, klass[sized], np.column_stack((size[sized], np.ones(sized.size))))
+        classes = np.unique(klass[sized])
+        self.shares.times.size[classes] = self._sizes[classes, 0] / self._sizes[classes, 1]
+
+    def size_adjustment_us(self, klass: col.I64, size: col.F64) -> col.I64:
+        """How many µs tasks are predicted to take beyond the p50 of their classes because of their size; see `duration_of`."""
+        if not size.any():
+            return np.zeros(size.size, np.int64)
+        median, times = self.shares.median[klass], self.shares.times
+        by_size = times.slope[klass] * (size - times.size[klass])
+        by_size = np.where((size > 0) & (times.size[klass] > 0), np.clip(by_size, -k.SIZE_REACH, k.SIZE_REACH), 0)
+        longer: col.I64 = (median * np.expm1(by_size)).astype(np.int64)
+        return longer
+
+    def _update_graphs(self, deltas: Deltas) -> None:
+        """Updates the graphs with what ended, and reorders those whose predictions moved."""
+        ended = np.flatnonzero(
+            (deltas.unit >= 0) & ((deltas.op == col.OP_GONE) | ((deltas.op == col.OP_FREED) & (deltas.success != 0)))
+        )
+        for unit, rows in by_number(deltas.unit[ended], ended):
+            self.graphs.mark_done(unit + 1, position_of(deltas.second[rows]), self.shares.share)
+            self.units.area[unit] = self.graphs.area(unit + 1)
+        moved = self.graphs.rerank(self.shares.median, self._transfers(), self.shares.share)
+        if not moved:
+            return
+        units = np.array(moved, np.int64) - 1
+        self.units.area[units] = [self.graphs.area(number) for number in moved]
+        rows = np.flatnonzero((self.tasks.state == col.QUEUED) & np.isin(self.tasks.unit, units))
+        first = np.zeros(rows.size, np.int64)
+        place = np.arange(rows.size)
+        longer = self.size_adjustment_us(self.tasks.klass[rows].astype(np.int64), self.tasks.size[rows])
+        for unit, places in by_number(self.tasks.unit[rows].astype(np.int64), place):
+            first[places], _ = self.graphs.keys(unit + 1, position_of(self.tasks.second[rows[places]]), longer[places])
+        group_kernels.reorder(self.tasks, self.queue, self.groups, rows, first)
+
+    def _transfers(self) -> col.F64:
+        return self.predictor.transfers(self.fleet.classes.kind)
+
+    def _predict(self, now_us: int) -> None:
+        """Writes what each class is predicted to take now."""
+        s = self.shares
+        self.predictor.settle(self.fleet.classes.kind, self.fleet.class_count, s.median, s.late, s.times, now_us)
+
+    def _update_shares(self) -> None:
+        """Writes what there is in all, and what each class takes of it."""
+        total, share = self.fleet.shares()
+        self.shares = self.shares._replace(total=total)
+        self.shares.share[: share.size] = share
+
+    def task_id(self, rows: NDArray[np.int64]) -> bytes:
+        """The ids of rows, 16 bytes each."""
+        both = np.empty((rows.size, 2), np.uint64)
+        both[:, 0] = self.tasks.hi[rows]
+        both[:, 1] = self.tasks.lo[rows]
+        return both.tobytes()
+
+    # ---- tasks ----------------------------------------------------------------------------------------------------
+
+    def ensure_tasks(self, more: int) -> None:
+        t, q = self.tasks, self.queue
+        if q.cell[col.DEAD_COUNT] > q.cell[col.QUEUED_COUNT] + 1024:
+            queue_kernels.rebuild(t, q, self.groups)
+        # A delta takes at most one row more than it frees.
+        count = int(q.cell[col.USED]) + more
+        if count <= t.state.size:
+            return
+        larger = {name: grown(array, (count,), _TASK_COLUMNS[name][1]) for name, array in t._asdict().items()}
+        self.tasks = Tasks(**larger)
+        rows = self.tasks.state.size
+        self.queue = q._replace(table=np.full(2 * rows, -1, np.int64), stalled=grown(q.stalled, (rows,), 0))
+        # Never more groups than queued tasks.
+        self.groups = _groups(rows)
+        queue_kernels.rebuild(self.tasks, self.queue, self.groups)
+
+    def _ensure_classes(self) -> None:
+        classes = self.fleet.classes.kind.size
+        if classes > self.queue.blocked.size:
+            self.queue = self.queue._replace(blocked=grown(self.queue.blocked, (classes,), -1))
+            s = self.shares
+            times = {name: grown(array, (classes,), 0) for name, array in s.times._asdict().items()}
+            self.shares = s._replace(
+                median=grown(s.median, (classes,), k.DURATION_US), late=grown(s.late, (classes,), k.DURATION_US),
+                share=grown(s.share, (classes,), 0), times=Times(**times),
+            )  # fmt: skip
+
+    def _ensure_tenants(self, count: int) -> None:
+        s = self.shares
+        if count > s.weight.size:
+            one = (count,)
+            self.shares = s._replace(
+                weight=grown(s.weight, one, 1), virtual=grown(s.virtual, one, 0), queued=grown(s.queued, one, 0),
+                leased=grown(s.leased, one, 0),
+            )  # fmt: skip
+
+    def _ensure_units(self, count: int) -> None:
+        u = self.units
+        if count > u.area.size:
+            self.units = UnitCosts(area=grown(u.area, (count,), 0), since=grown(u.since, (count,), 0))
+
+    def _apply_excluded(self, encoded: bytes) -> None:
+        for task_id, agent_ids in _EXCLUDED.decode(encoded) if encoded else ():
+            hi, lo = np.frombuffer(bytes.fromhex(task_id.replace("-", "")), np.uint64)
+            row = queue_kernels.find(self.tasks, self.queue.table, hi, lo)
+            agents = [at for agent_id in agent_ids if (at := self.fleet.agent_at(agent_id)) is not None]
+            if row < 0 or not agents:
+                continue
+            if self._pool + len(agents) + 1 > self.queue.pool.size:
+                self._compact_pool(len(agents) + 1)
+            pool = self.queue.pool
+            pool[self._pool : self._pool + len(agents)] = agents
+            pool[self._pool + len(agents)] = -1
+            self.tasks.excluded[row] = self._pool
+            self._pool += len(agents) + 1
+
+    def _compact_pool(self, more: int) -> None:
+        """Keeps the lists that live rows still name, and makes room for `more` cells."""
+        t, old = self.tasks, self.queue.pool
+        live = np.flatnonzero((t.excluded >= 0) & (t.state != col.FREE) & (t.state != col.DEAD))
+        kept: list[int] = []
+        starts: list[int] = []
+        for row in live:
+            start = int(t.excluded[row])
+            end = start + int(np.argmax(old[start:] < 0)) + 1
+            starts.append(len(kept))
+            kept.extend(old[start:end].tolist())
+        pool = np.full(max(64, 2 * (len(kept) + more)), -1, np.int64)
+        pool[: len(kept)] = kept
+        t.excluded[:] = -1
+        t.excluded[live] = starts
+        self._pool = len(kept)
+        self.queue = self.queue._replace(pool=pool)

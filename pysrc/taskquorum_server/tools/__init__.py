@@ -1,0 +1,1 @@
+"""Tools for operators and developers: backups, certificates, a local cluster, the demo."""

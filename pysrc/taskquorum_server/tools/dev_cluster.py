@@ -1,0 +1,285 @@
+"""A cluster of real processes on this machine: `Fleet` starts, watches and ends them.
+
+`taskquorum dev` supervises one until Ctrl-C; the demo drives one and kills parts of it.
+
+What always holds: children are ended by their own process ids, and die with this process however
+it ends (process.py); every child writes to a log file of its own in the fleet's directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import aiohttp
+
+from taskquorum.cli.output import print_json, say
+from taskquorum.client.transport import Link
+from taskquorum.common.process import child_environment, held_ports
+from taskquorum.errors import ConfigError, ServerUnreachableError
+
+READY_S = 60.0
+"""Longest time for a cluster to come up."""
+READY_POLL_S = 0.05
+STOP_S = 10.0
+"""After SIGTERM, how long a child may take before it is killed."""
+RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0
+"""Pause before a dead child is started again; doubles with each death in a row."""
+STEADY_S = 30.0
+"""A child that lived so long starts again with the first pause."""
+
+
+_READY = re.compile(rb"^taskquorum \S+ ready .*\braft=127\.0\.0\.1:(\d+)", re.MULTILINE)
+"""The line that a node prints once it has found a leader."""
+
+
+@dataclass(slots=True)
+class Child:
+    """One supervised process: what it is and whether it runs."""
+
+    name: str
+    command: Sequence[str]
+    log: Path
+    process: asyncio.subprocess.Process | None = None
+    started_at: float = 0.0
+    deaths: int = 0
+    stopped_on_purpose: bool = False
+    """Killed on purpose: stays down until it is started again."""
+
+    @property
+    def running(self) -> bool:
+        return self.process is not None and self.process.returncode is None
+
+    async def start(self) -> None:
+        """Starts it, or restarts it; its output is appended to the same log file."""
+        self.stopped_on_purpose = False
+        with self.log.open("ab") as log:
+            self.process = await asyncio.create_subprocess_exec(
+                *self.command, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, env=child_environment()
+            )
+        self.started_at = time.monotonic()
+
+    def kill(self, number: int = signal.SIGKILL) -> float:
+        """Kills it for good and returns the time (monotonic seconds) at which that was done."""
+        assert self.process is not None
+        self.stopped_on_purpose = True
+        os.kill(self.process.pid, number)
+        return time.monotonic()
+
+    async def stop(self) -> None:
+        """SIGTERM, then SIGKILL when it takes too long."""
+        self.stopped_on_purpose = True
+        if self.process is None or self.process.returncode is not None:
+            return
+        with contextlib.suppress(ProcessLookupError):
+            self.process.terminate()
+        try:
+            await asyncio.wait_for(self.process.wait(), STOP_S)
+        except TimeoutError:
+            with contextlib.suppress(ProcessLookupError):
+                self.process.kill()
+            await self.process.wait()
+
+    def log_tail(self, lines: int = 12) -> str:
+        """The end of its log, for a message about its failure."""
+        with contextlib.suppress(OSError):
+            return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
+        return ""
+
+
+@dataclass(frozen=True, slots=True)
+class AgentSpec:
+    """An agent process: what it runs and what it can do."""
+
+    name: str
+    target: str
+    capabilities: dict[str, float] = field(default_factory=dict)
+    slots: int = 2
+    niceness: int = 0
+    """How far it steps back for others (nice(1)): agents that only compute must not starve the nodes beside them."""
+
+
+class Fleet:
+    """Nodes and agents as child processes of this one."""
+
+    def __init__(self, directory: Path, *, nodes: int, http_port: int | None = None) -> None:
+        """Plans `nodes` nodes with data and logs under `directory`; starts nothing yet."""
+        self.directory = directory
+        self._ports = contextlib.ExitStack()
+        http_ports = self._ports.enter_context(held_ports(nodes, http_port))
+        raft_ports = self._raft_ports(nodes)
+        names = [f"node-{number}" for number in range(1, nodes + 1)]
+        cluster = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(names, raft_ports, strict=True))
+        self.urls = {name: f"http://127.0.0.1:{port}" for name, port in zip(names, http_ports, strict=True)}
+        self.nodes: dict[str, Child] = {}
+        self.agents: dict[str, Child] = {}
+        logs = directory / "logs"
+        logs.mkdir(parents=True, exist_ok=True)
+        for name, http_port, raft_port in zip(names, http_ports, raft_ports, strict=True):
+            flags = ["--node-id", name, "--data-dir", str(directory / name), "--cluster", cluster, "--small"]
+            ports = ["--http", f"127.0.0.1:{http_port}", "--raft", f"127.0.0.1:{raft_port}"]
+            command = [sys.executable, "-m", "taskquorum", "serve", *flags, *ports]
+            self.nodes[name] = Child(name, command, logs / f"{name}.log")
+
+    def _raft_ports(self, nodes: int) -> list[int]:
+        """The ports of the existing cluster in the directory, whose members are configured with them; new ones for a new
+        cluster."""
+        ports_file = self.directory / "raft-ports.json"
+        ports = json.loads(ports_file.read_text()) if ports_file.exists() else _ports_from_logs(self.directory)
+        if not ports:
+            ports = self._ports.enter_context(held_ports(nodes))
+        elif len(ports) != nodes:
+            raise ConfigError(f"--nodes: {self.directory} holds a cluster of {len(ports)}")
+        elif taken := [port for port in ports if self._ports.enter_context(held_ports(1, port)) != [port]]:
+            raise ConfigError(f"{self.directory}: its nodes know each other by ports that others use now: {taken}")
+        self.directory.mkdir(parents=True, exist_ok=True)
+        ports_file.write_text(json.dumps(ports))
+        return [int(port) for port in ports]
+
+    @property
+    def servers(self) -> str:
+        """All nodes, as `--server` takes them."""
+        return ",".join(self.urls.values())
+
+    def add_agent(self, spec: AgentSpec) -> Child:
+        """Plans an agent; each begins at another node."""
+        urls = list(self.urls.values())
+        first = len(self.agents) % len(urls)
+        command = ["nice", "-n", str(spec.niceness)] if spec.niceness and shutil.which("nice") else []
+        command += [sys.executable, "-m", "taskquorum", "agent", spec.target, "--id", spec.name]
+        command += ["--slots", str(spec.slots), "--server", ",".join(urls[first:] + urls[:first])]
+        for dimension, level in spec.capabilities.items():
+            command += ["--capability", f"{dimension}={level}"]
+        child = Child(spec.name, command, self.directory / "logs" / f"{spec.name}.log")
+        self.agents[spec.name] = child
+        return child
+
+    async def start_nodes(self, with_agents: bool = False) -> None:
+        """Starts the nodes and waits until each is ready. Raises ServerUnreachableError with what went wrong. Agents that start
+        together with them register as soon as a node answers."""
+        for child in [*self.nodes.values(), *(self.agents.values() if with_agents else ())]:
+            await child.start()
+        await asyncio.gather(*(self.ready(name) for name in self.nodes))
+
+    async def start_agents(self) -> None:
+        for child in self.agents.values():
+            await child.start()
+
+    async def ready(self, name: str, timeout_s: float = READY_S) -> None:
+        """Waits for a node's /readyz. Raises ServerUnreachableError when it died or the time ran out."""
+        child, deadline = self.nodes[name], time.monotonic() + timeout_s
+        timeout = aiohttp.ClientTimeout(total=2.0)
+        async with aiohttp.ClientSession(timeout=timeout) as session:
+            while True:
+                if not child.running:
+                    raise ServerUnreachableError(f"{name} exited; last lines of {child.log}:\n{child.log_tail()}")
+                with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError):
+                    async with session.get(f"{self.urls[name]}/api/v1/readyz") as response:
+                        if response.status == 200:
+                            return
+                if time.monotonic() >= deadline:
+                    what = f"{name} is not ready after {timeout_s:.0f} s"
+                    raise ServerUnreachableError(f"{what}; last lines of {child.log}:\n{child.log_tail()}")
+                await asyncio.sleep(READY_POLL_S)
+
+    async def supervise(self) -> None:
+        """Restarts children that exit by themselves, until cancelled."""
+        await asyncio.gather(*(self._restart_on_exit(child) for child in [*self.nodes.values(), *self.agents.values()]))
+
+    async def _restart_on_exit(self, child: Child) -> None:
+        while True:
+            assert child.process is not None
+            await child.process.wait()
+            if child.stopped_on_purpose:
+                return
+            child.deaths = 1 if time.monotonic() - child.started_at > STEADY_S else child.deaths + 1
+            await asyncio.sleep(min(RESTART_MAX_S, RESTART_FIRST_S * 2 ** min(child.deaths - 1, 10)))
+            await child.start()
+
+    async def stop(self) -> None:
+        """Stops agents first, so that they can deregister, then the nodes."""
+        await asyncio.gather(*(child.stop() for child in self.agents.values()))
+        await asyncio.gather(*(child.stop() for child in self.nodes.values()))
+        self._ports.close()
+
+
+def _ports_from_logs(directory: Path) -> list[int]:
+    """The Raft ports of a cluster that an earlier release has created in a directory, which logged them only. Empty where
+    there is no cluster. Raises ConfigError when a log does not contain them."""
+    ports = []
+    for number in range(1, len(list(directory.glob("node-*"))) + 1):
+        log = directory / "logs" / f"node-{number}.log"
+        # Only the first start was ever ready: each later one had other ports.
+        match = _READY.search(log.read_bytes()) if log.exists() else None
+        if match is None:
+            raise ConfigError(f"--data-dir: {directory} has nodes that know each other by ports which are lost: take another one")
+        ports.append(int(match[1]))
+    return ports
+
+
+def run_dev(*, nodes: int, agents: int, data_dir: Path | None, http_port: int, json: bool) -> int:
+    """Runs a cluster until SIGINT or SIGTERM; returns the exit code."""
+    directory = data_dir or Path(tempfile.mkdtemp(prefix="taskquorum-dev-"))
+    directory.mkdir(parents=True, exist_ok=True)
+    try:
+        return asyncio.run(_dev(directory, nodes, agents, http_port, json))
+    finally:
+        if data_dir is None:
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+async def _dev(directory: Path, nodes: int, agents: int, http_port: int, json: bool) -> int:
+    stop = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for signal_number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(signal_number, stop.set)
+    fleet = Fleet(directory, nodes=nodes, http_port=http_port)
+    for number in range(agents):
+        fleet.add_agent(AgentSpec(f"agent-{number + 1}", "taskquorum.demo.basic:agent", {"basic": 1.0}, slots=4))
+    stopping = asyncio.create_task(stop.wait())
+    if not json:
+        say(f"starting {nodes} nodes and {agents} agents; data and logs in {directory}")
+    starting = asyncio.create_task(fleet.start_nodes(with_agents=True))
+    try:
+        await asyncio.wait({stopping, starting}, return_when=asyncio.FIRST_COMPLETED)
+        if stop.is_set():
+            return 0
+        starting.result()
+        _announce(fleet, directory, json)
+        supervising = asyncio.create_task(fleet.supervise())
+        await stopping
+        supervising.cancel()
+        return 0
+    finally:
+        starting.cancel()
+        stopping.cancel()
+        await fleet.stop()
+
+
+def _announce(fleet: Fleet, directory: Path, json: bool) -> None:
+    """At most six lines: where the cluster is, and what to try."""
+    first = Link(fleet.servers).server
+    if json:
+        print_json({"servers": fleet.urls, "agents": list(fleet.agents), "data_dir": str(directory)})
+        return
+    lines = [
+        f"{len(fleet.nodes)} nodes: {' '.join(fleet.urls.values())}",
+        f"{len(fleet.agents)} agents (task types echo, sleep, sum, fan, plan, fail); data and logs in {directory}",
+        f"live page: {first}/ui/",
+        f"API and documentation: {first}/docs",
+        f"""try: echo '{{"task_type":"echo","task_data":{{"hello":1}}}}' | taskquorum submit - --wait --server {first}""",
+        "Ctrl-C stops everything",
+    ]
+    sys.stdout.write("\n".join(lines) + "\n")
+    sys.stdout.flush()

@@ -1,0 +1,300 @@
+//! Quotas: what a provider allows to all agents together, in requests and tokens a minute and in calls at once.
+//!
+//! What always holds: a task draws on one quota at a time, the first of those it names that has room when it enters the queue;
+//! `running` counts those who have it. What is used of a rate flows back by cluster time, in whole numbers; who waits for that
+//! is looked at when enough has flowed back, and not before.
+
+use std::cmp::min;
+
+use codec::command::{DeleteQuota, Fail, PutQuota, TaskSpec};
+use codec::row::{EventKind, HeldBack, KeyRow, QuotaRow, TaskError, TaskRow, key};
+use codec::{Outcome, Refusal};
+
+use crate::admission::budget::{amount_of, has_run};
+use crate::admission::queue::Blocked;
+use crate::core::apply_context::{Step, refuse};
+use crate::core::limits::{BACKOFF_MS_MAX, QUOTA_DEBT_MINUTES_MAX, QUOTA_RATE_MAX, QUOTAS_MAX, TASK_QUOTAS_MAX};
+use crate::core::state_context::StateContext;
+use crate::state::entities::{Entity, entity_name};
+use crate::state::key::{check, with_row};
+use crate::tasks::submit::Shape;
+
+const MINUTE_US: u64 = 60_000_000;
+/// The unit of a cost that counts against `tokens_per_minute`.
+const TOKENS: &str = "tokens";
+/// Codes by which an agent says that its provider takes no more for a while.
+const RATE_LIMITED: [&str; 2] = ["429", "rate_limited"];
+/// Between the names of the quotas that a task waits for: no name holds it.
+pub(super) const SEPARATOR: &str = "\n";
+
+impl Entity for QuotaRow {
+    fn due_us(&self) -> Option<u64> {
+        (self.wake_cluster_us > 0).then_some(self.wake_cluster_us)
+    }
+}
+
+fn standing(row: &QuotaRow) -> KeyRow {
+    let (revision, create_revision, version) = (row.revision, row.create_revision, row.version);
+    KeyRow { revision, create_revision, version, ..KeyRow::default() }
+}
+
+/// Uses an amount of a rate, or gives some back (`amount` below zero). Without a bound nothing is counted.
+fn used_after(used: u64, per_minute: u64, amount: i128) -> u64 {
+    let most = per_minute * MINUTE_US * QUOTA_DEBT_MINUTES_MAX;
+    (i128::from(used) + amount.saturating_mul(MINUTE_US.into())).clamp(0, most.into()) as u64
+}
+
+/// µs until an amount fits in a rate. One above a minute's worth fits once nothing is used.
+fn fits_in_us(used: u64, per_minute: u64, amount: u64) -> u64 {
+    if per_minute == 0 {
+        return 0;
+    }
+    let free = (per_minute * MINUTE_US).saturating_sub(amount.saturating_mul(MINUTE_US));
+    used.saturating_sub(free).div_ceil(per_minute)
+}
+
+/// The row with what has flowed back until now.
+fn at(row: &QuotaRow, cluster_us: u64) -> QuotaRow {
+    let elapsed_us = cluster_us.saturating_sub(row.used_cluster_us);
+    QuotaRow {
+        requests_used: row.requests_used.saturating_sub(elapsed_us.saturating_mul(row.requests_per_minute)),
+        tokens_used: row.tokens_used.saturating_sub(elapsed_us.saturating_mul(row.tokens_per_minute)),
+        used_cluster_us: cluster_us,
+        ..row.clone()
+    }
+}
+
+/// Cluster time from which a task that needs so many tokens has room; `None` for when another has given its place back.
+fn opens_us(row: &QuotaRow, tokens: u64, cluster_us: u64) -> Option<u64> {
+    if row.concurrency > 0 && row.running >= row.concurrency {
+        return None;
+    }
+    let requests_us = fits_in_us(row.requests_used, row.requests_per_minute, 1);
+    let tokens_us = fits_in_us(row.tokens_used, row.tokens_per_minute, tokens);
+    Some(row.closed_until_cluster_us.max(cluster_us.saturating_add(requests_us.max(tokens_us))))
+}
+
+pub(super) fn quotas_of(row: &TaskRow) -> &[String] {
+    row.sharing.as_ref().map_or(&[], |sharing| &sharing.quotas)
+}
+
+impl StateContext<'_> {
+    pub(crate) fn put_quota(&mut self, command: &PutQuota) -> Step<Outcome> {
+        let name = entity_name(&command.tenant, "/id", &command.id)?;
+        let found = self.entity::<QuotaRow>(&name);
+        check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "quota")?;
+        let (requests_per_minute, tokens_per_minute) = (command.requests_per_minute, command.tokens_per_minute);
+        for (field, rate) in [("/requests_per_minute", requests_per_minute), ("/tokens_per_minute", tokens_per_minute)] {
+            if rate > QUOTA_RATE_MAX {
+                return refuse(Refusal::Invalid, field, format!("at most {QUOTA_RATE_MAX}"));
+            }
+        }
+        if found.is_none() && self.count_entities::<QuotaRow>() >= QUOTAS_MAX {
+            return refuse(Refusal::TooMany, "", format!("there are {QUOTAS_MAX} quotas"));
+        }
+        let revision = self.revision;
+        let before = match found {
+            Some(row) => at(&row, self.cluster_us),
+            None => QuotaRow { create_revision: revision, used_cluster_us: self.cluster_us, ..QuotaRow::default() },
+        };
+        let row = QuotaRow {
+            requests_per_minute,
+            tokens_per_minute,
+            concurrency: command.concurrency,
+            requests_used: used_after(before.requests_used, requests_per_minute, 0),
+            tokens_used: used_after(before.tokens_used, tokens_per_minute, 0),
+            revision,
+            version: before.version + 1,
+            ..before
+        };
+        let outcome = with_row(Outcome::accepted(revision), &standing(&row));
+        self.upsert(name, row);
+        self.push_event_of(EventKind::QuotaPut, &command.tenant, command.id.clone().into_bytes());
+        self.free(&command.tenant, HeldBack::Quota, &command.id);
+        Ok(outcome)
+    }
+
+    pub(crate) fn delete_quota(&mut self, command: &DeleteQuota) -> Step<Outcome> {
+        let name = entity_name(&command.tenant, "/id", &command.id)?;
+        let found = self.entity::<QuotaRow>(&name);
+        check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "quota")?;
+        let Some(row) = found else { return refuse(Refusal::NotFound, "", "the quota does not exist") };
+        self.delete::<QuotaRow>(name);
+        self.push_event_of(EventKind::QuotaDeleted, &command.tenant, command.id.clone().into_bytes());
+        self.free(&command.tenant, HeldBack::Quota, &command.id);
+        Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))
+    }
+
+    pub(crate) fn check_quotas(&self, shape: Shape, specs: &[TaskSpec], tenant: &str) -> Step {
+        for (position, spec) in specs.iter().enumerate() {
+            let quotas: &[String] = spec.sharing.as_ref().map_or(&[], |sharing| &sharing.quotas);
+            if quotas.len() > TASK_QUOTAS_MAX {
+                let field = shape.pointer(position) + "/quotas";
+                return refuse(Refusal::Invalid, field, format!("a task names at most {TASK_QUOTAS_MAX}"));
+            }
+            let unknown = |id: &String| self.entity::<QuotaRow>(&key::tenant_scoped(tenant, id)).is_none();
+            if let Some(at) = quotas.iter().position(|id| id.len() > crate::core::limits::NAME_BYTES_MAX || unknown(id)) {
+                let field = format!("{}/quotas/{at}", shape.pointer(position));
+                return refuse(Refusal::UnknownQuota, field, format!("there is no quota {}", quotas[at]));
+            }
+        }
+        Ok(())
+    }
+
+    /// Enough of the rate is free again for a task that waits for the quota.
+    pub(crate) fn reopen_quota(&mut self, name: &[u8]) {
+        if let Some(row) = self.entity::<QuotaRow>(name) {
+            self.upsert(name.to_vec(), QuotaRow { wake_cluster_us: 0, ..QuotaRow::clone(&row) });
+            if let Some((tenant, id)) = key::tenant_and_name(name) {
+                self.free(tenant, HeldBack::Quota, id);
+            }
+        }
+    }
+
+    /// The first of the task's quotas with room. Changes nothing but when to look again.
+    pub(super) fn room_in_quotas(&mut self, task: &TaskRow) -> Result<Option<String>, Blocked> {
+        let cluster_us = self.cluster_us;
+        let (tenant, quotas) = (&task.tenant, quotas_of(task));
+        let tokens = amount_of(&task.cost_estimate, TOKENS).unwrap_or(0);
+        if quotas.is_empty() {
+            return Ok(None);
+        }
+        let (mut known, mut first): (bool, Option<(u64, &String)>) = (false, None);
+        for quota in quotas {
+            let Some(row) = self.entity::<QuotaRow>(&key::tenant_scoped(tenant, quota)) else { continue };
+            known = true;
+            match opens_us(&at(&row, cluster_us), tokens, cluster_us) {
+                Some(opens_us) if opens_us <= cluster_us => return Ok(Some(quota.clone())),
+                Some(opens_us) if first.is_none_or(|(earliest_us, _)| opens_us < earliest_us) => first = Some((opens_us, quota)),
+                _ => {}
+            }
+        }
+        if !known {
+            let message = format!("none of its quotas exists any more: {}", quotas.join(", "));
+            return Err(Blocked::Fails(TaskError { code: "unknown_quota".into(), message, retryable: false }));
+        }
+        if let Some((opens_us, quota)) = first {
+            let name = key::tenant_scoped(tenant, quota);
+            let row = self.entity::<QuotaRow>(&name).unwrap_or_default();
+            if row.wake_cluster_us == 0 || row.wake_cluster_us > opens_us {
+                self.upsert(name, QuotaRow { wake_cluster_us: opens_us, ..QuotaRow::clone(&row) });
+            }
+        }
+        Err(Blocked::Waits((HeldBack::Quota, quotas.join(SEPARATOR))))
+    }
+
+    /// Takes what [`StateContext::room_in_quotas`] found.
+    pub(super) fn draw_on_quota(&mut self, row: &mut TaskRow, quota: Option<String>) {
+        let Some(quota) = quota else { return };
+        let tokens = amount_of(&row.cost_estimate, TOKENS).unwrap_or(0);
+        let name = key::tenant_scoped(&row.tenant, &quota);
+        let now = at(&self.entity::<QuotaRow>(&name).unwrap_or_default(), self.cluster_us);
+        (row.quota, row.quota_revision) = (quota, now.create_revision);
+        self.upsert(name, use_quota(now, 1, tokens.into()));
+    }
+
+    /// The task's attempt is over: its place is free, and its tokens count as what they were.
+    pub(super) fn free_quota(&mut self, row: &mut TaskRow) -> Step {
+        let (quota, created) = (std::mem::take(&mut row.quota), std::mem::take(&mut row.quota_revision));
+        if quota.is_empty() {
+            return Ok(());
+        }
+        let estimated = i128::from(amount_of(&row.cost_estimate, TOKENS).unwrap_or(0));
+        let more = if has_run(row) {
+            amount_of(&row.cost, TOKENS).map_or(0, |tokens| i128::from(tokens) - estimated)
+        } else {
+            -estimated
+        };
+        let (ran, tenant) = (has_run(row), &row.tenant);
+        let name = key::tenant_scoped(tenant, &quota);
+        let Some(row) = self.entity::<QuotaRow>(&name).filter(|row| row.create_revision == created) else { return Ok(()) };
+        let Some(running) = row.running.checked_sub(1) else {
+            return crate::core::apply_context::broken(format!("quota {quota}: given back more often than it was taken"));
+        };
+        let now = QuotaRow { running, ..at(&row, self.cluster_us) };
+        let row = QuotaRow {
+            requests_used: used_after(now.requests_used, now.requests_per_minute, if ran { 0 } else { -1 }),
+            tokens_used: used_after(now.tokens_used, now.tokens_per_minute, more),
+            ..now
+        };
+        self.upsert(name, row);
+        self.free(tenant, HeldBack::Quota, &quota);
+        Ok(())
+    }
+
+    /// The quota that a task in the queue has is closed: it looks for another one.
+    pub(crate) fn has_closed_quota(&self, row: &TaskRow) -> bool {
+        if row.quota.is_empty() {
+            return false;
+        }
+        let name = key::tenant_scoped(&row.tenant, &row.quota);
+        self.entity::<QuotaRow>(&name).is_some_and(|row| row.closed_until_cluster_us > self.cluster_us)
+    }
+
+    /// A provider that takes no more for a while closes the quota that the attempt draws on; false when the report says
+    /// something else.
+    pub(crate) fn close_rate_limited(&mut self, task: &TaskRow, report: &Fail) -> bool {
+        let Some(pause_ms) = report.retry_after_ms.filter(|ms| *ms > 0 && RATE_LIMITED.contains(&report.code.as_str())) else {
+            return false;
+        };
+        if task.quota.is_empty() {
+            return false;
+        }
+        let name = key::tenant_scoped(&task.tenant, &task.quota);
+        if let Some(row) = self.entity::<QuotaRow>(&name) {
+            let until_us = self.cluster_us.saturating_add(min(pause_ms, BACKOFF_MS_MAX) * 1_000);
+            let closed_until_cluster_us = row.closed_until_cluster_us.max(until_us);
+            self.upsert(name, QuotaRow { closed_until_cluster_us, ..QuotaRow::clone(&row) });
+            self.push_event_of(EventKind::QuotaClosed, &task.tenant, task.quota.clone().into_bytes());
+        }
+        true
+    }
+}
+
+fn use_quota(now: QuotaRow, requests: i128, tokens: i128) -> QuotaRow {
+    QuotaRow {
+        running: now.running + 1,
+        requests_used: used_after(now.requests_used, now.requests_per_minute, requests),
+        tokens_used: used_after(now.tokens_used, now.tokens_per_minute, tokens),
+        ..now
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quota(requests_per_minute: u64, tokens_per_minute: u64, concurrency: u64) -> QuotaRow {
+        QuotaRow { requests_per_minute, tokens_per_minute, concurrency, ..QuotaRow::default() }
+    }
+
+    /// Scenario: 60 a minute, all used at once → the next one has room after exactly a second, and ten after ten.
+    #[test]
+    fn a_rate_flows_back_evenly() {
+        let mut row = quota(60, 0, 0);
+        for _ in 0..60 {
+            assert_eq!(opens_us(&row, 0, 0), Some(0));
+            row = use_quota(row, 1, 0);
+        }
+        assert_eq!(opens_us(&row, 0, 0), Some(1_000_000));
+        assert!(opens_us(&at(&row, 999_999), 0, 999_999) > Some(999_999));
+        let later = at(&row, 10_000_000);
+        assert_eq!(later.requests_used, 50 * MINUTE_US);
+    }
+
+    /// Scenario: a task that needs more than a minute's worth starts on an unused quota, which then is in debt.
+    #[test]
+    fn what_is_larger_than_the_rate_has_its_turn() {
+        let row = use_quota(quota(0, 1_000, 0), 1, 3_000);
+        assert_eq!(opens_us(&row, 1, 0), Some(2 * MINUTE_US + MINUTE_US / 1_000));
+        assert_eq!(opens_us(&row, 5_000, 0), Some(3 * MINUTE_US));
+        assert_eq!(opens_us(&at(&row, 3 * MINUTE_US), 5_000, 3 * MINUTE_US), Some(3 * MINUTE_US));
+    }
+
+    #[test]
+    fn who_waits_for_a_place_waits_for_no_time() {
+        let row = use_quota(quota(0, 0, 1), 1, 0);
+        assert_eq!(opens_us(&row, 0, 5), None);
+        assert_eq!(opens_us(&QuotaRow { running: 0, closed_until_cluster_us: 9, ..row }, 0, 5), Some(9));
+    }
+}

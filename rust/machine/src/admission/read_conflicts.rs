@@ -1,0 +1,183 @@
+//! State and dependency conflicts: a result that rests on what has changed since, an input that was made again, a producer that
+//! failed.
+//!
+//! They are found where the change itself is applied: at a completion and at a producer's end. The other party has already acted,
+//! so the task at hand is the one that goes on or begins again.
+
+use codec::command::{Complete, ConflictPolicy, ConflictRule, Loser, Prefer};
+use codec::row::{self, Cf, ConflictKind, ConflictRow, KeyRow, ReadError, Status, TaskError, key};
+use codec::{Outcome, Refusal, TaskId};
+
+use crate::admission::conflict_record::{conflict_name, party};
+use crate::admission::resource_conflicts::loser_of;
+use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::limits::{KEY_BYTES_MAX, READS_MAX};
+use crate::tasks::task::{backoff_ms, default_retry, status_of};
+
+/// Records of what old commands come to are kept from this behaviour of apply on, so that old logs replay to the same rows.
+pub(crate) const RECORDS_VERSION: u32 = 2;
+
+/// What becomes of an attempt that rests on something old; `None`: it stands.
+fn verdict(rule: ConflictRule) -> Option<Loser> {
+    match rule.policy() {
+        ConflictPolicy::Wait => None,
+        ConflictPolicy::Custom if rule.prefer() == Prefer::Newest => None,
+        _ => Some(loser_of(rule)),
+    }
+}
+
+impl ApplyContext<'_> {
+    /// Whether a completion rests on keys that have changed since they were read. Then it does not count, unless the policy lets
+    /// it stand: the answer names the conflict and what became of the task.
+    pub(crate) fn check_read_revisions(&mut self, id: TaskId, command: &Complete) -> Step<Option<Outcome>> {
+        if command.reads.len() > READS_MAX {
+            return refuse(Refusal::Invalid, "/read_revisions", format!("at most {READS_MAX} keys"));
+        }
+        if command.reads.is_empty() || self.machine.meta().machine_version < RECORDS_VERSION {
+            return Ok(None);
+        }
+        let tenant = self.task(id)?.tenant.clone();
+        let mut stale = None;
+        for read in &command.reads {
+            if read.key.len() > KEY_BYTES_MAX {
+                return refuse(Refusal::Invalid, "/read_revisions", format!("a key has at most {KEY_BYTES_MAX} bytes"));
+            }
+            // What a transaction writes together with its result is no change by others.
+            let found = self.state.view.get_before(Cf::Key, &key::tenant_scoped(&tenant, &read.key))?;
+            let now =
+                found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision);
+            if now != read.revision {
+                stale = Some((read, now));
+                break;
+            }
+        }
+        let Some((read, now)) = stale else { return Ok(None) };
+        if status_of(self.task(id)?) == Status::Cancelling {
+            return Ok(None);
+        }
+        self.mark_started(id)?;
+        self.task(id)?.cost.clone_from(&command.cost);
+        let subject = format!("state/{}", read.key);
+        let rule = self.rule_for(id, ConflictKind::State, &subject)?;
+        let there = |revision: u64| if revision == 0 { "no such key".to_owned() } else { format!("revision {revision}") };
+        let record = ConflictRow {
+            kind: ConflictKind::State as i32,
+            subject,
+            parties: vec![party(id, self.task(id)?)],
+            expected: there(read.revision),
+            found: there(now),
+            rule: Some(rule),
+            ..ConflictRow::default()
+        };
+        if rule.policy() == ConflictPolicy::Reject {
+            let why = "a result that rests on an old value is refused".to_owned();
+            let undone = vec!["the attempt".to_owned()];
+            let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
+            self.fail_attempt(id, stale_read(&read.key, false), None, false)?;
+            return self.answer_with_conflict(id, conflict_name(found)).map(Some);
+        }
+        let Some(loser) = verdict(rule) else {
+            let why = "the result stands, though it rests on an old value".to_owned();
+            self.state.record_conflict(&tenant, ConflictRow { why, winner: 1, ..record })?;
+            return Ok(None);
+        };
+        let (why, undone) = ("the newer value stands".to_owned(), vec!["the attempt".to_owned()]);
+        let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
+        match loser {
+            // Counted as a failure, so that a key that never rests ends it at last.
+            Loser::Rollback => self.fail_attempt(id, stale_read(&read.key, true), None, false)?,
+            Loser::Wait => self.revoke_attempt(id, "stale_read")?,
+            Loser::Cancel => self.kill(id, "stale_read")?,
+        }
+        self.answer_with_conflict(id, conflict_name(found)).map(Some)
+    }
+
+    fn answer_with_conflict(&mut self, id: TaskId, conflict: String) -> Step<Outcome> {
+        self.cascade()?;
+        Ok(Outcome { conflict, ..self.answer(id)? })
+    }
+
+    /// A dependency was run again and has completed, while the task already works with what it had come to before.
+    pub(crate) fn input_changed(&mut self, id: TaskId, dependency: TaskId) -> Step {
+        if self.machine.meta().machine_version < RECORDS_VERSION {
+            return Ok(());
+        }
+        let subject = format!("task/{dependency}");
+        let rule = self.rule_for(id, ConflictKind::Dependency, &subject)?;
+        let parties = vec![party(id, self.task(id)?), party(dependency, self.task(dependency)?)];
+        let row = self.task(id)?;
+        let (tenant, stands) = (row.tenant.clone(), rule.policy() == ConflictPolicy::Reject || verdict(rule).is_none());
+        let record = ConflictRow {
+            kind: ConflictKind::Dependency as i32,
+            subject,
+            parties,
+            expected: "the result that the task began with".into(),
+            found: "the dependency has completed again".into(),
+            rule: Some(rule),
+            winner: if stands { 1 } else { 2 },
+            ..ConflictRow::default()
+        };
+        if stands {
+            let why = "the task goes on with the input that it began with".to_owned();
+            self.state.record_conflict(&tenant, ConflictRow { why, ..record })?;
+            return Ok(());
+        }
+        let (why, undone) = ("the new input counts".to_owned(), vec!["the attempt".to_owned()]);
+        self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
+        match loser_of(rule) {
+            Loser::Rollback => self.roll_back(id, "stale_input"),
+            Loser::Wait => self.revoke_attempt(id, "stale_input"),
+            Loser::Cancel => self.kill(id, "stale_input"),
+        }
+    }
+
+    /// A dependency failed by itself, and a task that needs it fails with it. What falls behind it is not recorded once more.
+    pub(crate) fn record_failed_dependency(&mut self, id: TaskId, dependency: TaskId, ended_as: Status) -> Step {
+        if self.machine.meta().machine_version < RECORDS_VERSION {
+            return Ok(());
+        }
+        let other = self.task(dependency)?;
+        if other.error.as_ref().is_some_and(|error| error.code == "dependency_failed") {
+            return Ok(());
+        }
+        let other = party(dependency, other);
+        let row = self.task(id)?;
+        let (tenant, own) = (row.tenant.clone(), party(id, row));
+        let record = ConflictRow {
+            kind: ConflictKind::Dependency as i32,
+            subject: format!("task/{dependency}"),
+            parties: vec![own, other],
+            expected: "the dependency completes".into(),
+            found: format!("it is {}", ended_as.name()),
+            rule: Some(ConflictRule { policy: ConflictPolicy::Reject as i32, ..ConflictRule::default() }),
+            why: "on_dependency_failure is fail".into(),
+            ..ConflictRow::default()
+        };
+        self.state.record_conflict(&tenant, record).map(drop)
+    }
+
+    /// A held task begins again at its last checkpoint, after the pause that its own retry policy names. It counts as no failure.
+    pub(super) fn roll_back(&mut self, id: TaskId, reason: &str) -> Step {
+        let row = self.task(id)?;
+        if status_of(row) == Status::Cancelling || !row.clone_of.is_empty() {
+            return self.kill(id, reason);
+        }
+        self.end_attempt(id, None, None, true)?;
+        let row = self.task(id)?;
+        row.epoch += 1;
+        row.retry_count += 1;
+        let retries = row.retry_count;
+        let pause_ms = backoff_ms(&row.retry.clone().unwrap_or_else(default_retry), retries);
+        let until = self.state.cluster_us.saturating_add(pause_ms.saturating_mul(1_000)).max(1);
+        self.task(id)?.delayed_until_cluster_us = until;
+        self.transition(id, Status::Delayed, codec::row::EventKind::TaskDelayed, reason)
+    }
+}
+
+fn unreadable(error: codec::frame::DecodeError) -> ReadError {
+    ReadError::Damaged(format!("a key's row cannot be decoded: {error}"))
+}
+
+fn stale_read(key: &str, retryable: bool) -> TaskError {
+    TaskError { code: "stale_read".into(), message: format!("{key:?} changed after it was read"), retryable }
+}

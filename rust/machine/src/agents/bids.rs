@@ -1,0 +1,120 @@
+//! Which bid is the best, in integers alone: what an agent promises is weighed with how it kept its word.
+
+use std::cmp::Ordering;
+
+use codec::command::Matter;
+use codec::row::{BidRow, NegotiationRow};
+
+use crate::core::limits::BID_GAP_BP_MAX;
+
+const WHOLE_BP: u64 = 10_000;
+
+/// The best bid of the round that still stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Best {
+    /// Position among the bids.
+    pub(super) at: usize,
+    pub(super) keeps_deadline: bool,
+}
+
+/// What is expected where `promised` is said.
+fn expected(promised: u64, trust_bp: u32) -> u64 {
+    promised.saturating_mul(WHOLE_BP) / u64::from(trust_bp).max(1)
+}
+
+fn expected_end_ms(bid: &BidRow) -> u64 {
+    expected(bid.start_ms.saturating_add(bid.p90_ms), bid.trust_bp)
+}
+
+/// An agent that refuses, was passed over or has set a time that is over does not bid.
+fn stands(bid: &BidRow, round: u32, cluster_us: u64) -> bool {
+    bid.round == round && bid.refusal.is_empty() && bid.forfeited.is_empty() && bid.valid_until_cluster_us > cluster_us
+}
+
+/// First those that keep the deadline; then the cheaper one, or where others wait to write the one that ends sooner; then the
+/// lower id. `left_ms` is the time to the task's deadline, `None` for a task without one.
+pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, cluster_us: u64) -> Option<Best> {
+    let late = |bid: &BidRow| left_ms.is_some_and(|left| expected_end_ms(bid) > left);
+    let order = |a: &BidRow, b: &BidRow| -> Ordering {
+        let cost = expected(a.cost, a.trust_bp).cmp(&expected(b.cost, b.trust_bp));
+        let end = expected_end_ms(a).cmp(&expected_end_ms(b));
+        let terms = if matter == Matter::Writes { end.then(cost) } else { cost.then(end) };
+        late(a).cmp(&late(b)).then(terms).then_with(|| a.agent_id.cmp(&b.agent_id))
+    };
+    let standing = row.bids.iter().enumerate().filter(|(_, bid)| stands(bid, row.round, cluster_us));
+    let (at, bid) = standing.min_by(|(_, a), (_, b)| order(a, b))?;
+    Some(Best { at, keeps_deadline: !late(bid) })
+}
+
+/// How far an outcome was from its bid, in basis points: only what came later than promised counts.
+pub(super) fn gap_bp(promised_ms: u64, ran_ms: u64) -> u32 {
+    let late = ran_ms.saturating_sub(promised_ms).saturating_mul(WHOLE_BP) / promised_ms.max(1);
+    late.min(WHOLE_BP) as u32
+}
+
+/// The bidder's gap with one more outcome: a quarter of it is new.
+pub(super) fn learned(before_bp: u32, gap_bp: u32) -> u32 {
+    ((before_bp * 3 + gap_bp) / 4).min(BID_GAP_BP_MAX)
+}
+
+pub(super) fn trust_bp(bid_gap_bp: u32) -> u32 {
+    WHOLE_BP as u32 - bid_gap_bp.min(BID_GAP_BP_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bid(agent_id: &str, cost: u64, end_ms: u64, trust_bp: u32) -> BidRow {
+        let valid_until_cluster_us = 100;
+        BidRow {
+            agent_id: agent_id.into(),
+            round: 1,
+            cost,
+            p90_ms: end_ms,
+            trust_bp,
+            valid_until_cluster_us,
+            ..BidRow::default()
+        }
+    }
+
+    fn winner(bids: &[BidRow], matter: Matter, left_ms: Option<u64>) -> Option<(String, bool)> {
+        let row = NegotiationRow { round: 1, bids: bids.to_vec(), ..NegotiationRow::default() };
+        best(&row, matter, left_ms, 50).map(|best| (row.bids[best.at].agent_id.clone(), best.keeps_deadline))
+    }
+
+    #[test]
+    fn the_cheapest_that_keeps_the_deadline_wins() {
+        let bids = [bid("a", 9, 100, 10_000), bid("b", 5, 400, 10_000), bid("c", 1, 900, 10_000)];
+        assert_eq!(winner(&bids, Matter::Deadline, Some(500)), Some(("b".into(), true)));
+        assert_eq!(winner(&bids, Matter::Deadline, Some(50)), Some(("c".into(), false)), "none keeps it");
+        assert_eq!(winner(&bids, Matter::Capability, None), Some(("c".into(), true)));
+        assert_eq!(winner(&bids, Matter::Writes, None), Some(("a".into(), true)));
+    }
+
+    #[test]
+    fn promises_count_as_much_as_the_bidder_is_trusted() {
+        let bids = [bid("a", 5, 400, 5_000), bid("b", 8, 400, 10_000)];
+        assert_eq!(winner(&bids, Matter::Deadline, Some(500)), Some(("b".into(), true)));
+        assert_eq!(winner(&bids[..1], Matter::Deadline, Some(500)), Some(("a".into(), false)));
+    }
+
+    #[test]
+    fn only_standing_bids_of_the_round_count() {
+        let refused = BidRow { refusal: "busy".into(), ..bid("a", 0, 0, 10_000) };
+        let passed_over = BidRow { forfeited: "gone".into(), ..bid("b", 0, 0, 10_000) };
+        let over = BidRow { valid_until_cluster_us: 50, ..bid("c", 0, 0, 10_000) };
+        let earlier = BidRow { round: 0, ..bid("d", 0, 0, 10_000) };
+        assert_eq!(winner(&[refused, passed_over, over, earlier], Matter::Deadline, None), None);
+    }
+
+    #[test]
+    fn trust_falls_with_the_gap_and_comes_back() {
+        assert_eq!((gap_bp(100, 90), gap_bp(100, 150), gap_bp(100, 900), gap_bp(0, 1)), (0, 5_000, 10_000, 10_000));
+        let mut gap = 0;
+        (0..100).for_each(|_| gap = learned(gap, 10_000));
+        assert_eq!((gap, trust_bp(gap)), (BID_GAP_BP_MAX, 1_000));
+        (0..100).for_each(|_| gap = learned(gap, 0));
+        assert_eq!(trust_bp(gap), 10_000);
+    }
+}

@@ -1,0 +1,469 @@
+//! Negotiation: a task is put out to bid among the agents that could do it (contract net: R. G. Smith, IEEE Transactions on
+//! Computers C-29(12), 1980; FIPA SC00029).
+//!
+//! A round of calls ends when all have answered or its time is over; the leader proposes that, and apply awards the task to
+//! the best bid (`bids.rs`). The winner has accepted once it holds the task. What it declines, does not take up, or has no room
+//! for while its bid stands goes to the next bid.
+//!
+//! What always holds: a task is negotiated until one attempt has begun, and never again after that, so that every negotiation
+//! ends; a round takes a bounded time; its record is in memory while it goes on, and lies with the task afterwards.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use codec::command::{Assignment, Bid, ConflictPolicy, ConflictRule, Matter, Negotiate, OfferDeadline, PlaceBids, Unwanted};
+use codec::row::{
+    self, BidRow, BlobKind, Cf, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, NegotiationRow, Status, TaskError,
+    TaskRow, index, key,
+};
+use codec::{Outcome, Refusal, TaskId};
+
+use crate::Signal;
+use crate::admission::queue::Blocked;
+use crate::admission::start_limits::concurrency_of;
+use crate::agents::agent::{mismatch, tasks_at_once};
+use crate::agents::bids::{best, gap_bp, learned, trust_bp};
+use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::limits::{
+    CALL_SCAN_MAX, CALLED_MAX, DURATION_MS_MAX, MESSAGE_BYTES_MAX, NEGOTIATIONS_MAX, ROUND_MS, ROUND_MS_DEFAULT, ROUNDS_MAX,
+};
+use crate::state::entities::{Entity, TableEntity};
+use crate::tasks::attempts::cut;
+use crate::tasks::task::status_of;
+
+/// From this version on, agents that work for another tenant alone are not called.
+const OWN_AGENTS_VERSION: u32 = 3;
+const NOT_TAKEN_UP: &str = "it did not take the task up";
+
+impl Entity for NegotiationRow {
+    fn due_us(&self) -> Option<u64> {
+        (self.until_cluster_us > 0).then_some(self.until_cluster_us)
+    }
+}
+
+/// An attempt that has ended, as its bid is measured by.
+pub(crate) struct AttemptResult {
+    pub(crate) agent: Arc<str>,
+    /// The agent held the task.
+    pub(crate) begun: bool,
+    pub(crate) run_us: u64,
+    pub(crate) success: Option<bool>,
+}
+
+fn name_of(tenant: &str, id: TaskId) -> Vec<u8> {
+    [key::tenant_scoped(tenant, ""), id.to_vec()].concat()
+}
+
+/// What a submit asks for.
+fn terms_of(row: &TaskRow) -> Option<Negotiate> {
+    let sharing = row.sharing.as_ref()?;
+    // What reads or writes negotiates only where it clashes with others.
+    let alone = sharing.reads.is_empty() && sharing.writes.is_empty();
+    let always = alone && sharing.rule.as_ref().is_some_and(|rule| rule.policy == ConflictPolicy::Negotiate as i32);
+    let matter = if row.deadline_wall_us > 0 { Matter::Deadline } else { Matter::Capability };
+    let implied = always.then(|| Negotiate { matter: matter as i32, ..Negotiate::default() });
+    sharing.negotiate.clone().or(implied)
+}
+
+fn terms(row: &NegotiationRow) -> Negotiate {
+    row.terms.clone().unwrap_or_default()
+}
+
+/// How long agents have to answer, and the submitter to offer another deadline.
+fn round_us(row: &NegotiationRow) -> u64 {
+    let round_ms = match terms(row).round_ms {
+        0 => ROUND_MS_DEFAULT,
+        given => given.clamp(*ROUND_MS.start(), *ROUND_MS.end()),
+    };
+    round_ms * 1_000
+}
+
+/// Agents that have not answered the call of this round.
+fn unanswered(row: &NegotiationRow) -> BTreeSet<&str> {
+    if row.awarded > 0 || row.wants_offer || row.ended_wall_us > 0 {
+        return BTreeSet::new();
+    }
+    let answered = |agent: &str| row.bids.iter().any(|bid| bid.round == row.round && bid.agent_id == agent);
+    row.called.iter().map(String::as_str).filter(|agent| !answered(agent)).collect()
+}
+
+/// The bid that has the award.
+fn awarded(row: &NegotiationRow) -> Option<&BidRow> {
+    row.bids.get((row.awarded as usize).checked_sub(1)?)
+}
+
+impl ApplyContext<'_> {
+    fn negotiation(&mut self, id: TaskId) -> Step<Option<NegotiationRow>> {
+        let name = name_of(&self.task(id)?.tenant, id);
+        Ok(self.state.entity::<NegotiationRow>(&name).map(|row| NegotiationRow::clone(&row)))
+    }
+
+    /// Writes the record, and the index rows by which agents find a call.
+    fn save_negotiation(&mut self, id: TaskId, row: Option<NegotiationRow>) -> Step {
+        let name = name_of(&self.task(id)?.tenant, id);
+        let before = self.state.entity::<NegotiationRow>(&name);
+        let asked = before.as_deref().map(unanswered).unwrap_or_default();
+        let asks = row.as_ref().map(unanswered).unwrap_or_default();
+        for agent in asked.symmetric_difference(&asks) {
+            self.state.write(Cf::Index, index::by_call(agent, id), asks.contains(agent).then(Vec::new), None);
+        }
+        let revision = self.state.revision;
+        self.state.set_entity(name, row.map(|row| NegotiationRow { revision, ..row }));
+        Ok(())
+    }
+
+    fn emit_negotiation_event(&mut self, id: TaskId, kind: EventKind) -> Step {
+        let tenant = self.task(id)?.tenant.clone();
+        self.state.push_event_of(kind, &tenant, id.to_string().into_bytes());
+        Ok(())
+    }
+
+    /// What keeps a task out of the queue while agents bid for it, or until the winner has room.
+    pub(crate) fn await_bids(&mut self, id: TaskId) -> Step<Option<Blocked>> {
+        let row = self.task(id)?;
+        if row.negotiated {
+            return Ok(None);
+        }
+        let terms = terms_of(row);
+        match (self.negotiation(id)?, terms) {
+            (Some(row), _) => self.await_winner(id, row),
+            (None, Some(terms)) => self.start_negotiation(id, terms, ""),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Puts a ready task out to bid; `subject` is what it clashes over with others, if it does. It says how the task is blocked
+    /// from the queue; `None` when it has been negotiated already or no agent can be asked: then it waits its turn.
+    pub(crate) fn start_negotiation(&mut self, id: TaskId, terms: Negotiate, subject: &str) -> Step<Option<Blocked>> {
+        let row = self.task(id)?;
+        // A gang starts whole or not at all: its members are not given away one by one.
+        let apart = row.negotiated || row.start.as_ref().is_some_and(|rules| rules.gang.is_some());
+        if apart || self.negotiation(id)?.is_some() || self.state.count_entities::<NegotiationRow>() >= NEGOTIATIONS_MAX {
+            return Ok(None);
+        }
+        let opened_wall_us = self.state.wall_us;
+        let row = NegotiationRow { terms: Some(terms), subject: subject.to_owned(), opened_wall_us, ..NegotiationRow::default() };
+        self.call_for_bids(id, row)
+    }
+
+    /// An agent has promised to do the task, and does not hold it yet.
+    pub(crate) fn has_award(&mut self, id: TaskId) -> Step<bool> {
+        Ok(self.negotiation(id)?.as_ref().and_then(awarded).is_some_and(|bid| bid.forfeited.is_empty()))
+    }
+
+    /// The next round: asks agents that could do the task.
+    fn call_for_bids(&mut self, id: TaskId, mut row: NegotiationRow) -> Step<Option<Blocked>> {
+        let task = self.task(id)?.clone();
+        row.called = self.capable_agents(id, &task);
+        row.round += 1;
+        row.wants_offer = false;
+        if row.called.is_empty() {
+            return self.end_without_bids(id, row, "no agent could do it");
+        }
+        row.until_cluster_us = self.state.cluster_us + round_us(&row);
+        self.state.signals.extend(row.called.iter().map(|agent| Signal::Command { task: None, agent: agent.as_str().into() }));
+        self.save_negotiation(id, Some(row))?;
+        self.emit_negotiation_event(id, EventKind::BidsCalled)?;
+        Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))))
+    }
+
+    /// Agents that could do the task whatever they do now. A large fleet is looked at from a place that follows from the task.
+    fn capable_agents(&self, id: TaskId, task: &TaskRow) -> Vec<String> {
+        let agents = &self.machine.agents;
+        let (Some((first, _)), Some((last, _))) = (agents.first_key_value(), agents.last_key_value()) else { return Vec::new() };
+        let mut from: String = first.chars().zip(last.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
+        if agents.len() > CALL_SCAN_MAX {
+            from.push_str(&id.to_string()[35..]);
+        }
+        let (from, all) = (from.as_str(), Bound::Unbounded);
+        let order =
+            agents.range::<str, _>((Bound::Included(from), all)).chain(agents.range::<str, _>((all, Bound::Excluded(from))));
+        let any_tenant = self.machine.meta().machine_version < OWN_AGENTS_VERSION;
+        let able = order.take(CALL_SCAN_MAX).filter(|(agent_id, _)| {
+            let agent = self.agent_row(agent_id);
+            let works_for_it = any_tenant || agent.only_tenant().is_none_or(|tenant| tenant == task.tenant);
+            works_for_it
+                && self.is_schedulable(&agent)
+                && mismatch(agent_id, &agent, task).is_none()
+                && tasks_at_once(&agent, task) > 0
+        });
+        able.take(CALLED_MAX).map(|(agent_id, _)| agent_id.to_string()).collect()
+    }
+
+    /// What an agent answers to calls; a refusal of what it was awarded and does not hold yet gives that back.
+    pub(crate) fn place_bids(&mut self, command: &PlaceBids) -> Step<Outcome> {
+        let Some(agent) = self.machine.agents.get(command.agent_id.as_str()) else {
+            return refuse(Refusal::NotFound, "", format!("no agent {}", command.agent_id));
+        };
+        let (agent_epoch, gap) = (agent.row.agent_epoch, agent.row.bid_gap_bp);
+        if agent_epoch != command.agent_epoch {
+            let refused = Outcome::refused(Refusal::StaleAgent, "/agent_epoch", "the agent has registered again");
+            return Err(crate::core::apply_context::Stop::Refused(Box::new(Outcome { agent_epoch, ..refused })));
+        }
+        let mut late = 0;
+        for bid in &command.bids {
+            late += usize::from(!self.place_bid(command, bid, trust_bp(gap))?);
+        }
+        let detail = if late > 0 { format!("{late} of {} bids came too late", command.bids.len()) } else { String::new() };
+        Ok(Outcome { detail, ..Outcome::accepted(self.state.revision) })
+    }
+
+    fn place_bid(&mut self, command: &PlaceBids, bid: &Bid, trust_bp: u32) -> Step<bool> {
+        let Ok(id) = TaskId::from_slice(&bid.task_id) else { return Ok(false) };
+        if !self.machine.tasks.contains_key(&id) {
+            return Ok(false);
+        }
+        let Some(mut row) = self.negotiation(id)? else { return Ok(false) };
+        let task = self.task(id)?;
+        let declines = !bid.refusal.is_empty() && awarded(&row).is_some_and(|won| won.agent_id == command.agent_id);
+        if declines && status_of(task) == Status::Assigned && task.assigned_agent_id == command.agent_id {
+            self.revoke_attempt(id, "declined")?;
+            return Ok(true);
+        }
+        if bid.round != row.round || !unanswered(&row).contains(command.agent_id.as_str()) {
+            return Ok(false);
+        }
+        let ms = |value: u64| value.min(DURATION_MS_MAX);
+        row.bids.push(BidRow {
+            agent_id: command.agent_id.clone(),
+            agent_epoch: command.agent_epoch,
+            round: row.round,
+            cost: bid.cost,
+            start_ms: ms(bid.start_ms),
+            p90_ms: ms(bid.p90_ms),
+            valid_until_cluster_us: self.state.cluster_us + ms(bid.valid_ms) * 1_000,
+            refusal: cut(&bid.refusal, MESSAGE_BYTES_MAX),
+            forfeited: String::new(),
+            trust_bp,
+        });
+        if unanswered(&row).is_empty() {
+            row.until_cluster_us = self.state.cluster_us.max(1);
+        }
+        self.save_negotiation(id, Some(row))?;
+        Ok(true)
+    }
+
+    /// A round, the wait for an offer, or the time of the winner's bid is over.
+    pub(crate) fn close_round(&mut self, id: TaskId) -> Step {
+        let Some(mut row) = self.negotiation(id)? else { return Ok(()) };
+        if let Some(at) = (row.awarded as usize).checked_sub(1) {
+            let bid = &mut row.bids[at];
+            if bid.forfeited.is_empty() {
+                bid.forfeited = "it had no room while its bid stood".into();
+            } else if bid.forfeited == NOT_TAKEN_UP {
+                let agent = bid.agent_id.clone();
+                self.update_trust(&agent, gap_bp(0, u64::MAX));
+            }
+            row.awarded = 0;
+        }
+        let (wall_us, cluster_us) = (self.state.wall_us, self.state.cluster_us);
+        let deadline = self.task(id)?.deadline_wall_us;
+        let left_ms = (deadline > 0).then(|| deadline.saturating_sub(wall_us) / 1_000);
+        let matter = Matter::try_from(terms(&row).matter).unwrap_or(Matter::Deadline);
+        let Some(best) = best(&row, matter, left_ms, cluster_us) else {
+            if let Some(Blocked::Fails(error)) = self.end_without_bids(id, row, "nobody bids")? {
+                let code = error.code.clone();
+                self.task(id)?.error = Some(error.into());
+                return self.end_task(id, Status::Failed, EventKind::TaskFailed, &code);
+            }
+            self.state.free("", HeldBack::Negotiation, &id.to_string());
+            return Ok(());
+        };
+        if !best.keeps_deadline && matter == Matter::Deadline && !row.wants_offer && row.round < ROUNDS_MAX {
+            (row.wants_offer, row.until_cluster_us) = (true, cluster_us + round_us(&row));
+            self.save_negotiation(id, Some(row))?;
+            return self.emit_negotiation_event(id, EventKind::OfferWanted);
+        }
+        if !best.keeps_deadline {
+            self.record_late_award(id, &row.bids[best.at])?;
+        }
+        row.why = match (matter, best.keeps_deadline) {
+            (_, false) => "no bid keeps the deadline: the best of them",
+            (Matter::Writes, true) => "it ends first",
+            (Matter::Deadline, true) => "the cheapest that keeps the deadline",
+            (Matter::Capability, true) => "the cheapest",
+        }
+        .into();
+        row.awarded = best.at as u32 + 1;
+        row.until_cluster_us = row.bids[best.at].valid_until_cluster_us;
+        self.save_negotiation(id, Some(row))?;
+        self.emit_negotiation_event(id, EventKind::TaskAwarded)?;
+        self.state.free("", HeldBack::Negotiation, &id.to_string());
+        Ok(())
+    }
+
+    /// A deadline and what agents can promise clash.
+    fn record_late_award(&mut self, id: TaskId, bid: &BidRow) -> Step {
+        let task = self.task(id)?;
+        let (tenant, epoch) = (task.tenant.clone(), task.epoch);
+        let party = |task_id: Vec<u8>, name: &str| ConflictParty { task_id, epoch, name: name.to_owned() };
+        let record = ConflictRow {
+            kind: ConflictKind::Timing as i32,
+            subject: "deadline".into(),
+            parties: vec![party(id.to_vec(), ""), party(Vec::new(), &bid.agent_id)],
+            expected: "a bid that keeps the deadline".into(),
+            found: format!("the best ends {} ms after its award", bid.start_ms.saturating_add(bid.p90_ms)),
+            rule: Some(ConflictRule { policy: ConflictPolicy::Negotiate as i32, ..ConflictRule::default() }),
+            winner: 2,
+            why: "no other deadline was offered, so the best bid has the task".into(),
+            ..ConflictRow::default()
+        };
+        self.state.record_conflict(&tenant, record)?;
+        Ok(())
+    }
+
+    /// There is no bid to award: what the submitter has said for that.
+    fn end_without_bids(&mut self, id: TaskId, row: NegotiationRow, why: &str) -> Step<Option<Blocked>> {
+        let fails = terms(&row).unwanted == Unwanted::Fail as i32;
+        self.end_negotiation(id, NegotiationRow { why: why.into(), ..row })?;
+        let error =
+            || TaskError { code: "no_bids".into(), message: format!("the task was put out to bid: {why}"), retryable: false };
+        Ok(fails.then(|| Blocked::Fails(error())))
+    }
+
+    /// The submitter offers another deadline, and agents are asked again.
+    pub(crate) fn offer_deadline(&mut self, command: &OfferDeadline) -> Step<Outcome> {
+        let (id, _) = self.named_task(&command.task_id)?;
+        let Some(mut row) = self.negotiation(id)? else {
+            return refuse(Refusal::NotFound, "", format!("no negotiation over {id} goes on"));
+        };
+        if row.awarded > 0 || row.round >= ROUNDS_MAX {
+            let detail =
+                if row.awarded > 0 { "the task is awarded".into() } else { format!("there are at most {ROUNDS_MAX} rounds") };
+            return self.refuse_task(id, Refusal::NegotiationOver, detail);
+        }
+        if command.deadline_wall_us <= self.state.wall_us {
+            return refuse(Refusal::Invalid, "/deadline", "must be in the future");
+        }
+        let revision = self.state.revision;
+        let task = self.task(id)?;
+        (task.deadline_wall_us, task.revision) = (command.deadline_wall_us, revision);
+        task.expected_late = false;
+        row.offers_wall_us.push(command.deadline_wall_us);
+        if let Some(Blocked::Fails(error)) = self.call_for_bids(id, row)? {
+            let code = error.code.clone();
+            self.task(id)?.error = Some(error.into());
+            self.end_task(id, Status::Failed, EventKind::TaskFailed, &code)?;
+        } else if self.negotiation(id)?.is_none() {
+            self.state.free("", HeldBack::Negotiation, &id.to_string());
+        }
+        self.answer(id)
+    }
+
+    /// The task is awarded: it enters the queue as soon as the winner has room, and goes straight to it.
+    fn await_winner(&mut self, id: TaskId, mut row: NegotiationRow) -> Step<Option<Blocked>> {
+        let Some(bid) = awarded(&row).filter(|bid| bid.forfeited.is_empty()).cloned() else {
+            return Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))));
+        };
+        let waits = Blocked::Waits((HeldBack::Negotiation, bid.agent_id.clone()));
+        if !self.admission.admitting {
+            // The command may still change the agent: it is looked at when all else is done.
+            self.state.free("", HeldBack::Negotiation, &bid.agent_id);
+            return Ok(Some(waits));
+        }
+        let item = self.award_of(id, &bid)?;
+        if let Some(place) = self.reserve_agent(id, &item)? {
+            self.free_slots(&place)?;
+            return Ok(None);
+        }
+        let agent = self.agent_row(&bid.agent_id);
+        if self.is_schedulable(&agent) && agent.agent_epoch == bid.agent_epoch {
+            if self.is_blocked_otherwise(id)? {
+                let why = "its concurrency key is full, or it is paused: it goes through the queue".to_owned();
+                self.end_negotiation(id, NegotiationRow { why, ..row })?;
+                return Ok(None);
+            }
+            return Ok(Some(waits));
+        }
+        row.bids[row.awarded as usize - 1].forfeited = "it is gone".into();
+        row.until_cluster_us = self.state.cluster_us.max(1);
+        self.save_negotiation(id, Some(row))?;
+        Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))))
+    }
+
+    /// Whether something else than its agent blocks the task: nothing would wake the negotiation when that is free.
+    fn is_blocked_otherwise(&mut self, id: TaskId) -> Step<bool> {
+        let documents = &self.machine.documents;
+        let row = self.task(id)?;
+        let (paused, key) = (documents.pause_of(row).is_some(), concurrency_of(row));
+        let has_room = self.running.begin(&self.machine.running, key.clone());
+        if has_room {
+            self.running.end(key);
+        }
+        Ok(paused || !has_room)
+    }
+
+    fn award_of(&mut self, id: TaskId, bid: &BidRow) -> Step<Assignment> {
+        let epoch = self.task(id)?.epoch;
+        let (agent_id, agent_epoch) = (bid.agent_id.clone(), bid.agent_epoch);
+        Ok(Assignment { task_id: id.to_vec(), epoch, agent_id, agent_epoch, ..Assignment::default() })
+    }
+
+    /// A task that has all it needs goes to the agent that it was awarded to, if it was.
+    pub(crate) fn assign_to_winner(&mut self, id: TaskId) -> Step {
+        let Some(mut row) = self.negotiation(id)? else { return Ok(()) };
+        let Some(bid) = awarded(&row).cloned() else { return Ok(()) };
+        let item = self.award_of(id, &bid)?;
+        let Some(place) = self.reserve_agent(id, &item)? else { return Ok(()) };
+        row.until_cluster_us = 0;
+        self.save_negotiation(id, Some(row))?;
+        self.assign_reserved(place, &item)
+    }
+
+    /// An agent has room again: tasks that are awarded to it come before the queue.
+    pub(crate) fn free_agent_for_awards(&mut self, agent: &str) {
+        if !NegotiationRow::table(&self.machine.entities).is_empty() {
+            self.state.free("", HeldBack::Negotiation, agent);
+        }
+    }
+
+    /// An attempt is over: what it says of the bid, if it was awarded.
+    pub(crate) fn end_award(&mut self, id: TaskId, ran: &AttemptResult) -> Step {
+        let Some(mut row) = self.negotiation(id)? else { return Ok(()) };
+        let Some(bid) = awarded(&row).cloned() else { return Ok(()) };
+        if !ran.begun {
+            row.bids[row.awarded as usize - 1].forfeited = NOT_TAKEN_UP.into();
+            row.until_cluster_us = self.state.cluster_us.max(1);
+            self.save_negotiation(id, Some(row))?;
+            self.revoke_admission(id)?;
+            return Ok(());
+        }
+        row.ran_ms = ran.run_us / 1_000;
+        match ran.success {
+            Some(true) => self.update_trust(&ran.agent, gap_bp(bid.p90_ms, row.ran_ms)),
+            Some(false) => self.update_trust(&ran.agent, gap_bp(0, u64::MAX)),
+            None => {}
+        }
+        self.end_negotiation(id, row)
+    }
+
+    fn update_trust(&mut self, agent: &str, gap_bp: u32) {
+        let Some((agent, _)) = self.machine.agents.get_key_value(agent) else { return };
+        let (agent, revision) = (agent.clone(), self.state.revision);
+        let edit = self.agent_or_new(&agent);
+        edit.row_changed = true;
+        let row = Arc::make_mut(&mut edit.row);
+        (row.bid_gap_bp, row.revision) = (learned(row.bid_gap_bp, gap_bp), revision);
+    }
+
+    /// The task left the queue without an agent.
+    pub(crate) fn cancel_negotiation(&mut self, id: TaskId, to: Status) -> Step {
+        let Some(row) = self.negotiation(id)? else { return Ok(()) };
+        let why = format!("the task is {}", to.name());
+        self.end_negotiation(id, NegotiationRow { why, ..row })?;
+        self.task(id)?.negotiated = false;
+        Ok(())
+    }
+
+    /// The record leaves memory and lies with the task from now.
+    fn end_negotiation(&mut self, id: TaskId, row: NegotiationRow) -> Step {
+        let (ended_wall_us, revision) = (self.state.wall_us.max(1), self.state.revision);
+        let row = NegotiationRow { ended_wall_us, revision, until_cluster_us: 0, ..row };
+        self.state.replace(Cf::Blob, key::blob(id, BlobKind::Negotiation, 0), Some(row::encode(&row)))?;
+        self.save_negotiation(id, None)?;
+        let task = self.task(id)?;
+        (task.negotiated, task.revision) = (true, revision);
+        self.emit_negotiation_event(id, EventKind::NegotiationEnded)
+    }
+}

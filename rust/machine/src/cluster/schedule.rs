@@ -1,0 +1,62 @@
+//! Firing a schedule. The leader's edge knows calendars; here a due time fires only if it is the next one, so that two
+//! leaders that propose the same one submit one task.
+
+use codec::command::{Cancel, DependencyFailure, FireSchedule, Overlap, Submit};
+use codec::document::DocumentKind;
+use codec::row::DocumentRow;
+use codec::{Outcome, Refusal, TaskId};
+
+use crate::Signal;
+use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::limits::OVERLAP_GRACE_MS;
+use crate::core::version::SCHEDULE_ERROR_VERSION;
+
+impl ApplyContext<'_> {
+    /// Submits the schedule's task and moves its next due time; a submit that is refused leaves both as they are.
+    pub(crate) fn fire_schedule(&mut self, command: &FireSchedule) -> Step<Outcome> {
+        let (_, row_key, found) = self.state.find_document(DocumentKind::Schedule as i32, &command.tenant, &command.name)?;
+        let due = |row: &DocumentRow| row.revision == command.revision && row.next_wall_us == command.due_wall_us;
+        let Some(row) = found.filter(due) else {
+            return refuse(Refusal::StaleRead, "", "this due time is not the schedule's next one");
+        };
+        let last = TaskId::from_slice(&row.last_task_id).ok().filter(|id| self.machine.tasks.contains_key(id));
+        let overlap = Overlap::try_from(command.overlap).unwrap_or(Overlap::Skip);
+        let mut outcome = Outcome::accepted(self.state.revision);
+        let last_wall_us = row.last_wall_us;
+        let mut row = DocumentRow { next_wall_us: command.next_wall_us, last_wall_us: command.due_wall_us, ..row };
+        if self.machine.meta().machine_version >= SCHEDULE_ERROR_VERSION {
+            row.last_error.clone_from(&command.error);
+            if (1..command.due_wall_us).contains(&command.next_wall_us) {
+                // The clock that this due time was found by was ahead, and is right again: the time has not come.
+                row.last_wall_us = last_wall_us;
+            }
+        }
+        match (&command.submit, last) {
+            (None, _) => {}
+            (Some(_), Some(_)) if overlap == Overlap::Skip => {}
+            (Some(submit), last) => {
+                if let Some(last) = last.filter(|_| overlap == Overlap::Cancel) {
+                    self.cancel(&Cancel { task_id: last.to_vec(), kill: false, grace_ms: OVERLAP_GRACE_MS })?;
+                }
+                outcome = match last {
+                    Some(last) => self.submit(&after(submit, last))?,
+                    None => self.submit(submit)?,
+                };
+                row.last_task_id = outcome.task_ids.first().cloned().unwrap_or_default();
+            }
+        }
+        self.state.write_document(row_key, command.due_wall_us, &row)?;
+        self.state.signals.push(Signal::Schedules);
+        Ok(outcome)
+    }
+}
+
+/// The submit, begun when `last` has ended, however it ends: what waits for nothing else waits for it.
+fn after(submit: &Submit, last: TaskId) -> Submit {
+    let mut submit = submit.clone();
+    for task in submit.tasks.iter_mut().filter(|task| task.join.is_none() && task.dependencies.is_empty()) {
+        task.dependencies.push(last.to_vec());
+        task.on_dependency_failure = DependencyFailure::Run as i32;
+    }
+    submit
+}

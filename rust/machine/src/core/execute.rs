@@ -1,0 +1,75 @@
+//! From a command's body to what carries it out, and what follows every command.
+
+use codec::Outcome;
+use codec::command::Body;
+
+use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::effects::Effects;
+
+/// Carries out one command on the side.
+pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outcome, Effects)> {
+    let outcome = match body {
+        Body::Submit(c) => context.submit(c),
+        Body::Cancel(c) => context.cancel(c),
+        Body::Reschedule(c) => context.reschedule(c),
+        Body::Retry(c) => context.retry(c),
+        Body::RegisterAgent(c) => context.register_agent(c),
+        Body::LeaveAgent(c) => context.leave_agent(c),
+        Body::DrainAgent(c) => context.drain_agent(c),
+        Body::ResetAgent(c) => context.reset_agent(c),
+        Body::Start(c) => context.start(c),
+        Body::Progress(c) => context.progress(c),
+        Body::Complete(c) => context.complete(c),
+        Body::Fail(c) => context.fail(c),
+        Body::PutKey(c) => context.state.put_key(c),
+        Body::DeleteKey(c) => context.state.delete_key(c),
+        Body::DrainNode(c) => context.drain_node(c),
+        Body::Expand(c) => context.expand(c),
+        Body::Plan(c) => context.plan(c),
+        Body::Assign(c) => context.assign(c),
+        Body::Expire(c) => context.expire(c),
+        Body::Revoke(c) => context.revoke_attempts(c),
+        Body::Audit(c) => context.state.audit(c),
+        Body::Forecast(c) => context.forecast(c),
+        Body::Retention(c) => context.retain(c),
+        Body::AddMember(c) => context.state.add_member(c),
+        Body::RemoveMember(c) => context.state.remove_member(c),
+        Body::ReplaceMember(c) => context.state.replace_member(c),
+        Body::AdmitMember(c) => context.state.admit_member(c),
+        Body::SettleMember(c) => context.state.settle_member(c),
+        Body::SwapVoter(c) => context.state.swap_voter(c),
+        Body::FenceMember(c) => context.state.fence_member(c),
+        Body::PutDocument(c) => context.state.put_document(c),
+        Body::DeleteDocument(c) => context.state.delete_document(c),
+        Body::FireSchedule(c) => context.fire_schedule(c),
+        Body::GrantLease(c) => context.state.grant_lease(c),
+        Body::RenewLease(c) => context.state.renew_lease(c),
+        Body::RevokeLease(c) => context.state.revoke_lease(c),
+        Body::AcquireLock(c) => context.acquire_lock(c),
+        Body::RenewLock(c) => context.state.renew_lock(c),
+        Body::ReleaseLock(c) => context.state.release_lock(c),
+        Body::LeaveLock(c) => context.state.leave_lock(c),
+        Body::PutBudget(c) => context.state.put_budget(c),
+        Body::DeleteBudget(c) => context.state.delete_budget(c),
+        Body::PutQuota(c) => context.state.put_quota(c),
+        Body::DeleteQuota(c) => context.state.delete_quota(c),
+        Body::Spend(c) => context.spend(c),
+        Body::ResolveConflict(c) => context.resolve_conflict(c),
+        Body::Suspend(c) => context.suspend(c),
+        Body::GiveInput(c) => context.give_input(c),
+        Body::SendSignal(c) => context.send_signal(c),
+        Body::PlaceBids(c) => context.place_bids(c),
+        Body::OfferDeadline(c) => context.offer_deadline(c),
+        Body::Txn(c) => context.transaction(c),
+        Body::RaiseVersion(c) => context.state.raise_version(c),
+        Body::OpenSession(_) | Body::HashCheck(_) | Body::ClockAdvance(_) => Ok(Outcome::accepted(context.state.revision)),
+    }?;
+    // What was taken from an agent may have ended by it.
+    context.cascade()?;
+    context.start_prefetched()?;
+    context.admit()?;
+    context.assign_isolated()?;
+    context.assign_directly()?;
+    context.finish_drains();
+    Ok((outcome, context.finish()?))
+}

@@ -1,0 +1,101 @@
+//! What becomes due by itself: the leader proposes it, and each item is checked again here.
+
+use codec::command::{Expire, ExpireReason, ExpiredShared, ExpiredTask};
+use codec::row::{
+    CrowdRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, QuotaRow, SharedKind, SignalRow, Status, TaskError,
+};
+use codec::{Outcome, TaskId};
+
+use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::timers::Timers;
+
+impl ApplyContext<'_> {
+    /// Each item stands alone: one that is not due, or of another epoch, is passed over.
+    pub(super) fn expire(&mut self, command: &Expire) -> Step<Outcome> {
+        let mut passed_over = 0;
+        for item in &command.tasks {
+            passed_over += usize::from(!self.expire_task(item)?);
+        }
+        for item in &command.agents {
+            passed_over += usize::from(!self.expire_agent(&item.agent_id, item.agent_epoch)?);
+        }
+        for node_id in &command.drained_nodes {
+            passed_over += usize::from(!self.expire_drain(node_id)?);
+        }
+        for item in &command.shared {
+            passed_over += usize::from(!self.expire_entity(item)?);
+        }
+        self.cascade()?;
+        let detail = if passed_over > 0 { format!("{passed_over} items were not due") } else { String::new() };
+        Ok(Outcome { detail, ..Outcome::accepted(self.state.revision) })
+    }
+
+    /// An entity's time has come: false, and nothing changed, when it has not. It is not due any more afterwards, unless the next
+    /// command is to go on with it.
+    fn expire_entity(&mut self, item: &ExpiredShared) -> Step<bool> {
+        let Some(kind) = u8::try_from(item.kind).ok().and_then(SharedKind::from_number) else { return Ok(false) };
+        let (state, name) = (&mut self.state, &item.name);
+        match kind {
+            SharedKind::Lease if state.is_due::<LeaseRow>(name) => state.end_lease(name.clone())?,
+            SharedKind::Lock if state.is_due::<LockRow>(name) => state.expire_lock(name.clone()),
+            SharedKind::Quota if state.is_due::<QuotaRow>(name) => state.reopen_quota(name),
+            SharedKind::Signal if state.is_due::<SignalRow>(name) => self.expire_signal(name)?,
+            SharedKind::Negotiation if state.is_due::<NegotiationRow>(name) => {
+                if let Some(id) = name.last_chunk::<16>() {
+                    self.close_round(TaskId(*id))?;
+                }
+            }
+            SharedKind::Crowd if state.is_due::<CrowdRow>(name) => self.resume_backlog(name),
+            SharedKind::Dependents if state.is_due::<DependentsRow>(name) => self.resume_notifying(name)?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn expire_task(&mut self, item: &ExpiredTask) -> Step<bool> {
+        let Ok(id) = TaskId::from_slice(&item.task_id) else { return Ok(false) };
+        let Ok(reason) = ExpireReason::try_from(item.reason) else { return Ok(false) };
+        if !self.machine.tasks.contains_key(&id) {
+            return Ok(false);
+        }
+        let (cluster_us, wall_us) = (self.state.cluster_us, self.state.wall_us);
+        let row = self.task(id)?;
+        if row.epoch != item.epoch || !Timers::of(row).is_due(reason, cluster_us, wall_us) {
+            return Ok(false);
+        }
+        match reason {
+            ExpireReason::Delay => self.make_ready(id, "")?,
+            ExpireReason::Unclaimed => self.revoke_unstarted(id, "unclaimed")?,
+            ExpireReason::RunTimeout => {
+                self.record_event(id, EventKind::TaskTimedOut, "run_ms")?;
+                self.fail_attempt(id, error("timeout", "the attempt took longer than run_ms", true), None, true)?;
+            }
+            ExpireReason::Deadline => self.miss_deadline(id)?,
+            ExpireReason::CancelGrace => self.kill(id, "grace_over")?,
+            ExpireReason::Input if self.has_answered_enough() => return Ok(false),
+            ExpireReason::Input => self.expire_question(id)?,
+            ExpireReason::Isolation => self.end_isolation(id)?,
+        }
+        Ok(true)
+    }
+
+    fn miss_deadline(&mut self, id: TaskId) -> Step {
+        self.record_missed_deadline(id)?;
+        self.fail_for_time(id, error("deadline_exceeded", "queue_ms, total_ms or the deadline has passed", false))
+    }
+
+    /// A task has no time left: it fails with all that belongs to it, whatever it does now.
+    pub(crate) fn fail_for_time(&mut self, id: TaskId, error: TaskError) -> Step {
+        self.end_attempt(id, None, None, true)?;
+        let code = error.code.clone();
+        let row = self.task(id)?;
+        row.epoch += 1;
+        row.error = Some(error.into());
+        self.end_task(id, Status::Failed, EventKind::TaskFailed, &code)?;
+        self.kill_children(id, "parent_failed")
+    }
+}
+
+fn error(code: &str, message: &str, retryable: bool) -> TaskError {
+    TaskError { code: code.into(), message: message.into(), retryable }
+}

@@ -1,0 +1,407 @@
+//! Submit: one task or a DAG, taken whole or not at all.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use codec::command::{Amount, JoinPolicy, Requirements, Sharing, Submit, TaskSpec};
+use codec::row::{BlobKind, Cf, EventKind, Status, TaskRow, index, key};
+use codec::{Outcome, Refusal, TaskId};
+
+use crate::admission::budget::inherit_budget;
+use crate::admission::claims;
+use crate::core::apply_context::{ApplyContext, Step, TaskEdit, refuse};
+use crate::core::limits;
+use crate::tasks::dag::Verdict;
+use crate::tasks::task::{parent_of, status_of};
+
+/// From this behaviour of apply on, a task waits only for tasks of its own tenant: it gets their results.
+const OWN_DEPENDENCIES_VERSION: u32 = 2;
+
+/// What tasks that enter together are to each other.
+#[derive(Clone, Copy)]
+pub(crate) enum Shape {
+    Single,
+    /// The first is the parent of all others.
+    Dag,
+    /// Children of a task that is live already.
+    Added {
+        parent: TaskId,
+    },
+}
+
+impl Shape {
+    fn of(command: &Submit) -> Self {
+        if command.tasks.first().is_some_and(|t| t.join.is_some()) { Self::Dag } else { Self::Single }
+    }
+
+    /// Where a task stands in the request's body, as a JSON pointer: a DAG's `tasks` begin after its parent.
+    pub(crate) fn pointer(self, position: usize) -> String {
+        match (self, position) {
+            (Self::Added { .. }, _) => format!("/tasks/{position}"),
+            (Self::Dag, 1..) => format!("/tasks/{}", position - 1),
+            _ => String::new(),
+        }
+    }
+}
+
+impl ApplyContext<'_> {
+    pub(crate) fn submit(&mut self, command: &Submit) -> Step<Outcome> {
+        if command.tenant.len() > limits::NAME_BYTES_MAX {
+            return refuse(Refusal::Invalid, "/tenant", format!("at most {} bytes", limits::NAME_BYTES_MAX));
+        }
+        let Some(first) = command.tasks.first() else { return refuse(Refusal::Invalid, "/tasks", "no task") };
+        if let Some(outcome) = self.state.replay_of_key(&command.tenant, &command.idempotency_key, &command.body_hash)? {
+            return Ok(outcome);
+        }
+        let ids = check_shape(command)?;
+        if let Some(outcome) = self.replay_of_id(command, ids[0])? {
+            return Ok(outcome);
+        }
+        let bytes = command.tasks.iter().map(|task| task.payload.len() as u64).sum();
+        self.check_room(&command.tenant, ids.len() as u64, bytes)?;
+        for (position, id) in ids.iter().enumerate().skip(1) {
+            if self.find_task(*id)?.is_some() {
+                return refuse(
+                    Refusal::Exists,
+                    format!("{}/id", Shape::of(command).pointer(position)),
+                    format!("the id {id} is taken"),
+                );
+            }
+        }
+        self.check_dependencies(Shape::of(command), &command.tasks, &ids, &command.tenant)?;
+        let budget = first.sharing.as_ref().map_or("", |sharing| &sharing.budget);
+        self.state.check_budgets(Shape::of(command), &command.tasks, &command.tenant, budget)?;
+        self.state.check_quotas(Shape::of(command), &command.tasks, &command.tenant)?;
+        for (position, (spec, id)) in command.tasks.iter().zip(&ids).enumerate() {
+            let mut row = TaskRow {
+                submit_position: u32::try_from(position).unwrap_or(u32::MAX),
+                body_hash: if position == 0 { command.body_hash.clone() } else { Vec::new() },
+                tenant: command.tenant.clone(),
+                ..row_of(spec)
+            };
+            inherit_budget(&mut row, budget);
+            self.insert(*id, row, &spec.payload);
+        }
+        if let Some(parent) = self.tasks.get_mut(&ids[0]).filter(|_| first.join.is_some()) {
+            parent.row.children = u32::try_from(ids.len() - 1).unwrap_or(u32::MAX);
+        }
+        for id in &ids {
+            self.place(*id)?;
+        }
+        for (position, (spec, id)) in command.tasks.iter().zip(&ids).enumerate() {
+            self.check_window(*id, spec, &Shape::of(command).pointer(position))?;
+        }
+        self.cascade()?;
+        let status = self.task(ids[0])?.status;
+        let outcome = Outcome {
+            status,
+            task_ids: command.tasks.iter().map(|t| t.id.clone()).collect(),
+            names: command.tasks.iter().map(|t| t.name.clone()).collect(),
+            ..Outcome::accepted(self.state.revision)
+        };
+        self.state.save_key(&command.tenant, &command.idempotency_key, &command.body_hash, &outcome);
+        Ok(outcome)
+    }
+
+    /// Refuses a dependency that is unknown to the tenant or closes a circle.
+    pub(super) fn check_dependencies(&mut self, shape: Shape, specs: &[TaskSpec], ids: &[TaskId], tenant: &str) -> Step {
+        if specs.iter().all(|spec| spec.dependencies.is_empty()) {
+            return Ok(());
+        }
+        let parent = match shape {
+            Shape::Single => None,
+            Shape::Dag => ids.first().copied(),
+            Shape::Added { parent } => Some(parent),
+        };
+        let added = matches!(shape, Shape::Added { .. });
+        let any_tenant = self.machine.meta().machine_version < OWN_DEPENDENCIES_VERSION;
+        let own: BTreeMap<TaskId, usize> = ids.iter().enumerate().map(|(at, id)| (*id, at)).collect();
+        let mut blocks: Vec<Vec<usize>> = vec![Vec::new(); ids.len()];
+        let mut open = vec![0usize; ids.len()];
+        for (position, spec) in specs.iter().enumerate() {
+            for (at, raw) in spec.dependencies.iter().enumerate() {
+                let field = || format!("{}/dependencies/{at}", shape.pointer(position));
+                let Ok(id) = TaskId::from_slice(raw) else { return refuse(Refusal::Invalid, field(), "a task id has 16 bytes") };
+                if parent == Some(id) {
+                    return refuse(Refusal::Cycle, field(), "a child cannot wait for its parent");
+                }
+                if let Some(other) = own.get(&id) {
+                    blocks[*other].push(position);
+                    open[position] += 1;
+                    continue;
+                }
+                let found = self.find_task(id)?.filter(|edit| any_tenant || edit.row.tenant == tenant);
+                match found {
+                    None => return refuse(Refusal::UnknownDependency, field(), format!("no task {id}")),
+                    // A live task may wait for the parent itself.
+                    Some(edit) if added && !status_of(&edit.row).ended() && parent_of(&edit.row) != parent => {
+                        let detail = format!("{id} has not ended and is no child of the same task: both might wait for ever");
+                        return refuse(Refusal::Cycle, field(), detail);
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+        // Kahn: what is never free is on a cycle or behind one.
+        let mut free: Vec<usize> = (0..open.len()).filter(|at| open[*at] == 0).collect();
+        let mut seen = 0;
+        while let Some(at) = free.pop() {
+            seen += 1;
+            for next in &blocks[at] {
+                open[*next] -= 1;
+                if open[*next] == 0 {
+                    free.push(*next);
+                }
+            }
+        }
+        match open.iter().position(|count| *count > 0) {
+            Some(at) if seen < open.len() => {
+                refuse(Refusal::Cycle, format!("{}/dependencies", shape.pointer(at)), "the dependencies form a cycle")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A new task; [`ApplyContext::place`] then gives it its first state.
+    pub(super) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) {
+        let row = TaskRow {
+            created_wall_us: self.state.wall_us,
+            created_cluster_us: self.state.cluster_us,
+            ready_cluster_us: self.state.cluster_us,
+            revision: self.state.revision,
+            submit_revision: self.state.revision,
+            ..row
+        };
+        self.graph.new_links.extend(crate::tasks::task::dependencies_of(&row).map(|dependency| (dependency, id)));
+        self.graph.new_children.extend(parent_of(&row).map(|parent| (parent, id)));
+        self.tasks.insert(id, Box::new(TaskEdit { before: None, row, forgotten: false }));
+        if !payload.is_empty() {
+            self.state.write(Cf::Blob, key::blob(id, BlobKind::Payload, 0), Some(payload.to_vec()), None);
+        }
+    }
+
+    /// The first state of a new task. Dependencies that have ended already decide at once.
+    pub(super) fn place(&mut self, id: TaskId) -> Step {
+        let wall_us = self.state.wall_us;
+        let (open, decided) = self.weigh_dependencies(id)?;
+        let row = self.task(id)?;
+        let (status, kind, reason) = if row.join.is_some() {
+            (Status::Waiting, EventKind::TaskWaiting, "")
+        } else if open > 0 || decided.is_some() {
+            (Status::Blocked, EventKind::TaskBlocked, "")
+        } else if row.not_before_wall_us > wall_us {
+            (Status::Delayed, EventKind::TaskDelayed, "not_before")
+        } else {
+            (Status::Ready, EventKind::TaskReady, "")
+        };
+        row.status = status as i32;
+        row.open_dependencies = open;
+        self.emit_event(id, EventKind::TaskSubmitted)?;
+        self.enter_status(id, kind, reason)?;
+        match decided {
+            Some((dependency, ended_as, Verdict::Fail)) => self.fail_dependent(id, dependency, ended_as),
+            Some(_) => self.end_task(id, Status::Skipped, EventKind::TaskSkipped, "dependency"),
+            None => Ok(()),
+        }
+    }
+
+    /// The same id again: the first submit's answer if the body is the same.
+    fn replay_of_id(&mut self, command: &Submit, id: TaskId) -> Step<Option<Outcome>> {
+        let Some(edit) = self.find_task(id)? else { return Ok(None) };
+        let row = &edit.row;
+        let same = row.tenant == command.tenant && row.submit_position == 0 && row.body_hash == command.body_hash;
+        if !same || row.parent_id.len() == 16 {
+            return refuse(Refusal::Exists, "/id", format!("the id {id} is taken by another body"));
+        }
+        let (status, revision, children) = (row.status, row.submit_revision, row.children as usize);
+        let mut outcome = Outcome { status, replayed: true, ..Outcome::accepted(revision) };
+        outcome.task_ids.push(id.to_vec());
+        outcome.names.push(row.name.clone());
+        let prefix = index::by_parent_prefix(id);
+        let stored = self.state.view.scan(Cf::Index, &prefix, &prefix, children.max(1))?;
+        let mut found: Vec<TaskId> = stored.iter().filter_map(|(index_key, _)| index::plain_id_at_end(index_key)).collect();
+        if found.is_empty() {
+            // The same transaction submitted it: it is in no index yet.
+            let own = self.tasks.iter().filter(|(_, edit)| parent_of(&edit.row) == Some(id));
+            let mut own: Vec<(u32, TaskId)> = own.map(|(child, edit)| (edit.row.submit_position, *child)).collect();
+            own.sort_unstable();
+            found = own.into_iter().map(|(_, child)| child).collect();
+        }
+        for child in found {
+            // Children that were added later are no part of the submit.
+            if let Some(edit) = self.find_task(child)?.filter(|edit| edit.row.submit_revision == revision) {
+                outcome.task_ids.push(child.to_vec());
+                outcome.names.push(edit.row.name.clone());
+            }
+        }
+        Ok(Some(outcome))
+    }
+
+    /// Refuses tasks that would go beyond what the cluster or the tenant may have alive.
+    pub(super) fn check_room(&self, tenant: &str, tasks: u64, bytes: u64) -> Step {
+        // A transaction may have submitted some already.
+        let own = || self.tasks.iter().filter(|(_, edit)| edit.before.is_none()).map(|(_, edit)| &edit.row);
+        let most = self.machine.documents.settings().limits.live_tasks.min(limits::LIVE_TASKS_MAX as u64);
+        if (self.machine.tasks.len() + own().count()) as u64 + tasks > most {
+            return refuse(Refusal::LimitExceeded, "", format!("at most {most} tasks may be live"));
+        }
+        let allowed = self.machine.documents.tenant(tenant);
+        let mut used = self.machine.usage.get(tenant).copied().unwrap_or_default();
+        own().filter(|row| row.tenant == tenant).for_each(|row| used.add(row.payload_bytes));
+        if let Some(most) = allowed.max_live.filter(|most| used.tasks + tasks > *most) {
+            let detail = format!("the tenant has {} live tasks and may have {most}", used.tasks);
+            return refuse(Refusal::TenantLimit, "/tenant", detail);
+        }
+        if let Some(most) = allowed.max_bytes.filter(|most| used.bytes + bytes > *most) {
+            let detail = format!("the tenant's live tasks have {} bytes of task_data and may have {most}", used.bytes);
+            return refuse(Refusal::TenantLimit, "/tenant", detail);
+        }
+        Ok(())
+    }
+}
+
+/// Checks what needs no state, and gives the ids in order.
+fn check_shape(command: &Submit) -> Step<Vec<TaskId>> {
+    let invalid =
+        |position, field: &str, detail: String| refuse(Refusal::Invalid, Shape::of(command).pointer(position) + field, detail);
+    if command.tasks.len() > limits::SUBMIT_TASKS_MAX {
+        return invalid(0, "/tasks", format!("at most {} tasks", limits::SUBMIT_TASKS_MAX));
+    }
+    let first = &command.tasks[0];
+    if first.join.is_none() && command.tasks.len() > 1 {
+        return invalid(0, "/tasks", "several tasks need a parent with a join".into());
+    }
+    if let Some(join) = &first.join {
+        let children = command.tasks.len() - 1;
+        let quorum = join.policy == JoinPolicy::Quorum as i32;
+        if children == 0 {
+            return invalid(0, "/tasks", "a DAG has at least one task".into());
+        }
+        if JoinPolicy::try_from(join.policy).is_err() || (quorum && !(1..=children).contains(&(join.count as usize))) {
+            return invalid(0, "/join", format!("a quorum is from 1 to {children}"));
+        }
+        if !first.dependencies.is_empty() {
+            return invalid(0, "/dependencies", "the parent of a DAG has no dependencies".into());
+        }
+    }
+    let mut ids = Vec::with_capacity(command.tasks.len());
+    let mut seen = BTreeSet::new();
+    for (position, spec) in command.tasks.iter().enumerate() {
+        let id = match check_spec(spec) {
+            Ok(id) => id,
+            Err((field, detail)) => return invalid(position, field, detail),
+        };
+        if command.tasks.len() > 1 && !seen.insert(id) {
+            return invalid(position, "/id", format!("the id {id} is there twice"));
+        }
+        let parent_holds = if position == 0 { spec.parent_id.is_empty() } else { spec.parent_id == first.id };
+        if !parent_holds || (position > 0 && spec.join.is_some()) {
+            return invalid(position, "/parent_task_id", "every other task of a DAG names the first as its parent".into());
+        }
+        ids.push(id);
+    }
+    Ok(ids)
+}
+
+/// Whether a task with this is admitted by itself, before it has an agent.
+fn takes_something(sharing: &Sharing) -> bool {
+    let Sharing { reads, writes, budget, quotas, .. } = sharing;
+    !(reads.is_empty() && writes.is_empty() && budget.is_empty() && quotas.is_empty())
+}
+
+/// The id of a task whose own fields are in order; else the field that is not, and why.
+pub(super) fn check_spec(spec: &TaskSpec) -> Result<TaskId, (&'static str, String)> {
+    let Ok(id) = TaskId::from_slice(&spec.id) else { return Err(("/id", "a task id has 16 bytes".into())) };
+    if spec.task_type.is_empty() || spec.task_type.len() > limits::NAME_BYTES_MAX {
+        return Err(("/task_type", format!("must have 1 to {} bytes", limits::NAME_BYTES_MAX)));
+    }
+    if !(-10..=10).contains(&spec.priority) {
+        return Err(("/priority", "must be from -10 to 10".into()));
+    }
+    if spec.dependencies.len() > limits::DEPENDENCIES_MAX {
+        return Err(("/dependencies", format!("at most {}", limits::DEPENDENCIES_MAX)));
+    }
+    if spec.retry.as_ref().is_some_and(|r| r.max_attempts == 0) {
+        return Err(("/retry/max_attempts", "must be at least 1".into()));
+    }
+    if let Some(sharing) = &spec.sharing {
+        for (field, patterns) in [("/reads", &sharing.reads), ("/writes", &sharing.writes)] {
+            let fault = claims::fault(patterns);
+            let of_graph = (spec.join.is_some() && !patterns.is_empty()).then(|| "belongs to the tasks of the graph".to_owned());
+            if let Some(detail) = fault.or(of_graph) {
+                return Err((field, detail));
+            }
+        }
+    }
+    let gang = spec.start.as_ref().is_some_and(|rules| rules.gang.is_some());
+    if gang && spec.sharing.as_deref().is_some_and(takes_something) {
+        return Err((
+            "/gang",
+            "its members would hold what the others wait for: leave out reads, writes, budget and quotas".into(),
+        ));
+    }
+    match spec.start.as_deref().and_then(crate::admission::start_limits::fault) {
+        Some(fault) => Err(fault),
+        None => Ok(id),
+    }
+}
+
+/// The stored part of a spec, made regular: dependencies once each, `slots` among the resources,
+/// resources sorted by name, durations bounded.
+pub(super) fn row_of(spec: &TaskSpec) -> TaskRow {
+    let mut seen = BTreeSet::new();
+    let dependencies = spec.dependencies.iter().filter(|id| seen.insert(id.as_slice())).cloned().collect();
+    let mut requirements: Requirements = spec.requirements.clone().unwrap_or_default();
+    if spec.join.is_none() && !requirements.resources.iter().any(|r| r.name == "slots") {
+        requirements.resources.push(Amount { name: "slots".into(), amount: 1 });
+    }
+    requirements.resources.sort_by(|a, b| a.name.cmp(&b.name));
+    let ms = |value: u64| value.min(limits::DURATION_MS_MAX);
+    TaskRow {
+        name: spec.name.clone(),
+        parent_id: spec.parent_id.clone(),
+        task_type: spec.task_type.clone(),
+        dependencies,
+        priority: spec.priority,
+        requirements: Some(requirements),
+        not_before_wall_us: spec.not_before_wall_us,
+        deadline_wall_us: spec.deadline_wall_us,
+        queue_ms: ms(spec.queue_ms),
+        run_ms: ms(spec.run_ms),
+        total_ms: ms(spec.total_ms),
+        retry: spec.retry.clone(),
+        labels: spec.labels.clone(),
+        on_dependency_failure: spec.on_dependency_failure,
+        optional: spec.optional,
+        idempotent: spec.idempotent,
+        preemptible: spec.preemptible,
+        size_hint: spec.size_hint,
+        join: spec.join.clone(),
+        payload_bytes: spec.payload.len() as u64,
+        cost_estimate: spec.cost_estimate.clone(),
+        start: spec.start.clone(),
+        consumes: spec.consumes.clone(),
+        produces: spec.produces.clone(),
+        expected_ms: ms(spec.expected_ms),
+        plans: spec.plans,
+        sharing: spec.sharing.clone(),
+        status: Status::Ready as i32,
+        ..TaskRow::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_is_regular_whatever_the_spec_says() {
+        let dependency = vec![1; 16];
+        let spec =
+            TaskSpec { dependencies: vec![dependency.clone(), dependency.clone()], run_ms: u64::MAX, ..TaskSpec::default() };
+        let row = row_of(&spec);
+        assert_eq!(row.dependencies, [dependency]);
+        assert_eq!(row.run_ms, limits::DURATION_MS_MAX);
+        assert_eq!(crate::tasks::task::needs_of(&row), [Amount { name: "slots".into(), amount: 1 }]);
+        assert_eq!(crate::tasks::task::status_of(&row), Status::Ready);
+    }
+}

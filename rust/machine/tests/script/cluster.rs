@@ -1,0 +1,71 @@
+//! Agents and members.
+
+use codec::command::*;
+use codec::row::{self, MemberRole, MemberState};
+
+use super::{Scenario, Words};
+use crate::common::register;
+
+impl Scenario {
+    /// Agents, and nodes that are drained of them.
+    pub(crate) fn agent_command(words: &Words<'_>) -> Option<Body> {
+        Some(match words.at(0) {
+            // agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=]
+            "agent" => {
+                let node = words.options.get("node").copied().unwrap_or("n1");
+                let Body::RegisterAgent(agent) = register(words.at(1), node, words.number("slots").unwrap_or(1)) else {
+                    unreachable!()
+                };
+                let prefetch = words.number("prefetch").map_or(agent.prefetch, |n| n as u32);
+                let own =
+                    words.options.get("tenant").map(|tenant| Label { key: row::TENANT_LABEL.into(), value: (*tenant).into() });
+                let drawn = |name: &str| words.number(name).map_or(Vec::new(), |n| vec![n as u8; 16]);
+                let (process, request) = (drawn("process"), drawn("request"));
+                Body::RegisterAgent(RegisterAgent { prefetch, labels: own.into_iter().collect(), process, request, ..agent })
+            }
+            "leave" => Body::LeaveAgent(LeaveAgent { agent_id: words.at(1).into() }),
+            "reset" => Body::ResetAgent(ResetAgent { agent_id: words.at(1).into() }),
+            // drain|resume AGENT
+            verb @ ("drain" | "resume") => Body::DrainAgent(DrainAgent { agent_id: words.at(1).into(), drain: verb == "drain" }),
+            // drain-node NODE [ms=]; resume-node NODE
+            verb @ ("drain-node" | "resume-node") => Body::DrainNode(DrainNode {
+                node_id: words.at(1).into(),
+                drain: verb == "drain-node",
+                deadline_ms: words.number("ms").unwrap_or(3_600_000),
+            }),
+            _ => return None,
+        })
+    }
+
+    /// Commands on members. `dead=1,2`: raft ids that the leader does not hear.
+    pub(crate) fn member_command(&self, words: &Words<'_>) -> Option<Body> {
+        let node_id = words.at(1).to_owned();
+        let dead: Vec<u64> = words.list("dead").iter().filter_map(|id| id.parse().ok()).collect();
+        let alive = (1..100).filter(|id| !dead.contains(id)).collect();
+        let address = words.options.get("at").map(|a| (*a).to_owned()).unwrap_or_default();
+        let raft_id = words.number("id").unwrap_or_default();
+        Some(match words.at(0) {
+            // add NODE [at=host:port] [role=learner] [dead=]
+            "add" => {
+                let name = words.options.get("role").copied().unwrap_or("voter");
+                let role = MemberRole::ALL.into_iter().find(|r| r.name() == name).expect("a role");
+                Body::AddMember(AddMember { node_id, address, role: role as i32, alive })
+            }
+            // remove NODE [dead=]; replace NODE [at=] [dead=]
+            "remove" => Body::RemoveMember(RemoveMember { node_id, alive }),
+            "replace" => Body::ReplaceMember(ReplaceMember { node_id, address, alive }),
+            // admit NODE id= [retires=]; swap LEARNER VOTER; settle NODE [state=leaving]
+            "admit" => Body::AdmitMember(AdmitMember { node_id, raft_id, retires: words.number("retires").unwrap_or_default() }),
+            "swap" => Body::SwapVoter(SwapVoter { learner: node_id, voter: words.at(2).into() }),
+            // fence NODE REASON; unfence NODE
+            "fence" => Body::FenceMember(FenceMember { node_id, reason: words.at(2).into() }),
+            "unfence" => Body::FenceMember(FenceMember { node_id, reason: String::new() }),
+            "settle" => {
+                let (_, row) = self.cluster.machine.members().find(|(id, _)| *id == node_id)?;
+                let state = if words.flag("late") { MemberState::Replacing as i32 } else { row.state };
+                Body::SettleMember(SettleMember { raft_id: row.raft_id, state, role: row.role, node_id })
+            }
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,62 @@
+//! Documents and schedules.
+
+use codec::command::*;
+use codec::document::DocumentKind;
+
+use super::{Scenario, Words};
+
+impl Scenario {
+    /// Documents, and schedules as they fall due.
+    pub(crate) fn document_command(&mut self, words: &Words<'_>) -> Option<Body> {
+        Some(match words.at(0) {
+            // document KIND NAME JSON [next=] [if=REVISION | absent]; drop KIND NAME
+            "document" => {
+                let absent = words.flag("absent").then_some(KeyCondition::Absent(true));
+                Body::PutDocument(PutDocument {
+                    kind: document_kind(words) as i32,
+                    name: words.at(2).into(),
+                    value: words.at(3).into(),
+                    next_wall_us: words.number("next").unwrap_or_default(),
+                    condition: words.number("if").map(KeyCondition::Revision).or(absent),
+                    ..PutDocument::default()
+                })
+            }
+            "drop" => {
+                let kind = document_kind(words) as i32;
+                Body::DeleteDocument(DeleteDocument { kind, name: words.at(2).into(), ..DeleteDocument::default() })
+            }
+            // pass SCHEDULE due= next= revision= [error=WORD]: a due time that submits nothing
+            "pass" => Body::FireSchedule(FireSchedule {
+                name: words.at(1).into(),
+                revision: words.number("revision").unwrap_or_default(),
+                due_wall_us: words.number("due").unwrap_or_default(),
+                next_wall_us: words.number("next").unwrap_or_default(),
+                error: words.options.get("error").copied().unwrap_or_default().into(),
+                ..FireSchedule::default()
+            }),
+            // fire SCHEDULE TASK due= next= revision= [overlap=queue|cancel]
+            "fire" => {
+                let overlap = match words.options.get("overlap").copied() {
+                    Some("queue") => Overlap::Queue,
+                    Some("cancel") => Overlap::Cancel,
+                    _ => Overlap::Skip,
+                };
+                let tasks = vec![self.spec(words.at(2), words)];
+                Body::FireSchedule(FireSchedule {
+                    name: words.at(1).into(),
+                    revision: words.number("revision").unwrap_or_default(),
+                    due_wall_us: words.number("due").unwrap_or_default(),
+                    next_wall_us: words.number("next").unwrap_or_default(),
+                    overlap: overlap as i32,
+                    submit: Some(Submit { tenant: "default".into(), body_hash: vec![1; 16], tasks, ..Submit::default() }),
+                    ..FireSchedule::default()
+                })
+            }
+            _ => return None,
+        })
+    }
+}
+
+fn document_kind(words: &Words<'_>) -> DocumentKind {
+    DocumentKind::from_name(words.at(1)).expect("a kind of document")
+}

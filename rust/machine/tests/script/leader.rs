@@ -1,0 +1,95 @@
+//! Decisions of the leader, and what is due.
+
+use codec::command::*;
+use machine::RetentionCursor;
+
+use super::{Scenario, Words};
+
+impl Scenario {
+    /// What the leader proposes by itself.
+    pub(crate) fn leader_command(&mut self, words: &Words<'_>) -> Option<Body> {
+        Some(match words.at(0) {
+            // assign TASK AGENT [TASK AGENT …] [epoch=]; clone TASK AGENT: a second attempt beside the first;
+            // ahead TASK AGENT: for an agent without room; direct=AGENT,… [alike]: as `direct`, with the decision
+            "assign" | "clone" | "ahead" => self.assign(words),
+            // direct AGENT …: tasks of the type `work` go to them without a decision; nobody withdraws it
+            "direct" => Body::Assign(Assign { direct: self.direct(&words.plain[1..], false), ..Assign::default() }),
+            // revoke TASK [preempted|drained] [epoch= agent=]: the policy takes it back
+            "revoke" => {
+                let (task_id, epoch, agent_id) = self.claim(words);
+                let reason = match (words.flag("preempted"), words.flag("drained")) {
+                    (true, _) => RevokeReason::Preempted,
+                    (_, true) => RevokeReason::Drained,
+                    _ => RevokeReason::Rebalanced,
+                };
+                Body::Revoke(Revoke { items: vec![Revocation { task_id, epoch, agent_id, reason: reason as i32 }] })
+            }
+            // forecast TASK ms= [graph=]: when it, and what follows it, will have ended as the policy sees it now
+            "forecast" => {
+                let (task_id, epoch, _) = self.claim(words);
+                let ends_in_ms = words.number("ms").unwrap_or(0);
+                let graph_ends_in_ms = words.number("graph").unwrap_or(ends_in_ms);
+                Body::Forecast(Forecast { tasks: vec![LateTask { task_id, epoch, ends_in_ms, graph_ends_in_ms }] })
+            }
+            // lose AGENT: the leader saw its lease run out
+            "lose" => {
+                let agent_epoch = self.cluster.machine.agent(words.at(1)).map_or(0, |a| a.row().agent_epoch);
+                let agents = vec![ExpiredAgent { agent_id: words.at(1).into(), agent_epoch }];
+                Body::Expire(Expire { agents, ..Expire::default() })
+            }
+            // wait MS: time passes, and the leader proposes what is due
+            "wait" => {
+                self.cluster.advance_ms(words.at(1).parse().expect("milliseconds"));
+                let due = self.cluster.machine.due(self.cluster.cluster_us, self.cluster.wall_us, 100);
+                due.map_or(Body::ClockAdvance(ClockAdvance {}), Body::Expire)
+            }
+            // forget: the leader keeps no ended task
+            "forget" => {
+                let limits = codec::document::Retention { tasks_max: 0, ..Default::default() };
+                let retention = self
+                    .cluster
+                    .machine
+                    .retention(&self.cluster.rows, &limits, 100, &mut RetentionCursor::default())
+                    .expect("readable");
+                retention.map_or(Body::ClockAdvance(ClockAdvance {}), Body::Retention)
+            }
+            _ => return None,
+        })
+    }
+
+    /// Each with what waits now if that is `alike`.
+    pub(crate) fn direct(&self, agents: &[&str], alike: bool) -> Vec<DirectType> {
+        let named = |agent: &&str| {
+            let agent_epoch = self.cluster.machine.agent(agent).map_or(0, |a| a.row().agent_epoch);
+            DirectAgent { agent_id: (*agent).into(), agent_epoch }
+        };
+        let alike_until_cluster_us = if alike { self.cluster.cluster_us.max(1) } else { 0 };
+        vec![DirectType { task_type: "work".into(), agents: agents.iter().map(named).collect(), alike_until_cluster_us }]
+    }
+
+    pub(crate) fn assign(&mut self, words: &Words<'_>) -> Body {
+        let (task_id, epoch, _) = self.claim(words);
+        let mut items = vec![(task_id, epoch, words.at(2).to_owned())];
+        for pair in words.plain[3..].chunks(2).filter(|pair| pair.len() == 2) {
+            let task = self.task(pair[0]);
+            items.push((task.to_vec(), self.cluster.row(task).unwrap_or_default().epoch, pair[1].to_owned()));
+        }
+        let assignment = |(task_id, epoch, agent_id): (Vec<u8>, u32, String)| {
+            let agent_epoch = self.cluster.machine.agent(&agent_id).map_or(0, |a| a.row().agent_epoch);
+            Assignment {
+                task_id,
+                epoch,
+                agent_id,
+                agent_epoch,
+                terms: vec![],
+                clone: words.at(0) == "clone",
+                ahead: words.at(0) == "ahead",
+                ..Assignment::default()
+            }
+        };
+        let items = items.into_iter().map(assignment).collect();
+        let direct =
+            words.options.get("direct").map(|agents| self.direct(&agents.split(',').collect::<Vec<_>>(), words.flag("alike")));
+        Body::Assign(Assign { items, direct: direct.unwrap_or_default() })
+    }
+}

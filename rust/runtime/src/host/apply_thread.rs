@@ -1,0 +1,251 @@
+//! The thread that owns the machine: [`loops::ApplyLoop`] between its channels, and who waits for what was applied.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use codec::frame::{Frame, FrameKind};
+use codec::log::Bootstrap;
+use codec::row::{AgentStatus, Change, Status};
+use crossbeam_channel::{Receiver, Sender};
+use loops::{ApplyHost, ApplyLoop, ApplyRequest};
+use machine::{Machine, Signal};
+use node::{AppliedBatch, ApplyInput, CheckApplied, Event, InstalledReport};
+use store::rocks::{DataDirectory, RocksState};
+use store::{StateStore, StoreError};
+
+use super::clock::Clock;
+use super::completion_queue::{CompletionQueue, Hints};
+use super::raft_thread::ToRaft;
+use super::state_cell::StateCell;
+use super::subscriptions::{ANY_AGENT, Subscriptions};
+use super::verifier::{VerifyJob, verify_now};
+use crate::backup::make_seeded_state;
+use crate::feed::Feed;
+use crate::telemetry::{Attempts, Metrics, Trace};
+
+/// Counting the slots walks over all agents.
+const SLOTS_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct ApplyThread {
+    pub apply: ApplyLoop,
+    pub requests: Receiver<ApplyRequest>,
+    /// From the log writer, once for each install: the log names the directory.
+    pub logged: Receiver<()>,
+    pub host: Host,
+}
+
+/// The state in use, and who hears of what was applied. A thread that has ended listens no longer.
+pub(super) struct Host {
+    /// The one in `cell`, which this thread alone replaces.
+    pub state: Arc<RocksState>,
+    pub cell: Arc<StateCell>,
+    pub directory: Arc<DataDirectory>,
+    pub raft: Sender<ToRaft>,
+    /// To the raft thread: the first rows are there, or wait in the directory that is named.
+    pub bootstrapped: Sender<Option<String>>,
+    pub completions: Arc<CompletionQueue>,
+    pub subscriptions: Arc<Subscriptions>,
+    pub feed: Arc<Feed>,
+    pub metrics: Arc<Metrics>,
+    pub trace: Arc<Trace>,
+    pub node_id: String,
+    /// Replaced stores that a reader may still use; their directories go when the last one lets go.
+    pub retired: Vec<Arc<RocksState>>,
+    pub clock: Clock,
+    /// When the slots were counted last.
+    pub slots_at: Option<Instant>,
+    pub attempts: Attempts,
+    pub verifier: Sender<VerifyJob>,
+    /// The input in hand: when it was taken, and its first entry.
+    pub began: (Instant, Option<u64>),
+}
+
+impl ApplyThread {
+    /// Runs until all senders are gone, or the state cannot be read or written.
+    pub(super) fn run(mut self) {
+        let mut first = None;
+        loop {
+            let Some(request) = self.apply.take(|| first.take().or_else(|| self.requests.try_recv().ok())) else {
+                first = self.requests.recv().ok();
+                if first.is_none() {
+                    return;
+                }
+                continue;
+            };
+            match &request {
+                ApplyRequest::Input(ApplyInput::Entries { entries, .. }) => {
+                    self.host.metrics.apply_batch_entries.record(entries.len() as u64);
+                    self.host.metrics.entries_applied.fetch_add(entries.len() as u64, Ordering::Relaxed);
+                }
+                // Without an answer the log writer has failed, and has said so.
+                ApplyRequest::Install { .. } if self.logged.recv().is_err() => continue,
+                _ => {}
+            }
+            if let Err(reason) = self.apply.apply(request, &mut self.host) {
+                let _ = self.host.raft.send(ToRaft::Halt(reason));
+                return;
+            }
+        }
+    }
+}
+
+impl ApplyHost for Host {
+    type Opened = RocksState;
+
+    fn state(&self) -> &dyn StateStore {
+        self.state.as_ref()
+    }
+
+    fn write(&mut self, changes: &mut Vec<Change>) -> Result<(), StoreError> {
+        self.state.write(changes)?;
+        self.metrics.apply_us.record(self.began.0.elapsed().as_micros() as u64);
+        Ok(())
+    }
+
+    fn open(&mut self, state_dir: &str) -> Result<Self::Opened, StoreError> {
+        self.directory.open_state(state_dir)
+    }
+
+    fn replace(&mut self, opened: Self::Opened, state_dir: String) -> Result<(), StoreError> {
+        self.directory.forget_offer(&state_dir);
+        self.directory.remove_seed()?;
+        self.state = Arc::new(opened);
+        self.retired.push(self.cell.replace(self.state.clone(), state_dir));
+        failpoint::point!("runtime::apply_thread::install_switched");
+        self.remove_retired()
+    }
+
+    fn restore_seed(&mut self, bootstrap: &Bootstrap) -> Result<String, String> {
+        let state_dir = make_seeded_state(&self.directory, bootstrap)?;
+        self.cell.expect(state_dir.clone());
+        Ok(state_dir)
+    }
+
+    fn begins(&mut self, input: &ApplyInput) {
+        let first = match input {
+            ApplyInput::Entries { entries, .. } => entries.first().map(|entry| entry.index),
+            _ => None,
+        };
+        self.began = (Instant::now(), first);
+    }
+
+    fn verify(&mut self, checks: Vec<CheckApplied>) {
+        verify_now(&self.verifier, self.state.clone(), checks);
+    }
+
+    fn applied(&mut self, batch: &AppliedBatch, machine: &Machine, established: Option<u64>) {
+        if let Some(first) = self.began.1 {
+            self.trace.record("apply", &self.node_id, first, batch.report.index);
+        }
+        self.measure(batch, machine);
+        self.completions.hint(&mut self.hints(batch));
+        match established {
+            Some(term) => self.feed.role(true, term, machine),
+            None => self.feed.applied(&batch.signals, machine),
+        }
+        for signal in &batch.signals {
+            if let Signal::Quarantine { revision, reason, command } = signal {
+                self.metrics.quarantined.fetch_add(1, Ordering::Relaxed);
+                keep_quarantined(self.directory.path(), *revision, reason, command);
+            }
+        }
+    }
+
+    fn deposed(&mut self, term: u64, machine: &Machine) {
+        self.feed.role(false, term, machine);
+    }
+
+    fn bootstrapped(&mut self, seeded: Option<String>) {
+        let _ = self.bootstrapped.send(seeded);
+    }
+
+    fn installed(&mut self, report: InstalledReport) {
+        self.feed.replaced();
+        // No signals led here.
+        self.completions.hint(&mut Hints::of_all(self.subscriptions.agents()));
+        self.tell(Event::SnapshotInstalled(report));
+    }
+
+    fn tell(&mut self, event: Event) {
+        let _ = self.raft.send(ToRaft::event(event));
+    }
+}
+
+impl Host {
+    fn measure(&mut self, batch: &AppliedBatch, machine: &Machine) {
+        if batch.changes.is_empty() {
+            return;
+        }
+        self.metrics.propagation_us.record(self.clock.wall_us().saturating_sub(machine.wall_us()));
+        self.attempts.observe(&batch.signals, &self.metrics);
+        if self.slots_at.is_none_or(|at| at.elapsed() >= SLOTS_INTERVAL) {
+            self.slots_at = Some(Instant::now());
+            let (total, taken) = slots(machine);
+            self.metrics.slots_total.store(total, Ordering::Relaxed);
+            self.metrics.slots_taken.store(taken, Ordering::Relaxed);
+            let ready = machine.meta().tasks_by_status.get(Status::Ready as usize).copied().unwrap_or_default();
+            self.metrics.slots_waited_for.store(ready, Ordering::Relaxed);
+        }
+    }
+
+    fn hints(&self, batch: &AppliedBatch) -> Hints {
+        let mut hints = Hints::default();
+        for signal in &batch.signals {
+            match signal {
+                Signal::Status { task, status } if self.subscriptions.in_task(*task) => {
+                    hints.tasks.insert(*task, *status);
+                }
+                Signal::Assigned { task, agent } if self.subscriptions.in_agent(agent) => hints.of_agent(agent, Some(*task)),
+                Signal::Command { task, agent } if self.subscriptions.in_agent(agent) => hints.of_agent(agent, *task),
+                Signal::AgentChanged { agent } => {
+                    for watched in [agent.as_ref(), ANY_AGENT].into_iter().filter(|id| self.subscriptions.in_agent(id)) {
+                        hints.of_agent(&watched.into(), None);
+                    }
+                }
+                Signal::LockTurn { asked, token } if self.subscriptions.in_lock(*asked) => {
+                    hints.locks.insert(*asked, *token);
+                }
+                Signal::Schedules => hints.schedules = true,
+                _ => {}
+            }
+        }
+        // Not only entries with events: whoever follows the log waits for this, too.
+        if self.subscriptions.in_events() && !batch.changes.is_empty() {
+            hints.events = Some(batch.report.revision);
+        }
+        hints
+    }
+
+    /// Deletes replaced directories once nobody reads them; the next start deletes what is left.
+    fn remove_retired(&mut self) -> Result<(), StoreError> {
+        self.retired.retain(|state| Arc::strong_count(state) > 1);
+        if self.retired.is_empty() {
+            self.directory.remove_unnamed(&self.cell.names())?;
+            self.cell.set_kept_aside(self.directory.kept_aside()?);
+        }
+        Ok(())
+    }
+}
+
+/// Keeps the command that would have broken an invariant. That it cannot be kept changes nothing.
+pub(super) fn keep_quarantined(data_dir: &Path, revision: u64, reason: &str, command: &[u8]) {
+    log::error!("command {revision} was refused, because it would have broken an invariant: {reason}");
+    let directory = data_dir.join("quarantine");
+    let mut bytes = Vec::new();
+    Frame::encode(FrameKind::Quarantine, command, &mut bytes);
+    let kept = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(directory.join(revision.to_string()), bytes));
+    if let Err(error) = kept {
+        log::error!("the bytes of command {revision} could not be kept: {error}");
+    }
+}
+
+/// Slots of the agents that are up, and those taken.
+fn slots(machine: &Machine) -> (u64, u64) {
+    let up = machine.agents().filter(|(_, agent)| agent.status() == AgentStatus::Up);
+    up.fold((0, 0), |(total, taken), (_, agent)| {
+        let of_agent = agent.row().resources.iter().zip(agent.used()).find(|(resource, _)| resource.name == "slots");
+        of_agent.map_or((total, taken), |(resource, used)| (total + resource.amount, taken + used))
+    })
+}

@@ -1,0 +1,14 @@
+//! Checkpoints on their way between nodes.
+
+mod checkpoints;
+mod incoming;
+mod rate;
+mod snapshot_in;
+mod snapshot_out;
+mod transfers;
+
+pub(crate) use checkpoints::Checkpoints;
+pub(crate) use rate::TokenBucket;
+pub(crate) use snapshot_in::SnapshotReceiver;
+pub(crate) use snapshot_out::{SnapshotSender, file_names};
+pub use transfers::{Direction, TransferView, Transfers};

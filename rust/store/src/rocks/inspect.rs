@@ -1,0 +1,101 @@
+//! A look into the data directory of a node that is stopped. No file in it changes.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use codec::FrameKind;
+use codec::log::{HardState, Identity, LogBase, LogEntry};
+use rocksdb::DB;
+
+use super::record::{self, family};
+use super::{RocksOptions, RocksState, keys};
+use crate::StoreError;
+
+/// What the directory holds besides the rows of its state.
+pub struct Inspection {
+    pub identity: Identity,
+    pub hard_state: HardState,
+    pub base: LogBase,
+    /// Index of the oldest entry.
+    pub first_index: Option<u64>,
+    /// The newest entries, oldest first; at least one if there are any.
+    pub last_entries: Vec<LogEntry>,
+    /// None where the base names a state that is not there.
+    pub state: Option<RocksState>,
+    _notes: Notes,
+}
+
+/// Where RocksDB writes notes about what it opens, which it does even for reading; removed with the inspection.
+struct Notes(PathBuf);
+
+impl Notes {
+    fn make() -> Result<Self, StoreError> {
+        let path = std::env::temp_dir().join(format!("taskquorum-inspect-{}", std::process::id()));
+        std::fs::create_dir_all(&path).map_err(|e| StoreError::failed(format!("cannot make {}", path.display()), e))?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for Notes {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Reads the directory with the last `entries` entries of its log.
+///
+/// # Errors
+/// `Locked` while a node uses it, `Damaged` and `Unusable` for what cannot be read, `Failed` if there is no log in it.
+pub fn inspect(directory: &Path, options: &RocksOptions, entries: usize) -> Result<Inspection, StoreError> {
+    let path = directory.join(keys::LOG_DIR);
+    if !path.join("CURRENT").exists() {
+        let what = format!("{} is no data directory of a node", directory.display());
+        return Err(StoreError::failed(what, "it has no `log` in it"));
+    }
+    refuse_while_in_use(directory)?;
+    let notes = Notes::make()?;
+    let (cache, mut database) = (options.cache(), options.log_database(false));
+    database.set_db_log_dir(&notes.0);
+    let db = DB::open_cf_descriptors_read_only(&database, &path, options.log_families(&cache), false);
+    let db = db.map_err(|e| record::unreadable(&path, e))?;
+    let base: LogBase = record::read_meta(&db, keys::BASE, FrameKind::LogBase)?.unwrap_or_default();
+    let state_path = directory.join(&base.state_dir);
+    let has_state = !base.state_dir.is_empty() && state_path.join("CURRENT").exists();
+    Ok(Inspection {
+        identity: record::read_meta(&db, keys::IDENTITY, FrameKind::Identity)?.unwrap_or_default(),
+        hard_state: record::read_meta(&db, keys::HARD_STATE, FrameKind::HardState)?.unwrap_or_default(),
+        first_index: first_index(&db),
+        last_entries: last_entries(&db, entries.max(1))?,
+        state: has_state.then(|| RocksState::open_read_only_noting(&state_path, options, &notes.0)).transpose()?,
+        base,
+        _notes: notes,
+    })
+}
+
+/// A node holds a lock on the file; a shared try of it tells, and changes nothing.
+fn refuse_while_in_use(directory: &Path) -> Result<(), StoreError> {
+    let Ok(lock) = File::open(directory.join(keys::LOCK_FILE)) else { return Ok(()) };
+    match lock.try_lock_shared() {
+        Err(std::fs::TryLockError::WouldBlock) => Err(StoreError::Locked { path: directory.to_owned(), pid: None }),
+        _ => Ok(()),
+    }
+}
+
+fn first_index(db: &DB) -> Option<u64> {
+    let mut rows = db.raw_iterator_cf(family(db, keys::ENTRIES));
+    rows.seek_to_first();
+    rows.key().and_then(keys::entry_index)
+}
+
+fn last_entries(db: &DB, count: usize) -> Result<Vec<LogEntry>, StoreError> {
+    let mut entries = Vec::new();
+    let mut rows = db.raw_iterator_cf(family(db, keys::ENTRIES));
+    rows.seek_to_last();
+    while let Some((key, value)) = rows.item().filter(|_| entries.len() < count) {
+        entries.push(record::decode(db.path(), keys::entry_index(key).unwrap_or_default(), value)?.0);
+        rows.prev();
+    }
+    rows.status().map_err(|e| record::unreadable(db.path(), e))?;
+    entries.reverse();
+    Ok(entries)
+}

@@ -1,0 +1,99 @@
+"""Commands as Python writes them, which `rust/codec/tests/commands_json.rs` reads: one of each with every field set.
+
+A change of either side shows here: `UPDATE=1 pytest tests/test_commands.py` writes the file anew, and the Rust test says what the
+state machine would get.
+"""
+
+import json
+import os
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec import inspect
+
+from taskquorum_server.node import commands as cmd
+
+GOLDEN = Path(__file__).parents[1] / "rust" / "codec" / "testdata" / "commands.json"
+TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
+IDS = {"id": TASK, "task_id": TASK, "parent_id": TASK, "winner": TASK, "dependencies": [TASK]}
+NAMED = {
+    "on_dependency_failure": "skip", "comparison": "gt", "kind": "schedule", "overlap": "queue", "role": "observer",
+    "loser": "rollback", "matter": "writes", "unwanted": "fail", "order": "priority", "body_hash": "0f" * 16,
+    "process": "1f" * 16, "request": "2f" * 16, "condition": cmd.KeyCondition(revision=7), "value": msgspec.Raw(b'{"a": 1}'),
+    "rule": {"prefer": "newest", "loser": "cancel"},
+}  # fmt: skip
+"""Texts that have to be one of a few, or digits."""
+POLICIES = {cmd.Join: "quorum", cmd.AcquireLock: "wound"}
+CHOSEN_IDS = (
+    cmd.GrantLease,
+    cmd.RenewLease,
+    cmd.RevokeLease,
+    cmd.PutBudget,
+    cmd.DeleteBudget,
+    cmd.PutQuota,
+    cmd.DeleteQuota,
+    cmd.Gang,
+)
+
+
+def sample(kind: type[msgspec.Struct]) -> Any:
+    """One with a value of its own in every field."""
+    if kind is cmd.Operation:
+        return cmd.Operation.of(cmd.GetKey("t", "k"))
+    if kind is cmd.TransactionSubject:
+        return cmd.TransactionSubject(task=TASK)
+    info = inspect.type_info(kind)
+    assert isinstance(info, inspect.StructType)
+    return kind(**{field.name: value(kind, field.name, field.type, at) for at, field in enumerate(info.fields, 1)})
+
+
+def value(kind: type[msgspec.Struct], name: str, wanted: inspect.Type, at: int) -> Any:
+    if name == "policy":
+        return POLICIES[kind]
+    if name in IDS and not (name == "id" and kind in CHOSEN_IDS):
+        return IDS[name]
+    if name in NAMED:
+        return NAMED[name]
+    match wanted:
+        case inspect.UnionType():
+            return value(kind, name, next(one for one in wanted.types if not isinstance(one, inspect.NoneType)), at)
+        case inspect.StructType():
+            return sample(wanted.cls)
+        case inspect.CollectionType():
+            return [value(kind, f"{name} item", wanted.item_type, at)]
+        case inspect.DictType():
+            return {f"{name}": value(kind, f"{name} item", wanted.value_type, at)}
+        case inspect.BoolType():
+            return True
+        case inspect.IntType():
+            return at
+        case inspect.RawType():
+            return msgspec.Raw(b'{"a": 1}')
+        case _:
+            return f"{name} {at}"
+
+
+def samples() -> list[cmd.Command]:
+    found = [sample(kind) for kind in cmd.Command.__subclasses__() if kind is not cmd.GetKey]
+    [transaction] = [command for command in found if isinstance(command, cmd.Txn)]
+    by_name = {kind.NAME: kind for kind in cmd.Command.__subclasses__()}
+    transaction.then = [cmd.Operation.of(sample(by_name[name])) for name in cmd.Operation.__struct_fields__]
+    transaction.conditions = [
+        cmd.TransactionCondition(cmd.TransactionSubject(**{name: TASK}), "revision", comparison, msgspec.Raw(b"7"))
+        for name, comparison in zip(cmd.TransactionSubject.__struct_fields__, ("eq", "ne", "lt", "gt"), strict=True)
+    ]
+    return found
+
+
+def test_commands_are_written_as_the_state_machine_reads_them() -> None:
+    text = b"[\n" + b",\n".join(map(cmd.encode, samples())) + b"\n]\n"
+    if "UPDATE" in os.environ:
+        GOLDEN.write_bytes(text)
+    assert json.loads(text) == json.loads(GOLDEN.read_bytes())
+
+
+def test_fields_at_their_default_are_left_out() -> None:
+    plain = cmd.Submit("t", [cmd.TaskSpec(TASK, "echo", msgspec.Raw(b"1"), cmd.RetryPolicy(3))])
+    task = {"id": TASK, "task_type": "echo", "payload": 1, "retry": {"max_attempts": 3}}
+    assert json.loads(cmd.encode(plain)) == {"submit": {"tenant": "t", "tasks": [task]}}
