@@ -1,40 +1,38 @@
-"""Writes docs/api.md from the route table, as `/openapi.json` is made: `.venv/bin/python docs/api_page.py`."""
+"""Makes docs/api.md from the route table, as `/openapi.json` is made: see `generated.py`."""
 
 import json
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any, Final
 
-from taskquorum.api.openapi import document
-from taskquorum.api.routes import ROUTES
-from taskquorum.model import release
+from generated import cell, linked, wrapped
 
-PAGE: Final = Path(__file__).with_name("api.md")
+from taskquorum.common.release import release
+from taskquorum_server.http.openapi import document
+from taskquorum_server.routes import ROUTES
+
 INTRODUCTION: Final = """# HTTP API
 
-Written by `docs/api_page.py` from the route table; a test compares them. Every node serves the same as `/openapi.json`
-(OpenAPI 3.1) and, to be read, as `/docs`, with the shapes of all answers. Any node answers any request.
+All calls with their bodies. Any node answers any request; each serves this reference with the shapes of all answers as `/docs`,
+and as `/openapi.json` (OpenAPI 3.1), from which clients can be generated. Their functions have the stable names under
+*operation*.
 
-Clients can be generated from `/openapi.json`: their functions have the names under *operation*, which stay as they are. Later
-releases may add members to answers: ignore those that you do not know.
+| subject | rule |
+|---|---|
+| access | the token needs one of the scopes named, where [access control](access.md) is on |
+| refusals | problem documents (RFC 9457) with a stable [`code`](errors.md); 429, 503 and 507 come with `Retry-After` |
+| compatibility | later releases may add fields to answers: ignore those that you do not know |
+| reads | linearizable unless `consistency=local`; the header `Taskquorum-Revision` says at which revision |
+| caching | an answer's `ETag`, sent back as `If-None-Match`, gets 304 while nothing has changed |
+| `HEAD` | as `GET`, without the body; not for streams |
+| streams | server-sent events, which continue after the `Last-Event-ID` that is sent |
+| repeats | an `Idempotency-Key` belongs to a request of the same bytes |
 
-`HEAD` is answered like `GET`, without the body; streams refuse it. An answer's `ETag`, sent back in `If-None-Match`, gets 304
-while nothing has changed. Streams of server-sent events go on after the `Last-Event-ID` that they are sent.
-
-Refusals are problem documents (RFC 9457) with a stable `code`, and with `field` where one is to blame. 429 and 503 come with
-`Retry-After`. Reads are linearizable unless `consistency=local`; the header `Taskquorum-Revision` says at which revision. The
-scope is asked for where access control is on ([access.md](access.md)): one of those named is enough.
-
-Your own JSON (data of tasks, results, checkpoints, keys) comes back as it was sent. What readers would change is refused with
-its place: integers beyond 64 bits and numbers over 1.7e308 (422 `number_out_of_range`: send them as text), half a surrogate pair,
-and more than 64 levels. JavaScript reads integers exactly up to 2⁵³. Of a member that stands twice the last counts. `\\u0000` may
-stand in values and messages, in names not. An `Idempotency-Key` repeats a request of the same bytes.
+Your own JSON (task data, results, checkpoints, keys) is returned as it was sent. What readers would change is refused, with its
+place: integers beyond 64 bits and numbers over 1.7e308 (422 `number_out_of_range`: send them as text), half a surrogate pair, and
+more than 64 levels. JavaScript reads integers exactly up to 2⁵³. If a field occurs twice, the last one counts. Values and
+messages may contain `\\u0000`, names may not.
 """
 EMPTY: Final = {"$ref": "#/components/schemas/EmptyBody"}
-
-
-def _cell(text: str) -> str:
-    return text.replace("|", "\\|").replace("\n", " ")
 
 
 def _type(schema: Mapping[str, Any]) -> str:
@@ -82,7 +80,7 @@ def _calls(paths: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
             cells = (
                 f"`{method.upper()} {path}`",
                 f"`{operation['operationId']}`",
-                _cell(operation["summary"]),
+                cell(linked(operation["summary"])),
                 told,
                 query,
                 scopes,
@@ -109,18 +107,14 @@ def _bodies(shown: Mapping[str, Any]) -> Iterator[str]:
             continue
         yield f"\n### {name}\n"
         if shape.get("description"):
-            yield " ".join(shape["description"].split()) + "\n"
+            yield wrapped(linked(shape["description"])) + "\n"
         yield "| field | type | default |\n|---|---|---|"
         for field, schema in shape["properties"].items():
             given = "none" if schema.get("default") is None else f"`{json.dumps(schema['default'])}`"
-            yield f"| `{field}` | {_cell(_type(schema))} | {'' if field in shape.get('required', ()) else _cell(given)} |"
+            yield f"| `{field}` | {cell(_type(schema))} | {'' if field in shape.get('required', ()) else cell(given)} |"
 
 
 def page() -> str:
     """The page's text."""
     shown = document(ROUTES, release())
     return "\n".join([INTRODUCTION.rstrip("\n"), *_calls(shown["paths"]), *_bodies(shown)]) + "\n"
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
