@@ -358,9 +358,9 @@ class Node:
         """As `tasks`, by name, for {tenant, limit, cursor?, count?}: the locks that somebody has."""
     def lock_turn(self, tenant: str, name: str, asked: int) -> int:
         """The token that a wait came to, 0 while it waits, −1 when it is over without the lock."""
-    def allowance(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
+    def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
         """(revision, object JSON or None, its revision) of a budget or a quota (`kind`)."""
-    def allowances(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+    def budgets_or_quotas(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         """As `tasks`, by name, for {kind, tenant, limit, cursor?, count?}."""
     def task_budget(self, task_id: bytes) -> tuple[str, str]:
         """(tenant, the budget that the task spends from, and so what it adds); "" for none, and for an unknown task."""

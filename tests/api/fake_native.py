@@ -313,7 +313,7 @@ class FakeNative:
     def documents(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         return self._page(query, json.loads(query)["kind"].capitalize() + "Shown")
 
-    allowances = documents
+    budgets_or_quotas = documents
 
     def locks(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         return self._page(query, "Lock")
@@ -325,7 +325,7 @@ class FakeNative:
     def lock_turn(self, tenant: str, name: str, asked: int) -> int:
         return self.turn
 
-    def allowance(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
+    def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
         """The newest that was put, if any was."""
         for command, fields in reversed(self.proposed):
             if command == f"put_{kind}" and (fields["tenant"], fields["id"]) == (tenant, id):

@@ -76,7 +76,7 @@ pub trait ApplyHost {
     fn installed(&mut self, report: InstalledReport);
 
     /// For the raft loop.
-    fn tell(&mut self, event: Event);
+    fn notify(&mut self, event: Event);
 }
 
 /// See the head of this file. It owns the machine.
@@ -200,7 +200,7 @@ impl ApplyLoop {
             if batch.report.session_opened {
                 failpoint::point!("runtime::apply_thread::session_opened");
             }
-            host.tell(Event::Applied(batch.report));
+            host.notify(Event::Applied(batch.report));
         }
         failpoint::point!("runtime::apply_thread::told");
         Ok(rest)
@@ -213,7 +213,7 @@ impl ApplyLoop {
             host.deposed(term, driver.machine());
         }
         self.damaged = true;
-        host.tell(Event::StateDamaged { reason });
+        host.notify(Event::StateDamaged { reason });
         Ok(None)
     }
 

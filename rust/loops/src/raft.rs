@@ -88,7 +88,7 @@ pub trait RaftHost {
     fn removed(&mut self);
 
     /// An effect that is for callers, peers' addresses or the sender of snapshots.
-    fn tell(&mut self, effect: Effect);
+    fn notify(&mut self, effect: Effect);
 }
 
 /// See the head of this file. It owns the driver.
@@ -198,7 +198,7 @@ impl RaftLoop {
             | Effect::AgentsLost { .. }
             | Effect::SendSnapshot { .. }
             | Effect::DialPeers(_)
-            | Effect::RefusePeer { .. }) => host.tell(effect),
+            | Effect::RefusePeer { .. }) => host.notify(effect),
         }
         Next::Go
     }
@@ -310,7 +310,7 @@ mod tests {
         fn fetch(&mut self, _: Fetch) {}
         fn entered(&mut self, _: u64) {}
         fn removed(&mut self) {}
-        fn tell(&mut self, _: Effect) {}
+        fn notify(&mut self, _: Effect) {}
 
         fn identity_saved(&mut self) -> Result<(), String> {
             Ok(())

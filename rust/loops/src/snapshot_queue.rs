@@ -63,7 +63,7 @@ impl SnapshotQueue {
 
     /// # Errors
     /// Why the transfer under way has failed.
-    pub fn hear(&mut self, news: SnapshotNews) -> Result<Progress, String> {
+    pub fn on_news(&mut self, news: SnapshotNews) -> Result<Progress, String> {
         match news {
             SnapshotNews::Send { to, raft_message } => {
                 self.waiting.retain(|(waiting, _)| *waiting != to);
@@ -102,7 +102,7 @@ mod tests {
     fn a_peer_waits_once_with_its_newest_snapshot() {
         let mut queue = SnapshotQueue::default();
         for news in [send(2, "old"), send(3, "x"), send(2, "new")] {
-            assert_eq!(queue.hear(news), Ok(Progress::None));
+            assert_eq!(queue.on_news(news), Ok(Progress::None));
         }
         assert_eq!(queue.take_next(), Some((3, Bytes::from_static(b"x"))));
         assert!(queue.others_wait());
@@ -113,13 +113,13 @@ mod tests {
     #[test]
     fn only_news_of_the_transfer_under_way_count() {
         let mut queue = SnapshotQueue::default();
-        assert_eq!(queue.hear(answer(2, 7, true)), Ok(Progress::None), "nothing is under way");
+        assert_eq!(queue.on_news(answer(2, 7, true)), Ok(Progress::None), "nothing is under way");
         queue.begin(2, 7);
         for other in [answer(3, 7, true), answer(2, 6, false), SnapshotNews::Broken { to: 3 }] {
-            assert_eq!(queue.hear(other), Ok(Progress::None));
+            assert_eq!(queue.on_news(other), Ok(Progress::None));
         }
-        assert_eq!(queue.hear(answer(2, 7, true)), Ok(Progress::Installed));
-        assert_eq!(queue.hear(answer(2, 7, false)), Err("full".to_owned()));
-        assert!(queue.hear(SnapshotNews::Broken { to: 2 }).is_err());
+        assert_eq!(queue.on_news(answer(2, 7, true)), Ok(Progress::Installed));
+        assert_eq!(queue.on_news(answer(2, 7, false)), Err("full".to_owned()));
+        assert!(queue.on_news(SnapshotNews::Broken { to: 2 }).is_err());
     }
 }

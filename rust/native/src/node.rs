@@ -9,7 +9,9 @@ use codec::json;
 use codec::row::StateRead;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
-use runtime::query::{self, AgentQuery, AuditQuery, ConflictQuery, KeyQuery, NameQuery, Page, QueryError, TaskQuery, Turn};
+use runtime::query::{
+    self, AgentQuery, AuditQuery, ConflictQuery, KeyQuery, LockWaitStatus, NameQuery, Page, QueryError, TaskQuery,
+};
 use runtime::{Config, Handle, OpenError, Service, TlsFiles};
 use store::{StateStore, StoreError};
 
@@ -407,27 +409,27 @@ impl Node {
     fn lock_turn(&self, py: Python<'_>, tenant: &str, name: &str, asked: u64) -> PyResult<i64> {
         let (_, turn) = self.read(py, |rows| query::lock_turn(rows, tenant, name, asked))?;
         Ok(match turn {
-            Turn::Waits => 0,
-            Turn::Granted(token) => i64::try_from(token).unwrap_or(i64::MAX),
-            Turn::Over => -1,
+            LockWaitStatus::Waits => 0,
+            LockWaitStatus::Granted(token) => i64::try_from(token).unwrap_or(i64::MAX),
+            LockWaitStatus::Over => -1,
         })
     }
 
-    fn allowance<'py>(
+    fn budget_or_quota<'py>(
         &self,
         py: Python<'py>,
         kind: &str,
         tenant: &str,
         id: &str,
     ) -> PyResult<(u64, Option<Bound<'py, PyBytes>>, u64)> {
-        let (revision, found) = self.read(py, |rows| query::allowance(rows, kind, tenant, id))?;
+        let (revision, found) = self.read(py, |rows| query::budget_or_quota(rows, kind, tenant, id))?;
         let own_revision = found.as_ref().map_or(0, |answer| answer.revision);
         Ok((revision, bytes_or_none(py, found.map(|answer| answer.json)), own_revision))
     }
 
-    fn allowances<'py>(&self, py: Python<'py>, query: &[u8]) -> PyResult<Listed<'py>> {
+    fn budgets_or_quotas<'py>(&self, py: Python<'py>, query: &[u8]) -> PyResult<Listed<'py>> {
         let query: NameQuery = serde_json::from_slice(query).map_err(invalid)?;
-        self.listed(py, |rows| query::allowances(rows, &query))
+        self.listed(py, |rows| query::budgets_or_quotas(rows, &query))
     }
 
     fn task_budget(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(String, String)> {

@@ -120,7 +120,7 @@ pub fn assignments(
 }
 
 /// Task type, agents by number and epoch, and until when what waits is alike.
-type TypeTold = (String, Vec<(u32, u64)>, u64);
+type TypeSpec = (String, Vec<(u32, u64)>, u64);
 
 /// `[["task type", [[agent number, agent epoch], …], alike until], …]`: who may take tasks of a type directly, see `DirectRow`.
 ///
@@ -130,8 +130,8 @@ pub fn direct_types(feed: &Feed, json: &[u8]) -> PyResult<Vec<DirectType>> {
     if json.is_empty() {
         return Ok(Vec::new());
     }
-    let types: Vec<TypeTold> = serde_json::from_slice(json).map_err(invalid)?;
-    let named = |(task_type, agents, alike_until_cluster_us): TypeTold| {
+    let types: Vec<TypeSpec> = serde_json::from_slice(json).map_err(invalid)?;
+    let named = |(task_type, agents, alike_until_cluster_us): TypeSpec| {
         let numbers: Vec<u32> = agents.iter().map(|(number, _)| *number).collect();
         let agents = feed
             .agent_ids(&numbers)

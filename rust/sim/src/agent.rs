@@ -18,7 +18,7 @@ use crate::outcome::{children, question};
 use crate::queue::Time;
 use crate::rng::Rng;
 use crate::start::node_id;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 const BEAT_US: u64 = 500_000;
 /// The agent stops its tasks this long after it sent the last answered beat.
@@ -163,7 +163,7 @@ impl World {
         let serial = self.agents[agent].serial;
         for step in [AgentStep::Register, AgentStep::Beat, AgentStep::Poll] {
             let when = self.now + self.agents[agent].rng.range(1_000, 50_000);
-            self.queue.push(when, What::Agent { agent, serial, step });
+            self.queue.push(when, SimEvent::Agent { agent, serial, step });
         }
     }
 
@@ -175,7 +175,7 @@ impl World {
         }
         if this.paused_until > now {
             let when = this.paused_until + this.rng.below(2_000);
-            self.queue.push(when, What::Agent { agent, serial, step });
+            self.queue.push(when, SimEvent::Agent { agent, serial, step });
             return Ok(());
         }
         match step {
@@ -203,7 +203,7 @@ impl World {
             let drawn = self.agents[agent].rng.number();
             self.agents[agent].node = self.some_node(drawn);
         }
-        self.tell(node, Event::Propose { token, bodies: vec![body], deadline_us });
+        self.notify(node, Event::Propose { token, bodies: vec![body], deadline_us });
         serial
     }
 
@@ -233,7 +233,7 @@ impl World {
         let this = &mut self.agents[agent];
         this.register_request = (request, now);
         let (serial, when) = (this.serial, now + DEADLINE_US + 500_000);
-        self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Register });
+        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Register });
     }
 
     fn beat(&mut self, agent: usize) {
@@ -243,7 +243,7 @@ impl World {
         let this = &mut self.agents[agent];
         let (serial, epoch, node) = (this.serial, this.epoch, this.node);
         let when = now + BEAT_US - 10_000 + this.rng.below(20_000);
-        self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Beat });
+        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Beat });
         if epoch == 0 {
             return;
         }
@@ -261,7 +261,7 @@ impl World {
         if let Some(process) = &mut self.hosts[node].process {
             process.waiters.insert(token, Waiter::Beat { agent, registration: epoch, sent: now });
         }
-        self.tell(node, Event::Beats { beats: vec![beat], deadline_us });
+        self.notify(node, Event::Beats { beats: vec![beat], deadline_us });
     }
 
     pub(crate) fn beaten(&mut self, agent: usize, registration: u64, sent: Time, answer: &BeatAnswer) -> Result<(), Violation> {
@@ -277,7 +277,7 @@ impl World {
             this.held.clear();
             this.reports.clear();
             let (serial, when) = (this.serial, now + this.rng.range(1_000, 100_000));
-            self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Register });
+            self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Register });
         } else if answer.lease_ms > 0 {
             this.fenced_from = this.fenced_from.max(sent);
         }
@@ -298,7 +298,7 @@ impl World {
         let this = &mut self.agents[agent];
         this.expansions.insert(request, (task, epoch));
         let (serial, when) = (this.serial, now + DEADLINE_US + 300_000);
-        self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Expand { task, epoch } });
+        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Expand { task, epoch } });
     }
 
     fn spend(&mut self, agent: usize, task: TaskId, epoch: u32) {
@@ -350,7 +350,7 @@ impl World {
         this.reports.insert(request, (task, epoch));
         // Without an answer it is told again, through whatever node the agent speaks to then.
         let (serial, when) = (this.serial, self.now + DEADLINE_US + 300_000);
-        self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
+        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
         if ended {
             self.begin_ahead(agent);
         }
@@ -363,7 +363,7 @@ impl World {
         let fails = this.rng.chance(1_500);
         this.held.insert(task, Held { epoch, fails, reporting: false, expanded: false, plans, asks: false, waits_us: None });
         let (serial, when) = (this.serial, self.now + this.rng.skewed(5_000, 700_000));
-        self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
+        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
     }
 
     pub(crate) fn agent_answered(
@@ -390,7 +390,7 @@ impl World {
                 this.held.clear();
             } else {
                 let (serial, when) = (this.serial, now + this.rng.range(10_000, 100_000));
-                self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Register });
+                self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Register });
             }
             return Ok(());
         }
@@ -406,7 +406,7 @@ impl World {
             let begun = end == ProposalEnd::Applied && outcomes[0].is_accepted();
             if let Some(run_us) = held.filter(|_| begun).and_then(|held| held.waits_us.take()) {
                 let serial = this.serial;
-                self.queue.push(now + run_us, What::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
+                self.queue.push(now + run_us, SimEvent::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
             }
             return Ok(());
         }

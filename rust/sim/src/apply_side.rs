@@ -101,7 +101,7 @@ impl ApplyHost for ApplySide<'_> {
         self.told.events.push(Event::SnapshotInstalled(report));
     }
 
-    fn tell(&mut self, event: Event) {
+    fn notify(&mut self, event: Event) {
         self.told.events.push(event);
     }
 }

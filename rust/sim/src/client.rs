@@ -21,7 +21,7 @@ use crate::invariant::Violation;
 use crate::invariant::locks::Locks;
 use crate::queue::Time;
 use crate::rng::Rng;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// How long a node may take for a command.
 const DEADLINE_US: u64 = 2_000_000;
@@ -106,7 +106,7 @@ pub(crate) fn tokens(amount: u64) -> Vec<Amount> {
 }
 
 /// Writes a budget or a quota, or deletes a budget.
-fn allowance(rng: &mut Rng) -> Body {
+fn budget_or_quota(rng: &mut Rng) -> Body {
     let (tenant, second) = (TENANT.to_owned(), rng.below(2));
     match rng.below(10) {
         0..5 => {
@@ -272,7 +272,7 @@ impl World {
                 let put = PutKey { tenant: TENANT.into(), key: name, value, lease: String::new(), condition };
                 Operation::Write { body: if shares { put_body(rng, put) } else { Body::PutKey(put) } }
             }
-            (88..90, _) if shares => Operation::Write { body: allowance(rng) },
+            (88..90, _) if shares => Operation::Write { body: budget_or_quota(rng) },
             (88..91, _) => {
                 Operation::Write { body: Body::DeleteKey(DeleteKey { tenant: TENANT.into(), key: name, condition: None }) }
             }
@@ -314,7 +314,7 @@ impl World {
         if !self.hosts[node].up() {
             this.node = other;
             let when = now + this.rng.range(20_000, 150_000);
-            self.queue.push(when, What::Client { client, serial });
+            self.queue.push(when, SimEvent::Client { client, serial });
             return;
         }
         let body = match &mut this.operation {
@@ -347,8 +347,8 @@ impl World {
             Some(body) => Event::Propose { token, bodies: vec![body], deadline_us },
             None => Event::ReadIndex { token, deadline_us },
         };
-        self.tell(node, event);
-        self.queue.push(now + PATIENCE_US, What::Client { client, serial });
+        self.notify(node, event);
+        self.queue.push(now + PATIENCE_US, SimEvent::Client { client, serial });
     }
 
     pub(crate) fn proposal_ended(&mut self, waiter: Waiter, end: ProposalEnd, outcomes: &[Outcome]) -> Result<(), Violation> {
@@ -407,7 +407,7 @@ impl World {
             this.node = other;
         }
         let serial = this.serial;
-        self.queue.push(self.now + pause, What::Client { client, serial });
+        self.queue.push(self.now + pause, SimEvent::Client { client, serial });
     }
 
     fn acknowledged(&mut self, operation: &Operation, outcome: &Outcome) -> Result<(), Violation> {

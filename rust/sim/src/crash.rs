@@ -6,7 +6,7 @@ use codec::command::{Body, Progress};
 
 use crate::agent::AgentStep;
 use crate::queue::Time;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// Between two checkpoints of an attempt.
 const SAVE_US: Time = 40_000;
@@ -43,7 +43,7 @@ impl World {
         if sequence < 4 {
             self.queue.push(
                 self.now + SAVE_US,
-                What::Agent { agent, serial, step: AgentStep::Save { task, epoch, sequence: sequence + 1 } },
+                SimEvent::Agent { agent, serial, step: AgentStep::Save { task, epoch, sequence: sequence + 1 } },
             );
         }
     }

@@ -10,7 +10,7 @@ use crate::client;
 use crate::host::Waiter;
 use crate::invariant::{Violation, convergence};
 use crate::queue::Time;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// How often it is looked whether a phase can end.
 const LOOK_US: Time = 50_000;
@@ -45,7 +45,7 @@ pub enum Phase {
 impl World {
     pub(crate) fn next_phase(&mut self) -> Result<(), Violation> {
         let now = self.now;
-        self.queue.push(now + LOOK_US, What::Phase);
+        self.queue.push(now + LOOK_US, SimEvent::Phase);
         match self.phase {
             Phase::Faults => {
                 if now >= self.budget.fault_us + 700_000 {
@@ -131,6 +131,6 @@ impl World {
         if let Some(process) = &mut self.hosts[leader].process {
             process.waiters.insert(token, Waiter::Nobody);
         }
-        self.tell(leader, Event::Propose { token, bodies, deadline_us });
+        self.notify(leader, Event::Propose { token, bodies, deadline_us });
     }
 }

@@ -11,7 +11,7 @@ use crate::invariant::Violation;
 use crate::profile::{Budget, Kind};
 use crate::queue::Time;
 use crate::rng::Rng;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// When both ends of a blocked link notice.
 const NOTICE_US: (u64, u64) = (100_000, 2_500_000);
@@ -78,7 +78,7 @@ impl World {
                 let blocked = shape(kind, hosts, if kind == Kind::Split { some } else { leader }, &mut dice);
                 self.block(planned, blocked);
             }
-            Kind::Flap => self.queue.push(now, What::Flap { planned, blocked: true }),
+            Kind::Flap => self.queue.push(now, SimEvent::Flap { planned, blocked: true }),
             Kind::LossyNet => self.lose_messages(&mut dice),
             Kind::SlowNet => self.network.weather.delay_us = (dice.range(1_000, 50_000), dice.range(60_000, 300_000)),
             Kind::Reset => {
@@ -125,7 +125,7 @@ impl World {
             Kind::ReplaceMember => self.lose_for_good(some)?,
         }
         if recovers {
-            self.queue.push(now + lasts, What::Recover { planned });
+            self.queue.push(now + lasts, SimEvent::Recover { planned });
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl World {
             Kind::TakeSnapshot => Event::TakeSnapshot { token },
             _ => Event::TransferLeader { token, to, deadline_us },
         };
-        self.tell(at, event);
+        self.notify(at, event);
     }
 
     fn break_transfers(&mut self) {
@@ -190,7 +190,7 @@ impl World {
             self.network.block(from, to);
             let notice_us = self.fault_rng.skewed(NOTICE_US.0, NOTICE_US.1);
             let connection = self.network.connection(from, to);
-            self.queue.push(self.now + notice_us, What::Break { a: from, b: to, connection });
+            self.queue.push(self.now + notice_us, SimEvent::Break { a: from, b: to, connection });
         }
         self.plan[planned].blocked = blocked;
     }
@@ -216,7 +216,7 @@ impl World {
         } else {
             self.unblock(planned);
         }
-        self.queue.push(self.now + FLAP_US, What::Flap { planned, blocked: !blocked });
+        self.queue.push(self.now + FLAP_US, SimEvent::Flap { planned, blocked: !blocked });
     }
 
     pub(crate) fn recover(&mut self, planned: usize) -> Result<(), Violation> {

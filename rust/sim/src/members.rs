@@ -12,7 +12,7 @@ use crate::host::{Host, Part, Waiter};
 use crate::invariant::Violation;
 use crate::queue::Time;
 use crate::rng::Rng;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// A member that is silent for this long counts as not alive, and its place can be given away.
 const SILENT_US: Time = 2_200_000;
@@ -28,7 +28,7 @@ impl World {
         if let Some(process) = &mut self.hosts[at].process {
             process.waiters.insert(token, Waiter::Nobody);
         }
-        self.tell(at, Event::Propose { token, bodies: vec![body], deadline_us });
+        self.notify(at, Event::Propose { token, bodies: vec![body], deadline_us });
     }
 
     /// Starts an empty directory, under another name if one is given.
@@ -94,7 +94,7 @@ impl World {
         self.hosts[at].part = Part::Gone;
         if let Some(spare) = self.start_spare(Some(&name))? {
             self.lost = Some((at, spare));
-            self.queue.push(self.now + SILENT_US, What::Member);
+            self.queue.push(self.now + SILENT_US, SimEvent::Member);
         }
         Ok(())
     }

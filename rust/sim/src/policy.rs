@@ -12,7 +12,7 @@ use machine::Machine;
 use node::Event;
 
 use crate::rng::Rng;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// Assignments of one proposal.
 const ITEMS_MAX: usize = 32;
@@ -27,12 +27,12 @@ impl World {
         {
             process.policy_due = true;
             let when = self.now + self.rng.skewed(500, 20_000);
-            self.queue.push(when, What::Policy { at, number });
+            self.queue.push(when, SimEvent::Policy { at, number });
         }
     }
 
     pub(crate) fn policy(&mut self, at: usize, number: u64) {
-        if self.paused(at, number, What::Policy { at, number }).is_none() {
+        if self.paused(at, number, SimEvent::Policy { at, number }).is_none() {
             return;
         }
         let Some(process) = self.hosts[at].process(number) else { return };
@@ -44,13 +44,13 @@ impl World {
         let late = late_tasks(machine);
         let direct = if self.rng.chance(2_000) { direct_types(machine, &items, &mut self.rng) } else { Vec::new() };
         if !revoked.is_empty() {
-            self.tell(at, Event::Decided { term, body: Body::Revoke(Revoke { items: revoked }) });
+            self.notify(at, Event::Decided { term, body: Body::Revoke(Revoke { items: revoked }) });
         }
         if !late.is_empty() {
-            self.tell(at, Event::Decided { term, body: Body::Forecast(Forecast { tasks: late }) });
+            self.notify(at, Event::Decided { term, body: Body::Forecast(Forecast { tasks: late }) });
         }
         if !items.is_empty() || !direct.is_empty() {
-            self.tell(at, Event::Decided { term, body: Body::Assign(Assign { items, direct }) });
+            self.notify(at, Event::Decided { term, body: Body::Assign(Assign { items, direct }) });
         }
     }
 }

@@ -145,7 +145,7 @@ impl RaftHost for RaftSide<'_> {
         self.ended = Some(Ended::Removed);
     }
 
-    fn tell(&mut self, effect: Effect) {
+    fn notify(&mut self, effect: Effect) {
         self.asked.push(Asked::Told(effect));
     }
 }

@@ -9,7 +9,7 @@ use crate::host::{Part, Waiter};
 use crate::invariant::Violation;
 use crate::network::Fate;
 use crate::raft_side::{Asked, Ended};
-use crate::world::{Delivery, What, World};
+use crate::world::{Delivery, SimEvent, World};
 
 /// A process that stopped because its disk failed is started again after about this long.
 const RESTART_US: u64 = 400_000;
@@ -63,7 +63,7 @@ impl World {
                 Asked::Send { to, lane, body } => self.send(at, to, lane, body),
                 Asked::Disk(request) => self.ask_disk(at, request),
                 Asked::Fetch(fetch) => self.fetch(at, fetch),
-                Asked::Told(effect) => self.told(at, effect)?,
+                Asked::Told(effect) => self.on_notice(at, effect)?,
             }
         }
         self.start_log(at);
@@ -92,11 +92,11 @@ impl World {
     fn fetch(&mut self, at: usize, fetch: Fetch) {
         let number = self.hosts[at].number;
         let when = self.now + self.rng.range(50, 3_000) + self.slowness(at);
-        self.queue.push(when, What::Fetched { at, number, fetch });
+        self.queue.push(when, SimEvent::Fetched { at, number, fetch });
     }
 
     /// An effect for callers, for peers' addresses, or for the sender of snapshots.
-    fn told(&mut self, at: usize, effect: Effect) -> Result<(), Violation> {
+    fn on_notice(&mut self, at: usize, effect: Effect) -> Result<(), Violation> {
         let now = self.now;
         let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
         match effect {
@@ -146,9 +146,9 @@ impl World {
         if let Fate::Arrives { at: when, again_at, connection } = self.network.send(self.now, at, to, lane, &body) {
             if let Some(again) = again_at {
                 let body = body.clone();
-                self.queue.push(again, What::Deliver(Box::new(Delivery { from: at, to, connection, body })));
+                self.queue.push(again, SimEvent::Deliver(Box::new(Delivery { from: at, to, connection, body })));
             }
-            self.queue.push(when, What::Deliver(Box::new(Delivery { from: at, to, connection, body })));
+            self.queue.push(when, SimEvent::Deliver(Box::new(Delivery { from: at, to, connection, body })));
         }
     }
 

@@ -13,7 +13,7 @@ use crate::profile::{Kind, Profile};
 use crate::queue::Queue;
 use crate::rng::Rng;
 use crate::trace::Trace;
-use crate::world::{Options, Report, What, World};
+use crate::world::{Options, Report, SimEvent, World};
 
 /// What every seed must be at least; a smaller one is a defect of the simulator itself.
 const EVENTS_MIN: u64 = 10_000;
@@ -93,18 +93,18 @@ impl World {
         for at in 0..self.options.voters + self.options.observers {
             self.now = 1_000;
             let when = 1_000 + self.rng.below(100_000);
-            self.queue.push(when, What::Restart { at, number: 0 });
+            self.queue.push(when, SimEvent::Restart { at, number: 0 });
         }
         for (planned, fault) in self.plan.iter().enumerate() {
-            self.queue.push(fault.at, What::Fault { planned });
+            self.queue.push(fault.at, SimEvent::Fault { planned });
         }
         for client in 0..self.clients.len() {
-            self.queue.push(200_000 + 10_000 * client as u64, What::Client { client, serial: 0 });
+            self.queue.push(200_000 + 10_000 * client as u64, SimEvent::Client { client, serial: 0 });
         }
         for agent in 0..self.agents.len() {
             self.agent_starts(agent);
         }
-        self.queue.push(self.budget.fault_us, What::Phase);
+        self.queue.push(self.budget.fault_us, SimEvent::Phase);
         self.run()
     }
 

@@ -11,7 +11,7 @@ use store::{StateStore, meta_of};
 use crate::disk::{Crash, Disk};
 use crate::host::{Host, Part, Process, Shadow};
 use crate::invariant::Violation;
-use crate::world::{Delivery, What, World};
+use crate::world::{Delivery, SimEvent, World};
 
 pub fn node_id(at: usize) -> String {
     format!("n{:03}", at + 1)
@@ -168,7 +168,7 @@ impl World {
 
     pub(crate) fn dial_soon(&mut self, a: usize, b: usize) {
         let when = self.now + self.rng.skewed(1_000, 200_000);
-        self.queue.push(when, What::Dial { a, b });
+        self.queue.push(when, SimEvent::Dial { a, b });
     }
 
     /// Whether a connection is to stand: all but observers are connected to each other, and an
@@ -216,15 +216,15 @@ impl World {
             // The stream is closed after the Hello.
             for (at, hello) in [(b, of_a), (a, of_b)] {
                 if hello.you_were_removed {
-                    self.tell(at, Event::PeerUp { hello });
+                    self.notify(at, Event::PeerUp { hello });
                 }
             }
             return;
         }
         self.network.set_connected(a, b, true);
         self.trace.fold(self.now, 7, a as u64, b as u64);
-        self.tell(a, Event::PeerUp { hello: of_b });
-        self.tell(b, Event::PeerUp { hello: of_a });
+        self.notify(a, Event::PeerUp { hello: of_b });
+        self.notify(b, Event::PeerUp { hello: of_a });
     }
 
     pub(crate) fn disconnect(&mut self, a: usize, b: usize) {
@@ -235,7 +235,7 @@ impl World {
         for (at, peer) in [(a, b), (b, a)] {
             let raft_id = self.hosts[peer].raft_id;
             self.transfer_news(at, SnapshotNews::Broken { to: raft_id });
-            self.tell(at, Event::PeerDown { raft_id });
+            self.notify(at, Event::PeerDown { raft_id });
         }
         if self.hosts[a].up() && self.hosts[b].up() {
             self.dial_soon(a, b);
@@ -259,7 +259,7 @@ impl World {
             }
             body => {
                 let from = self.hosts[from].raft_id;
-                self.tell(to, Event::Received { from, body });
+                self.notify(to, Event::Received { from, body });
             }
         }
     }

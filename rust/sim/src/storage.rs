@@ -8,7 +8,7 @@ use crate::agent::AgentStep;
 use crate::apply_side::{ApplySide, Told};
 use crate::host::Host;
 use crate::invariant::Violation;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// What the log writer has answered.
 #[derive(Default)]
@@ -60,13 +60,13 @@ impl World {
             process.log_work = Some(work);
             let (low, high) = self.budget.sync_us;
             let when = self.now + self.rng.skewed(low, high) + self.slowness(at);
-            self.queue.push(when, What::LogDone { at, number });
+            self.queue.push(when, SimEvent::LogDone { at, number });
             return;
         }
     }
 
     pub(crate) fn log_done(&mut self, at: usize, number: u64) -> Result<(), Violation> {
-        if self.paused(at, number, What::LogDone { at, number }).is_none() {
+        if self.paused(at, number, SimEvent::LogDone { at, number }).is_none() {
             return Ok(());
         }
         let now = self.now;
@@ -99,7 +99,7 @@ impl World {
         process.installs_logged += u32::from(answers.installed);
         self.invariants.log_written(&self.hosts, at).map_err(|v| v.at(now))?;
         if let Some(number) = answers.persisted {
-            self.tell(at, Event::Persisted { number });
+            self.notify(at, Event::Persisted { number });
         }
         self.start_log(at);
         self.start_apply(at);
@@ -123,11 +123,11 @@ impl World {
         }
         process.applying = true;
         let when = now.max(stalled) + self.rng.skewed(20, 2_000);
-        self.queue.push(when, What::ApplyDone { at, number });
+        self.queue.push(when, SimEvent::ApplyDone { at, number });
     }
 
     pub(crate) fn apply_done(&mut self, at: usize, number: u64) -> Result<(), Violation> {
-        if self.paused(at, number, What::ApplyDone { at, number }).is_none() {
+        if self.paused(at, number, SimEvent::ApplyDone { at, number }).is_none() {
             return Ok(());
         }
         let Some(process) = self.hosts[at].process(number) else { return Ok(()) };
@@ -168,14 +168,14 @@ impl World {
         for agent in told.agents {
             if let Some(index) = self.agents.iter().position(|a| a.id == *agent && a.node == at) {
                 let (serial, when) = (self.agents[index].serial, now + self.rng.range(500, 5_000));
-                self.queue.push(when, What::Agent { agent: index, serial, step: AgentStep::Poll });
+                self.queue.push(when, SimEvent::Agent { agent: index, serial, step: AgentStep::Poll });
             }
         }
         if leads && told.applied.is_some() {
             self.ask_policy(at);
         }
         for event in told.events {
-            self.tell(at, event);
+            self.notify(at, event);
         }
         Ok(())
     }
@@ -197,11 +197,11 @@ impl World {
         }
         process.disk_busy = true;
         let when = self.now + self.rng.skewed(2_000, 200_000) + self.slowness(at);
-        self.queue.push(when, What::DiskDone { at, number });
+        self.queue.push(when, SimEvent::DiskDone { at, number });
     }
 
     pub(crate) fn disk_done(&mut self, at: usize, number: u64) -> Result<(), Violation> {
-        if self.paused(at, number, What::DiskDone { at, number }).is_none() {
+        if self.paused(at, number, SimEvent::DiskDone { at, number }).is_none() {
             return Ok(());
         }
         let host = &mut self.hosts[at];
@@ -231,7 +231,7 @@ impl World {
 
     fn answer(&mut self, at: usize, answer: Input) {
         if let Input::Event(event) = answer {
-            self.tell(at, event);
+            self.notify(at, event);
         }
     }
 }

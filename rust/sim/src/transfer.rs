@@ -10,7 +10,7 @@ use store::memory::MemoryState;
 use crate::disk::Disk;
 use crate::host::Transfer;
 use crate::invariant::Violation;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 /// Time for the receiver to verify and install what it has.
 const INSTALL_TIMEOUT_US: u64 = 20_000_000;
@@ -33,13 +33,13 @@ impl World {
             && to.is_some_and(|to| self.network.connected(at, to) && self.network.open(at, to));
         let Some(to) = to.filter(|_| sendable) else {
             let when = self.now + self.rng.range(1_000, 20_000);
-            self.queue.push(when, What::TransferTimeout { from: at, number, transfer: transfer.number });
+            self.queue.push(when, SimEvent::TransferTimeout { from: at, number, transfer: transfer.number });
             return;
         };
-        self.queue.push(self.now + INSTALL_TIMEOUT_US, What::TransferTimeout { from: at, number, transfer: transfer.number });
+        self.queue.push(self.now + INSTALL_TIMEOUT_US, SimEvent::TransferTimeout { from: at, number, transfer: transfer.number });
         let connection = self.network.connection(at, to);
         let when = self.now + self.rng.skewed(5_000, 1_500_000);
-        self.queue.push(when, What::SnapshotArrives { from: at, number, transfer: Box::new(transfer), connection });
+        self.queue.push(when, SimEvent::SnapshotArrives { from: at, number, transfer: Box::new(transfer), connection });
     }
 
     /// The transfer of this number, if it is still under way, has ended.
@@ -48,14 +48,14 @@ impl World {
         let Some(sending) = process.sending.take_if(|t| t.number == transfer) else { return };
         self.trace
             .say(self.now, || format!("n{}: snapshot {} for {}: installed {installed}", from + 1, sending.index, sending.to));
-        self.tell(from, Event::SnapshotSent { to: sending.to, installed });
+        self.notify(from, Event::SnapshotSent { to: sending.to, installed });
         self.start_transfer(from);
     }
 
     pub(crate) fn transfer_news(&mut self, at: usize, news: SnapshotNews) {
         let number = self.hosts[at].number;
         let Some(process) = &mut self.hosts[at].process else { return };
-        let heard = process.snapshots.hear(news);
+        let heard = process.snapshots.on_news(news);
         let transfer = process.sending.as_ref().map_or(0, |t| t.number);
         match heard {
             Ok(Progress::Installed) => self.transfer_ended(at, number, transfer, true),
@@ -91,7 +91,7 @@ impl World {
         self.trace.say(self.now, || format!("n{}: received snapshot {} from n{}", to + 1, transfer.index, from + 1));
         let from = self.hosts[from].raft_id;
         let raft_message = transfer.raft_message;
-        self.tell(to, Event::SnapshotReceived { from, transfer: transfer.number, state_dir, raft_message });
+        self.notify(to, Event::SnapshotReceived { from, transfer: transfer.number, state_dir, raft_message });
         Ok(())
     }
 

@@ -20,7 +20,7 @@ use crate::rng::Rng;
 use crate::trace::Trace;
 
 /// Something that will happen. `number` is that of the process it happens to.
-pub enum What {
+pub enum SimEvent {
     /// The raft thread takes what is in its inbox.
     Turn {
         at: usize,
@@ -145,7 +145,7 @@ pub struct World {
     pub options: Options,
     pub budget: Budget,
     pub now: Time,
-    pub queue: Queue<What>,
+    pub queue: Queue<SimEvent>,
     pub hosts: Vec<Host>,
     pub network: Network,
     pub clients: Vec<Client>,
@@ -175,7 +175,7 @@ impl World {
         while let Some((at, what)) = self.queue.pop() {
             self.now = at;
             self.trace.events += 1;
-            self.happen(what)?;
+            self.dispatch(what)?;
             if self.phase == Phase::Over {
                 return Ok(());
             }
@@ -190,57 +190,57 @@ impl World {
         Violation { invariant, text, at_us: self.now }
     }
 
-    fn happen(&mut self, what: What) -> Result<(), Violation> {
+    fn dispatch(&mut self, what: SimEvent) -> Result<(), Violation> {
         match what {
-            What::Turn { at, number } => self.turn(at, number),
-            What::LogDone { at, number } => self.log_done(at, number),
-            What::ApplyDone { at, number } => self.apply_done(at, number),
-            What::DiskDone { at, number } => self.disk_done(at, number),
-            What::Fetched { at, number, fetch } => self.fetched(at, number, fetch),
-            What::Deliver(delivery) => {
+            SimEvent::Turn { at, number } => self.turn(at, number),
+            SimEvent::LogDone { at, number } => self.log_done(at, number),
+            SimEvent::ApplyDone { at, number } => self.apply_done(at, number),
+            SimEvent::DiskDone { at, number } => self.disk_done(at, number),
+            SimEvent::Fetched { at, number, fetch } => self.fetched(at, number, fetch),
+            SimEvent::Deliver(delivery) => {
                 self.deliver(*delivery);
                 Ok(())
             }
-            What::Dial { a, b } => {
+            SimEvent::Dial { a, b } => {
                 self.dial(a, b);
                 Ok(())
             }
-            What::Break { a, b, connection } => {
+            SimEvent::Break { a, b, connection } => {
                 if self.network.connection(a, b) == connection && !(self.network.open(a, b) && self.network.open(b, a)) {
                     self.disconnect(a, b);
                 }
                 Ok(())
             }
-            What::SnapshotArrives { from, number, transfer, connection } => {
+            SimEvent::SnapshotArrives { from, number, transfer, connection } => {
                 self.snapshot_arrives(from, number, *transfer, connection)
             }
-            What::TransferTimeout { from, number, transfer } => {
+            SimEvent::TransferTimeout { from, number, transfer } => {
                 self.transfer_ended(from, number, transfer, false);
                 Ok(())
             }
-            What::Policy { at, number } => {
+            SimEvent::Policy { at, number } => {
                 self.policy(at, number);
                 Ok(())
             }
-            What::Member => {
+            SimEvent::Member => {
                 self.replace_lost();
                 Ok(())
             }
-            What::Client { client, serial } => self.client_wakes(client, serial),
-            What::Agent { agent, serial, step } => self.agent_wakes(agent, serial, step),
-            What::Fault { planned } => self.inject(planned),
-            What::Recover { planned } => self.recover(planned),
-            What::Flap { planned, blocked } => {
+            SimEvent::Client { client, serial } => self.client_wakes(client, serial),
+            SimEvent::Agent { agent, serial, step } => self.agent_wakes(agent, serial, step),
+            SimEvent::Fault { planned } => self.inject(planned),
+            SimEvent::Recover { planned } => self.recover(planned),
+            SimEvent::Flap { planned, blocked } => {
                 self.flap(planned, blocked);
                 Ok(())
             }
-            What::Restart { at, number } => {
+            SimEvent::Restart { at, number } => {
                 if self.hosts[at].number == number && !self.hosts[at].up() && self.hosts[at].part == Part::Member {
                     self.start(at)?;
                 }
                 Ok(())
             }
-            What::Phase => self.next_phase(),
+            SimEvent::Phase => self.next_phase(),
         }
     }
 
@@ -251,7 +251,7 @@ impl World {
     }
 
     /// Puts an event into a node's inbox; its raft thread wakes up soon.
-    pub fn tell(&mut self, at: usize, event: Event) {
+    pub fn notify(&mut self, at: usize, event: Event) {
         let soon = self.now + 5 + self.rng.below(200);
         if let Some(process) = &mut self.hosts[at].process {
             process.inbox.push_back(event);
@@ -266,7 +266,7 @@ impl World {
             let when = when.max(process.paused_until);
             if process.turn_at.is_none_or(|turn| when < turn) {
                 process.turn_at = Some(when);
-                self.queue.push(when, What::Turn { at, number });
+                self.queue.push(when, SimEvent::Turn { at, number });
             }
         }
     }
@@ -293,7 +293,7 @@ impl World {
     }
 
     /// Whether the process of `at` stands still; then the event is put off.
-    pub fn paused(&mut self, at: usize, number: u64, what: What) -> Option<What> {
+    pub fn paused(&mut self, at: usize, number: u64, what: SimEvent) -> Option<SimEvent> {
         let until = self.hosts[at].process(number).map_or(0, |p| p.paused_until);
         if until > self.now {
             self.queue.push(until, what);
@@ -311,6 +311,6 @@ impl World {
         let number = self.hosts[at].number;
         let when = self.now + down_us;
         self.hosts[at].restart_at = Some(when);
-        self.queue.push(when, What::Restart { at, number });
+        self.queue.push(when, SimEvent::Restart { at, number });
     }
 }

@@ -160,7 +160,7 @@ impl Net {
         }
         self.timers(now);
         self.write_all(now);
-        self.tell(sink);
+        self.notify(sink);
         Ok(!self.stopping)
     }
 
@@ -180,7 +180,7 @@ impl Net {
         dials.chain(hellos).chain(parked).min().map(|d| if d.is_zero() { d } else { d + Duration::from_millis(1) })
     }
 
-    fn tell(&mut self, sink: &mut impl Sink) {
+    fn notify(&mut self, sink: &mut impl Sink) {
         while let Some(event) = self.events.pop_front() {
             assert!(sink.deliver(event).is_none(), "a sink pushed back what is not a message");
         }

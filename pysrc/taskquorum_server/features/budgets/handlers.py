@@ -46,7 +46,7 @@ class SpendingLimits:
 
     def _show(self, call: Call, status: int) -> None:
         tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.params["id"]
-        revision, text, own_revision = call.services.state.allowance(self.kind, tenant, name)
+        revision, text, own_revision = call.services.state.budget_or_quota(self.kind, tenant, name)
         if text is None:
             raise NotFoundError(f"there is no {self.kind} {name[:100]!r}", field="id", revision=revision)
         show(call, text, revision, own_revision, status)
@@ -63,7 +63,7 @@ class SpendingLimits:
     def listing(self, call: Call) -> None:
         """All of a tenant, by name."""
         tenant = call.query.get("tenant", DEFAULT_TENANT)
-        lists.answer(call, call.services.state.allowances, {"kind": self.kind, "tenant": tenant})
+        lists.answer(call, call.services.state.budgets_or_quotas, {"kind": self.kind, "tenant": tenant})
 
 
 def spend(call: Call) -> None:

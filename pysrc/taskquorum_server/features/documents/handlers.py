@@ -144,7 +144,7 @@ def _check_schedule_references(services: Services, body: Schedule, tenant: str) 
     submit = _check_submit(calendars.task_body(body, tenant, None), "/task", services.planning)
     for sharing in filter(None, (spec.sharing for spec in submit.command.tasks)):
         for kind, name in (("budget", sharing.budget), *(("quota", name) for name in sharing.quotas)):
-            if name and services.state.allowance(kind, tenant, name)[1] is None:
+            if name and services.state.budget_or_quota(kind, tenant, name)[1] is None:
                 raise InvalidError(f"there is no {kind} {name[:100]}", code=f"unknown_{kind}", field="/task")
 
 

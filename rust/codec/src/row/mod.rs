@@ -38,7 +38,7 @@ pub use lock::{LockHold, LockRow, LockWait};
 pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, Question, SignalRow};
-pub use shared::{CrowdRow, DependentsRow, DirectRow, SharedKind};
+pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, SharedKind};
 pub use task::{HeldBack, Status, TaskError, TaskRow};
 
 /// Column families of the state store. The name is on disk.

@@ -26,8 +26,8 @@ pub enum SharedKind {
     SignalValue = 72,
     /// revision, inverted → [`super::AuditRow`].
     Audit = 73,
-    /// what is waited for, as the machine names it → [`CrowdRow`].
-    Crowd = 74,
+    /// what is waited for, as the machine names it → [`AdmissionBacklogRow`].
+    AdmissionBacklog = 74,
     /// id of a task that has ended → [`DependentsRow`].
     Dependents = 75,
     /// task type → [`DirectRow`].
@@ -46,7 +46,7 @@ impl SharedKind {
         Self::KeyHistory,
         Self::SignalValue,
         Self::Audit,
-        Self::Crowd,
+        Self::AdmissionBacklog,
         Self::Dependents,
         Self::Direct,
     ];
@@ -58,7 +58,7 @@ impl SharedKind {
 
 /// Something is free for which more tasks wait than one command lets in: the next ones follow at once.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct CrowdRow {
+pub struct AdmissionBacklogRow {
     /// Cluster time since when.
     #[prost(uint64, tag = "1")]
     pub since_cluster_us: u64,

@@ -369,7 +369,7 @@ fn shared_samples() -> Vec<Sample> {
     };
     vec![
         row_sample("audit", audit_row()),
-        row_sample("crowd", CrowdRow { since_cluster_us: 1 }),
+        row_sample("crowd", AdmissionBacklogRow { since_cluster_us: 1 }),
         row_sample("dependents", DependentsRow { ended_cluster_us: 1, ended_revision: 2, next: id(3) }),
         row_sample("direct", {
             let agents = vec![DirectAgent { agent_id: text("agent"), agent_epoch: 3 }];

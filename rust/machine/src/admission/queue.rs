@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use codec::TaskId;
-use codec::row::{CrowdRow, EventKind, HeldBack, Status, TaskError, TaskRow, key};
+use codec::row::{AdmissionBacklogRow, EventKind, HeldBack, Status, TaskError, TaskRow, key};
 
 use crate::admission::claims::ClaimEdits;
 use crate::admission::quota::{SEPARATOR, quotas_of};
@@ -82,7 +82,7 @@ pub(crate) fn place_of(id: TaskId, row: &TaskRow) -> Option<(Vec<u8>, QueuePosit
     Some((obstacle_key(&row.tenant, why, &row.held_back_by), queue_position(id, row)))
 }
 
-impl Entity for CrowdRow {
+impl Entity for AdmissionBacklogRow {
     fn due_us(&self) -> Option<u64> {
         Some(self.since_cluster_us)
     }
@@ -208,7 +208,7 @@ impl ApplyContext<'_> {
         loop {
             let obstacles = match (self.admission.backlogs.pop_first(), self.state.freed.pop_first()) {
                 (None, None) => break,
-                (crowd, freed) => crowd.into_iter().chain(freed.into_iter().flat_map(|freed| self.obstacles_of(freed))),
+                (backlog, freed) => backlog.into_iter().chain(freed.into_iter().flat_map(|freed| self.obstacles_of(freed))),
             };
             for obstacle in obstacles.collect::<Vec<_>>() {
                 self.admit_from(&obstacle)?;
@@ -222,7 +222,7 @@ impl ApplyContext<'_> {
 
     /// A backlog goes on where the last command stopped.
     pub(crate) fn resume_backlog(&mut self, name: &[u8]) {
-        self.state.delete::<CrowdRow>(name.to_vec());
+        self.state.delete::<AdmissionBacklogRow>(name.to_vec());
         self.admission.backlogs.insert(name.to_vec());
     }
 
@@ -231,7 +231,7 @@ impl ApplyContext<'_> {
         while let Some(turn) = self.next_waiting(obstacle, before) {
             if self.admission.admitted_count == ADMITTED_MAX {
                 let since_cluster_us = self.state.cluster_us;
-                self.state.upsert(obstacle.to_vec(), CrowdRow { since_cluster_us });
+                self.state.upsert(obstacle.to_vec(), AdmissionBacklogRow { since_cluster_us });
                 break;
             }
             before = Some(turn);

@@ -87,7 +87,7 @@ impl ApplyContext<'_> {
             // Counted as a failure, so that a key that never rests ends it at last.
             Loser::Rollback => self.fail_attempt(id, stale_read(&read.key, true), None, false)?,
             Loser::Wait => self.revoke_attempt(id, "stale_read")?,
-            Loser::Cancel => self.kill(id, "stale_read")?,
+            Loser::Cancel => self.cancel_now(id, "stale_read")?,
         }
         self.answer_with_conflict(id, conflict_name(found)).map(Some)
     }
@@ -127,7 +127,7 @@ impl ApplyContext<'_> {
         match loser_of(rule) {
             Loser::Rollback => self.roll_back(id, "stale_input"),
             Loser::Wait => self.revoke_attempt(id, "stale_input"),
-            Loser::Cancel => self.kill(id, "stale_input"),
+            Loser::Cancel => self.cancel_now(id, "stale_input"),
         }
     }
 
@@ -160,7 +160,7 @@ impl ApplyContext<'_> {
     pub(super) fn roll_back(&mut self, id: TaskId, reason: &str) -> Step {
         let row = self.task(id)?;
         if status_of(row) == Status::Cancelling || !row.clone_of.is_empty() {
-            return self.kill(id, reason);
+            return self.cancel_now(id, reason);
         }
         self.end_attempt(id, None, None, true)?;
         let row = self.task(id)?;

@@ -260,7 +260,7 @@ impl ApplyContext<'_> {
             self.free_resources(id)?;
         }
         if loser == Loser::Cancel {
-            self.kill(id, "conflict")?;
+            self.cancel_now(id, "conflict")?;
             return Ok(Some(format!("task {id} was cancelled")));
         }
         if !held {
@@ -375,7 +375,7 @@ impl ApplyContext<'_> {
         if loser != Loser::Cancel {
             return Ok(Vec::new());
         }
-        self.kill(id, "conflict")?;
+        self.cancel_now(id, "conflict")?;
         Ok(vec![format!("task {id} was cancelled")])
     }
 }

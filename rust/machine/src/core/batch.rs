@@ -34,7 +34,7 @@ pub struct Batch {
 
 impl Batch {
     /// Empty lists for the next command: they are as long as those before needed.
-    pub(super) fn lend(&mut self) -> (Vec<Change>, Vec<Signal>) {
+    pub(super) fn take_buffers(&mut self) -> (Vec<Change>, Vec<Signal>) {
         std::mem::take(&mut self.spare)
     }
 

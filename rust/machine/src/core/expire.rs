@@ -2,7 +2,8 @@
 
 use codec::command::{Expire, ExpireReason, ExpiredShared, ExpiredTask};
 use codec::row::{
-    CrowdRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, QuotaRow, SharedKind, SignalRow, Status, TaskError,
+    AdmissionBacklogRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, QuotaRow, SharedKind, SignalRow, Status,
+    TaskError,
 };
 use codec::{Outcome, TaskId};
 
@@ -45,7 +46,7 @@ impl ApplyContext<'_> {
                     self.close_round(TaskId(*id))?;
                 }
             }
-            SharedKind::Crowd if state.is_due::<CrowdRow>(name) => self.resume_backlog(name),
+            SharedKind::AdmissionBacklog if state.is_due::<AdmissionBacklogRow>(name) => self.resume_backlog(name),
             SharedKind::Dependents if state.is_due::<DependentsRow>(name) => self.resume_notifying(name)?,
             _ => return Ok(false),
         }
@@ -71,7 +72,7 @@ impl ApplyContext<'_> {
                 self.fail_attempt(id, error("timeout", "the attempt took longer than run_ms", true), None, true)?;
             }
             ExpireReason::Deadline => self.miss_deadline(id)?,
-            ExpireReason::CancelGrace => self.kill(id, "grace_over")?,
+            ExpireReason::CancelGrace => self.cancel_now(id, "grace_over")?,
             ExpireReason::Input if self.has_answered_enough() => return Ok(false),
             ExpireReason::Input => self.expire_question(id)?,
             ExpireReason::Isolation => self.end_isolation(id)?,
@@ -92,7 +93,7 @@ impl ApplyContext<'_> {
         row.epoch += 1;
         row.error = Some(error.into());
         self.end_task(id, Status::Failed, EventKind::TaskFailed, &code)?;
-        self.kill_children(id, "parent_failed")
+        self.cancel_children_now(id, "parent_failed")
     }
 }
 

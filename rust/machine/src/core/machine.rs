@@ -252,7 +252,7 @@ impl Machine {
         command: &Command,
         body: &Body,
     ) -> Result<Outcome, ReadError> {
-        let lent = batch.lend();
+        let lent = batch.take_buffers();
         let context = ApplyContext::new(StateContext::new(self, View::new(rows, &batch.pending), lent), seed);
         match execute(context, body) {
             Ok(_) if failpoint::skip!("machine::machine::invariant") => {

@@ -38,11 +38,8 @@ impl Machine {
         let mut batch = Batch::default();
         machine.meta.revision += SEED_REVISION_GAP;
         machine.meta.wall_us = machine.meta.wall_us.max(bootstrap.wall_us);
-        let effects = give_up_agents(ApplyContext::new(
-            StateContext::new(&machine, View::new(rows, &batch.pending), Default::default()),
-            0,
-        ))
-        .map_err(|stop| match stop {
+        let state = StateContext::new(&machine, View::new(rows, &batch.pending), Default::default());
+        let effects = drop_agents(ApplyContext::new(state, 0)).map_err(|stop| match stop {
             Stop::Read(error) => LoadError::Read(error),
             Stop::Refused(outcome) => LoadError::Contradiction(outcome.detail),
             Stop::Invariant(reason) => LoadError::Contradiction(reason),
@@ -70,7 +67,7 @@ impl Machine {
     }
 }
 
-fn give_up_agents(mut context: ApplyContext<'_>) -> Step<Effects> {
+fn drop_agents(mut context: ApplyContext<'_>) -> Step<Effects> {
     let machine = context.machine;
     for (id, agent) in machine.agents() {
         context.revoke_all_attempts(id, "restored")?;

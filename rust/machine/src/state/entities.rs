@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use codec::command::ExpiredShared;
 use codec::row::{
-    self, BudgetRow, Cf, CrowdRow, DependentsRow, DirectRow, LeaseRow, LockRow, NegotiationRow, QuotaRow, ReadError, SharedKind,
-    SignalRow, StateRead, key, row_hash,
+    self, AdmissionBacklogRow, BudgetRow, Cf, DependentsRow, DirectRow, LeaseRow, LockRow, NegotiationRow, QuotaRow, ReadError,
+    SharedKind, SignalRow, StateRead, key, row_hash,
 };
 use codec::{Message, Refusal};
 
@@ -123,7 +123,7 @@ entity_tables! {
     quotas: QuotaRow = Quota,
     signals: SignalRow = Signal,
     negotiations: NegotiationRow = Negotiation,
-    backlogs: CrowdRow = Crowd,
+    backlogs: AdmissionBacklogRow = AdmissionBacklog,
     dependents: DependentsRow = Dependents,
     direct: DirectRow = Direct,
 }

@@ -160,7 +160,7 @@ impl ApplyContext<'_> {
             self.end_award(id, &AttemptResult { agent: agent_id, begun: started > 0, run_us, success })?;
         }
         if let Ok(clone) = clone {
-            self.kill(clone, "original_ended")?;
+            self.cancel_now(clone, "original_ended")?;
         }
         // Children of a task that is being cancelled were asked to stop as it was.
         if success == Some(true) || status == Status::Cancelling { Ok(()) } else { self.drop_children(id) }
@@ -175,7 +175,7 @@ impl ApplyContext<'_> {
             return Ok(false);
         }
         if status == Status::Cancelling || !row.clone_of.is_empty() {
-            self.kill(id, reason)?;
+            self.cancel_now(id, reason)?;
             return Ok(false);
         }
         Ok(true)
@@ -218,11 +218,11 @@ impl ApplyContext<'_> {
     }
 
     /// Cancels a task and its children at once, without asking the agent first.
-    pub(crate) fn kill(&mut self, id: TaskId, reason: &str) -> Step {
+    pub(crate) fn cancel_now(&mut self, id: TaskId, reason: &str) -> Step {
         self.end_attempt(id, None, None, true)?;
         self.task(id)?.epoch += 1;
         self.end_task(id, Status::Cancelled, EventKind::TaskCancelled, reason)?;
-        self.kill_children(id, reason)
+        self.cancel_children_now(id, reason)
     }
 
     pub(super) fn clear_start(&mut self, id: TaskId) -> Step {

@@ -207,7 +207,7 @@ impl ApplyContext<'_> {
             Joined::Reached => {
                 row.assigned_agent_id.clone_from(&row.finished_by);
                 self.end_task(parent, Status::Completed, EventKind::TaskCompleted, "")?;
-                self.kill_children(parent, "parent_completed")
+                self.cancel_children_now(parent, "parent_completed")
             }
             Joined::Impossible => {
                 let (completed, failed) = (row.children_completed, row.children_failed);
@@ -234,9 +234,9 @@ impl ApplyContext<'_> {
         Ok(live)
     }
 
-    pub(crate) fn kill_children(&mut self, parent: TaskId, reason: &str) -> Step {
+    pub(crate) fn cancel_children_now(&mut self, parent: TaskId, reason: &str) -> Step {
         for child in self.live_children(parent)? {
-            self.kill(child, reason)?;
+            self.cancel_now(child, reason)?;
         }
         Ok(())
     }
@@ -274,7 +274,7 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         let status = status_of(row);
         if command.kill {
-            return self.kill(id, "killed");
+            return self.cancel_now(id, "killed");
         }
         match status {
             Status::Cancelling => Ok(()),

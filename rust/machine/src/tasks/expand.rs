@@ -161,7 +161,7 @@ impl ApplyContext<'_> {
         if self.task(id)?.join.is_none() {
             return Ok(());
         }
-        self.kill_children(id, "parent_attempt_over")?;
+        self.cancel_children_now(id, "parent_attempt_over")?;
         let row = self.task(id)?;
         row.join = None;
         (row.children, row.children_completed, row.children_ended, row.children_failed) = (0, 0, 0, 0);

@@ -14,7 +14,7 @@ use consensus::Consensus;
 use super::{MembershipHandler, ids};
 use crate::effect::Effect;
 use crate::event::{Member, Micros};
-use crate::membership::plan::{Known, NextStep, is_settled, next_step};
+use crate::membership::plan::{MemberProgress, NextStep, is_settled, next_step};
 
 /// A member that joins is sent the cluster's members this often, until it has its role.
 const WELCOME_US: Micros = 500_000;
@@ -150,10 +150,10 @@ impl MembershipHandler<'_> {
         Some(Body::SwapVoter(SwapVoter { learner: learner.node_id.clone(), voter: voter.node_id.clone() }))
     }
 
-    fn known(&self) -> Known {
+    fn known(&self) -> MemberProgress {
         let caught_up = self.membership.catching.iter().filter(|(_, c)| c.caught_up).map(|(id, _)| *id).collect();
         let alive = self.node.peers.alive(self.node.identity.raft_id, self.node.now_us).into_iter().collect();
-        Known { alive, caught_up }
+        MemberProgress { alive, caught_up }
     }
 
     fn change_configuration(&mut self) {

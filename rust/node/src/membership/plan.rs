@@ -19,7 +19,7 @@ use crate::event::Member;
 
 /// What the leader knows of the members, by raft id.
 #[derive(Default)]
-pub struct Known {
+pub struct MemberProgress {
     /// Answered lately, the leader itself among them.
     pub alive: BTreeSet<u64>,
     /// Learners that keep up with the log (their own, synced one).
@@ -68,7 +68,7 @@ pub fn is_settled(member: &Member, configuration: &ConfState) -> bool {
 }
 
 /// The next step of leader `own`.
-pub fn next_step(members: &[Member], configuration: &ConfState, known: &Known, own: u64) -> NextStep {
+pub fn next_step(members: &[Member], configuration: &ConfState, known: &MemberProgress, own: u64) -> NextStep {
     if is_joint(configuration) {
         return NextStep::Leave;
     }
@@ -102,7 +102,7 @@ fn newcomer(members: &[Member], configuration: &ConfState) -> Option<u64> {
 }
 
 /// Wanted voters that are learners, caught up and alive.
-fn promotions<'m>(members: &'m [Member], configuration: &ConfState, known: &Known) -> Vec<&'m Member> {
+fn promotions<'m>(members: &'m [Member], configuration: &ConfState, known: &MemberProgress) -> Vec<&'m Member> {
     let ready = |id: u64| configuration.learners.contains(&id) && known.caught_up.contains(&id) && known.alive.contains(&id);
     members.iter().filter(|m| takes_part(m) && m.role == MemberRole::Voter && ready(m.raft_id)).collect()
 }
@@ -134,7 +134,7 @@ fn departures(members: &[Member], configuration: &ConfState) -> Vec<MemberChange
 }
 
 /// The step that makes these changes, if a majority of the voters after them is alive.
-fn change(changes: Vec<MemberChange>, configuration: &ConfState, known: &Known, own: u64) -> NextStep {
+fn change(changes: Vec<MemberChange>, configuration: &ConfState, known: &MemberProgress, own: u64) -> NextStep {
     let mut voters: BTreeSet<u64> = configuration.voters.iter().copied().collect();
     for change in &changes {
         match change {
@@ -159,7 +159,7 @@ mod tests {
     use codec::row::{DrainState, MemberRole, MemberState};
     use consensus::MemberChange::{AddLearner, AddVoter, Remove};
 
-    use super::{Known, NextStep, is_settled, next_step};
+    use super::{MemberProgress, NextStep, is_settled, next_step};
     use crate::event::Member;
 
     fn row(raft_id: u64, role: MemberRole, state: MemberState) -> Member {
@@ -179,8 +179,8 @@ mod tests {
         ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..ConfState::default() }
     }
 
-    fn known(alive: &[u64], caught_up: &[u64]) -> Known {
-        Known { alive: alive.iter().copied().collect(), caught_up: caught_up.iter().copied().collect() }
+    fn known(alive: &[u64], caught_up: &[u64]) -> MemberProgress {
+        MemberProgress { alive: alive.iter().copied().collect(), caught_up: caught_up.iter().copied().collect() }
     }
 
     #[test]

@@ -235,10 +235,10 @@ impl ObserversHandler<'_> {
             return;
         }
         self.observers.parents = placement.observers.iter().map(|o| (o.raft_id, (o.parent, self.node.now_us))).collect();
-        self.give_placement(placement);
+        self.send_placement(placement);
     }
 
-    fn give_placement(&mut self, placement: Placement) {
+    fn send_placement(&mut self, placement: Placement) {
         for to in self.observers.links.clone() {
             self.node.send(to, Lane::Control, PeerBody::Placement(placement.clone()));
         }
@@ -299,7 +299,7 @@ impl ObserversHandler<'_> {
         for to in self.node.peers.others(own) {
             self.node.send(to, Lane::Control, PeerBody::Placement(placement.clone()));
         }
-        self.give_placement(placement);
+        self.send_placement(placement);
     }
 
     fn placed_voter(&self, root: &Root, consensus: &Consensus) -> Option<PlacedVoter> {

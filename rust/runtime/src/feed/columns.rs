@@ -294,7 +294,7 @@ impl Tenants {
     }
 
     /// Tells a weight that changed, if the policy knows the tenant.
-    pub fn tell(&self, tenant: &str, live: &dyn Live, columns: &mut Columns) {
+    pub fn describe(&self, tenant: &str, live: &dyn Live, columns: &mut Columns) {
         if let Some(number) = self.numbers.get(tenant) {
             columns.push_share(*number, live.tenant_weight(tenant));
         }
@@ -303,7 +303,7 @@ impl Tenants {
 
 /// Numbers of graphs from 1 on, never given twice until the next reset; 0 is a task without a graph.
 #[derive(Default)]
-pub struct Units {
+pub struct TaskGraphs {
     numbers: HashMap<TaskId, u32>,
     given: u32,
 }
@@ -320,7 +320,7 @@ struct GraphJson {
     expected_us: Vec<(u32, u64)>,
 }
 
-impl Units {
+impl TaskGraphs {
     /// Numbers given.
     pub fn given(&self) -> usize {
         self.given as usize
@@ -335,18 +335,18 @@ impl Units {
         self.given += 1;
         let unit = self.given;
         self.numbers.insert(parent, unit);
-        Self::tell(unit, parent, live, classes, columns);
+        Self::describe(unit, parent, live, classes, columns);
         unit
     }
 
     /// A graph that the policy knows has more tasks: it is told anew, under its number.
     pub fn expanded(&self, parent: TaskId, live: &dyn Live, classes: &mut Classes, columns: &mut Columns) {
         if let Some(number) = self.numbers.get(&parent) {
-            Self::tell(*number, parent, live, classes, columns);
+            Self::describe(*number, parent, live, classes, columns);
         }
     }
 
-    fn tell(unit: u32, parent: TaskId, live: &dyn Live, classes: &mut Classes, columns: &mut Columns) {
+    fn describe(unit: u32, parent: TaskId, live: &dyn Live, classes: &mut Classes, columns: &mut Columns) {
         let rows = live.graph(parent);
         let position: HashMap<&[u8], u32> = rows.iter().map(|(id, row)| (&id.0[..], row.submit_position)).collect();
         let into = |row: &TaskRow| {
@@ -452,7 +452,7 @@ impl Agents {
     }
 
     /// Tells an agent in `columns` unless the policy knows it as it is.
-    pub fn tell(&mut self, agent_id: &str, row: &AgentRow, drain_until_us: Option<u64>, columns: &mut Columns) {
+    pub fn describe(&mut self, agent_id: &str, row: &AgentRow, drain_until_us: Option<u64>, columns: &mut Columns) {
         let number = self.number(agent_id);
         let now = Some((encode(row), drain_until_us));
         if self.told[number as usize] == now {

@@ -22,7 +22,7 @@ use codec::row::{Status, TaskRow};
 use machine::Signal;
 use parking_lot::{Condvar, Mutex};
 
-use columns::{Agents, Classes, Row, Tenants, Units};
+use columns::{Agents, Classes, Row, TaskGraphs, Tenants};
 pub use columns::{Columns, Op};
 pub use live::Live;
 use start::{Gangs, Limits};
@@ -88,7 +88,7 @@ struct Inside {
     load_at: Vec<Instant>,
     classes: Classes,
     tenants: Tenants,
-    units: Units,
+    task_graphs: TaskGraphs,
     limits: Limits,
     gangs: Gangs,
     agents: Agents,
@@ -261,11 +261,11 @@ impl Inside {
     /// The longest list of numbers.
     fn numbered(&self) -> usize {
         let starts = self.limits.len().max(self.gangs.len());
-        self.classes.len().max(self.tenants.len()).max(self.units.given()).max(self.agents.len()).max(starts)
+        self.classes.len().max(self.tenants.len()).max(self.task_graphs.given()).max(self.agents.len()).max(starts)
     }
 
     fn forget(&mut self) {
-        (self.columns, self.classes, self.tenants, self.units, self.agents) = Default::default();
+        (self.columns, self.classes, self.tenants, self.task_graphs, self.agents) = Default::default();
         (self.limits, self.gangs, self.load_at) = Default::default();
         (self.rebuild, self.reset, self.urgent, self.since) = (false, false, false, None);
     }
@@ -276,7 +276,7 @@ impl Inside {
         (self.cluster_us, self.wall_us) = live.times();
         self.columns.set_weights(live.weights());
         let (agents, columns) = (&mut self.agents, &mut self.columns);
-        live.each_agent(&mut |agent_id, row| agents.tell(agent_id, row, live.drain_until(&row.node_id), columns));
+        live.each_agent(&mut |agent_id, row| agents.describe(agent_id, row, live.drain_until(&row.node_id), columns));
         self.classes.by_tenant = self.agents.any_of_tenant;
         live.each_placeable(&mut |id, task| match task.status() {
             Status::Ready if live.is_held_back(task) => {}
@@ -319,16 +319,16 @@ impl Inside {
             Signal::Progressed { task, progress_bp, checkpoint } if self.columns.progress_flags.len() < PENDING_MAX => {
                 self.columns.push_progress(*task, *progress_bp, *checkpoint);
             }
-            Signal::Expanded { task } => self.units.expanded(*task, live, &mut self.classes, &mut self.columns),
-            Signal::Status { task, status } if status.ended() => self.units.ended(*task, &mut self.columns),
+            Signal::Expanded { task } => self.task_graphs.expanded(*task, live, &mut self.classes, &mut self.columns),
+            Signal::Status { task, status } if status.ended() => self.task_graphs.ended(*task, &mut self.columns),
             Signal::Stale { task, agent } => self.stale(*task, agent, live),
             Signal::AgentChanged { agent } => self.agent(agent, live),
             Signal::Members => {
                 let (agents, columns) = (&mut self.agents, &mut self.columns);
-                live.each_agent(&mut |agent_id, row| agents.tell(agent_id, row, live.drain_until(&row.node_id), columns));
+                live.each_agent(&mut |agent_id, row| agents.describe(agent_id, row, live.drain_until(&row.node_id), columns));
             }
             Signal::Settings => self.columns.set_weights(live.weights()),
-            Signal::Tenant { tenant } => self.tenants.tell(tenant, live, &mut self.columns),
+            Signal::Tenant { tenant } => self.tenants.describe(tenant, live, &mut self.columns),
             Signal::Pause { before, after } => live.each_placeable(&mut |id, task| {
                 if task.status() == Status::Ready && (before.holds(task) || after.holds(task)) {
                     self.ready(id, task, live);
@@ -362,7 +362,7 @@ impl Inside {
     fn row<'t>(&mut self, task: &'t TaskRow, live: &dyn Live) -> Row<'t> {
         let class = self.classes.of(task, &mut self.columns);
         let tenant = self.tenants.of(task, live, &mut self.columns);
-        let unit = self.units.of(task, live, &mut self.classes, &mut self.columns);
+        let unit = self.task_graphs.of(task, live, &mut self.classes, &mut self.columns);
         let (limit, gang) = (self.limits.of(task, &mut self.columns), self.gangs.of(task, &mut self.columns));
         Row { task: Some(task), class, tenant, unit, limit, gang, ..Row::default() }
     }
@@ -385,7 +385,7 @@ impl Inside {
 
     fn agent(&mut self, agent_id: &str, live: &dyn Live) {
         if let Some(row) = live.agent(agent_id) {
-            self.agents.tell(agent_id, &row, live.drain_until(&row.node_id), &mut self.columns);
+            self.agents.describe(agent_id, &row, live.drain_until(&row.node_id), &mut self.columns);
         }
     }
 }

@@ -165,10 +165,10 @@ impl ApplyHost for Host {
         self.feed.replaced();
         // No signals led here.
         self.completions.hint(&mut Hints::of_all(self.subscriptions.agents()));
-        self.tell(Event::SnapshotInstalled(report));
+        self.notify(Event::SnapshotInstalled(report));
     }
 
-    fn tell(&mut self, event: Event) {
+    fn notify(&mut self, event: Event) {
         let _ = self.raft.send(ToRaft::event(event));
     }
 }

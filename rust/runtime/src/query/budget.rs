@@ -25,7 +25,7 @@ fn find<M: Message + Default>(rows: &dyn StateRead, kind: SharedKind, tenant: &s
 ///
 /// # Errors
 /// [`QueryError::Query`] for an unknown kind.
-pub fn allowance(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str) -> Result<Option<KeyAnswer>> {
+pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str) -> Result<Option<KeyAnswer>> {
     let kind = kind_of(kind)?;
     if tenant.len() > 255 {
         return Ok(None);
@@ -41,7 +41,7 @@ pub fn allowance(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str) -> Re
 ///
 /// # Errors
 /// [`QueryError::Query`] for an unknown kind or a cursor of another query.
-pub fn allowances(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
+pub fn budgets_or_quotas(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     let kind = kind_of(&query.kind)?;
     query.check_tenant()?;
     let prefix = row::key::shared(kind, &row::key::tenant_scoped(&query.tenant, ""));
@@ -153,17 +153,17 @@ mod tests {
         put(&mut rows, SharedKind::Budget, "b", budget(10, 4, 8));
         put(&mut rows, SharedKind::Budget, "a", budget(10, 0, 0));
         put(&mut rows, SharedKind::Quota, "q", encode(&QuotaRow { closed_until_cluster_us: 2_001_000, ..QuotaRow::default() }));
-        let b = allowance(&rows, "budget", "default", "b").expect("read").expect("there");
+        let b = budget_or_quota(&rows, "budget", "default", "b").expect("read").expect("there");
         let units = json!({"tokens": {"limit": 10, "reserved": 4, "spent": 8, "left": -2}});
         assert_eq!((b.revision, &parsed(&b.json)["units"]), (7, &units));
         let query = NameQuery { kind: "budget".into(), tenant: "default".into(), limit: 1, ..NameQuery::default() };
-        let first = allowances(&rows, &query).expect("page");
-        let rest = allowances(&rows, &NameQuery { cursor: first.next_cursor.clone(), ..query }).expect("page");
+        let first = budgets_or_quotas(&rows, &query).expect("page");
+        let rest = budgets_or_quotas(&rows, &NameQuery { cursor: first.next_cursor.clone(), ..query }).expect("page");
         assert_eq!((&parsed(&first.items)[0]["id"], &parsed(&rest.items)[0]["id"]), (&json!("a"), &json!("b")));
         assert_eq!(rest.next_cursor, None);
-        let q = allowance(&rows, "quota", "default", "q").expect("read").expect("there");
+        let q = budget_or_quota(&rows, "quota", "default", "q").expect("read").expect("there");
         assert_eq!(parsed(&q.json)["closed_until"], json!("1970-01-01T00:00:11.000000Z"));
-        assert!(allowance(&rows, "nothing", "default", "q").is_err());
+        assert!(budget_or_quota(&rows, "nothing", "default", "q").is_err());
     }
 
     /// Scenario: 400 tokens are left, the task needs 2,000 → it says so; an attempt hears once more is promised than there is.

@@ -11,7 +11,7 @@ use super::{Result, get, meta};
 
 /// How a wait for a lock stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum LockWaitStatus {
     Waits,
     Granted(u64),
     /// It ended without the lock, or the lock was given back since.
@@ -48,12 +48,12 @@ pub fn locks(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
 }
 
 /// How the wait stands that was asked for at a revision.
-pub fn lock_turn(rows: &dyn StateRead, tenant: &str, name: &str, asked: u64) -> Result<Turn> {
+pub fn lock_turn(rows: &dyn StateRead, tenant: &str, name: &str, asked: u64) -> Result<LockWaitStatus> {
     let row = lock_row(rows, tenant, name)?;
     if let Some(hold) = row.holders.iter().find(|hold| hold.asked == asked) {
-        return Ok(Turn::Granted(hold.token));
+        return Ok(LockWaitStatus::Granted(hold.token));
     }
-    Ok(if row.waiting.iter().any(|wait| wait.asked == asked) { Turn::Waits } else { Turn::Over })
+    Ok(if row.waiting.iter().any(|wait| wait.asked == asked) { LockWaitStatus::Waits } else { LockWaitStatus::Over })
 }
 
 /// What a command came to, for the edge: `{token, expires_in_ms, asked, holder, circle}`.
@@ -187,6 +187,6 @@ mod tests {
     fn a_wait_is_found_by_the_revision_that_asked() {
         let rows = stored();
         let turn = |asked| lock_turn(&rows, "default", "door", asked).expect("read");
-        assert_eq!((turn(6), turn(9), turn(8)), (Turn::Granted(7), Turn::Waits, Turn::Over));
+        assert_eq!((turn(6), turn(9), turn(8)), (LockWaitStatus::Granted(7), LockWaitStatus::Waits, LockWaitStatus::Over));
     }
 }

@@ -41,7 +41,7 @@ pub use agent::{AgentQuery, agent, agent_epoch, agents, status_name as agent_sta
 pub use agent_stream::{AgentStream, Over, Told};
 pub use assignments::{Assignments, Held, assignments, held};
 pub use audit::{AuditQuery, audits};
-pub use budget::{allowance, allowances, task_budget};
+pub use budget::{budget_or_quota, budgets_or_quotas, task_budget};
 pub use conflict::{ConflictQuery, conflict, conflicts};
 pub use document::{Due, document, documents, due_schedules, pause_of};
 pub use event::{Events, events};
@@ -49,7 +49,7 @@ pub use graph::task_graph;
 pub use json::rfc3339;
 pub use key::{KeyAnswer, KeyPage, KeyQuery, key, key_at, keys, lease};
 pub use list::{Page, TaskQuery, tasks};
-pub use lock::{Turn, lock, lock_outcome, lock_turn, locks};
+pub use lock::{LockWaitStatus, lock, lock_outcome, lock_turn, locks};
 pub use named::NameQuery;
 pub use negotiation::{calls, negotiation};
 pub use outlook::{Kind, outlook};

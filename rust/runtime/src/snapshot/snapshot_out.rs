@@ -68,7 +68,7 @@ impl SnapshotSender {
             let Some((to, raft_message)) = self.queue.take_next() else {
                 match self.news.recv_timeout(IDLE_CHECK) {
                     // Without a transfer under way none can fail.
-                    Ok(news) => drop(self.queue.hear(news)),
+                    Ok(news) => drop(self.queue.on_news(news)),
                     Err(RecvTimeoutError::Timeout) => self.drop_idle(),
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
@@ -215,7 +215,7 @@ impl SnapshotSender {
                 Err(RecvTimeoutError::Timeout) => return Ok((0, 0)),
                 Err(RecvTimeoutError::Disconnected) => return Err("the node is stopping".to_owned()),
                 Ok(news) => {
-                    if let Progress::Resume(resume) = self.queue.hear(news)? {
+                    if let Progress::Resume(resume) = self.queue.on_news(news)? {
                         break resume;
                     }
                 }
@@ -254,7 +254,7 @@ impl SnapshotSender {
         loop {
             match self.news.recv_deadline(until) {
                 Ok(news) => {
-                    self.queue.hear(news)?;
+                    self.queue.on_news(news)?;
                 }
                 Err(RecvTimeoutError::Timeout) => break,
                 Err(RecvTimeoutError::Disconnected) => return Err("the node is stopping".to_owned()),
@@ -272,7 +272,7 @@ impl SnapshotSender {
         let until = Instant::now() + INSTALL_TIMEOUT;
         loop {
             let news = self.news.recv_deadline(until).map_err(|_| "the peer did not answer in time".to_owned())?;
-            if self.queue.hear(news)? == Progress::Installed {
+            if self.queue.on_news(news)? == Progress::Installed {
                 return Ok(());
             }
         }

@@ -10,7 +10,7 @@ use super::{Agent, AgentStep, Held, is_released};
 use crate::outcome::bids;
 use crate::profile::Budget;
 use crate::queue::Time;
-use crate::world::{What, World};
+use crate::world::{SimEvent, World};
 
 const POLL_US: u64 = 400_000;
 
@@ -32,7 +32,7 @@ impl World {
         let (serial, node) = (this.serial, this.node);
         let when = now + POLL_US + this.rng.below(100_000);
         if this.epoch == 0 || now > this.fence_at() || !self.hosts[node].up() {
-            self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Poll });
+            self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Poll });
             return;
         }
         let state = &self.hosts[node].disk.state;
@@ -44,14 +44,14 @@ impl World {
             self.propose_for_agent(agent, Body::PlaceBids(PlaceBids { agent_id: agent_id.clone(), agent_epoch, bids }));
         }
         for (when, step) in found.steps {
-            self.queue.push(when, What::Agent { agent, serial, step });
+            self.queue.push(when, SimEvent::Agent { agent, serial, step });
         }
         for (id, epoch) in found.starts {
             let start = Body::Start(Start { task_id: id.to_vec(), epoch, agent_id: agent_id.clone() });
             let request = self.propose_for_agent(agent, start);
             self.agents[agent].starts.insert(request, (id, epoch));
         }
-        self.queue.push(when, What::Agent { agent, serial, step: AgentStep::Poll });
+        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Poll });
     }
 }
 

@@ -12,7 +12,7 @@ use codec::log::LogBase;
 
 use super::log::{self, OpenedLog};
 use super::witness::WitnessFile;
-use super::{RocksLog, RocksOptions, RocksState, aside, checks, files, keys};
+use super::{RocksLog, RocksOptions, RocksState, checks, files, keys, quarantine};
 use crate::{LogStore, Position, StoreError, meta_of};
 
 type Stores = (RocksLog, Arc<RocksState>, String, OpenReport);
@@ -86,7 +86,7 @@ impl DataDirectory {
             directory.retire(node_id, raft_id, &what)?;
             return directory.begin_anew(node_id);
         };
-        let kept = directory.set_aside_state(&name, &what)?;
+        let kept = directory.quarantine_state(&name, &what)?;
         let kept = kept.map(|aside| format!("{what}. The state is kept in {}", directory.path.join(aside).display()));
         let note = kept.unwrap_or(what);
         // The log may hold everything since the first configuration; else the node waits for a snapshot.
@@ -176,14 +176,14 @@ impl DataDirectory {
         let mut log = opened.into_log(witness);
         report.raised_commit = log.raise_commit(applied)?.map(|from| (from, applied));
         for name in files::directories(path)? {
-            if keys::state_dir_number(&name).is_some() && name != base.state_dir && directory.take_back(&name)? {
+            if keys::state_dir_number(&name).is_some() && name != base.state_dir && directory.restore_incoming(&name)? {
                 report.taken_back = Some(name);
             }
         }
         if let Some(identity) = log.identity()
-            && aside::read_identity(&path.join(keys::IDENTITY_FILE)).as_ref() != Some(identity)
+            && quarantine::read_identity(&path.join(keys::IDENTITY_FILE)).as_ref() != Some(identity)
         {
-            aside::keep_identity(path, identity)?;
+            quarantine::keep_identity(path, identity)?;
         }
         report.removed = directory.remove_unnamed(&[base.state_dir, state_dir.clone()])?;
         Ok((log, Arc::new(state), state_dir, report))
@@ -297,7 +297,7 @@ impl DataDirectory {
         for name in files::directories(&self.path)? {
             let ours = keys::state_dir_number(&name).is_some() || name == keys::REBUILDING_DIR;
             if let Some(reason) = self.mark_of(&name).filter(|_| ours && !keep.contains(&name)) {
-                let aside = self.set_aside_state(&name, &reason)?.unwrap_or_default();
+                let aside = self.quarantine_state(&name, &reason)?.unwrap_or_default();
                 ::log::warn!("the damaged state {name} is kept in {}", self.path.join(aside).display());
             } else if ours && !keep.contains(&name) {
                 self.remove_state_dir(&name)?;

@@ -74,7 +74,7 @@ impl DataDirectory {
 
     /// A start between [`DataDirectory::finish_incoming`] and the log's naming it: the received files
     /// are kept, as still to be installed. True if `name` is gone now.
-    pub(super) fn take_back(&self, name: &str) -> Result<bool, StoreError> {
+    pub(super) fn restore_incoming(&self, name: &str) -> Result<bool, StoreError> {
         let path = self.path().join(name);
         if !path.join(OFFER_FILE).exists() || self.incoming_path().exists() {
             return Ok(false);

@@ -9,7 +9,7 @@ use codec::frame::to_frame;
 use codec::log::{HardState, Identity, LogBase, LogEntry, LogRecord};
 use rocksdb::{DB, ReadOptions, WriteBatch, WriteOptions, properties};
 
-use super::aside;
+use super::quarantine;
 use super::record::{self, family};
 use super::witness::WitnessFile;
 use super::{RocksOptions, keys};
@@ -306,7 +306,7 @@ impl LogStore for RocksLog {
         self.put_meta(&mut batch, keys::IDENTITY, to_frame(FrameKind::Identity, identity));
         self.write(batch, true)?;
         if let Some(directory) = self.files.db.path().parent() {
-            let kept = aside::keep_identity(directory, identity);
+            let kept = quarantine::keep_identity(directory, identity);
             self.kept(kept)?;
         }
         failpoint::point!("store::log::identity_after");

@@ -12,11 +12,12 @@
 //!    backups/       checkpoints on their way into a backup
 //!    seed/          a restored backup, until the cluster it begins is made
 //!    observer       an observer's record, in place of witness and log
-//!    damaged-<t>/   files that were found damaged, and why: see [`aside`]
+//!    damaged-<t>/   files that were found damaged, and why: see [`quarantine`]
 //! ```
 
-mod aside;
+mod agent_index;
 mod checks;
+mod compaction_throttle;
 mod directory;
 mod files;
 mod incoming;
@@ -24,12 +25,11 @@ mod inspect;
 mod keys;
 mod log;
 mod observer;
-mod of_agents;
 mod options;
-mod pace;
+mod quarantine;
 mod record;
+mod small_table_compaction;
 mod state;
-mod tables;
 mod threads;
 mod witness;
 

@@ -14,8 +14,8 @@ use rocksdb::{
     ColumnFamily, DB, DBRawIterator, FlushOptions, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions,
 };
 
-use super::of_agents::{INDEXES, OfAgents, is_of_agents};
-use super::pace::Pace;
+use super::agent_index::{AgentIndex, INDEXES, is_agent_index};
+use super::compaction_throttle::CompactionThrottle;
 use super::{RocksOptions, files, record};
 use crate::{StateStore, StoreError, meta_of};
 
@@ -37,8 +37,8 @@ pub struct RocksState {
     /// One flush at a time, so that the flushed index never goes back.
     flushing: Mutex<()>,
     /// Unless the directory is read only.
-    of_agents: Option<OfAgents>,
-    pub(super) pace: Arc<Pace>,
+    agent_index: Option<AgentIndex>,
+    pub(super) throttle: Arc<CompactionThrottle>,
 }
 
 /// How often a read needed a block of a table.
@@ -64,22 +64,22 @@ impl RocksState {
         if !create && !path.join("CURRENT").exists() {
             return Err(StoreError::damaged(path, "the state database is not there"));
         }
-        let (cache, pace) = (options.cache(), Arc::new(Pace::default()));
+        let (cache, throttle) = (options.cache(), Arc::new(CompactionThrottle::default()));
         let database = options.state_database(create);
-        let db = DB::open_cf_descriptors(&database, path, options.state_families(&cache, &pace))
+        let db = DB::open_cf_descriptors(&database, path, options.state_families(&cache, &throttle))
             .map_err(|e| record::unreadable(path, e))?;
         let status = Mutex::new(Status { flushed_index: 0, poisoned: None });
         let mut state =
-            Self { db, path: path.to_owned(), options: database, status, flushing: Mutex::new(()), of_agents: None, pace };
+            Self { db, path: path.to_owned(), options: database, status, flushing: Mutex::new(()), agent_index: None, throttle };
         let unread = |e: ReadError| StoreError::unread(path, &e);
         let meta = meta_of(&state).map_err(unread)?;
         state.status.lock().flushed_index = meta.map_or(0, |m| m.applied_index);
-        let mut of_agents = BTreeMap::new();
-        let keep = &mut |key: &[u8], value: &[u8]| of_agents.insert(key.to_vec(), value.to_vec()).is_none();
+        let mut agent_index = BTreeMap::new();
+        let keep = &mut |key: &[u8], value: &[u8]| agent_index.insert(key.to_vec(), value.to_vec()).is_none();
         for name in INDEXES {
             state.scan(Cf::Index, &[name], &[], keep).map_err(unread)?;
         }
-        state.of_agents = Some(OfAgents::new(of_agents));
+        state.agent_index = Some(AgentIndex::new(agent_index));
         Ok(state)
     }
 
@@ -103,11 +103,11 @@ impl RocksState {
         if !path.join("CURRENT").exists() {
             return Err(StoreError::damaged(path, "the state database is not there"));
         }
-        let (cache, pace) = (options.cache(), Arc::new(Pace::default()));
-        let families = options.state_families(&cache, &pace);
+        let (cache, throttle) = (options.cache(), Arc::new(CompactionThrottle::default()));
+        let families = options.state_families(&cache, &throttle);
         let db = DB::open_cf_descriptors_read_only(&database, path, families, false).map_err(|e| record::unreadable(path, e))?;
         let status = Mutex::new(Status { flushed_index: 0, poisoned: None });
-        Ok(Self { db, path: path.to_owned(), options: database, status, flushing: Mutex::new(()), of_agents: None, pace })
+        Ok(Self { db, path: path.to_owned(), options: database, status, flushing: Mutex::new(()), agent_index: None, throttle })
     }
 
     pub fn path(&self) -> &Path {
@@ -182,11 +182,11 @@ impl StateStore for RocksState {
         let batch = self.batch_of(changes);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        let deleted = self.of_agents.as_ref().and_then(|of_agents| of_agents.begin(changes));
+        let deleted = self.agent_index.as_ref().and_then(|agent_index| agent_index.begin(changes));
         self.kept("write", self.db.write_opt(batch, &options))?;
-        self.pace.wrote(|| self.flushed_tables());
-        if let (Some(of_agents), Some(deleted)) = (&self.of_agents, deleted) {
-            of_agents.end(deleted);
+        self.throttle.wrote(|| self.flushed_tables());
+        if let (Some(agent_index), Some(deleted)) = (&self.agent_index, deleted) {
+            agent_index.end(deleted);
         }
         failpoint::point!("store::state::write_after");
         Ok(())
@@ -232,7 +232,7 @@ impl StateStore for RocksState {
     }
 
     fn view(&self) -> Box<dyn StateRead + Send + Sync + '_> {
-        let ended = self.of_agents.as_ref().map_or(0, OfAgents::ended);
+        let ended = self.agent_index.as_ref().map_or(0, AgentIndex::ended);
         Box::new(View { state: self, snapshot: self.db.snapshot(), ended })
     }
 }
@@ -243,8 +243,8 @@ impl StateRead for RocksState {
     }
 
     fn scan(&self, cf: Cf, prefix: &[u8], start: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), ReadError> {
-        if let Some(of_agents) = self.of_agents.as_ref().filter(|_| is_of_agents(cf, prefix)) {
-            of_agents.scan(prefix, start, visit);
+        if let Some(agent_index) = self.agent_index.as_ref().filter(|_| is_agent_index(cf, prefix)) {
+            agent_index.scan(prefix, start, visit);
             return Ok(());
         }
         let rows = self.db.raw_iterator_cf_opt(self.family(cf), bounded(prefix));
@@ -295,7 +295,7 @@ fn step_to(rows: &mut DBRawIterator<'_>, key: &[u8]) -> bool {
 struct View<'a> {
     state: &'a RocksState,
     snapshot: SnapshotWithThreadMode<'a, DB>,
-    /// See [`OfAgents::ended`].
+    /// See [`AgentIndex::ended`].
     ended: u64,
 }
 
@@ -305,8 +305,8 @@ impl StateRead for View<'_> {
     }
 
     fn scan(&self, cf: Cf, prefix: &[u8], start: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), ReadError> {
-        if let Some(of_agents) = self.state.of_agents.as_ref().filter(|_| is_of_agents(cf, prefix))
-            && of_agents.scan_at(self.ended, |key| self.get(cf, key), (prefix, start), visit)?
+        if let Some(agent_index) = self.state.agent_index.as_ref().filter(|_| is_agent_index(cf, prefix))
+            && agent_index.scan_at(self.ended, |key| self.get(cf, key), (prefix, start), visit)?
         {
             return Ok(());
         }

@@ -1,8 +1,8 @@
 //! The threads on which RocksDB flushes and merges: two pools, shared by all databases of the process.
 //!
 //! RocksDB makes its pools as large as *one* database asks for. A merge of the state, which rests on purpose (see
-//! [`super::pace`]), and a long flush of it would then hold up the log's, until the log takes no more writes. So each database has
-//! room for a thread of its own in each pool.
+//! [`super::compaction_throttle`]), and a long flush of it would then hold up the log's, until the log takes no more writes. So
+//! each database has room for a thread of its own in each pool.
 
 use parking_lot::Mutex;
 use rocksdb::Env;

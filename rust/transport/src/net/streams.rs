@@ -80,7 +80,7 @@ impl Net {
                         return false;
                     }
                     // A link that came up is told before what its peer says.
-                    self.tell(sink);
+                    self.notify(sink);
                 }
                 (body, Some(peer), side, Some(lane)) if self.hello.duplex || matches!(side, Side::Accepted) => {
                     add(&self.shared.counters.messages_received, 1);

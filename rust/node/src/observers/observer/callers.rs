@@ -25,7 +25,7 @@ impl ObserverDriver {
     /// Announces when the leader changes, or when this node has not heard of one for too long. One whose name it does not
     /// know yet cannot be reached, and is none.
     pub(super) fn announce_leader(&mut self) {
-        let heard = self.follow.hears(self.now_us);
+        let heard = self.follow.has_contact(self.now_us);
         let mut now = if heard { (self.follow.leader, self.follow.term) } else { (0, self.follow.term) };
         // The name is looked up when there is news alone: this runs with every event.
         if now != self.known_leader && self.name_of(now.0).is_none() {

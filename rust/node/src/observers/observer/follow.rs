@@ -119,7 +119,7 @@ impl Follow {
     }
 
     /// Whether the cluster was heard lately through the parent.
-    pub fn hears(&self, now_us: Micros) -> bool {
+    pub fn has_contact(&self, now_us: Micros) -> bool {
         self.parent.as_ref().is_some_and(|p| p.taken && now_us < p.pulse_us + SILENCE_US)
     }
 

@@ -254,7 +254,7 @@ impl ObserverDriver {
             self.reads.give_up();
         }
         self.register();
-        self.give_placement(raft_id);
+        self.send_placement(raft_id);
     }
 
     fn received(&mut self, from: u64, body: PeerBody) {
@@ -312,7 +312,7 @@ impl ObserverDriver {
     fn source(&self) -> Source {
         let (root, pulse) = self.follow.pulse();
         Source {
-            leader: if self.follow.hears(self.now_us) { self.follow.leader } else { 0 },
+            leader: if self.follow.has_contact(self.now_us) { self.follow.leader } else { 0 },
             term: self.follow.term,
             root,
             pulse,
@@ -328,11 +328,11 @@ impl ObserverDriver {
     fn placed(&mut self, placement: &Placement) {
         if self.follow.placed(placement) {
             let children: Vec<u64> = self.tail.children().collect();
-            children.into_iter().for_each(|child| self.give_placement(child));
+            children.into_iter().for_each(|child| self.send_placement(child));
         }
     }
 
-    fn give_placement(&mut self, to: u64) {
+    fn send_placement(&mut self, to: u64) {
         if let Some(placement) = self.follow.placement()
             && self.tail.children().any(|child| child == to)
         {
@@ -374,7 +374,7 @@ impl ObserverDriver {
         if leader != 0 && self.leader_needed_us.is_some_and(|at| self.now_us < at + LEADER_LINK_US) {
             wanted.extend(self.name_of(leader));
         }
-        if !self.stopping && !self.follow.hears(self.now_us) {
+        if !self.stopping && !self.follow.has_contact(self.now_us) {
             let roots = self.root_names();
             let turn = (self.identity.raft_id ^ (self.now_us / SEARCH_TURN_US)) as usize;
             let chosen = (0..SEARCH_LINKS.min(roots.len())).map(|at| roots[(turn + at) % roots.len()].1.clone());

@@ -154,7 +154,7 @@ impl Hosted {
             self.driver.observe_time(now_us, wall_us);
         }
         while let Some(event) = self.arrived.pop_front() {
-            self.hear(event);
+            self.on_net_event(event);
         }
         while let Ok(message) = self.inside.from_others.try_recv() {
             match message {
@@ -185,7 +185,7 @@ impl Hosted {
         self.net.turn(&mut sink, Some(Duration::ZERO)).map(drop).map_err(|e| format!("the network cannot be polled: {e}"))
     }
 
-    fn hear(&mut self, event: NetEvent) {
+    fn on_net_event(&mut self, event: NetEvent) {
         match event {
             NetEvent::PeerUp { hello } => self.driver.step(Event::PeerUp { hello }),
             NetEvent::PeerDown { raft_id } => self.driver.step(Event::PeerDown { raft_id }),

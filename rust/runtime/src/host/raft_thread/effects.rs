@@ -99,7 +99,7 @@ impl RaftHost for Host {
         self.work.removed = true;
     }
 
-    fn tell(&mut self, effect: Effect) {
+    fn notify(&mut self, effect: Effect) {
         match effect {
             Effect::CompleteProposal { token, end, outcomes } => self.complete_group(token, end, outcomes),
             Effect::CompleteRead { token, readable } => {

@@ -1,4 +1,4 @@
-//! Merging tables gives way to whoever answers clients.
+//! Throttles compaction, so that it does not starve requests.
 //!
 //! A merge of the state goes through nearly all its rows, on all nodes at about the same moment, for the same entries filled their
 //! memory. It would take half of a small machine for seconds, and every answer would wait. So it rests after each stretch of rows
@@ -29,15 +29,15 @@ thread_local! {
 
 /// Of one state database.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct CompactionThrottle {
     /// Flushed tables pile up.
     behind: AtomicBool,
-    /// Somebody waits for a merge.
+    /// A manual compaction is under way.
     asked: AtomicBool,
     writes: AtomicU64,
 }
 
-impl Pace {
+impl CompactionThrottle {
     /// To be called for each write; `tables` counts those that are flushed and not merged.
     pub(super) fn wrote(&self, tables: impl FnOnce() -> u64) {
         if self.writes.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOOK_EVERY) {
@@ -59,13 +59,13 @@ impl Pace {
 
     /// What a merge does for each row: it keeps them all.
     pub(super) fn filter(self: &Arc<Self>) -> impl Fn(u32, &[u8], &[u8]) -> Decision + Send + use<> {
-        let pace = self.clone();
+        let throttle = self.clone();
         move |_, _, _| {
             let (rows, began) = STRETCH.get();
             if rows < ROWS {
                 STRETCH.set((rows + 1, began));
             } else {
-                std::thread::sleep(pace.rest_after(began.elapsed()));
+                std::thread::sleep(throttle.rest_after(began.elapsed()));
                 STRETCH.set((0, Instant::now()));
             }
             Decision::Keep
@@ -79,15 +79,15 @@ mod tests {
 
     #[test]
     fn a_merge_rests_unless_tables_pile_up_or_somebody_waits() {
-        let (pace, worked) = (Pace::default(), Duration::from_millis(3));
-        assert_eq!(pace.rest_after(worked), 4 * worked);
-        assert_eq!(pace.rest_after(Duration::from_secs(60)), 4 * WORKED_MAX, "it was not at work all the time");
-        pace.without_rest(|| assert_eq!(pace.rest_after(worked), Duration::ZERO));
-        assert_eq!(pace.rest_after(worked), 4 * worked);
-        pace.wrote(|| TABLES_MAX + 1);
-        assert_eq!(pace.rest_after(worked), Duration::ZERO);
-        (1..LOOK_EVERY).for_each(|_| pace.wrote(|| unreachable!("not for each write")));
-        pace.wrote(|| TABLES_MAX);
-        assert_eq!(pace.rest_after(worked), 4 * worked);
+        let (throttle, worked) = (CompactionThrottle::default(), Duration::from_millis(3));
+        assert_eq!(throttle.rest_after(worked), 4 * worked);
+        assert_eq!(throttle.rest_after(Duration::from_secs(60)), 4 * WORKED_MAX, "it was not at work all the time");
+        throttle.without_rest(|| assert_eq!(throttle.rest_after(worked), Duration::ZERO));
+        assert_eq!(throttle.rest_after(worked), 4 * worked);
+        throttle.wrote(|| TABLES_MAX + 1);
+        assert_eq!(throttle.rest_after(worked), Duration::ZERO);
+        (1..LOOK_EVERY).for_each(|_| throttle.wrote(|| unreachable!("not for each write")));
+        throttle.wrote(|| TABLES_MAX);
+        assert_eq!(throttle.rest_after(worked), 4 * worked);
     }
 }

@@ -16,7 +16,7 @@ const GONE_MAX: usize = 65_536;
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Default)]
-struct Known {
+struct IndexState {
     rows: Rows,
     /// Deleted keys, each with the number of its write.
     gone: VecDeque<(u64, Vec<u8>)>,
@@ -27,12 +27,12 @@ struct Known {
 }
 
 /// Shared by the one that writes and all who read.
-pub(super) struct OfAgents(RwLock<Known>);
+pub(super) struct AgentIndex(RwLock<IndexState>);
 
 pub(super) const INDEXES: [u8; 2] = [index::BY_AGENT, index::BY_CALL];
 
 /// Whether a key, or all that a scan can find, is of these indexes.
-pub(super) fn is_of_agents(cf: Cf, prefix: &[u8]) -> bool {
+pub(super) fn is_agent_index(cf: Cf, prefix: &[u8]) -> bool {
     cf == Cf::Index && prefix.first().is_some_and(|name| INDEXES.contains(name))
 }
 
@@ -41,14 +41,14 @@ fn under<'r>(rows: &'r Rows, prefix: &'r [u8], start: &'r [u8]) -> impl Iterator
     rows.range::<[u8], _>(from).take_while(move |(key, _)| key.starts_with(prefix))
 }
 
-impl OfAgents {
+impl AgentIndex {
     pub(super) fn new(rows: Rows) -> Self {
-        Self(RwLock::new(Known { rows, ..Known::default() }))
+        Self(RwLock::new(IndexState { rows, ..IndexState::default() }))
     }
 
-    /// To be called before a write: the keys that [`OfAgents::end`] takes after it; `None` if the write has nothing of these indexes.
+    /// To be called before a write: the keys that [`AgentIndex::end`] takes after it; `None` if it touches no such index.
     pub(super) fn begin(&self, changes: &[Change]) -> Option<Vec<Vec<u8>>> {
-        let own = changes.iter().filter(|change| is_of_agents(change.cf, &change.key));
+        let own = changes.iter().filter(|change| is_agent_index(change.cf, &change.key));
         // The last change of a key counts.
         let last: BTreeMap<_, _> = own.map(|change| (&change.key, &change.value)).collect();
         if last.is_empty() {

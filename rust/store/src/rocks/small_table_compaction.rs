@@ -42,7 +42,7 @@ impl RocksState {
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         let (from, to) = (first.start_key.as_deref(), last.end_key.as_deref());
-        self.pace.without_rest(|| self.db.compact_range_cf_opt(family, from, to, &options));
+        self.throttle.without_rest(|| self.db.compact_range_cf_opt(family, from, to, &options));
     }
 }
 

@@ -58,12 +58,12 @@ impl DataDirectory {
     }
 
     /// Moves a state directory aside; returns where it is now. One that is not there needs no move.
-    pub(super) fn set_aside_state(&self, name: &str, reason: &str) -> Result<Option<String>, StoreError> {
+    pub(super) fn quarantine_state(&self, name: &str, reason: &str) -> Result<Option<String>, StoreError> {
         let from = self.path().join(name);
         if !from.exists() {
             return Ok(None);
         }
-        let aside = self.new_aside()?;
+        let aside = self.new_quarantine()?;
         let to = self.path().join(&aside);
         files::make_directory(&to)?;
         files::write_durably(&to, &to.join(REASON_FILE), reason.as_bytes())?;
@@ -80,7 +80,7 @@ impl DataDirectory {
     /// The disk's.
     pub fn retire(&self, node_id: &str, raft_id: u64, reason: &str) -> Result<(), StoreError> {
         let former = self.former_identity();
-        let aside = self.new_aside()?;
+        let aside = self.new_quarantine()?;
         let mut retired = former.as_ref().map(|f| f.retired.clone()).unwrap_or_default();
         retired.push(former.as_ref().map_or(0, |f| f.raft_id));
         let excess = retired.len().saturating_sub(RETIRED_MAX);
@@ -136,7 +136,7 @@ impl DataDirectory {
         })
     }
 
-    fn new_aside(&self) -> Result<String, StoreError> {
+    fn new_quarantine(&self) -> Result<String, StoreError> {
         let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
         let taken = files::names(self.path())?;
         let free = |name: &String| !taken.iter().any(|t| t == name || t.strip_suffix(RETIRING_SUFFIX) == Some(name));
