@@ -1,4 +1,4 @@
-//! Rows of the specification's `raft_log`, one an entry of the log.
+//! Rows of the mirror's table `raft_log`, one an entry of the log.
 
 use codec::EntryPayload;
 use codec::frame::{Frame, FrameKind};

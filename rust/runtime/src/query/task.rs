@@ -319,7 +319,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Scenario: a task with everything set → the object shows the specification's columns and ours.
+    /// Scenario: a task with everything set → the object shows all its fields.
     #[test]
     fn a_task_shows_its_columns() {
         let mut rows = Rows::default();
