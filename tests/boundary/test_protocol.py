@@ -30,3 +30,9 @@ def test_the_live_page_filters_by_every_status() -> None:
     page = Path(taskquorum_server.__file__).parent / "features" / "dashboard" / "ui" / "views" / "tasks.js"
     listed = re.search(r"const STATUSES = \[(.*?)\]", page.read_text(), re.DOTALL)
     assert listed is not None and tuple(re.findall(r'"(\w+)"', listed[1])) == protocol.STATUSES
+
+
+def test_the_live_page_knows_which_statuses_end_a_task() -> None:
+    page = Path(taskquorum_server.__file__).parent / "features" / "dashboard" / "ui" / "parts.js"
+    listed = re.search(r"const ENDED = new Set\(\[(.*?)\]", page.read_text())
+    assert listed is not None and set(re.findall(r'"(\w+)"', listed[1])) == protocol.END_STATUSES

@@ -12,6 +12,9 @@ const TONES = {
 };
 const TONE_OF = new Map(Object.entries(TONES).flatMap(([tone, names]) => names.map((name) => [name, tone])));
 
+/** The statuses of a task that has ended. */
+export const ENDED = new Set(["completed", "failed", "skipped", "cancelled"]);
+
 /** What a state means: good, busy, wait, bad or idle. */
 export const toneOf = (name) => TONE_OF.get(name) ?? "idle";
 

@@ -6,7 +6,7 @@ import { chart, THROUGHPUT } from "../chart.js";
 import { h } from "../dom.js";
 import { clock, micros, number, percent, plural } from "../format.js";
 import { live } from "../live.js";
-import { ago, bar, button, marks, part, state, table } from "../parts.js";
+import { ENDED, ago, bar, button, marks, part, state, table } from "../parts.js";
 import { ASSIGNMENT } from "./activity.js";
 
 export const title = "Cluster";
@@ -37,7 +37,7 @@ function figures(status) {
     h("dd", null, value),
     h("dd.muted", null, note),
   );
-  const alive = Object.entries(tasks).filter(([name]) => !["completed", "failed", "skipped", "cancelled"].includes(name));
+  const alive = Object.entries(tasks).filter(([name]) => !ENDED.has(name));
   return h(
     "dl.figures",
     { key: "figures" },

@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { between, duration, number, plural } from "../format.js";
 import { arrange } from "../layers.js";
 import { now } from "../live.js";
-import { ago, bar, button, state, table, toneOf } from "../parts.js";
+import { ENDED, ago, bar, button, state, table, toneOf } from "../parts.js";
 import { tenant } from "../route.js";
 
 export const title = (data) => (data?.graph ? "Graph" : "Graphs");
@@ -14,7 +14,6 @@ export const kinds = ["task"];
 export const concerns = (tasks, { id }) => id === null || tasks.some((one) => one === id || shown?.ids.has(one));
 
 const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [168, 44, 40, 14];
-const ENDED = new Set(["completed", "failed", "skipped", "cancelled"]);
 
 let shown = null; // The last arrangement: it stays while the graph has the same tasks and edges.
 

@@ -4,13 +4,12 @@ import { cancelTask, rescheduleTask, retryTask } from "../actions.js";
 import { find, get, request } from "../api.js";
 import { h } from "../dom.js";
 import { between, clock, duration, level, moment, number, plural } from "../format.js";
-import { agentLink, ago, bar, button, facts, json, marks, part, state, table, taskLink } from "../parts.js";
+import { ENDED, agentLink, ago, bar, button, facts, json, marks, part, state, table, taskLink } from "../parts.js";
 import { took } from "./tasks.js";
 
 export const kinds = ["task"];
 export const title = (data) => data?.task.task_type ?? "Task";
 
-const ENDED = ["completed", "failed", "skipped", "cancelled"];
 const TERMS = ["match", "success", "load", "fit", "data", "spread"];
 
 export async function load({ id, query }, signal) {
@@ -54,7 +53,7 @@ export function draw({ task, why, logs }, { id, query }) {
     timeline(task.events),
     logged(task, logs, query),
     part("Data", null, json(task.task_data)),
-    ENDED.includes(task.status) && part(
+    ENDED.has(task.status) && part(
       "Result",
       null,
       task.result === null ? h("p.empty", null, "It has none.") : json(task.result),
@@ -63,7 +62,7 @@ export function draw({ task, why, logs }, { id, query }) {
 }
 
 function tools(task) {
-  const ended = ENDED.includes(task.status);
+  const ended = ENDED.has(task.status);
   return h(
     "span.tools",
     null,
@@ -186,6 +185,6 @@ function logged(task, logs, query) {
   return part(
     "Log",
     { tools },
-    lines.length ? h("ol.log", { tabindex: 0, "data-follow": !ENDED.includes(task.status) }, lines.map(row)) : h("p.empty", null, "This attempt logged nothing."),
+    lines.length ? h("ol.log", { tabindex: 0, "data-follow": !ENDED.has(task.status) }, lines.map(row)) : h("p.empty", null, "This attempt logged nothing."),
   );
 }
