@@ -2,7 +2,7 @@
 
 `load_config` reads and checks everything once; nothing else reads the environment. Names in the
 environment are `TASKQUORUM_` and the setting in capitals (`TASKQUORUM_CONFIG` names the file); `NODE_ID`, `CLUSTER_NODES`,
-`RAFT_PORT` and `CLUSTER_SIZE` are the specification's, for containers.
+`RAFT_PORT` and `CLUSTER_SIZE` are for containers.
 """
 
 from __future__ import annotations
@@ -272,7 +272,7 @@ def read_admin_tokens(file: Path) -> str:
 
 
 def _apply_container_variables(settings: dict[str, Any], environ: Mapping[str, str]) -> None:
-    """The specification's names: host names are node ids, and each listens on `RAFT_PORT`."""
+    """The variables for containers: host names are node ids, and each listens on `RAFT_PORT`."""
     if "node_id" not in settings and environ.get("NODE_ID"):
         settings["node_id"] = environ["NODE_ID"]
     port = _port(environ.get("RAFT_PORT", str(DEFAULT_RAFT_PORT)), "RAFT_PORT")

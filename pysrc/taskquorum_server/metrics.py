@@ -34,7 +34,7 @@ GAUGES: Final = frozenset(
 STAGES: Final = {
     "consensus": "commit_us", "assignment": "assignment_us", "propagation": "propagation_us", "recovery": "recovery_us",
 }  # fmt: skip
-"""The specification's stages and the node's histograms that measure them; each is described at `runtime::Counters`."""
+"""The stages of a task and the node's histograms that measure them; each is described at `runtime::Counters`."""
 RECOVERY: Final = {
     "leader_known": "recovery_us", "leader_serves": "takeover_us",
     "agent_lost": "agent_loss_us", "task_reassigned": "reassignment_us",

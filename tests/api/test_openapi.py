@@ -19,7 +19,7 @@ SEVEN = {
     ("post", "/tasks/distributed"), ("get", "/tasks/distributed/{id}"), ("get", "/cluster/status"), ("get", "/cluster/nodes"),
     ("post", "/cluster/nodes/{id}/drain"), ("get", "/coordination/stats"), ("post", "/tasks/{id}/reschedule"),
 }  # fmt: skip
-"""The paths of the specification: fixed."""
+"""The core paths, which never change."""
 
 
 def operations(shown: dict[str, Any]) -> set[tuple[str, str]]:

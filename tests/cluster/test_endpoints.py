@@ -1,4 +1,4 @@
-"""The seven paths of the specification on three real nodes: each answers alike on the leader and on a follower."""
+"""The seven core paths on three real nodes: each answers alike on the leader and on a follower."""
 
 import socket
 import uuid

@@ -1,4 +1,4 @@
-"""docker/compose.yaml starts nodes that find each other, under the specification's names and ports."""
+"""docker/compose.yaml starts nodes that find each other, under the documented names and ports."""
 
 from typing import Any
 

@@ -51,8 +51,7 @@ DAY_S: Final = 86_400
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Thresholds, and the windows that they are judged over: the table `[alerts]` of the configuration file. The defaults are
-    the specification's."""
+    """Thresholds, and the windows that they are judged over: the table `[alerts]` of the configuration file."""
 
     election_failures: int = 3
     election_window_s: float = 300

@@ -1,7 +1,7 @@
 """What the mirror makes in the database, as numbered migrations.
 
-What always holds: a migration that has been released is never changed, only followed by another; the three tables of the
-specification have its columns and no others, what the mirror keeps for itself has tables of its own.
+What always holds: a migration that has been released is never changed, only followed by another; the three mirrored tables
+have the documented columns and no others, what the mirror keeps for itself has tables of its own.
 """
 
 from __future__ import annotations

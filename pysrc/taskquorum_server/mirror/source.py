@@ -41,7 +41,7 @@ class TaskPage(Struct):
 
 
 class NodeRow(Struct):
-    """The specification's columns of a node."""
+    """The mirrored columns of a node."""
 
     node_id: Raw
     node_role: Raw

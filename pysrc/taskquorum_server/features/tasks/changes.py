@@ -1,7 +1,7 @@
 """Tasks as they are after each change: what a copy outside the cluster follows (docs/mirror.md).
 
 An event says that a task changed, not what all its columns are now. So the stream reads the tasks that the events name, each once
-however many events of a batch name it, and returns the specification's columns.
+however many events of a batch name it, and returns the mirror's columns.
 
 What always holds: a row is at least as new as the events before it, and no message's `id` covers a revision of which a row is
 still to come. A client that resumes after an `id` misses nothing, and may get a row twice.

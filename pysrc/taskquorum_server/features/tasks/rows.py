@@ -1,4 +1,4 @@
-"""Rows of the specification's tables as the API renders them, for clients that copy them: users' JSON stays text."""
+"""Rows of the mirror's tables as the API renders them, for clients that copy them: users' JSON stays text."""
 
 from __future__ import annotations
 
