@@ -82,7 +82,8 @@ NODE_MEANINGS: Final = {
     "flush_log_bytes": "The state is flushed to its tables after this much log",
     "flush_dirty_ms": "… or after this time",
     "keep_entries": "Entries kept for followers that are behind; one that is further behind gets a snapshot",
-    "keep_bytes": "The same in bytes, whichever is reached first; 4 × as much while a snapshot is sent. Read at the start",
+    "keep_bytes": "The same in bytes, whichever is reached first; 4 × as much while a snapshot is sent, and for 10 minutes "
+    "after a broken transfer. Read at the start",
     "replace_dead_ms": "A learner replaces a voter that is silent for this long. 0: never, else at least 4 election timeouts",
     "log_write_buffer_bytes": "Memory for the log's newest entries",
     "state_write_buffers_bytes": "Memory for rows that are not flushed; larger means fewer compactions",

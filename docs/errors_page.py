@@ -105,7 +105,7 @@ MEANINGS: Final = {
     "no_agent": "With `strict`: no running agent can take the task",
     "no_answer": "The scheduler did not answer in time",
     "no_backup": "The backup could not start, for example because two are being made",
-    "no_leader": "The node knows no leader: an election is under way, or a majority is down",
+    "no_leader": "No leader has answered for 1 s: an election, or no majority. Writes that already wait keep their 10 s",
     "no_result": "The task has not completed: `task_status` says where it is",
     "no_snapshot": "No snapshot could be taken",
     "no_such_call": "The API has no such path",

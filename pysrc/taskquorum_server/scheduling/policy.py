@@ -164,7 +164,7 @@ class Policy:
             row, agent = better
             return self._decisions(np.array([row], np.int64), np.array([agent], np.int64), terms)
         self._resize_slice()
-        with self._prefetcher.vacated(ending):
+        with self._prefetcher.tentatively_freed(ending):
             count = self._place(now_us)
         found = self._slice
         rows, agents, terms = found.task[:count].copy(), found.agent[:count].copy(), found.terms[:count].copy()

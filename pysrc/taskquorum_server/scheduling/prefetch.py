@@ -4,6 +4,9 @@ It pays only where a slot becomes free soon and a task waits for it, and it must
 while a slot is reserved for a task, or a gang waits for several; a task is prefetched only if it would be next at the very slot
 that becomes free, may run twice, and needs nothing but an agent. It keeps its place in the queue: the first agent with a free
 slot gets the task that has waited longest, whichever agent has prefetched it.
+
+An agent starts a prefetched task without a handshake, which would cost the time that prefetching saves. So a recalled task may
+run twice for a moment; its late result is refused.
 """
 
 from collections.abc import Iterator
@@ -150,7 +153,7 @@ class Prefetch:
         return (row, best) if reassigned else None
 
     @contextmanager
-    def vacated(self, ending: I64) -> Iterator[None]:
+    def tentatively_freed(self, ending: I64) -> Iterator[None]:
         """Decisions inside are made as if these tasks had ended. They change no rate, and reserve no slot."""
         view = self._view
         cell, limits = view.queue.cell, view.shares.limits
