@@ -33,9 +33,10 @@ def sources() -> dict[str, str]:
 
 
 def rules() -> dict[str, str]:
-    """What the page says of each rule, by name."""
-    parts = re.split(r"^### (.+)\n", PAGE.read_text(), flags=re.MULTILINE)
-    return {name: text.split("\n## ")[0] for name, text in zip(parts[1::2], parts[2::2], strict=True)}
+    """What the pages that the index links to say of each rule, by name."""
+    pages = dict.fromkeys(re.findall(r"\((invariants-\w+\.md)#", PAGE.read_text()))
+    parts = re.split(r"^## (.+)\n", "".join((PAGE.parent / page).read_text() for page in pages), flags=re.MULTILINE)
+    return {name: text.split("\n# ")[0] for name, text in zip(parts[1::2], parts[2::2], strict=True)}
 
 
 def cited(in_code: bool) -> set[str]:
@@ -52,7 +53,7 @@ def test_every_rule_is_cited_by_code() -> None:
 
 
 def test_the_index_lists_every_rule_in_order() -> None:
-    assert re.findall(r"\[([a-z-]+)\]\(#\1\)", PAGE.read_text()) == list(rules())
+    assert re.findall(r"\[([a-z-]+)\]\(invariants-\w+\.md#\1\)", PAGE.read_text()) == list(rules())
 
 
 def test_what_holds_a_rule_exists() -> None:
