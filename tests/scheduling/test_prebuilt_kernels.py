@@ -1,5 +1,6 @@
 """Whether a node may load its kernels while it serves, or must compile them first."""
 
+import fcntl
 import subprocess
 import sys
 from importlib.metadata import PackageNotFoundError
@@ -36,4 +37,38 @@ def test_a_numba_without_metadata_is_not_trusted(monkeypatch: pytest.MonkeyPatch
         raise PackageNotFoundError(package)
 
     monkeypatch.setattr(prebuilt, "version", missing)
+    assert not prebuilt.available()
+
+
+def test_an_interrupted_compilation_is_not_taken_for_finished_and_goes_on(tmp_path: Path) -> None:
+    index = tmp_path / f"kernel-1.py3{sys.version_info.minor}.nbi"
+    with pytest.raises(KeyboardInterrupt), prebuilt.compiling(tmp_path, "1.0"):
+        index.touch()
+        raise KeyboardInterrupt
+    assert not prebuilt.is_finished(tmp_path, "1.0")
+    with prebuilt.compiling(tmp_path, "1.0"):
+        assert index.exists()
+    assert prebuilt.is_finished(tmp_path, "1.0")
+
+
+def test_kernels_that_an_upgrade_left_behind_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(prebuilt, "_HERE", tmp_path / "kernels")
+    for name in ("columns.py", "constants.py", "warmup.py"):
+        (tmp_path / name).touch()
+    code = tmp_path / f"kernel-1.py3{sys.version_info.minor}.1.nbc"
+    with prebuilt.compiling(tmp_path, "1.0"):
+        code.touch()
+    (tmp_path / "constants.py").write_text("TERMS = 9")
+    assert not prebuilt.is_finished(tmp_path, "1.0")
+    with prebuilt.compiling(tmp_path, "1.0"):
+        assert not code.exists()
+
+
+def test_nodes_of_one_machine_compile_in_turn(tmp_path: Path) -> None:
+    with prebuilt.compiling(tmp_path, "1.0"), next(tmp_path.glob("begun.*")).open() as other, pytest.raises(BlockingIOError):
+        fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def test_a_cache_elsewhere_is_not_known_to_be_filled(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path))
     assert not prebuilt.available()

@@ -1,9 +1,9 @@
 """When the kernels become machine code (`kernels.jit`).
 
 A node decides with interpreted kernels from its first second on. Reading machine code that a wheel has brought, or that this
-machine has compiled before, takes a second or two beside them. Where there is none, which is so after each release of numba and
-on other processors than x86-64 with AVX2, a process of its own compiles it for minutes at low priority, and the node goes on
-deciding meanwhile.
+machine has compiled before, takes a second or two beside them. Where there is none, which is so after a build from source, after
+each release of numba and on other processors than x86-64 with AVX2, a process of its own compiles it for minutes at low priority,
+and the node goes on deciding meanwhile.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import sys
 import time
+from pathlib import Path
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -13,6 +15,7 @@ from taskquorum.common.process import end_with_parent
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.explain import explain
 from taskquorum_server.scheduling.feed import ArrayBatch
+from taskquorum_server.scheduling.kernels import group_kernels, match_kernels, prebuilt
 from taskquorum_server.scheduling.kernels.jit import use_machine_code
 from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.slice_optimizer import by_sizes
@@ -138,6 +141,7 @@ def warm() -> float:
     policy.requeue(decisions)
     explain(decisions.task_ids, "t", {}, 1)(policy, 0)
     policy.warm_up()
+    group_kernels.stepped(np.ones(1, np.int64), k.ESTIMATE_STEPS)
     policy.decide(k.SLACK_PAUSE_US)
     policy.expire(k.PENDING_US + 1)
     policy.view.ensure_tasks(10_000)
@@ -159,8 +163,17 @@ def warm() -> float:
     return time.monotonic() - started
 
 
-if __name__ == "__main__":
+def main() -> None:
+    """Nodes of one machine take turns, so that only the first compiles."""
     if "--background" in sys.argv:
         end_with_parent()
         os.nice(10)
-    print(f"kernels ready after {warm():.1f} s")
+    import numba
+
+    use_machine_code()
+    with prebuilt.compiling(Path(cast(Any, match_kernels.match_row).stats.cache_path), numba.__version__):
+        print(f"kernels ready after {warm():.1f} s")
+
+
+if __name__ == "__main__":
+    main()

@@ -13,6 +13,8 @@ import numba
 from numba.core.caching import InTreeCacheLocator
 from numba.core.registry import cpu_target
 
+from taskquorum_server.scheduling.kernels import prebuilt
+
 
 class InstalledKernels(InTreeCacheLocator):
     """The kernels beside their sources, if they are for this machine: nothing can be added to them."""
@@ -34,7 +36,7 @@ def disable_cache_writes(kernel: Any) -> None:
 def _will_do(directory: str) -> bool:
     """Whether the kernels there were compiled by this numba for this processor. They come together: one tells for all."""
     index = next(Path(directory).glob("*.nbi"), None)
-    if index is None:
+    if index is None or not prebuilt.is_finished(Path(directory), numba.__version__):
         return False
     with index.open("rb") as file:
         if pickle.load(file) != numba.__version__:
