@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import subprocess
+import sys
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,7 +23,7 @@ from taskquorum import (
     LockLost,
     StaleToken,
 )
-from taskquorum.client import lock_hold, locks
+from taskquorum.client import fencing_token, lock_hold, locks
 from taskquorum.client.transport import Link
 
 from .fake_locks import in_a_thread
@@ -154,3 +158,36 @@ def test_a_fence_admits_one_effect_at_a_time(tmp_path: Path) -> None:
     assert order == ["older", "newer"]
     with pytest.raises(StaleToken):
         one.check(3)
+
+
+def test_a_forked_child_does_not_share_the_lock_of_a_fence(tmp_path: Path) -> None:
+    program = """
+import os, pathlib, taskquorum
+fence, count = taskquorum.Fence("fence"), pathlib.Path("count")
+count.write_text("0")
+child = os.fork()
+for _ in range(300):
+    with fence.guard(1):
+        count.write_text(str(int(count.read_text()) + 1))
+if child:
+    os.waitpid(child, 0)
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=60)
+    assert (tmp_path / "count").read_text() == "600"
+
+
+def test_on_windows_a_fence_waits_longer_than_one_call_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: list[str] = []
+
+    def locking(file: int, mode: str, size: int) -> None:
+        calls.append(mode)
+        if len(calls) == 1:
+            raise OSError(errno.EDEADLK, "ten seconds have passed")
+
+    monkeypatch.setitem(sys.modules, "msvcrt", SimpleNamespace(locking=locking, LK_LOCK="lock", LK_UNLCK="unlock"))
+    monkeypatch.setattr(fencing_token, "_file_lock", fencing_token._windows_lock)
+    fence = Fence(tmp_path / "fence")
+    with fence.guard(1):
+        calls.append("effect")
+    fence.close()
+    assert calls == ["lock", "lock", "effect", "unlock"]

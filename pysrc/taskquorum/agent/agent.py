@@ -20,7 +20,6 @@ import logging
 import os
 import signal
 import socket
-import sys
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, overload
@@ -198,10 +197,15 @@ class Agent:
                 os._exit(128 + number)
             stop.set()
 
-        if threading.current_thread() is threading.main_thread() and sys.platform != "win32":
-            for number in (signal.SIGTERM, signal.SIGINT):
-                loop.add_signal_handler(number, on_signal, number)
-        return await self.serve(stop)
+        with contextlib.ExitStack() as handlers:
+            if threading.current_thread() is threading.main_thread():
+                for number in (signal.SIGTERM, signal.SIGINT):
+                    try:
+                        loop.add_signal_handler(number, on_signal, number)
+                    except NotImplementedError:  # The event loops of Windows.
+                        before = signal.signal(number, lambda received, _: loop.call_soon_threadsafe(on_signal, received))
+                        handlers.callback(signal.signal, number, before)
+            return await self.serve(stop)
 
 
 def _set_threadsafe(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:

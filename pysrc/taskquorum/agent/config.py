@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
@@ -78,3 +79,5 @@ def check_isolation(isolation: str) -> None:
     """Raises ValueError for anything else than a way to run functions."""
     if isolation not in ("thread", "process"):
         raise ValueError(f"isolation: {isolation!r} is neither 'thread' nor 'process'")
+    if isolation == "process" and not hasattr(os, "killpg"):
+        raise ValueError("isolation: 'process' needs process groups, which Windows lacks: use 'thread'")

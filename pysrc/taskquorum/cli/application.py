@@ -6,7 +6,6 @@ Those that need the server are its own: they are added where it is installed, an
 from __future__ import annotations
 
 from importlib import import_module
-from importlib.util import find_spec
 
 import typer
 
@@ -25,6 +24,7 @@ from taskquorum.cli import (
     tasks,
     tokens,
 )
+from taskquorum.common.release import has_server
 
 app = typer.Typer(
     name="taskquorum",
@@ -33,7 +33,7 @@ app = typer.Typer(
     add_completion=False,
     pretty_exceptions_enable=False,
 )
-if find_spec("taskquorum_server") is not None:
+if has_server():
     import_module("taskquorum_server.cli").register(app)
 agent.register(app)
 submit.register(app)

@@ -120,6 +120,8 @@ def run(
     SIGTERM when a third of the lock's time is left, and SIGKILL when that is over. Exits as the command does, with 1 if the lock
     was not free in time or was lost.
     """
+    if not hasattr(os, "killpg"):
+        raise ValueError("`lock run` needs process groups, which Windows lacks")
     job = Job()
     mode: LockMode = "shared" if shared else "exclusive"
     with forwarding(job), Client(server) as client, client.lock(name, ttl=ttl, timeout_s=wait, mode=mode) as lock:

@@ -16,8 +16,10 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from taskquorum.cli.plain_output import on_terminal as on_terminal
+from taskquorum.cli.plain_output import print_json as print_json
+from taskquorum.cli.plain_output import say as say
 from taskquorum.client.transport import DEFAULT_SERVER
-from taskquorum.errors import ProblemError
 
 ServerOption = Annotated[
     str,
@@ -45,17 +47,6 @@ STYLES = {
 
 
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-
-
-def on_terminal() -> bool:
-    return sys.stdout.isatty()
-
-
-def print_json(value: Any) -> None:
-    """One JSON document, indented on a terminal and one line elsewhere."""
-    option = orjson.OPT_INDENT_2 if on_terminal() else 0
-    sys.stdout.write(orjson.dumps(value, option=option, default=dict).decode() + "\n")
-    sys.stdout.flush()
 
 
 def print_rows(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str | None = None) -> None:
@@ -100,20 +91,3 @@ def text(value: Any) -> str:
 def visible(shown: str) -> str:
     """Text with its control characters written out: a terminal would obey them, whoever they come from."""
     return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", shown)
-
-
-def say(message: str) -> None:
-    """A remark for people, on standard error."""
-    sys.stderr.write(message + "\n")
-    sys.stderr.flush()
-
-
-def print_failure(error: BaseException) -> None:
-    """A failure on standard error: as its problem document when the command was asked for JSON."""
-    if "--json" in sys.argv[1:]:
-        problem: dict[str, Any] = {"code": type(error).__name__, "detail": str(error)}
-        if isinstance(error, ProblemError):
-            problem = {"status": error.status, "code": error.code, "detail": error.detail, **error.extra}
-        say(orjson.dumps({"error": problem}).decode())
-    else:
-        say(f"taskquorum: {error or type(error).__name__}")

@@ -23,7 +23,7 @@ GRACE_S = 10.0
 """After SIGTERM, until SIGKILL: as long as container engines wait."""
 _WATCH = 'read group && ! read ended && kill -s TERM -- "-$group" && sleep "$1" && kill -s KILL -- "-$group"'
 """For a shell that outlives this process: its input ends with it, without a second line if that was not meant to be."""
-FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+FORWARDED = (signal.SIGTERM, signal.SIGINT, *([signal.SIGHUP] if hasattr(signal, "SIGHUP") else []))
 
 
 class Job:

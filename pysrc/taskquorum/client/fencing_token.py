@@ -5,11 +5,13 @@ What always holds: once an effect under a token was admitted, none under a small
 
 from __future__ import annotations
 
-import fcntl
+import errno
 import os
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 from taskquorum.errors import TaskquorumError
@@ -34,7 +36,8 @@ class Fence:
         """`path` is a file of the fence's own that keeps the highest token; it is made when it is missing."""
         self._lock = threading.Lock()
         self._highest = 0
-        self._file = None if path is None else os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._file = None if path is None else os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        self._path, self._pid = os.path.abspath(path or ""), os.getpid()
 
     def close(self) -> None:
         """Closes the file, if there is one."""
@@ -69,16 +72,52 @@ class Fence:
             if self._file is None:
                 yield
                 return
-            fcntl.flock(self._file, fcntl.LOCK_EX)
-            try:
-                self._highest = int(os.pread(self._file, _DIGITS, 0) or b"0")
+            if self._pid != os.getpid():
+                # A forked child shares the open file with its parent, and would share the lock.
+                inherited, self._file, self._pid = self._file, os.open(self._path, os.O_RDWR), os.getpid()
+                os.close(inherited)
+            with _file_lock(self._file):
+                os.lseek(self._file, 0, os.SEEK_SET)
+                self._highest = int(os.read(self._file, _DIGITS) or b"0")
                 yield
-            finally:
-                fcntl.flock(self._file, fcntl.LOCK_UN)
 
     def _keep(self, token: int) -> None:
         """On the disk before the first effect under the token."""
         if self._file is not None:
-            os.pwrite(self._file, b"%0*d" % (_DIGITS, token), 0)
+            os.lseek(self._file, 0, os.SEEK_SET)
+            os.write(self._file, b"%0*d" % (_DIGITS, token))
             os.fsync(self._file)
         self._highest = token
+
+
+@contextmanager
+def _posix_lock(file: int) -> Iterator[None]:
+    import fcntl
+
+    fcntl.flock(file, fcntl.LOCK_EX)
+    try:
+        yield
+    finally:
+        fcntl.flock(file, fcntl.LOCK_UN)
+
+
+@contextmanager
+def _windows_lock(file: int) -> Iterator[None]:
+    """Locks the first byte; each call waits ten seconds for it."""
+    msvcrt = import_module("msvcrt")
+    os.lseek(file, 0, os.SEEK_SET)
+    while True:
+        try:
+            msvcrt.locking(file, msvcrt.LK_LOCK, 1)
+            break
+        except OSError as error:
+            if error.errno != errno.EDEADLK:
+                raise
+    try:
+        yield
+    finally:
+        os.lseek(file, 0, os.SEEK_SET)
+        msvcrt.locking(file, msvcrt.LK_UNLCK, 1)
+
+
+_file_lock = _posix_lock if find_spec("fcntl") else _windows_lock

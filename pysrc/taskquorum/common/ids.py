@@ -61,7 +61,8 @@ class _Sequence:
 
 
 _SEQUENCE = _Sequence()
-os.register_at_fork(after_in_child=_SEQUENCE.reseed)
+if hasattr(os, "register_at_fork"):  # Windows does not fork.
+    os.register_at_fork(after_in_child=_SEQUENCE.reseed)
 
 
 def uuid7() -> str:

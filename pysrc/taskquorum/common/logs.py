@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-import msgspec
+import orjson
 
 _SECRETS: Final = (
     # Credentials in a header, a URL, a query or a setting.
@@ -91,7 +91,7 @@ class JsonLines(logging.Formatter):
         }
         if record.exc_info:
             shown["error"] = redacted(self.formatException(record.exc_info))
-        return msgspec.json.encode(shown).decode()
+        return orjson.dumps(shown, option=orjson.OPT_UTC_Z).decode()
 
 
 def set_up(level: str, form: str, **whose: str) -> None:

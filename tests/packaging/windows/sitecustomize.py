@@ -1,0 +1,23 @@
+"""In the PYTHONPATH, takes from an interpreter what Windows lacks."""
+
+# These have another implementation on Windows: here they keep what they have imported.
+import asyncio
+import os
+import selectors  # noqa: F401
+import signal
+import subprocess  # noqa: F401
+import sys
+import time
+
+import psutil  # noqa: F401
+
+for module in ["fcntl", "grp", "pty", "pwd", "readline", "resource", "syslog", "uvloop", "taskquorum_server"]:
+    sys.modules[module] = None
+for module, names in {
+    os: "fork register_at_fork killpg getpgrp setsid pread pwrite O_CLOEXEC getloadavg sched_getaffinity nice wait4 fdatasync",
+    signal: "SIGHUP SIGKILL SIGCHLD SIGSTOP SIGCONT SIGTTOU SIGUSR1 SIGALRM SIGPIPE alarm setitimer pthread_kill",
+    time: "CLOCK_BOOTTIME clock_gettime tzset",
+}.items():
+    for name in names.split():
+        vars(module).pop(name, None)
+asyncio.SelectorEventLoop.add_signal_handler = asyncio.AbstractEventLoop.add_signal_handler
