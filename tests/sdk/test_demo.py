@@ -64,7 +64,7 @@ def test_computing_twice_gives_the_same_bytes(folder: Path) -> None:
 
 
 def test_every_task_of_the_dag_has_a_local_twin(folder: Path) -> None:
-    plan = Plan(choose(folder, 20))
+    plan = Plan(choose(folder, 20), "http://127.0.0.1/unused")
     dag = plan.dag("x")
     assert {task.name for task in dag.tasks} == set(plan.compute())
     names: set[str] = set()
@@ -105,7 +105,7 @@ def test_the_board_tells_when_a_killed_agents_tasks_run_elsewhere() -> None:
     board.apply(event("t2", "running", "x", 1), 1.0)
     board.apply(event("t3", "running", "y", 1), 1.0)
     board.apply(event("other", "running", "x", 1), 1.0)
-    assert board.holders() == {"x": 2, "y": 1}
+    assert [board.holder(task_id) for task_id in ("t1", "t2", "t3", "other")] == ["x", "x", "y", None]
     board.killed("x")
     board.apply(event("t2", "completed", "x", 1), 1.5)
     assert board.victims_left() == 1
@@ -119,6 +119,10 @@ def test_the_board_tells_when_a_killed_agents_tasks_run_elsewhere() -> None:
     assert board.completed == 1
 
 
+def test_a_job_that_never_reached_the_provider_does_not_pass() -> None:
+    assert Findings(different=[], calls_needed=5).failures() == ["0 charges for 5 calls"]
+
+
 def test_percentiles_are_by_nearest_rank() -> None:
     assert percentile([], 0.99) is None
     assert percentile([3.0], 0.99) == 3.0
@@ -126,7 +130,7 @@ def test_percentiles_are_by_nearest_rank() -> None:
 
 
 def test_the_report_escapes_what_it_shows() -> None:
-    findings = Findings(folder="<script>", files=1)
+    findings = Findings(folder="<script>", files=1, summaries={"<script>": "<script>"})
     findings.different = []
     findings.result = {"terms": [["<b>", 2]], "pairs": [["<i>", "b", 900]], "most_repetitive": []}
     page = render(findings)

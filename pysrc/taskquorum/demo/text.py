@@ -40,12 +40,21 @@ class InputChanged(ValueError):
     """A file is no longer what was submitted."""
 
 
-def extract(name: str, raw: bytes, sha256: str) -> dict[str, Any]:
-    """Stage 1, per file: checks the content, finds its leading terms, and measures how much of it is repetition."""
+def verify(name: str, raw: bytes, sha256: str) -> None:
+    """Raises InputChanged when the content has another hash."""
     if hashlib.sha256(raw).hexdigest() != sha256:
         raise InputChanged(f"{name} has changed since the job was submitted")
-    text = raw.decode("utf-8", "replace")
-    words = Counter(word.lower() for word in _WORD.findall(text) if len(word) > 2)
+
+
+def keywords(text: str, count: int) -> list[str]:
+    """The most frequent words that carry meaning."""
+    return [term for term, _ in _leading(_terms(_words(text).items()), count)]
+
+
+def extract(name: str, raw: bytes, sha256: str) -> dict[str, Any]:
+    """Stage 1, per file: checks the content, finds its leading terms, and measures how much of it is repetition."""
+    verify(name, raw, sha256)
+    words = _words(raw.decode("utf-8", "replace"))
     return {
         "file": name,
         "bytes": len(raw),
@@ -126,6 +135,10 @@ def report(groups: Sequence[Mapping[str, Any]], idf: Mapping[str, Any], shares: 
         "most_repetitive": sorted(item for group in groups for item in group["packed"])[:10],
         "subjects": subjects[:REPORT_FILES],
     }
+
+
+def _words(text: str) -> Counter[str]:
+    return Counter(word.lower() for word in _WORD.findall(text) if len(word) > 2)
 
 
 def _terms(counted: Iterable[Sequence[Any]]) -> Counter[str]:

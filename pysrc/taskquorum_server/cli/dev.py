@@ -31,14 +31,14 @@ def dev(
 
 def demo(
     folder: Annotated[Path | None, typer.Argument(metavar="[FOLDER]", help="Default: this Python's own library.")] = None,
-    files: Annotated[int, typer.Option(min=8, max=4_000, help="At most so many files.")] = 600,
+    files: Annotated[int, typer.Option(min=8, max=4_000, help="At most so many files.")] = 24,
     report: Annotated[Path, typer.Option(help="Where the report goes.")] = Path("report.html"),
     data_dir: Annotated[Path | None, typer.Option(help="Where nodes keep data and logs; implies --keep.")] = None,
     keep: Annotated[bool, typer.Option(help="Keep data and logs.")] = False,
     faults: Annotated[bool, typer.Option(help="Kill a leader and an agent on the way.")] = True,
     json: JsonOption = False,
 ) -> None:
-    """Three nodes, six agents, a real job; a leader and an agent are killed on the way."""
+    """Agents call a fake paid model while a leader and an agent are killed; checks that nothing is lost or paid twice."""
     from taskquorum_server.tools.demo import DemoOptions, run_demo
 
     options = DemoOptions(folder=folder, files=files, report=report, data_dir=data_dir, keep=keep, json=json, faults=faults)

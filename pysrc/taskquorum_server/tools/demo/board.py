@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from taskquorum.client.task import WatchEvent
 from taskquorum.common.protocol import END_STATUSES
 
-RATE_WINDOW_S = 2.0
-"""Throughput is counted over so many seconds."""
 HELD = frozenset({"assigned", "running", "cancelling"})
 
 
@@ -43,7 +41,6 @@ class Board:
     ids: Mapping[str, str]
     """Task id → name, the parent included."""
     tasks: dict[str, TaskView] = field(default_factory=dict)
-    completions: deque[float] = field(default_factory=deque)
     history: list[tuple[float, int]] = field(default_factory=list)
     """(time, tasks completed by then), one per completion."""
     victims: dict[str, Victim] = field(default_factory=dict)
@@ -61,7 +58,6 @@ class Board:
         epoch = int(event.object.get("epoch") or 0)
         before = self.tasks.get(event.id)
         if status == "completed" and (before is None or before.status != "completed"):
-            self.completions.append(now)
             self.history.append((now, len(self.history) + 1))
             holder = agent or (before.agent if before else None)
             if holder:
@@ -93,12 +89,10 @@ class Board:
         """Victims that no other agent runs yet."""
         return sum(victim.elsewhere_at is None and not victim.finished_before for victim in self.victims.values())
 
-    def holders(self) -> Counter[str]:
-        """How many tasks each agent holds now."""
-        return Counter(task.agent for task in self.tasks.values() if task.status in HELD and task.agent)
-
-    def counts(self) -> Counter[str]:
-        return Counter(task.status for task in self.tasks.values())
+    def holder(self, task_id: str) -> str | None:
+        """The agent that holds the task now."""
+        task = self.tasks.get(task_id)
+        return task.agent if task is not None and task.status in HELD else None
 
     @property
     def completed(self) -> int:
@@ -107,12 +101,6 @@ class Board:
     @property
     def total(self) -> int:
         return len(self.ids)
-
-    def rate(self, now: float) -> float:
-        """Tasks completed a second, lately."""
-        while self.completions and self.completions[0] < now - RATE_WINDOW_S:
-            self.completions.popleft()
-        return len(self.completions) / RATE_WINDOW_S
 
 
 def percentile(values: Iterable[float], share: float) -> float | None:

@@ -11,26 +11,29 @@ import contextlib
 import os
 import shutil
 import signal
-import sys
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from taskquorum.cli.output import print_json, say
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.task import Submitted
+from taskquorum.demo.model import PARTS
 from taskquorum.errors import ConflictError, ProblemError, ServerUnreachableError, TaskquorumError
 from taskquorum_server.tools.demo.board import Board
 from taskquorum_server.tools.demo.corpus import choose, default_folder
-from taskquorum_server.tools.demo.findings import Findings
+from taskquorum_server.tools.demo.findings import Findings, counted
 from taskquorum_server.tools.demo.options import DemoOptions
 from taskquorum_server.tools.demo.plan import Plan, canonical
 from taskquorum_server.tools.demo.probe import Probe
+from taskquorum_server.tools.demo.provider import Hold, Provider
 from taskquorum_server.tools.demo.report import write_report
 from taskquorum_server.tools.demo.screen import Screen
 from taskquorum_server.tools.dev_cluster import AgentSpec, Fleet
+
+T = TypeVar("T")
 
 NODES = 3
 _ABLE = {
@@ -94,25 +97,25 @@ class Course:
         self.fleet = fleet
         self.client = AsyncClient(self.fleet.servers, timeout_s=RECOVERY_S)
         self.findings = Findings()
+        self.provider = Provider(self.findings.ledger)
+        self._helpers: list[asyncio.Task[None]] = []
         self.screen = Screen(self.findings, quiet=options.json)
         self.probe = Probe(list(self.fleet.urls.values()), KILLS_PROBE_S if options.faults else PROBE_S)
 
     async def run(self) -> int:
         folder = self.options.folder or default_folder()
         files = await asyncio.to_thread(choose, folder, self.options.files)
-        plan = Plan(files)
         self.findings.folder, self.findings.files = str(folder), len(files)
         self.findings.bytes = sum(file.bytes for file in files)
-        helpers: list[asyncio.Task[None]] = []
+        helpers = self._helpers
         with self.screen:
             try:
-                self.findings.note(f"starting {NODES} nodes and {len(AGENTS)} agents")
+                plan = Plan(files, await self.provider.start())
+                self._introduce(plan)
+                helpers.append(asyncio.create_task(self.screen.run()))
                 await self._start()
                 helpers += [asyncio.create_task(self._follow_leader()), asyncio.create_task(self.probe.run())]
-                helpers.append(asyncio.create_task(self.screen.run()))
-                submitted = await self._submit(plan)
-                helpers.append(asyncio.create_task(self._follow_job(submitted.revision)))
-                await asyncio.wait_for(self._play(submitted, helpers), JOB_S)
+                submitted = await self._play(plan)
                 await self._zombie()
                 results = await self._fetch(submitted)
                 await self._settle()
@@ -121,11 +124,22 @@ class Course:
                     helper.cancel()
                 await asyncio.gather(*helpers, return_exceptions=True)
                 await self.client.close()
+                await self.provider.stop()
                 await self.fleet.stop()
             await self._compare(plan, results)
         return self._finish()
 
+    def _introduce(self, plan: Plan) -> None:
+        self.findings.calls_needed = len(plan.summaries) * PARTS
+        self.screen.write(
+            "taskquorum hands tasks to AI agents and keeps their work when processes die.",
+            f"Here agents index {len(plan.files)} files and summarize {len(plan.summaries)}, in {PARTS} paid model calls each.",
+            "The model's provider is a fake on this machine: no account, no real money.",
+            "",
+        )
+
     async def _start(self) -> None:
+        self.findings.note(f"starting {NODES} coordinator nodes and {len(AGENTS)} agents")
         started = time.monotonic()
         await self.fleet.start_nodes()
         for spec in AGENTS:
@@ -136,10 +150,12 @@ class Course:
             up = [agent for agent in (await self.client.agents()).items if agent.get("status") in ("up", None)]
             if len(up) >= len(AGENTS):
                 break
+            for child in self.fleet.agents.values():
+                if not child.running:
+                    raise DemoFailed(f"{child.name} exited; last lines of {child.log}:\n{child.log_tail()}")
             if time.monotonic() - started > RECOVERY_S:
                 raise DemoFailed(f"only {len(up)} of {len(AGENTS)} agents registered; see {self.fleet.directory}/logs")
             await asyncio.sleep(0.05)
-        self.findings.note(f"all are there after {time.monotonic() - started:.1f} s")
 
     async def _submit(self, plan: Plan) -> Submitted:
         dag = plan.dag(str(os.getpid()))
@@ -147,7 +163,8 @@ class Course:
         submitted = await self.client.submit(dag)
         ids = {task_id: name for name, task_id in submitted.tasks.items()}
         self.findings.board = Board({submitted.id: "job", **ids})
-        self.findings.note(f"submitted {len(dag.tasks)} tasks in one DAG over {self.findings.files} files")
+        self.findings.tasks = len(dag.tasks)
+        self.findings.note(f"submitted {len(dag.tasks)} tasks")
         return submitted
 
     # ---- following ------------------------------------------------------------------------------
@@ -157,80 +174,91 @@ class Course:
             self.findings.board.apply(event, time.monotonic())
             self.findings.changed()
 
+    async def _follow_end(self, job_id: str) -> None:
+        state = await self.client.wait(job_id)
+        if not state.succeeded:
+            raise DemoFailed(f"the job ended as {state.status}: {state.error}")
+        self.findings.ended_at = time.monotonic()
+        self.findings.changed()
+
     async def _follow_leader(self) -> None:
         while True:
             with contextlib.suppress(TaskquorumError):
                 leader = (await self.client.cluster_status()).get("leader")
                 self.findings.leader = leader["node_id"] if isinstance(leader, dict) else leader
-            self.findings.p99_ms = self.probe.p99_ms()
+                self.findings.changed()
             await asyncio.sleep(LEADER_S)
 
     # ---- the two deaths -------------------------------------------------------------------------
 
-    async def _play(self, submitted: Submitted, helpers: list[asyncio.Task[None]]) -> None:
+    async def _play(self, plan: Plan) -> Submitted:
         """From the submit to the end of the job."""
-        board = self.findings.board
+        findings = self.findings
+        holds = []
         if self.options.faults:
-            await self._cause_faults(helpers)
-        state = await self.client.wait(submitted.id)
-        self.findings.ended_at = time.monotonic()
-        if not state.succeeded:
-            raise DemoFailed(f"the job ended as {state.status}: {state.error}")
-        await self._until(lambda: board.completed >= board.total, helpers)
-        self.findings.note(f"the job is done after {self.findings.elapsed():.1f} s")
+            holds.append(self.provider.hold(calls_min=findings.calls_needed // 5))
+            # Late in a task, so that it has checkpoints to resume from.
+            holds.append(self.provider.hold(calls_min=findings.calls_needed // 2, part_min=PARTS - 1))
+        submitted = await self._submit(plan)
+        self._helpers.append(asyncio.create_task(self._follow_job(submitted.revision)))
+        self._helpers.append(asyncio.create_task(self._follow_end(submitted.id)))
+        if holds:
+            killed = await self._kill_leader(holds[0])
+            await self.fleet.nodes[killed].start()
+            await self._kill_agent(holds[1])
+        board = findings.board
+        await self._wait(findings.until(lambda: findings.ended_at and board.completed >= board.total), "the job's end")
+        findings.note("all tasks are done")
+        return submitted
 
-    async def _cause_faults(self, helpers: list[asyncio.Task[None]]) -> None:
-        """A leader and an agent are killed on the way."""
-        board = self.findings.board
-        await self._until(lambda: board.completed >= board.total / 3, helpers)
-        killed = await self._kill_leader()
-        await self._until(lambda: board.completed >= board.total * 2 / 3, helpers)
-        await self._kill_agent(helpers)
-        self.findings.note(f"starting {killed} again")
-        await self.fleet.nodes[killed].start()
+    async def _wait(self, awaited: Awaitable[T], what: str, timeout_s: float = JOB_S) -> T:
+        """Raises the error of a helper that fails meanwhile, and DemoFailed when the time runs out."""
+        waiting = asyncio.ensure_future(awaited)
+        pending: set[asyncio.Future[Any]] = {waiting, *self._helpers}
+        try:
+            while waiting in pending:
+                done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+                if not done:
+                    raise DemoFailed(f"waited {timeout_s:.0f} s in vain for {what}")
+                for ended in done:
+                    ended.result()
+            return waiting.result()
+        finally:
+            waiting.cancel()
 
-    async def _until(self, reached: Any, helpers: list[asyncio.Task[None]]) -> None:
-        """Waits at each change; a helper that fails ends the demo with its error."""
-        waiting = asyncio.create_task(self.findings.until(reached))
-        await asyncio.wait({waiting, *helpers}, return_when=asyncio.FIRST_COMPLETED)
-        for helper in helpers:
-            if helper.done():
-                waiting.cancel()
-                helper.result()
-        await waiting
-
-    async def _kill_leader(self) -> str:
-        while (leader := self.findings.leader) is None:
-            await asyncio.sleep(0.01)
+    async def _kill_leader(self, hold: Hold) -> str:
+        await self._wait(hold.call, "a model call")
+        leader = await self._wait(self.findings.until(lambda: self.findings.leader), "a leader", RECOVERY_S)
         killed_at = self.fleet.nodes[leader].kill()
+        hold.released.set()
         self.findings.mark(f"{leader} (leader) killed", killed_at)
-        self.findings.note(f"killed the leader {leader} with SIGKILL")
+        self.findings.note(f"SIGKILL to the leader {leader}, with {counted(self.provider.in_flight, 'model call')} in flight")
         accepted_at = await self.probe.first_after(killed_at, RECOVERY_S)
         if accepted_at is None:
             raise DemoFailed(f"no write was accepted within {RECOVERY_S:.0f} s after the leader was killed")
         self.findings.leader_recovery_s = accepted_at - killed_at
         self.findings.mark("writes accepted", accepted_at)
-        self.findings.note(f"writes are accepted again after {self.findings.leader_recovery_s:.2f} s")
+        self.findings.note(f"another node leads after {self.findings.leader_recovery_s:.2f} s; restarting {leader}")
         return leader
 
-    async def _kill_agent(self, helpers: list[asyncio.Task[None]]) -> None:
-        board = self.findings.board
-        await self._until(lambda: board.holders() or board.completed >= board.total - 1, helpers)
-        holders = board.holders().most_common()
-        name = holders[0][0] if holders else "reader-2"
+    async def _kill_agent(self, hold: Hold) -> None:
+        findings, board = self.findings, self.findings.board
+        call = await self._wait(hold.call, "a model call")
+        name = await self._wait(findings.until(lambda: board.holder(call.task_id)), "the calling agent", RECOVERY_S)
         killed_at = self.fleet.agents[name].kill()
+        hold.released.set()
         board.killed(name)
-        self.findings.killed_agent = name
-        self.findings.mark(f"{name} killed", killed_at)
-        self.findings.note(f"killed the agent {name} with SIGKILL; it held {len(board.victims)} tasks")
-        await asyncio.wait_for(self._until(lambda: board.victims_left() == 0, helpers), RECOVERY_S)
+        findings.killed_agent = name
+        findings.calls_before_kill = [sent for sent in findings.ledger.requests if sent.task_id == call.task_id]
+        findings.mark(f"{name} killed", killed_at)
+        findings.note(f"SIGKILL to the agent {name}: call {call.part} of {PARTS} is charged, not answered")
+        await self._wait(findings.until(lambda: board.victims_left() == 0), "another agent to take over", RECOVERY_S)
         moved = [victim.elsewhere_at for victim in board.victims.values() if victim.elsewhere_at is not None]
-        if moved:
-            self.findings.agent_recovery_s = max(moved) - killed_at
-            self.findings.mark("its tasks run elsewhere", max(moved))
-            self.findings.note(f"its tasks run elsewhere after {self.findings.agent_recovery_s:.2f} s")
-        else:
-            self.findings.note("its results had arrived before it died: nothing was to be moved")
+        if not moved:
+            raise DemoFailed(f"the task of {name} ended without another attempt")
+        findings.agent_recovery_s = max(moved) - killed_at
+        findings.mark("its task runs elsewhere", max(moved))
+        findings.note(f"the agent {board.victims[call.task_id].by} takes over its task after {findings.agent_recovery_s:.2f} s")
 
     async def _zombie(self) -> None:
         """Sends again what the killed agent would send if it were a zombie: each must be refused."""
@@ -263,7 +291,6 @@ class Course:
                     self.findings.lost += 1
 
         await asyncio.gather(*(fetch(name, task_id) for name, task_id in submitted.tasks.items()))
-        self.findings.note(f"{len(results)} results, {self.findings.lost} tasks lost")
         return results
 
     async def _settle(self) -> None:
@@ -278,7 +305,6 @@ class Course:
 
     async def _compare(self, plan: Plan, results: Mapping[str, Any]) -> None:
         findings = self.findings
-        findings.note("computing the same job in one process")
         started = time.monotonic()
         expected = await asyncio.to_thread(plan.compute)
         findings.local_s = time.monotonic() - started
@@ -286,6 +312,9 @@ class Course:
             name for name in expected if name not in results or canonical(results[name]) != canonical(expected[name])
         )
         findings.result = results.get("report") or {}
+        findings.summaries = {
+            file.name: results[name][-1] for name, file in plan.summaries.items() if name not in findings.different
+        }
 
     def _finish(self) -> int:
         findings = self.findings
@@ -293,5 +322,7 @@ class Course:
         if self.options.json:
             print_json({**findings.summary(), "report": str(self.options.report)})
         else:
-            sys.stdout.write("\n".join(findings.lines()) + f"\nreport: {self.options.report.resolve()}\n")
+            self.screen.write(*findings.lines())
+            self.screen.write(f"{findings.verdict()}.", style="bold green" if findings.passed() else "bold red")
+            self.screen.write(f"report: {self.options.report.resolve()}")
         return 0 if findings.passed() else 1

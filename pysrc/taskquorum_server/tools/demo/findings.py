@@ -6,11 +6,15 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from taskquorum_server.tools.demo.board import Board, percentile
+from taskquorum_server.tools.demo.provider import Call, Ledger
+
+T = TypeVar("T")
 
 NOTES_MAX = 100
+KEY_CAVEAT = "A provider without such keys charges a killed agent's call in flight twice."
 
 
 @dataclass(slots=True)
@@ -23,7 +27,15 @@ class Findings:
     board: Board = field(default_factory=lambda: Board({}))
     agents: dict[str, dict[str, float]] = field(default_factory=dict)
     leader: str | None = None
-    p99_ms: float | None = None
+    tasks: int = 0
+    """Without their parent, which the board counts too."""
+    ledger: Ledger = field(default_factory=Ledger)
+    calls_needed: int = 0
+    """Model calls of the job when nothing fails."""
+    calls_before_kill: list[Call] = field(default_factory=list)
+    """What the killed agent's unfinished task had requested."""
+    summaries: dict[str, str] = field(default_factory=dict)
+    """The model's last answer, by file."""
     started_at: float = 0.0
     ended_at: float = 0.0
     killed_agent: str = ""
@@ -59,11 +71,12 @@ class Findings:
         """Something that `until` may wait for has changed."""
         self._change.set()
 
-    async def until(self, reached: Callable[[], Any]) -> None:
-        """Waits until `reached()` is true, looking at every change."""
-        while not reached():
+    async def until(self, reached: Callable[[], T | None]) -> T:
+        """Waits until `reached()` is true, looking at every change, and returns that value."""
+        while not (value := reached()):
             self._change.clear()
             await self._change.wait()
+        return value
 
     def elapsed(self) -> float:
         """Of the job, up to now while it runs."""
@@ -75,9 +88,44 @@ class Findings:
         value = percentile(self.write_latencies, 0.99)
         return None if value is None else value * 1000
 
+    def spared_by_checkpoints(self) -> int:
+        """Calls of the killed agent's task that its next attempt did not send again."""
+        return self.ledger.requested_once(self.calls_before_kill)
+
+    def failures(self) -> list[str]:
+        """Each check that did not hold."""
+        ledger, charges = self.ledger, self.ledger.charges.total()
+        checks = [
+            (self.lost, f"{counted(self.lost, 'task')} lost"),
+            (self.different is None, "results not compared"),
+            (self.different, f"wrong results of {', '.join((self.different or [])[:5])}"),
+            (self.duplicates_accepted, "a result of the dead agent was accepted"),
+            (ledger.paid_twice, f"{counted(ledger.paid_twice, 'call')} paid twice"),
+            (charges != self.calls_needed, f"{counted(charges, 'charge')} for {counted(self.calls_needed, 'call')}"),
+            (ledger.repeated_after_checkpoint, f"{counted(ledger.repeated_after_checkpoint, 'checkpointed call')} sent again"),
+        ]
+        return [text for failed, text in checks if failed]
+
     def passed(self) -> bool:
-        """Nothing lost, nothing done twice, and the same result as in one process."""
-        return self.different == [] and self.lost == 0 and self.duplicates_accepted == 0
+        return not self.failures()
+
+    def verdict(self) -> str:
+        if self.passed():
+            return "Nothing was lost, and nothing was paid twice"
+        return f"The demo did NOT pass: {'; '.join(self.failures())}"
+
+    def bill(self) -> list[tuple[int, str]]:
+        """The provider's count, and which mechanism spared what."""
+        ledger = self.ledger
+        rows = [
+            (ledger.requests.total(), "requests received"),
+            (ledger.charges.total(), f"charged, for a job that needs {self.calls_needed} calls"),
+            (ledger.paid_twice, "paid twice"),
+        ]
+        if self.killed_agent or ledger.answered_by_key:
+            rows.append((self.spared_by_checkpoints(), "not sent again: taskquorum's checkpoint had the answers"))
+            rows.append((ledger.answered_by_key, "sent again, but free: the provider knew the idempotency key"))
+        return rows
 
     def summary(self) -> dict[str, Any]:
         """For `--json`; durations in seconds."""
@@ -101,29 +149,34 @@ class Findings:
             "writes": len(self.write_latencies),
             "one_process_seconds": round(self.local_s, 3),
             "completed_by_agent": dict(board.by_agent),
+            "failures": self.failures(),
+            "provider": {
+                "calls_needed": self.calls_needed,
+                "requests": self.ledger.requests.total(),
+                "charges": self.ledger.charges.total(),
+                "paid_twice": self.ledger.paid_twice,
+                "spared_by_checkpoints": self.spared_by_checkpoints(),
+                "answered_by_key": self.ledger.answered_by_key,
+                "repeated_after_checkpoint": self.ledger.repeated_after_checkpoint,
+            },
         }
 
     def lines(self) -> list[str]:
         """The end of the demo, for people."""
-        equal = self.different == []
-        differs = f"DIFFERENT in {len(self.different or [])} tasks: {', '.join((self.different or [])[:5])}"
-        moved = sum(victim.elsewhere_at is not None for victim in self.board.victims.values())
-        faults = [
-            f"leader killed  → next accepted write    {_seconds(self.leader_recovery_s)}",
-            f"agent killed   → its tasks run elsewhere {_seconds(self.agent_recovery_s)} ({moved} tasks moved)",
-        ]
+        equal = self.tasks - len(self.different or [])
         return [
             "",
-            f"{self.board.completed} tasks over {self.files} files in {self.elapsed():.1f} s",
-            *(faults if self.killed_agent else ()),
-            f"tasks lost: {self.lost}   late completions of the dead agent: {self.duplicates_refused} refused, "
-            f"{self.duplicates_accepted} accepted",
-            f"compared with one process ({self.local_s:.1f} s): {'every result is equal' if equal else differs}",
+            "The provider's own count:",
+            *(f"{count:7}  {label}" for count, label in self.bill()),
+            *([KEY_CAVEAT] if self.killed_agent else []),
+            "",
+            f"{self.lost} of {self.tasks} tasks lost; {equal} results equal those of one undisturbed process.",
         ]
 
 
-def _seconds(value: float | None) -> str:
-    return "–" if value is None else f"{value:.2f} s"
+def counted(count: int, noun: str) -> str:
+    """`1 call`, `2 calls`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _rounded(value: float | None) -> float | None:

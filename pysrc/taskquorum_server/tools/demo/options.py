@@ -10,7 +10,7 @@ from pathlib import Path
 class DemoOptions:
     folder: Path | None = None
     """None: the library of the Python that runs this."""
-    files: int = 600
+    files: int = 24
     report: Path = Path("report.html")
     data_dir: Path | None = None
     keep: bool = False

@@ -13,14 +13,17 @@ from typing import Any
 import orjson
 
 from taskquorum.client.task import Dag, Task
-from taskquorum.demo import text
+from taskquorum.demo import model, text
 from taskquorum_server.tools.demo.corpus import SourceFile
 
 GROUP_FILES = 16
 """Files merged by one task."""
 SHARES = 8
 """Tasks among which the comparison of all files is divided."""
-NEEDS = {
+SUMMARIES_MAX = 24
+"""Files that the model summarizes; the others are only indexed, so that a large folder does not wait for the model."""
+NEEDS: dict[str, dict[str, float]] = {
+    "summarize": {},
     "extract": {"read": 0.5, "language": 0.5},
     "merge": {"aggregate": 0.5},
     "idf": {"aggregate": 0.5},
@@ -35,6 +38,14 @@ class Plan:
     """The files, and how the work on them is divided."""
 
     files: Sequence[SourceFile]
+    provider: str | None = None
+    """URL of the model; without one the job has no summaries."""
+
+    @property
+    def summaries(self) -> dict[str, SourceFile]:
+        """The file of each *summarize* task, by task name: spread evenly over all files."""
+        count = min(len(self.files), SUMMARIES_MAX) if self.provider else 0
+        return {f"summarize-{number:02}": self.files[number * len(self.files) // count] for number in range(count)}
 
     @property
     def groups(self) -> list[Sequence[int]]:
@@ -50,13 +61,15 @@ class Plan:
         return [share for share in shares if share]
 
     def dag(self, label: str) -> Dag:
-        """The job: per file extract; per group merge; idf; similar; report."""
+        """The job: summaries, and beside them the index: per file extract; per group merge; idf; similar; report."""
         dag = Dag(labels={"demo": label})
 
         def add(name: str, data: Any, after: Sequence[str]) -> None:
             kind = name.split("-")[0]
             dag.add(Task(kind, data, NEEDS[kind], name=name, labels={"demo": label}), after=after)
 
+        for name, file in self.summaries.items():
+            add(name, {"file": file.name, "path": file.path, "sha256": file.sha256, "provider": self.provider}, [])
         merges = [f"merge-{number:03}" for number in range(len(self.groups))]
         similars = [f"similar-{number:02}" for number in range(len(self.shares))]
         for group, members in enumerate(self.groups):
@@ -79,6 +92,8 @@ class Plan:
             on_result(len(results))
             return result
 
+        for name, file in self.summaries.items():
+            keep(name, model.summarize(file.name, Path(file.path).read_bytes()))
         groups = []
         for number, members in enumerate(self.groups):
             parts = []

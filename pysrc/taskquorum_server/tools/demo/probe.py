@@ -17,12 +17,11 @@ import orjson
 
 from taskquorum.client.transport import Link
 from taskquorum.errors import ProblemError
-from taskquorum_server.tools.demo.board import percentile
 
 IN_FLIGHT_MAX = 200
 ATTEMPT_S = 8.0
 WINDOW_S = 10.0
-"""The p99 shown is that of the last so many seconds."""
+"""`first_after` sees the writes of the last so many seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +91,3 @@ class Probe:
         except TimeoutError:
             return None
         return min(accepted())
-
-    def p99_ms(self) -> float | None:
-        """Of the writes acknowledged lately."""
-        value = percentile([write.done_at - write.sent_at for write in self.recent], 0.99)
-        return None if value is None else value * 1000

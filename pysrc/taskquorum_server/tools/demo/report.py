@@ -8,7 +8,7 @@ from pathlib import Path
 from string import Template
 from typing import Any
 
-from taskquorum_server.tools.demo.findings import Findings
+from taskquorum_server.tools.demo.findings import KEY_CAVEAT, Findings
 
 WIDTH, HEIGHT, MARGIN = 900, 290, 40
 TOP = 76
@@ -28,7 +28,7 @@ body{margin:0;background:var(--ground);color:var(--ink);font:15px/1.5 system-ui,
 main{max-width:960px;margin:0 auto;padding:32px 20px}
 h1{font-size:26px;margin:0 0 4px}h2{font-size:17px;margin:0 0 12px}p{margin:4px 0;color:var(--soft)}
 section{background:var(--paper);border:1px solid var(--line);border-radius:10px;padding:18px 20px;margin:18px 0}
-.cards{display:grid;grid-template-columns:repeat(auto-fit,minmax(170px,1fr));gap:14px;margin:18px 0}
+.cards{display:grid;grid-template-columns:repeat(auto-fit,minmax(200px,1fr));gap:14px;margin:18px 0}
 .card{background:var(--paper);border:1px solid var(--line);border-radius:10px;padding:14px 16px}
 .card b{display:block;font-size:24px}.card span{color:var(--soft);font-size:13px}
 .good b,.good{color:var(--good)}.bad b,.bad{color:var(--bad)}
@@ -40,12 +40,14 @@ svg{width:100%;height:auto}svg text{font:11px system-ui,sans-serif;fill:var(--so
 </style></head><body><main>
 <h1>$verdict</h1><p>$intro</p>
 <div class="cards">$cards</div>
+<section><h2>The provider's own count</h2>$bill</section>
+<section><h2>What happened</h2>$notes</section>
 <section><h2>Tasks completed over time</h2>$chart</section>
 <section><h2>Who did the work</h2>$agents</section>
+<section><h2>The fake model's summaries</h2>$summaries</section>
 <section><h2>The most telling terms</h2>$terms</section>
 <section><h2>The most similar files</h2>$pairs</section>
 <section><h2>The most repetitive files</h2>$repetitive</section>
-<section><h2>What happened</h2>$notes</section>
 </main></body></html>
 """)
 
@@ -57,17 +59,20 @@ def write_report(path: Path, findings: Findings) -> None:
 
 def render(findings: Findings) -> str:
     """The page as text; everything that came from files or servers is escaped."""
-    result, board = findings.result, findings.board
-    verdict = "Nothing was lost, and the result is exact" if findings.passed() else "The demo did NOT pass"
+    result = findings.result
     intro = (
-        f"{board.total} tasks over {findings.files} files ({findings.bytes / 1e6:.1f} MB) of {findings.folder}, "
-        f"by three nodes and {len(findings.agents)} agents in {findings.elapsed():.1f} s; "
-        f"one process alone took {findings.local_s:.1f} s."
+        f"Three nodes and {len(findings.agents)} agents indexed {findings.files} files ({findings.bytes / 1e6:.1f} MB) of "
+        f"{findings.folder} and summarized {len(findings.summaries)} with a fake model that charges for every call: "
+        f"{findings.tasks} tasks in {findings.elapsed():.1f} s."
     )
+    if findings.killed_agent:
+        intro += " The leader and an agent were killed while calls were in flight."
     return _PAGE.substitute(
-        verdict=f'<span class="{"good" if findings.passed() else "bad"}">{escape(verdict)}</span>',
+        verdict=f'<span class="{"good" if findings.passed() else "bad"}">{escape(findings.verdict())}</span>',
         intro=escape(intro),
         cards="".join(_cards(findings)),
+        bill=_table(("calls", ""), findings.bill()) + (f"<p>{escape(KEY_CAVEAT)}</p>" if findings.killed_agent else ""),
+        summaries=_table(("file", "last answer"), list(findings.summaries.items())),
         chart=_chart(findings),
         agents=_agents(findings),
         terms=_weighted(result.get("terms", [])),
@@ -83,17 +88,17 @@ def render(findings: Findings) -> str:
 
 def _cards(findings: Findings) -> list[str]:
     equal = findings.different == []
-    moved = sum(victim.elsewhere_at is not None for victim in findings.board.victims.values())
     p99 = findings.write_p99_ms()
     faults: list[tuple[str, str, bool | None]] = [
         (_seconds(findings.leader_recovery_s), "leader killed → next accepted write", None),
-        (_seconds(findings.agent_recovery_s), f"agent killed → its {moved} tasks run elsewhere", None),
+        (_seconds(findings.agent_recovery_s), "agent killed → its task runs elsewhere", None),
         (str(findings.duplicates_refused), "late completions of the dead agent refused", findings.duplicates_accepted == 0),
     ]
     cards: list[tuple[str, str, bool | None]] = [
-        *(faults if findings.killed_agent else ()),
+        (str(findings.ledger.paid_twice), "model calls paid twice", findings.ledger.paid_twice == 0),
         (str(findings.lost), "tasks lost", findings.lost == 0),
         ("equal" if equal else "different", "compared with one process", equal),
+        *(faults if findings.killed_agent else ()),
         ("–" if p99 is None else f"{p99:.0f} ms", f"p99 of {len(findings.write_latencies)} writes beside the job", None),
     ]
     classes = {True: "card good", False: "card bad", None: "card"}
