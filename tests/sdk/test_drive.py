@@ -25,12 +25,15 @@ class FakeNode(Child):
     """A node that is a fake server in this process."""
 
     server: FakeServer
+    stopping: asyncio.Task[None] | None = None
 
     @property
     def running(self) -> bool:
         return True
 
     async def start(self) -> None:
+        if self.stopping is not None:
+            await self.stopping
         await self.server.start(int(self.command[0]))
 
     def kill(self, number: int = 9) -> float:
@@ -60,7 +63,14 @@ class MortalAgent(Child):
 class OneSlotCluster(FakeCluster):
     """Gives an agent one task at a time, as the demo's agents ask."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.servers: list[FakeServer] = []
+
     def assign(self, agent_id: str) -> None:
+        # Unlike a node's, the fake's submit is not atomic: a task assigned during it would start before the watch's revision.
+        if not any("GET /api/v1/watch" in server.requests for server in self.servers):
+            return
         ready = next((task for task in self.tasks.values() if task["status"] == "ready"), None)
         if ready is not None and not self.held_by(agent_id):
             ready["epoch"] += 1
@@ -77,6 +87,7 @@ class FakeFleet(Fleet):
         for name, url in self.urls.items():
             node = FakeNode(name, [url.rsplit(":", 1)[1]], directory / "none.log")
             node.server = FakeServer(self.cluster)
+            self.cluster.servers.append(node.server)
             self.nodes[name] = node
 
     def add_agent(self, spec: AgentSpec) -> Child:
