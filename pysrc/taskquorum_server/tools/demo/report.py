@@ -42,7 +42,7 @@ svg{width:100%;height:auto}svg text{font:11px system-ui,sans-serif;fill:var(--so
 <div class="cards">$cards</div>
 <section><h2>The provider's own count</h2>$bill</section>
 <section><h2>What happened</h2>$notes</section>
-<section><h2>Tasks completed over time</h2>$chart</section>
+<section><h2>Tasks completed since the submit</h2>$chart</section>
 <section><h2>Who did the work</h2>$agents</section>
 <section><h2>The fake model's summaries</h2>$summaries</section>
 <section><h2>The most telling terms</h2>$terms</section>
@@ -113,9 +113,9 @@ def _seconds(value: float | None) -> str:
 
 def _chart(findings: Findings) -> str:
     """Completions as a line, the deaths and recoveries as marks."""
-    board = findings.board
+    history = findings.board.history[: findings.tasks]
     span = max(findings.elapsed(), 0.1)
-    across, down = (WIDTH - 2 * MARGIN) / span, (HEIGHT - MARGIN - TOP) / max(board.total, 1)
+    across, down = (WIDTH - 2 * MARGIN) / span, (HEIGHT - MARGIN - TOP) / max(findings.tasks, 1)
 
     def x(seconds: float) -> float:
         return MARGIN + min(max(seconds, 0.0), span) * across
@@ -123,16 +123,16 @@ def _chart(findings: Findings) -> str:
     def y(count: float) -> float:
         return HEIGHT - MARGIN - count * down
 
-    step = max(1, len(board.history) // POINTS_MAX)
-    points = [(0.0, 0), *((at - findings.started_at, count) for at, count in board.history[::step])]
-    if board.history:
-        points.append((board.history[-1][0] - findings.started_at, board.history[-1][1]))
+    step = max(1, len(history) // POINTS_MAX)
+    points = [(0.0, 0), *((at - findings.started_at, count) for at, count in history[::step])]
+    if history:
+        points.append((history[-1][0] - findings.started_at, history[-1][1]))
     line = " ".join(f"{x(at):.1f},{y(count):.1f}" for at, count in points)
     parts = [f'<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="tasks completed over time">']
     for share in (0.0, 0.5, 1.0):
-        level = y(board.total * share)
+        level = y(findings.tasks * share)
         parts.append(f'<line x1="{MARGIN}" x2="{WIDTH - MARGIN}" y1="{level:.1f}" y2="{level:.1f}" stroke="var(--line)"/>')
-        parts.append(f'<text x="{MARGIN - 6}" y="{level + 4:.1f}" text-anchor="end">{round(board.total * share)}</text>')
+        parts.append(f'<text x="{MARGIN - 6}" y="{level + 4:.1f}" text-anchor="end">{round(findings.tasks * share)}</text>')
     for number, (at, label) in enumerate(findings.marks):
         colour = "var(--bad)" if "killed" in label else "var(--good)"
         top = 6 + number * LABEL_STEP
