@@ -25,19 +25,25 @@ from pathlib import Path
 import aiohttp
 
 from taskquorum.cli.output import print_json, say
+from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.transport import Link
 from taskquorum.common.process import child_environment, held_ports
-from taskquorum.errors import ConfigError, ServerUnreachableError
+from taskquorum.errors import ConfigError, ServerUnreachableError, TaskquorumError
+from taskquorum_server.tools.plural import counted
 
 READY_S = 60.0
 """Longest time for a cluster to come up."""
 READY_POLL_S = 0.05
+AGENT_S = 5.0
+"""Longest wait for the first agent once the nodes are ready."""
 STOP_S = 10.0
 """After SIGTERM, how long a child may take before it is killed."""
 RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0
 """Pause before a dead child is started again; doubles with each death in a row."""
 STEADY_S = 30.0
 """A child that lived so long starts again with the first pause."""
+ENVIRONMENT = {"OPENBLAS_NUM_THREADS": "1"}
+"""Defaults for children. Importing numpy otherwise starts a thread per core, which spins while the others need to start."""
 
 
 _READY = re.compile(rb"^taskquorum \S+ ready .*\braft=127\.0\.0\.1:(\d+)", re.MULTILINE)
@@ -66,7 +72,7 @@ class Child:
         self.stopped_on_purpose = False
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
-                *self.command, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, env=child_environment()
+                *self.command, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, env=ENVIRONMENT | child_environment()
             )
         self.started_at = time.monotonic()
 
@@ -166,11 +172,26 @@ class Fleet:
         return child
 
     async def start_nodes(self, with_agents: bool = False) -> None:
-        """Starts the nodes and waits until each is ready. Raises ServerUnreachableError with what went wrong. Agents that start
-        together with them register as soon as a node answers."""
-        for child in [*self.nodes.values(), *(self.agents.values() if with_agents else ())]:
+        """Starts the nodes and waits until each is ready. Raises ServerUnreachableError with what went wrong."""
+        for child in self.nodes.values():
             await child.start()
+        if with_agents:
+            if len(self.nodes) > 1:
+                # Agents load during the first election timeout, when the processors are idle; earlier they would delay it.
+                await asyncio.gather(*(self._poll(name, "healthz", READY_S) for name in self.nodes))
+            await self.start_agents()
         await asyncio.gather(*(self.ready(name) for name in self.nodes))
+        if with_agents and self.agents:
+            await self._wait_for_an_agent()
+
+    async def _wait_for_an_agent(self) -> None:
+        """Spares the first task the warning that no agent can do it. Never fails: the cluster is of use without agents too."""
+        with contextlib.suppress(TimeoutError, TaskquorumError):
+            async with AsyncClient(self.servers) as client, asyncio.timeout(AGENT_S):
+                while True:
+                    if any(agent.get("status") == "up" for agent in (await client.agents()).items):
+                        return
+                    await asyncio.sleep(READY_POLL_S)
 
     async def start_agents(self) -> None:
         for child in self.agents.values():
@@ -178,6 +199,9 @@ class Fleet:
 
     async def ready(self, name: str, timeout_s: float = READY_S) -> None:
         """Waits for a node's /readyz. Raises ServerUnreachableError when it died or the time ran out."""
+        await self._poll(name, "readyz", timeout_s)
+
+    async def _poll(self, name: str, endpoint: str, timeout_s: float) -> None:
         child, deadline = self.nodes[name], time.monotonic() + timeout_s
         timeout = aiohttp.ClientTimeout(total=2.0)
         async with aiohttp.ClientSession(timeout=timeout) as session:
@@ -185,7 +209,7 @@ class Fleet:
                 if not child.running:
                     raise ServerUnreachableError(f"{name} exited; last lines of {child.log}:\n{child.log_tail()}")
                 with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError):
-                    async with session.get(f"{self.urls[name]}/api/v1/readyz") as response:
+                    async with session.get(f"{self.urls[name]}/api/v1/{endpoint}") as response:
                         if response.status == 200:
                             return
                 if time.monotonic() >= deadline:
@@ -249,7 +273,7 @@ async def _dev(directory: Path, nodes: int, agents: int, http_port: int, json: b
         fleet.add_agent(AgentSpec(f"agent-{number + 1}", "taskquorum.demo.basic:agent", {"basic": 1.0}, slots=4))
     stopping = asyncio.create_task(stop.wait())
     if not json:
-        say(f"starting {nodes} nodes and {agents} agents; data and logs in {directory}")
+        say(f"starting {counted(nodes, 'node')} and {counted(agents, 'agent')}; data and logs in {directory}")
     starting = asyncio.create_task(fleet.start_nodes(with_agents=True))
     try:
         await asyncio.wait({stopping, starting}, return_when=asyncio.FIRST_COMPLETED)
@@ -274,8 +298,8 @@ def _announce(fleet: Fleet, directory: Path, json: bool) -> None:
         print_json({"servers": fleet.urls, "agents": list(fleet.agents), "data_dir": str(directory)})
         return
     lines = [
-        f"{len(fleet.nodes)} nodes: {' '.join(fleet.urls.values())}",
-        f"{len(fleet.agents)} agents (task types echo, sleep, sum, fan, plan, fail); data and logs in {directory}",
+        f"{counted(len(fleet.nodes), 'node')}: {' '.join(fleet.urls.values())}",
+        f"{counted(len(fleet.agents), 'agent')} (task types echo, sleep, sum, fan, plan, fail); data and logs in {directory}",
         f"live page: {first}/ui/",
         f"API and documentation: {first}/docs",
         f"""try: echo '{{"task_type":"echo","task_data":{{"hello":1}}}}' | taskquorum submit - --wait --server {first}""",

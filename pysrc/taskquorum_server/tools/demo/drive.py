@@ -24,7 +24,7 @@ from taskquorum.demo.model import PARTS
 from taskquorum.errors import ConflictError, ProblemError, ServerUnreachableError, TaskquorumError
 from taskquorum_server.tools.demo.board import Board
 from taskquorum_server.tools.demo.corpus import choose, default_folder
-from taskquorum_server.tools.demo.findings import Findings, counted
+from taskquorum_server.tools.demo.findings import Findings
 from taskquorum_server.tools.demo.options import DemoOptions
 from taskquorum_server.tools.demo.plan import Plan, canonical
 from taskquorum_server.tools.demo.probe import Probe
@@ -32,6 +32,7 @@ from taskquorum_server.tools.demo.provider import Hold, Provider
 from taskquorum_server.tools.demo.report import write_report
 from taskquorum_server.tools.demo.screen import Screen
 from taskquorum_server.tools.dev_cluster import AgentSpec, Fleet
+from taskquorum_server.tools.plural import counted
 
 T = TypeVar("T")
 

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from taskquorum_server.tools.demo.board import Board, percentile
 from taskquorum_server.tools.demo.provider import Call, Ledger
+from taskquorum_server.tools.plural import counted
 
 T = TypeVar("T")
 
@@ -172,11 +173,6 @@ class Findings:
             "",
             f"{self.lost} of {self.tasks} tasks lost; {equal} results equal those of one undisturbed process.",
         ]
-
-
-def counted(count: int, noun: str) -> str:
-    """`1 call`, `2 calls`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _rounded(value: float | None) -> float | None:
