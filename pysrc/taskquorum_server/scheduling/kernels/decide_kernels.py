@@ -65,21 +65,9 @@ def _has_slot(a: Agents, agents: int) -> bool:
 
 @kernel
 def decide(
-    t: Tasks,
-    q: Queue,
-    g: Groups,
-    c: Classes,
-    a: Agents,
-    m: Match,
-    s: Shares,
-    u: UnitCosts,
-    v: Scores,
-    out: Slice,
-    weights: I64,
-    agents: int,
-    now_us: int,
-    order: int,
-) -> int:
+    t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, u: UnitCosts, v: Scores, out: Slice, weights: I64,
+    agents: int, now_us: int, order: int,
+) -> int:  # fmt: skip
     """Places up to `out.task.size` tasks at cluster time `now_us` and marks them PENDING; returns how many. `weights` i64[TERMS]
     are those of the score terms.
 
@@ -93,13 +81,10 @@ def decide(
     flow_count = open_flows(t, q, g, s, u, now_us, order, out.values, out.places, heaps, flows)
     follow(c, a, m, v, weights, agents, spread)
     waits[0] = 0
-    reserved = -1
-    reserved_at = 0
+    reserved, reserved_at = -1, 0
     kept = kept_for(t, q)
     if kept >= 0:
-        demand = c.demand[t.klass[kept]]
-        matches = m.value[match_row(c, a, m, q.cell, agents, t.klass[kept])]
-        reserved, reserved_at = reserve(t, c, a, s, matches, demand, agents, now_us, is_hard(t, kept), extra)
+        reserved, reserved_at = _reserve_for(t, q, c, a, m, s, t.klass[kept], is_hard(t, kept), agents, now_us, extra)
     free_choice = kept < 0
     end = min(k.SLICE_TASKS, out.task.size)
     placed = 0
@@ -119,31 +104,13 @@ def decide(
             free_choice = False
             if placed + q.gangs.size[t.gang[row]] > end:
                 break
-            found = place_gang(
-                t, q, g, c, a, m, s, v, agents, now_us, group, reserved, spread, out.members, waits, out.task[placed:],
-                out.agent[placed:], out.terms[placed:],
-            )  # fmt: skip
-            follow(c, a, m, v, weights, agents, spread)
+            placed += _decide_gang(t, q, g, c, a, m, s, u, v, out, weights, flow, reserved, placed, agents, now_us, order)
             work += agents * q.gangs.size[t.gang[row]]
-            if found == 0:
-                _close(g, out, flow)
-            else:
-                placed += max(found, 0)
-                _advance(t, q, g, s, u, out, flow, now_us, order)
             continue
         demand = c.demand[klass]
-        agent = other = -1
-        blocked = q.blocked[klass] == q.cell[CAPACITY]
-        if not blocked:
-            made = v.cell[SCORED_MADE]
-            closed = -1
-            if reserved >= 0 and row != kept and not may_pass(demand, now_us + duration_of(t, s, row), reserved_at, extra):
-                closed = reserved
-            agent, other = choose(q, c, a, m, v, agents, klass, t.excluded[row], closed)
-            work += agents * (1 + k.SCORING * (v.cell[SCORED_MADE] - made))
-            if agent < 0 and t.excluded[row] < 0 and (closed < 0 or v.value[row_of(v, c.form[klass]), closed] < 0):
-                blocked = True
-                q.blocked[klass] = q.cell[CAPACITY]
+        guarded = reserved if row != kept else -1
+        agent, other, blocked, cost = _choose_agent(t, q, c, a, m, s, v, klass, row, agents, now_us, guarded, reserved_at, extra)
+        work += cost
         if agent < 0:
             free_choice = False
             if t.excluded[row] >= 0:
@@ -152,27 +119,14 @@ def decide(
                 continue
             if reserved < 0 and blocked and needs_reservation(demand):
                 hard = is_hard(t, row)
-                matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
-                reserved, reserved_at = reserve(t, c, a, s, matches, demand, agents, now_us, hard, extra)
+                reserved, reserved_at = _reserve_for(t, q, c, a, m, s, klass, hard, agents, now_us, extra)
                 if hard:
                     q.cell[HARD_ROW] = row
                 work += agents
             _close(g, out, flow)
             continue
-        pop(t, g, group)
-        q.cell[QUEUED_COUNT] -= 1
-        uncount_queued(t, s, row)
-        write_terms(c, a, m, klass, v.standings, spread, agent, out.terms, placed)
-        if other >= 0:
-            out.other[placed] = other
-            write_terms(c, a, m, klass, v.standings, spread, other, out.other_terms, placed)
-        out.task[placed] = row
-        out.agent[placed] = agent
+        _assign(t, q, g, c, a, m, s, v, out, group, agent, other, placed, now_us)
         placed += 1
-        t.state[row] = PENDING
-        q.cell[PENDING_COUNT] += 1
-        lease(t, c, a, s, row, agent, now_us)
-        start_with(s.limits, t.limit[row], now_us)
         if row == kept:
             reserved = kept = q.cell[HARD_ROW] = -1
         elif agent == reserved and t.ends[row] > reserved_at:
@@ -182,12 +136,91 @@ def decide(
         _advance(t, q, g, s, u, out, flow, now_us, order)
         if placed == end and free_choice and _have_room(t, c, a, out, end - k.SLICE_TASKS, end):
             end = min(end + k.SLICE_TASKS, out.task.size)
+    _end_slice(t, q, c, a, s, out, reserved, placed)
+    return placed
+
+
+@inlined
+def _reserve_for(
+    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, klass: int, hard: bool, agents: int, now_us: int, extra: I64
+) -> tuple[int, int]:
+    """The agent that is reserved for a task of this class, and when it will have room."""
+    matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
+    return reserve(t, c, a, s, matches, c.demand[klass], agents, now_us, hard, extra)
+
+
+@inlined
+def _decide_gang(
+    t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, u: UnitCosts, v: Scores, out: Slice, weights: I64,
+    flow: int, reserved: int, placed: int, agents: int, now_us: int, order: int,
+) -> int:  # fmt: skip
+    """Places the gang that is next in a flow, whole or not at all; returns how many tasks were placed."""
+    group = out.heaps[out.flows[flow, 2]]
+    found = place_gang(
+        t, q, g, c, a, m, s, v, agents, now_us, group, reserved, out.spread, out.members, out.waits, out.task[placed:],
+        out.agent[placed:], out.terms[placed:],
+    )  # fmt: skip
+    follow(c, a, m, v, weights, agents, out.spread)
+    if found == 0:
+        _close(g, out, flow)
+    else:
+        _advance(t, q, g, s, u, out, flow, now_us, order)
+    return max(found, 0)
+
+
+@inlined
+def _choose_agent(
+    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, klass: int, row: int, agents: int, now_us: int,
+    reserved: int, reserved_at: int, extra: I64,
+) -> tuple[int, int, bool, int]:  # fmt: skip
+    """The best agent and the runner-up (-1 for none), whether no agent has room for the class, and the work that it took."""
+    agent = other = -1
+    work = 0
+    blocked = q.blocked[klass] == q.cell[CAPACITY]
+    if not blocked:
+        made = v.cell[SCORED_MADE]
+        closed = -1
+        if reserved >= 0 and not may_pass(c.demand[klass], now_us + duration_of(t, s, row), reserved_at, extra):
+            closed = reserved
+        agent, other = choose(q, c, a, m, v, agents, klass, t.excluded[row], closed)
+        work = agents * (1 + k.SCORING * (v.cell[SCORED_MADE] - made))
+        if agent < 0 and t.excluded[row] < 0 and (closed < 0 or v.value[row_of(v, c.form[klass]), closed] < 0):
+            blocked = True
+            q.blocked[klass] = q.cell[CAPACITY]
+    return agent, other, blocked, work
+
+
+@inlined
+def _assign(
+    t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, out: Slice, group: int, agent: int,
+    other: int, placed: int, now_us: int,
+) -> None:  # fmt: skip
+    """Records the head of a group as decision number `placed`, and leases its capacity."""
+    klass, row, spread = g.klass[group], g.root[group], out.spread
+    pop(t, g, group)
+    q.cell[QUEUED_COUNT] -= 1
+    uncount_queued(t, s, row)
+    write_terms(c, a, m, klass, v.standings, spread, agent, out.terms, placed)
+    if other >= 0:
+        out.other[placed] = other
+        write_terms(c, a, m, klass, v.standings, spread, other, out.other_terms, placed)
+    out.task[placed] = row
+    out.agent[placed] = agent
+    t.state[row] = PENDING
+    q.cell[PENDING_COUNT] += 1
+    lease(t, c, a, s, row, agent, now_us)
+    start_with(s.limits, t.limit[row], now_us)
+
+
+@inlined
+def _end_slice(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, out: Slice, reserved: int, placed: int) -> None:
+    """Frees what a waiting gang held, and records the reservation and whether the last slice can be improved."""
+    waits = out.waits
     if waits[0] > 0:
         unseat(t, q, c, a, s, waits[0], out.members, waits[1])
     q.cell[KEPT] = reserved
     last = max(0, placed - 1) // k.SLICE_TASKS * k.SLICE_TASKS
     q.cell[SETTLED] = 1 if _have_room(t, c, a, out, last, placed) else 0
-    return placed
 
 
 @inlined
@@ -203,7 +236,7 @@ def _stall(t: Tasks, q: Queue, g: Groups, group: int, row: int) -> None:
 @kernel
 def _have_room(t: Tasks, c: Classes, a: Agents, out: Slice, first: int, end: int) -> bool:
     """Whether every agent taken by tasks `first`..`end` has room for one more of the same: nobody would change places then, see
-    `rematch_kernels.shape_of`."""
+    `slice_kernels.shape_of`."""
     for i in range(first, end):
         for r in range(a.total.shape[1]):
             if c.demand[t.klass[out.task[i]], r] > max(0, a.total[out.agent[i], r] - a.leased[out.agent[i], r]):
