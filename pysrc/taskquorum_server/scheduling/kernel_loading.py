@@ -55,7 +55,7 @@ class KernelLoader:
             _load()
 
     def after_turn(self, busy_s: float) -> None:
-        """Applying and deciding took so long."""
+        """Applying and deciding took so much processor time; waiting for a busy machine is no reason to compile."""
         if jit.is_interpreted() and self._preparing is None:
             now = time.monotonic()
             self._busy_s = max(0.0, self._busy_s - BUSY_SHARE * (now - self._since)) + busy_s

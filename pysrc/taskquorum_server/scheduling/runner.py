@@ -89,7 +89,7 @@ def run_policy(
     kernels: KernelLoader | None = None,
 ) -> None:
     """Runs until `stop` is set; meant to be a thread's target. `busy` is the node's exception for a full queue
-    (default: the one of `taskquorum._native`); questions at `queries` are answered between slices,
+    (default: the one of `_native`); questions at `queries` are answered between slices,
     and `kernels` may replace the interpreted kernels then.
 
     Raises what the feed raises when a batch is malformed: a bug, and the caller should end the process.
@@ -105,16 +105,16 @@ def run_policy(
     decide_again = False
     clock = _ClusterClock()
     checked_us = clock.read()
-    woken_s = time.monotonic()
+    cpu_s = time.thread_time()
     while not stop.is_set():
         if kernels is not None:
-            kernels.after_turn(time.monotonic() - woken_s)
+            before_s, cpu_s = cpu_s, time.thread_time()
+            kernels.after_turn(cpu_s - before_s)
         wait_ms = k.IDLE_WAIT_MS if not leading or policy.view.pending == 0 else k.PENDING_US // 4000
         if leading:
             wait_ms = min(wait_ms, policy.idle_ms(clock.read()))
         stats.placements.on_wait()
         batch = node.policy_wait(0 if decide_again else wait_ms)
-        woken_s = time.monotonic()
         if kernels is not None:
             kernels.before_turn(0 if batch is None else len(batch))
         stats.placements.on_batch(batch)
