@@ -31,7 +31,7 @@ def dev(
 
 def demo(
     folder: Annotated[Path | None, typer.Argument(metavar="[FOLDER]", help="Default: this Python's own library.")] = None,
-    files: Annotated[int, typer.Option(min=8, max=4_000, help="At most so many files.")] = 24,
+    files: Annotated[int | None, typer.Option(min=8, max=4_000, help="At most so many files: 24, of a FOLDER 600.")] = None,
     report: Annotated[Path, typer.Option(help="Where the report goes.")] = Path("report.html"),
     data_dir: Annotated[Path | None, typer.Option(help="Where nodes keep data and logs; implies --keep.")] = None,
     keep: Annotated[bool, typer.Option(help="Keep data and logs.")] = False,
@@ -41,5 +41,6 @@ def demo(
     """Agents call a fake paid model while a leader and an agent are killed; checks that nothing is lost or paid twice."""
     from taskquorum_server.tools.demo import DemoOptions, run_demo
 
+    files = files or (24 if folder is None else 600)
     options = DemoOptions(folder=folder, files=files, report=report, data_dir=data_dir, keep=keep, json=json, faults=faults)
     raise typer.Exit(run_demo(options))
