@@ -40,7 +40,8 @@ jobs:
       # One file a commit on a branch of its own: the sources stay free of figures.
       - name: Take this commit into the history
         run: |
-          git fetch --depth 1 origin history && git worktree add site -B history origin/history || git worktree add --orphan -b history site
+          if git fetch --depth 1 origin history; then git worktree add site -B history origin/history
+          else git worktree add --orphan -b history site; fi
           .venv/bin/python -m bench.trend site
           git -C site add .
           git -C site -c user.name=bench -c user.email=bench@users.noreply.github.com commit -m "Measure $GITHUB_SHA"

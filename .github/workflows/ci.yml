@@ -18,6 +18,8 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # `make earlier` builds an old commit.
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
@@ -36,30 +38,50 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - { os: ubuntu-24.04, platform: linux-x86_64 }
-          - { os: ubuntu-24.04-arm, platform: linux-aarch64 }
-          - { os: macos-15, platform: macos-arm64 }
-    runs-on: ${{ matrix.os }}
+        python: ["3.11", "3.12", "3.13", "3.14"]
+        platform:
+          - { name: linux-x86_64, os: ubuntu-24.04 }
+          - { name: linux-aarch64, os: ubuntu-24.04-arm }
+          - { name: macos-arm64, os: macos-15 }
+    runs-on: ${{ matrix.platform.os }}
     timeout-minutes: 60
+    env:
+      MACOSX_DEPLOYMENT_TARGET: "12.0"
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: ${{ matrix.python }}
       - uses: actions/cache@v4
         with:
           path: |
             ~/.cache/taskquorum
             ~/.cargo/registry
-          key: wheel-${{ matrix.platform }}-${{ hashFiles('Cargo.lock', 'requirements/build.txt') }}
-      - run: make wheel
-      - name: The wheel installs and answers in an empty environment
+          key: wheel-${{ matrix.platform.name }}-${{ matrix.python }}-${{ hashFiles('Cargo.lock', 'build_backend/rocksdb.py') }}
+      - if: runner.os == 'Linux'
+        uses: mamba-org/setup-micromamba@v2
+      - if: runner.os == 'Linux'
+        run: tools/manylinux.sh make release PYTHON=python${{ matrix.python }}
+      - if: runner.os == 'macOS'
+        run: make release PYTHON=python${{ matrix.python }}
+      - name: The wheels run the demo in an empty environment
         run: |
-          python3.11 -m venv "$RUNNER_TEMP/empty"
-          "$RUNNER_TEMP/empty/bin/pip" install dist/*.whl
-          cd "$RUNNER_TEMP" && empty/bin/taskquorum --help
+          .venv/bin/python -m venv "$RUNNER_TEMP/empty"
+          "$RUNNER_TEMP/empty/bin/pip" install dist/release/*.whl
+          cd "$RUNNER_TEMP" && empty/bin/taskquorum demo
       - uses: actions/upload-artifact@v4
         with:
-          name: wheel-${{ matrix.platform }}
-          path: dist/*.whl
+          name: wheels-${{ matrix.platform.name }}-${{ matrix.python }}
+          path: dist/release/*.whl
+
+  client-on-windows:
+    runs-on: windows-2025
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.14"
+      - run: pip install ./client
+      - run: taskquorum agent --help
+      - run: python -c "from taskquorum import *; fence = Fence('fence'); fence.check(2); assert fence.highest == 2"
