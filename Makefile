@@ -1,6 +1,6 @@
 # Everything a contributor or CI runs. `make` alone prints the targets.
 #
-# What always holds: nothing here needs root; only `fix` and `lock` write to the sources; and the environment that
+# What always holds: nothing here needs root; building and checking leave the sources as they are; and the environment that
 # reaches RocksDB's bindings (`make env` prints it) is the same in every target, because a change in it compiles them and
 # all that uses them again. What takes minutes to make is kept outside the checkout.
 
@@ -9,23 +9,16 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
-PYTHON ?= python3.11
+PYTHON ?= $(firstword $(wildcard .venv/bin/python) $(shell command -v python3.11) python3)
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/taskquorum
-BUILD_ENV := $(CACHE)/build-env
 BIN := .venv/bin
+BACKEND := PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m build_backend
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+# Packages are installed without bytecode: only what is imported gets compiled, and that must be kept.
+unexport PYTHONDONTWRITEBYTECODE
 
-export CARGO_TARGET_DIR := $(CACHE)/target
-export LIBCLANG_PATH := $(BUILD_ENV)/lib/python3.11/site-packages/clang/native
-export BINDGEN_EXTRA_CLANG_ARGS := -isystem $(shell gcc -print-file-name=include 2>/dev/null)
-# The interpreter itself, not a shim or a venv's link, so that cargo and maturin agree on one.
-export PYO3_PYTHON := $(shell $(PYTHON) -c 'import os, sys; print(os.path.realpath(sys._base_executable or sys.executable))' 2>/dev/null)
-
-# RocksDB itself, by its version and by how it is compiled. Elsewhere than on Linux the crate's build script compiles it.
-ifeq ($(shell uname -s),Linux)
-export ROCKSDB_STATIC := 1
-export ROCKSDB_LIB_DIR := $(CACHE)/rocksdb-$(shell { grep -A1 '"librocksdb-sys"$$' Cargo.lock; cat requirements/rocksdb.py; } | sha256sum | cut -c1-12)
-ROCKSDB := $(ROCKSDB_LIB_DIR)/librocksdb.a
-endif
+CARGO_ENVIRONMENT := $(shell $(PYTHON) -m build_backend env 2>/dev/null)
+$(foreach variable,$(CARGO_ENVIRONMENT),$(eval export $(variable)))
 
 NEXTEST_PROFILE := $(if $(CI),ci,default)
 
@@ -38,75 +31,68 @@ help:
 
 .PHONY: tools
 tools:
-	@command -v $(PYTHON) >/dev/null || { echo "make: CPython 3.11 is needed as '$(PYTHON)' (set PYTHON=/path/to/python3.11)"; exit 1; }
-	@for tool in cargo gcc g++; do command -v $$tool >/dev/null || { echo "make: '$$tool' is needed (Rust by rustup.rs; g++ from build-essential)"; exit 1; }; done
+	@test -n "$(PYO3_PYTHON)" || { echo "make: '$(PYTHON)' is not CPython 3.11 or newer: set PYTHON=/path/to/python"; exit 1; }
+	@$(PYTHON) -m build_backend check
 
 ##: env	the environment of every cargo call here: eval "$(make env)", then call cargo by hand
 .PHONY: env
 env:
-	@for name in CARGO_TARGET_DIR LIBCLANG_PATH BINDGEN_EXTRA_CLANG_ARGS PYO3_PYTHON $(if $(ROCKSDB),ROCKSDB_STATIC ROCKSDB_LIB_DIR); do \
-		echo "export $$name='$${!name}'"; done
+	@printf 'export %s\n' $(CARGO_ENVIRONMENT)
 
-# One path for every checkout: bindgen runs again when LIBCLANG_PATH changes, and RocksDB is compiled again with it.
-$(BUILD_ENV)/.installed: requirements/build.txt | tools
-	@echo "make: preparing the build environment in $(BUILD_ENV) (libclang, maturin, cython)"
-	@test -x $(BUILD_ENV)/bin/python || $(PYO3_PYTHON) -m venv $(BUILD_ENV)
-	@$(BUILD_ENV)/bin/python -m pip install --quiet -r requirements/build.txt
-	@touch $@
-
-.venv/.installed: requirements/runtime.txt requirements/dev.txt | tools
+.venv/.runtime: requirements/runtime.txt requirements/build.txt | tools
 	@echo "make: installing the locked Python packages into .venv"
 	@test -x $(BIN)/python || $(PYO3_PYTHON) -m venv .venv
-	@$(BIN)/python -m pip install --quiet -r requirements/dev.txt
+	@$(INSTALL) --no-compile -r requirements/runtime.txt -r requirements/build.txt
 	@touch $@
 
-# The placement kernels in machine code, which the wheel brings along: compiling them takes minutes. numba notices a change of
-# a kernel's own file only, so they are kept by the sum of all of them.
-KERNELS := pysrc/taskquorum_server/scheduling/kernels/__pycache__
-KERNEL_SOURCES := $(sort $(wildcard pysrc/taskquorum_server/scheduling/kernels/*.py)) \
-	$(addprefix pysrc/taskquorum_server/scheduling/,columns.py constants.py) requirements/runtime.txt
+.venv/.installed: requirements/dev.txt .venv/.runtime
+	@echo "make: installing the tools of tests and benches into .venv"
+	@$(INSTALL) --no-compile -r requirements/dev.txt
+	@touch $@
 
-##: kernels	compiles the placement kernels into the sources' __pycache__, from where they go into the wheel
+.PHONY: prepare
+prepare: .venv/.runtime
+	@$(BACKEND) prepare
+
+##: kernels	the placement kernels in machine code beside their sources, for PYTHONPATH=pysrc
 .PHONY: kernels
 kernels: .venv/.installed
-	@sum=$$(cat $(KERNEL_SOURCES) | sha256sum | cut -c1-16); kept=$(CACHE)/kernels/$$sum; \
-	if [ "$$(cat $(KERNELS)/sum 2>/dev/null)" != "$$sum" ]; then \
-		mkdir -p $(KERNELS) $(CACHE)/kernels; rm -f $(KERNELS)/sum $(KERNELS)/*.nb[ic]; \
-		if [ ! -d $$kept ]; then \
-			echo "make: compiling the placement kernels, about 4 minutes on one core whenever one has changed"; \
-			PYTHONPATH=pysrc $(BIN)/python -m taskquorum_server.scheduling.warmup; \
-			rm -rf $$kept.new; mkdir $$kept.new; cp $(KERNELS)/*.nb[ic] $$kept.new; mv $$kept.new $$kept; \
-		fi; \
-		cp $$kept/*.nb[ic] $(KERNELS); echo $$sum > $(KERNELS)/sum; \
-	fi
+	@$(BACKEND) kernels
 
-$(ROCKSDB): | tools
-	@echo "make: compiling RocksDB, minutes on two cores, once: it is kept in $(CACHE) for every later build and checkout"
-	@$(PYO3_PYTHON) requirements/rocksdb.py $(ROCKSDB_LIB_DIR)
-
-.PHONY: native
-native: $(BUILD_ENV)/.installed
-	@$(MAKE) --no-print-directory -j2 kernels $(ROCKSDB)
-	@rm -rf dist
-	@PATH="$(BUILD_ENV)/bin:$$PATH" $(BUILD_ENV)/bin/maturin build --release --locked --interpreter $(PYO3_PYTHON) --out dist
-
-##: build	the wheel, installed in .venv with its locked dependencies: leaves .venv/bin/taskquorum
-.PHONY: build
-build: native
-	@$(BIN)/python -m pip install --quiet --no-deps --force-reinstall dist/taskquorum-*.whl
-	@{ git describe --always --abbrev=9 --dirty=+ 2>/dev/null || echo unknown; } > .venv/.built-from
-	@$(BIN)/taskquorum --help >/dev/null
-	@$(BIN)/python -m taskquorum_server.scheduling.warmup
-	@echo "make: $(BIN)/taskquorum is ready"
-
-##: wheel	dist/taskquorum-*.whl alone
+##: wheel	dist/taskquorum-*.whl: server, SDK and compiled kernels in one file
 .PHONY: wheel
-wheel: native
-	@ls -l dist/*.whl
+wheel: .venv/.runtime
+	@rm -f dist/*.whl
+	@$(BACKEND) wheel dist --kernels
 
-##: run	build, then the demo: three nodes, six agents, a leader and an agent killed on the way
+##: client	dist/release/taskquorum_client-*.whl: the SDK alone, for every platform
+.PHONY: client
+client:
+	@rm -f dist/release/taskquorum_client-*.whl
+	@$(PYTHON) -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir dist/release ./client
+
+##: release	the client, and beside it the server that depends on it; on Linux it needs a compiler for manylinux_2_28
+.PHONY: release
+release: .venv/.runtime client
+	@$(BACKEND) wheel dist/release --kernels --server-only --manylinux manylinux_2_28
+
+define install-wheel
+	@$(INSTALL) --no-deps --force-reinstall $(1)/taskquorum-*.whl
+	@{ git describe --always --abbrev=9 --dirty=+ 2>/dev/null || echo unknown; } > .venv/.built-from
+	@echo "make: $(BIN)/taskquorum is ready"
+endef
+
+##: build	the wheel, installed in .venv with the tools of tests and benches
+.PHONY: build
+build: .venv/.installed wheel
+	$(call install-wheel,dist)
+
+##: run	the shortest way to the demo: a build without those tools, whose kernels are interpreted
 .PHONY: run
-run: build
+run: .venv/.runtime
+	@rm -rf build/run-wheel
+	@$(BACKEND) wheel build/run-wheel
+	$(call install-wheel,build/run-wheel)
 	$(BIN)/taskquorum demo
 
 # Test tools have target directories of their own: a product build must never see their features.
@@ -119,10 +105,8 @@ build-failpoints: build
 	@test -d $(FAILPOINTS_TARGET) || { echo "make: copying the build cache to $(FAILPOINTS_TARGET)"; \
 		flock $(CARGO_TARGET_DIR)/release/.cargo-lock cp -a $(CARGO_TARGET_DIR) $(FAILPOINTS_TARGET).new; mv $(FAILPOINTS_TARGET).new $(FAILPOINTS_TARGET); }
 	@rm -rf build/failpoints build/failpoints-wheel
-	@PATH="$(BUILD_ENV)/bin:$$PATH" CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BUILD_ENV)/bin/maturin build --release --locked \
-		--features extension-module,failpoints --interpreter $(PYO3_PYTHON) --out build/failpoints-wheel
-	@$(BIN)/python -m pip install --quiet --no-deps --target build/failpoints build/failpoints-wheel/taskquorum-*.whl
-	@PYTHONPATH=build/failpoints $(BIN)/python -m taskquorum_server.scheduling.warmup
+	@CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BACKEND) wheel build/failpoints-wheel --kernels --failpoints
+	@$(INSTALL) --no-deps --target build/failpoints build/failpoints-wheel/taskquorum-*.whl
 
 # The version that programs, agents and nodes in the field may still be of. It is compiled once a machine, from this repository's own
 # history, with a target directory of its own: cargo would take its old files for what it has compiled of the new ones.
@@ -140,11 +124,13 @@ earlier: build
 		find build/earlier-source/rust build/earlier-source/cython_ext -type f -exec touch {} +; \
 		ln -s ../../.venv build/earlier-source/.venv; \
 		test -d $(CACHE)/target-earlier || flock $(CARGO_TARGET_DIR)/release/.cargo-lock cp -a $(CARGO_TARGET_DIR) $(CACHE)/target-earlier; \
-		$(MAKE) --no-print-directory -C build/earlier-source CARGO_TARGET_DIR=$(CACHE)/target-earlier wheel; \
+		MAKEFLAGS= $(MAKE) --no-print-directory -C build/earlier-source CARGO_TARGET_DIR=$(CACHE)/target-earlier \
+			$(filter-out CARGO_TARGET_DIR=%,$(CARGO_ENVIRONMENT)) PYTHON=$(PYO3_PYTHON) BUILD_ENV=$(CURDIR)/.venv \
+			CARGO_PROFILE_RELEASE_DEBUG=false wheel; \
 		cp build/earlier-source/dist/taskquorum-*.whl $(EARLIER_KEPT); rm -rf build/earlier-source $(CACHE)/target-earlier; \
 	fi
 	@rm -rf build/earlier
-	@$(BIN)/python -m pip install --quiet --no-deps --target build/earlier $(EARLIER_KEPT)/taskquorum-*.whl
+	@$(INSTALL) --no-deps --target build/earlier $(EARLIER_KEPT)/taskquorum-*.whl
 
 ##: lossyfs	the file system that forgets what was not synced, for the suites power and disk
 .PHONY: lossyfs
@@ -161,7 +147,7 @@ test:
 
 ##: test-rust	the Rust half of `test`
 .PHONY: test-rust
-test-rust: $(BUILD_ENV)/.installed $(ROCKSDB)
+test-rust: prepare
 	@if cargo nextest --version >/dev/null 2>&1; then \
 		cargo nextest run --release --workspace --locked --profile $(NEXTEST_PROFILE); \
 	else \
@@ -172,8 +158,16 @@ test-rust: $(BUILD_ENV)/.installed $(ROCKSDB)
 # Most of these tests wait for processes: three wait side by side on two cores. A file's tests share one cluster.
 ##: test-python	the Python half of `test`
 .PHONY: test-python
-test-python: build-failpoints earlier
-	$(BIN)/python -m pytest -m "not long" --numprocesses 3 --dist loadfile
+test-python:
+	@$(MAKE) --no-print-directory -j2 build-failpoints earlier
+	$(BIN)/python -m pytest -m "not long and not install" --numprocesses 3 --dist loadfile --durations 15
+
+##: test-install	pip installs the last commit into empty environments: from git, from a folder, the client; then they are used
+.PHONY: test-install
+test-install: build client
+	@rm -rf build/server-wheel
+	@$(BACKEND) wheel build/server-wheel --server-only
+	$(BIN)/python -m pytest -m install -s tests/packaging
 
 ##: test-long	the tests with many rounds, such as 50 random kills under load
 .PHONY: test-long
@@ -195,10 +189,11 @@ gates: build
 	$(BIN)/ruff check .
 	PYTHONPATH=pysrc $(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/python tools/sync_client.py --check
+	$(BIN)/python tools/size_limits.py
 	$(BIN)/mypy
 	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
 
-##: fix	formats and repairs what the gates can repair: with `lock` the only target that writes to the sources
+##: fix	formats and repairs what the gates can repair
 .PHONY: fix
 fix: .venv/.installed
 	cargo fmt --all

@@ -1,7 +1,7 @@
 """Writes runtime.txt, dev.txt and image.txt from what .venv holds: the closure of each .in file, pinned.
 
 Run by `make lock` after `.venv/bin/pip install --upgrade` of what should move; markers that do not hold here
-(another platform, another Python) are left out, which is right for the one Python version the wheel is built for.
+(another platform, another Python) are left out: pip adds what another one needs.
 """
 
 from importlib.metadata import PackageNotFoundError, distribution
