@@ -23,7 +23,7 @@ class Stage(NamedTuple):
     chromium: Any
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def stage() -> Iterator[Stage]:
     if missing():
         pytest.skip(missing())
