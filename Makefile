@@ -145,14 +145,18 @@ test:
 	@echo "make: the tests take about 20 minutes on two cores; the first build on a machine adds as much"
 	@$(MAKE) --no-print-directory test-rust test-python
 
+# Optimising the test programs fully takes far longer than they run. Dependencies stay as the wheel has them.
+OWN_CRATES := $(filter-out lossyfs,$(notdir $(wildcard rust/*)))
+TEST_PROFILE := $(foreach crate,$(OWN_CRATES),$(foreach set,opt-level=1 debug=false,--config profile.release.package.$(crate).$(set)))
+
 ##: test-rust	the Rust half of `test`
 .PHONY: test-rust
 test-rust: prepare
 	@if cargo nextest --version >/dev/null 2>&1; then \
-		cargo nextest run --release --workspace --locked --profile $(NEXTEST_PROFILE); \
+		cargo nextest run --release $(TEST_PROFILE) --workspace --locked --profile $(NEXTEST_PROFILE); \
 	else \
 		echo "make: cargo-nextest is not installed, cargo test runs the same tests, only slower"; \
-		cargo test --release --workspace --locked --lib --bins --tests; fi
+		cargo test --release $(TEST_PROFILE) --workspace --locked --lib --bins --tests; fi
 	CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
 
 # Most of these tests wait for processes: three wait side by side on two cores. A file's tests share one cluster.
@@ -276,12 +280,17 @@ mutants: | tools
 mutants-cut: | tools
 	$(PYTHON) -m mutants --replay
 
+CARGO_FUZZ := $(CACHE)/tools/bin/cargo-fuzz
+$(CARGO_FUZZ):
+	env -u CARGO_TARGET_DIR cargo install --quiet --debug --locked --root $(CACHE)/tools cargo-fuzz
+
 ##: trust	every suite of docs/testing.md at its full count (many hours): interrupted, it goes on where it stopped
 .PHONY: trust
-trust: build-failpoints lossyfs linear-check
+trust: build-failpoints lossyfs linear-check $(CARGO_FUZZ)
+	if docker info >/dev/null 2>&1; then docker/build.sh; fi
 	$(MAKE) sim SEEDS=1000000
 	$(MAKE) sim SEEDS=2000 VOTERS=101
-	$(BIN)/python -m trust run
+	PATH="$$PATH:$(dir $(CARGO_FUZZ))" $(BIN)/python -m trust run
 	$(BIN)/python -m trust report
 
 ##: trust-cut	the cut of every suite that CI runs, the mutants and the simulator

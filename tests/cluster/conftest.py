@@ -22,6 +22,13 @@ def shared() -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.fixture(autouse=True)
+def small_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes that live for one test load machine code only if they get busy: it costs two seconds of processor time a start.
+    Those of `shared` and of the fault suites always do."""
+    monkeypatch.setenv("TASKQUORUM_SMALL", "1")
+
+
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     """A cluster of its own for a test that kills."""

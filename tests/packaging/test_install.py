@@ -67,7 +67,9 @@ def test_from_a_folder_with_the_lowest_dependencies(empty, tmp_path):
     assert subprocess.check_output(["git", "status", "--porcelain"], cwd=clone) == b""
     empty.run("python", "-c", "from taskquorum_server.scheduling import warmup; warmup.use_machine_code()")
     empty.variables["TASKQUORUM_SMALL"] = "1"  # Or each node would start to compile the kernels.
-    empty.run("python", "-m", "pytest", "-x", "tests/cluster/test_endpoints.py", "tests/cluster/test_access.py", cwd=clone)
+    empty.run(
+        "python", "-m", "pytest", "-x", "tests/cluster/test_endpoints.py", "tests/test_jwt.py", "tests/test_tls.py", cwd=clone
+    )
 
 
 def test_the_client_is_small_and_runs_an_agent(empty):
