@@ -163,7 +163,7 @@ test-rust: prepare
 ##: test-python	the Python half of `test`
 .PHONY: test-python
 test-python:
-	@$(MAKE) --no-print-directory -j2 build-failpoints earlier
+	@$(MAKE) --no-print-directory -j2 earlier build-failpoints linear-check
 	$(BIN)/python -m pytest -m "not long and not install" --numprocesses 3 --dist loadfile --durations 15
 
 ##: test-install	pip installs the last commit into empty environments: from git, from a folder, the client; then they are used

@@ -1,6 +1,5 @@
 """Clusters of the build with failpoints; everything here is skipped where that is not built (`make build-failpoints`)."""
 
-import os
 import shutil
 import sys
 from collections.abc import Iterator
@@ -9,8 +8,6 @@ from pathlib import Path
 import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-# Suites may run beside the tests.
-os.environ.setdefault("TASKQUORUM_TRUST_PORTS", "25500")
 
 from testkit.cluster import disk_directory
 from trust.cluster import BUSY

@@ -53,5 +53,7 @@ def test_a_replica_that_is_apart_fences_itself_and_is_installed_again(fleet: Fai
     assert list(aside.glob("state-*/CURRENT")), "the state that was apart is kept for study"
     assert (aside / "REASON").read_text()
     assert sum(fences(node) for node in fleet.nodes.values()) == 1, "nobody else was suspected"
-    [record] = victim.call("GET", "/conflicts?kind=state").body["items"]
+    conflicts = victim.call("GET", "/conflicts?kind=state")
+    assert conflicts.status == 200, conflicts.body
+    [record] = conflicts.body["items"]
     assert (record["subject"], record["why"]) == (f"node/{victim.name}", "the majority's state counts")

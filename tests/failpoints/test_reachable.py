@@ -47,7 +47,9 @@ def test_every_place_is_reached(fleet: FailpointCluster) -> None:
         with cut_off(fleet, load, leader):
             fleet.restart(leader)
             until(lambda: look() or "store::log::tail_cut" in seen, "the cut-off leader's entries are replaced")
-        fleet.leader().call("POST", "/cluster/transfer-leader", {})
+        fleet.wait_ready()
+        # Longer than the server waits for a transfer.
+        fleet.leader().call("POST", "/cluster/transfer-leader", {}, timeout_s=30)
         load.wait_for(20)
         look()
         for place in sorted(STOP):
