@@ -215,6 +215,7 @@ def test_a_signal_that_comes_right_before_the_wait_ends_it() -> None:
         assert next_signal()
 
 
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this interpreter was built without pidfd_open")
 def test_a_command_ends_whole_when_what_has_started_it_is_killed(tmp_path: Path) -> None:
     """`kill -9` reaches `lock run` alone → the script and its child, which ignores SIGTERM, end before the lock's time is over"""
     with in_a_thread(fake_locks()) as (_, url):

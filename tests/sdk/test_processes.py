@@ -48,8 +48,9 @@ asyncio.run(ask())
 async def test_a_client_works_in_parent_and_child(program: str) -> None:
     async with fake_servers() as (_, [server]), asyncio.timeout(60):
         pipe = asyncio.subprocess.PIPE
+        quiet = "-Wignore:This process:DeprecationWarning"  # Python 3.12 and later warn of every fork beside threads.
         running = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", program, server.url, env=os.environ, stdout=pipe, stderr=asyncio.subprocess.STDOUT
+            sys.executable, quiet, "-c", program, server.url, env=os.environ, stdout=pipe, stderr=asyncio.subprocess.STDOUT
         )
         said, _ = await running.communicate()
         assert (running.returncode, said) == (0, b"")
