@@ -153,6 +153,7 @@ class Task(Struct):
     retry: RetryPolicy | None
     idempotent: bool
     preemptible: bool
+    interactive: bool
     size_hint: int
     cost_estimate: dict[str, int]
     expected_ms: int

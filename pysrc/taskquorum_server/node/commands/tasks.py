@@ -106,6 +106,7 @@ class TaskSpec(Part):
     plans: bool = False
     sharing: Sharing | None = None
     predicted_ms: int = 0
+    interactive: bool = False
 
 
 class Submit(Command):
