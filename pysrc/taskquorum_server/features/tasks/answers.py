@@ -153,7 +153,6 @@ class Task(Struct):
     retry: RetryPolicy | None
     idempotent: bool
     preemptible: bool
-    interactive: bool
     size_hint: int
     cost_estimate: dict[str, int]
     expected_ms: int

@@ -121,7 +121,6 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     retry: RetryPolicy | UnsetType = UNSET
     idempotent: bool = False
     preemptible: bool = False
-    interactive: bool = False
     size_hint: Amount = 0
     expected_ms: Milliseconds = 0
     cost_estimate: Costs = {}

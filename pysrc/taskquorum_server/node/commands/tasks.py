@@ -106,7 +106,6 @@ class TaskSpec(Part):
     plans: bool = False
     sharing: Sharing | None = None
     predicted_ms: int = 0
-    interactive: bool = False
 
 
 class Submit(Command):

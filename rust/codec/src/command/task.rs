@@ -113,8 +113,6 @@ pub struct TaskSpec {
     /// How long from its submit it will take until it ends, as the edge predicts it for a task with a deadline; 0 for unknown.
     #[prost(uint64, tag = "51")]
     pub predicted_ms: u64,
-    #[prost(bool, tag = "52")]
-    pub interactive: bool,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

@@ -293,8 +293,6 @@ pub struct TaskRow {
     /// another.
     #[prost(bool, tag = "153")]
     pub suspect: bool,
-    #[prost(bool, tag = "154")]
-    pub interactive: bool,
 }
 
 /// Why a task that is ready is given to no agent.

@@ -374,7 +374,6 @@ pub(super) fn row_of(spec: &TaskSpec) -> TaskRow {
         optional: spec.optional,
         idempotent: spec.idempotent,
         preemptible: spec.preemptible,
-        interactive: spec.interactive,
         size_hint: spec.size_hint,
         join: spec.join.clone(),
         payload_bytes: spec.payload.len() as u64,

@@ -97,7 +97,6 @@ fn policy_fields(object: &mut Object<'_>, task: &TaskRow) {
     }
     object.boolean("idempotent", task.idempotent);
     object.boolean("preemptible", task.preemptible);
-    object.boolean("interactive", task.interactive);
     object.number("size_hint", task.size_hint);
     spending(object, task.sharing.as_deref(), &task.cost_estimate);
     start_rules(object, task.start.as_deref());
