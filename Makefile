@@ -142,7 +142,7 @@ lossyfs: tools
 ##: test	everything a change must pass: the Rust tests and the Python ones, real processes and SIGKILL included
 .PHONY: test
 test:
-	@echo "make: the tests take about 20 minutes on two cores; the first build on a machine adds as much"
+	@echo "make: the tests take about 15 minutes on two cores; the first build on a machine adds as much"
 	@$(MAKE) --no-print-directory test-rust test-python
 
 # Optimising the test programs fully takes far longer than they run. Dependencies stay as the wheel has them.
