@@ -27,6 +27,13 @@ def set_up(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str, str], io.
     root.setLevel(level)
 
 
+def test_a_file_name_that_is_no_unicode_does_not_lose_its_line(set_up: Callable[[str, str], io.StringIO]) -> None:
+    written = set_up("warning", "json")
+    logging.getLogger("taskquorum.test").warning("reading %s", "a\udcff", exc_info=OSError("b\udcff"))
+    line = json.loads(written.getvalue())
+    assert (line["message"], line["error"]) == ("reading a\\udcff", "OSError: b\\udcff")
+
+
 def test_each_line_is_an_object(set_up: Callable[[str, str], io.StringIO]) -> None:
     written = set_up("warning", "json")
     log = logging.getLogger("taskquorum.test")

@@ -17,6 +17,8 @@ from typing import Final
 
 import orjson
 
+from taskquorum.common.json_values import printable
+
 _SECRETS: Final = (
     # Credentials in a header, a URL, a query or a setting.
     (re.compile(r"(?i)\b(bearer|basic)\s+[\w.~+/=-]{8,}"), r"\1 ***"),
@@ -86,11 +88,11 @@ class JsonLines(logging.Formatter):
             "time": datetime.fromtimestamp(record.created, UTC),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": redacted(record.getMessage()),
+            "message": printable(redacted(record.getMessage()), sys.maxsize),
             **self._whose,
         }
         if record.exc_info:
-            shown["error"] = redacted(self.formatException(record.exc_info))
+            shown["error"] = printable(redacted(self.formatException(record.exc_info)), sys.maxsize)
         return orjson.dumps(shown, option=orjson.OPT_UTC_Z).decode()
 
 
