@@ -66,6 +66,16 @@ def install(progress: Progress) -> None:
         _compile(Path(folder), progress)
 
 
+def jobs() -> int:
+    """Compilers at once, by CARGO_BUILD_JOBS as cargo reads it: a number, so many fewer than the cores, or `default`."""
+    given, cores = os.environ.get("CARGO_BUILD_JOBS") or "default", os.cpu_count() or 1
+    if given == "default":
+        return cores
+    if not re.fullmatch(r"-?[1-9][0-9]*", given):
+        raise SystemExit(f"taskquorum: CARGO_BUILD_JOBS is a number other than 0, or default, not {given!r}")
+    return max(1, cores + int(given)) if given.startswith("-") else int(given)
+
+
 def _cached() -> Path:
     """A folder for each version, compiler and set of options."""
     packages = tomllib.loads((toolchain.ROOT / "Cargo.lock").read_text())["package"]
@@ -104,8 +114,7 @@ def _compile(target: Path, progress: Progress) -> None:
     includes = [f"-I{path}" for path in (root / "include", root, bindings, lz4 / "liblz4" / "lib")]
     compiler = [*toolchain.command("CXX"), *FLAGS, *(f"-D{name}" for name in DEFINITIONS), *includes]
     target.mkdir(parents=True, exist_ok=True)
-    jobs = int(os.environ.get("CARGO_BUILD_JOBS") or 0)
-    with TemporaryDirectory(dir=target) as scratch, ThreadPoolExecutor(jobs if jobs > 0 else os.cpu_count()) as pool:
+    with TemporaryDirectory(dir=target) as scratch, ThreadPoolExecutor(jobs()) as pool:
 
         def compiled(number: int, part: list[str]) -> str:
             unit = Path(scratch, f"unit{number}.cc")

@@ -30,6 +30,16 @@ def test_a_finished_library_is_taken_from_its_folder(monkeypatch, tmp_path):
     assert progress.core_minutes() == "" and rocksdb.environment()["ROCKSDB_LIB_DIR"] == str(tmp_path)
 
 
+def test_the_number_of_jobs_is_read_as_cargo_reads_it(monkeypatch):
+    monkeypatch.setattr(os, "cpu_count", lambda: 8)
+    for given, jobs in {"": 8, "default": 8, "3": 3, "-2": 6, "-20": 1}.items():
+        monkeypatch.setenv("CARGO_BUILD_JOBS", given)
+        assert rocksdb.jobs() == jobs
+    monkeypatch.setenv("CARGO_BUILD_JOBS", "many")
+    with pytest.raises(SystemExit, match="CARGO_BUILD_JOBS"):
+        rocksdb.jobs()
+
+
 def test_a_copied_file_is_new_exactly_when_its_content_is(tmp_path):
     sources.synchronize({"same": b"1", "changed": b"1", "gone/file": b"1"}, tmp_path)
     for path in tmp_path.iterdir():
