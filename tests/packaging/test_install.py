@@ -64,7 +64,8 @@ def test_from_a_folder_with_the_lowest_dependencies(empty, tmp_path):
     # Later interpreters have no wheels of some of them.
     lowest = [bound.replace(">=", "==") for bound in bounds] if sys.version_info[:2] == (3, 11) else []
     empty.pip("install", "--no-compile", clone, *lowest, "pytest", "pytest-asyncio", "pytest-timeout")
-    assert subprocess.check_output(["git", "status", "--porcelain"], cwd=clone) == b""
+    left = subprocess.check_output(["git", "status", "--porcelain", "--ignored"], cwd=clone, text=True).splitlines()
+    assert set(left) <= {"!! build_backend/__pycache__/"}  # Python writes that one before the backend runs.
     empty.run("python", "-c", "from taskquorum_server.scheduling import warmup; warmup.use_machine_code()")
     empty.variables["TASKQUORUM_SMALL"] = "1"  # Or each node would start to compile the kernels.
     empty.run(
