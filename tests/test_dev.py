@@ -50,3 +50,13 @@ async def test_a_directory_of_an_earlier_release_tells_its_ports_by_its_logs(tmp
     (tmp_path / "raft-ports.json").unlink()
     with pytest.raises(ConfigError, match="ports which are lost"):
         Fleet(tmp_path, nodes=2)
+
+
+@pytest.mark.parametrize(("arguments", "files"), [([], 24), (["."], 600), ([".", "--files", "9"], 9)])
+def test_only_the_demo_without_a_folder_is_short(arguments: list[str], files: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    from taskquorum.cli.application import app
+
+    asked: list[int] = []
+    monkeypatch.setattr("taskquorum_server.tools.demo.run_demo", lambda options: asked.append(options.files) or 0)
+    app(["demo", *arguments], standalone_mode=False)
+    assert asked == [files]
