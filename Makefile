@@ -194,6 +194,7 @@ gates: build
 	PYTHONPATH=pysrc $(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/python tools/sync_client.py --check
 	$(BIN)/python tools/size_limits.py
+	$(BIN)/python tools/doc_words.py
 	$(BIN)/mypy
 	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
 
