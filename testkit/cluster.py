@@ -110,6 +110,9 @@ class Node(Process):
             return self.call(method, path, body, timeout_s, **headers)
         return None
 
+    def has_machine_code(self) -> bool:
+        return b"\ntaskquorum_policy_machine_code 1" in self.call("GET", "/metrics").raw
+
     def ready(self) -> bool:
         if not self.alive:
             raise RuntimeError(f"{self.name} ended; the end of {self.log}:\n{self.log_tail()}")

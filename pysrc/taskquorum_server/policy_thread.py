@@ -48,7 +48,7 @@ class PolicyThread:
             from taskquorum_server.scheduling.kernel_loading import KernelLoader
             from taskquorum_server.scheduling.runner import Stats, run_policy
 
-            # What is loaded stays for good: 200,000 objects that no search for garbage need visit. `cli/serve.py` turned it off.
+            # What is loaded stays for good: the garbage collector need not visit it. `cli/serve.py` turned it off.
             gc.freeze()
             gc.enable()
             self._loaded = True

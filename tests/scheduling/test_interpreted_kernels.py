@@ -1,5 +1,6 @@
 """A node decides with interpreted kernels until it has machine code: both decide alike, and one takes over from the other."""
 
+import gc
 import logging
 import subprocess
 import sys
@@ -99,7 +100,10 @@ def test_machine_code_takes_over_once_it_is_loaded() -> None:
     wake = Wakes()
     loader = KernelLoader(wake)
     assert wake.woken.wait(60) and jit.is_interpreted(), "the policy thread itself takes it, between two decisions"
+    gc.unfreeze()
     loader.before_turn(0)
+    assert gc.get_freeze_count() > 0, "full collections skip what was loaded"
+    gc.unfreeze()
     assert not jit.is_interpreted() and isinstance(match_kernels.match_mix, type(match_kernels.match_row))
 
 

@@ -8,6 +8,7 @@ and the node goes on deciding meanwhile.
 
 from __future__ import annotations
 
+import gc
 import logging
 import subprocess
 import sys
@@ -81,6 +82,7 @@ def _load() -> None:
     from taskquorum_server.scheduling.warmup import warm
 
     LOG.info("placement kernels in machine code loaded in %.1f s", warm())
+    gc.freeze()  # The objects of numba stay for good, and each full collection would visit them while requests wait.
 
 
 def _compile() -> bool:

@@ -16,6 +16,7 @@ from typing import Any
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.feed import Feed
 from taskquorum_server.scheduling.kernel_loading import KernelLoader
+from taskquorum_server.scheduling.kernels import jit
 from taskquorum_server.scheduling.placement_latency import PlacementLatency
 from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.query_queue import PolicyQueryQueue
@@ -41,6 +42,7 @@ class Stats:
     """What the policy did since the start; read by other threads, written by the policy thread alone."""
 
     def __init__(self) -> None:
+        self.machine_code = False
         self.batches = 0
         self.decided = 0
         self.expired = 0
@@ -73,6 +75,7 @@ class Stats:
                 "policy_decided": self.decided,
                 "policy_expired": self.expired,
                 "policy_busy": self.busy,
+                "policy_machine_code": int(self.machine_code),
                 "prediction_judged": self.judged,
                 "prediction_covered": self.covered,
                 "prediction_log_error": self.error,
@@ -117,6 +120,7 @@ def run_policy(
         batch = node.policy_wait(0 if decide_again else wait_ms)
         if kernels is not None:
             kernels.before_turn(0 if batch is None else len(batch))
+            stats.machine_code = not jit.is_interpreted()
         stats.placements.on_batch(batch)
         decide_again = False
         if batch is not None:
