@@ -42,6 +42,7 @@ import orjson
 import uvloop
 
 from bench import scenarios
+from bench.cluster import WarmCluster
 from bench.histogram import Histogram
 from bench.load import open_loop, submits
 from bench.system import END_S, Figures, doubled, ports_of, workers
@@ -455,7 +456,7 @@ def main(told: Sequence[str] | None = None) -> int:
     met = True
     for name in names:
         scenario, nodes, minutes = SCENARIOS[name]
-        with Cluster(nodes) as cluster:
+        with WarmCluster(nodes) as cluster:
             cluster.leader()
             figures = scenario(cluster, given.minutes or minutes)
             if asyncio.iscoroutine(figures):

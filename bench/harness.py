@@ -20,8 +20,8 @@ from typing import Any
 import uvloop
 
 from bench import scenarios
+from bench.cluster import WarmCluster
 from bench.report import render
-from testkit.cluster import Cluster
 from testkit.proxy import DelayProxy
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -91,7 +91,7 @@ class Run:
 
 def main_figures(run: Run, quick: bool) -> None:
     seconds = 3.0 if quick else 8.0
-    with Cluster(3) as cluster:
+    with WarmCluster(3) as cluster:
         cluster.leader()
         run.measure("fdatasync", lambda: scenarios.fdatasync(cluster.directory))
         run.measure("idle", lambda: scenarios.idle(cluster))
@@ -113,16 +113,16 @@ def sweeps(run: Run, quick: bool) -> None:
         if not run.wants("delay"):
             break
         proxy = DelayProxy(delay)
-        with Cluster(3, raft_address=lambda _, port, proxy=proxy: f"127.0.0.1:{proxy.front(port)}") as cluster:
+        with WarmCluster(3, raft_address=lambda _, port, proxy=proxy: f"127.0.0.1:{proxy.front(port)}") as cluster:
             run.measure_as("delay", f"{delay} ms", lambda cluster=cluster: scenarios.single_submits(cluster, 300, seconds))
         proxy.close()
     for voters in (3, 5, 7):
         if not run.wants("voters"):
             break
-        with Cluster(voters) as cluster:
+        with WarmCluster(voters) as cluster:
             run.measure_as("voters", str(voters), lambda cluster=cluster: scenarios.single_submits(cluster, 300, seconds))
     if run.wants("live_tasks") or run.wants("hot_key"):
-        with Cluster(3) as cluster:
+        with WarmCluster(3) as cluster:
             for live in (100, 1000, 10_000) if quick else (100, 1000, 10_000, 100_000):
                 if run.wants("live_tasks"):
                     uvloop.run(scenarios.preload(cluster, live))

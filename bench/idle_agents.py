@@ -16,6 +16,7 @@ from typing import Any, Final
 import orjson
 import uvloop
 
+from bench.cluster import WarmCluster
 from testkit.cluster import Cluster, Node, cpu_seconds
 from testkit.wire import Connection
 
@@ -138,7 +139,7 @@ def main() -> int:
     parser.add_argument("--protocol", choices=("polls", "stream"), default="polls", help="released agents poll")
     parser.add_argument("--seconds", type=float, default=SECONDS)
     chosen = parser.parse_args()
-    with Cluster(3) as cluster:
+    with WarmCluster(3) as cluster:
         time.sleep(SETTLE_S)
         used = _used(cluster)
         time.sleep(chosen.seconds)

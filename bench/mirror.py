@@ -15,6 +15,7 @@ import asyncpg
 import orjson
 import uvloop
 
+from bench.cluster import WarmCluster
 from bench.load import TurnaroundAgent, submits
 from testkit.cluster import POLL_S, Cluster, cpu_seconds
 from testkit.postgres import Postgres
@@ -133,7 +134,7 @@ async def latency(postgres: Postgres, cluster: Cluster) -> dict[str, float | Non
 
 
 async def measure(count: int) -> dict[str, float | None]:
-    with Postgres() as postgres, Cluster(3) as cluster:
+    with Postgres() as postgres, WarmCluster(3) as cluster:
         figures: dict[str, float | None] = {}
         for part in (backlog(postgres, cluster, count), live(postgres, cluster, count), cycles(postgres, cluster, count)):
             figures |= await part

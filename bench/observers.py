@@ -18,6 +18,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from bench.cluster import WarmCluster
 from bench.load import Outcome, submits
 from testkit.cluster import (
     Cluster,
@@ -223,11 +224,11 @@ def main() -> int:
     given = parser.parse_args()
     binary = find_binary(given.host_binary)
     print(f"machine: {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} before the run", flush=True)
-    with Cluster(3) as three:
+    with WarmCluster(3) as three:
         base = Load(three, given.rate, given.seconds, [])
         base.report("3 voters alone")
     directory = disk_directory("taskquorum-observers-")
-    cluster = Cluster(given.voters, directory=directory, keep=given.keep)
+    cluster = WarmCluster(given.voters, directory=directory, keep=given.keep)
     trace_voters(cluster)
     hosts: list[Host] = []
     paths = [directory / f"{name}.trace" for name in cluster.nodes]

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import uvloop
 
+from bench.cluster import WarmCluster
 from bench.threads import ThreadTimes
 from taskquorum import AsyncClient, Dag, Task
 from taskquorum.common.process import child_environment
@@ -169,7 +170,7 @@ def main() -> None:
     arguments = parser.parse_args()
     only = {name for name in arguments.only.split(",") if name}
     result: dict[str, Any] = {}
-    with Cluster(3) as cluster:
+    with WarmCluster(3) as cluster:
         until(cluster.leader_now, "a leader")
         with agents_of(cluster.servers) as agents:
             figures, stages = uvloop.run(measured(cluster, agents, only, arguments.tasks))

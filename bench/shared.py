@@ -19,6 +19,7 @@ from typing import Final
 import orjson
 import uvloop
 
+from bench.cluster import WarmCluster
 from bench.histogram import Histogram
 from testkit.cluster import Cluster, Node
 from testkit.wire import Connection
@@ -198,7 +199,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of: {', '.join(MEASURES)}")
     names = parser.parse_args().names or list(MEASURES)
     exceeded = False
-    with Cluster(3) as cluster:
+    with WarmCluster(3) as cluster:
         for name in names:
             for figure, value in MEASURES[name](cluster).items():
                 limit = LIMITS.get(figure)

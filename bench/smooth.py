@@ -8,9 +8,9 @@ import threading
 import time
 from typing import Final
 
+from bench.cluster import WarmCluster
 from taskquorum import Client, Dag, Task
 from testkit.browser import Watched, browser, missing
-from testkit.cluster import Cluster
 
 GRAPH_TASKS: Final = 10_000
 GRAPH_WIDTH: Final = 1_000
@@ -45,7 +45,7 @@ def main() -> int:
     for number in range(GRAPH_TASKS - 1):
         before = [f"t{number - GRAPH_WIDTH}"] if number >= GRAPH_WIDTH else []
         dag.add(Task("nobody", name=f"t{number}", dependencies=before))
-    with Cluster(3) as cluster, browser() as chromium:
+    with WarmCluster(3) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with Client(urls) as client:
             graph = client.submit(dag).id

@@ -14,6 +14,7 @@ import sys
 import time
 from typing import Any
 
+from bench.cluster import WarmCluster
 from bench.load import submits
 from taskquorum.common.process import child_environment
 from testkit.cluster import Cluster, Node, until
@@ -78,7 +79,7 @@ def settle(cluster: Cluster, leader: Node, rate: float) -> None:
 
 
 def measure(megabytes: float, rate_mib: int, rate: float, join: bool) -> dict[str, Any]:
-    cluster = Cluster(3)
+    cluster = WarmCluster(3)
     for node in cluster.nodes.values():
         node.command += ["--snapshot-rate-mib", str(rate_mib)]
     with cluster:

@@ -21,6 +21,7 @@ import orjson
 import uvloop
 
 from bench import scenarios
+from bench.cluster import WarmCluster
 from bench.harness import commit, machine
 from bench.scheduling.azure import read
 from bench.working import Ledger, WorkingAgent, at_work
@@ -315,7 +316,7 @@ def main() -> None:
     for name, scenario in known.items():
         if wanted and name not in wanted:
             continue
-        with Cluster(3) as cluster:
+        with WarmCluster(3) as cluster:
             cluster.leader()
             figures[name] = uvloop.run(scenario(cluster))
         print(f"{name}: {json.dumps(figures[name])}", flush=True)

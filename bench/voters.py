@@ -22,6 +22,7 @@ import time
 
 import orjson
 
+from bench.cluster import WarmCluster
 from bench.load import submits
 from testkit.cluster import Cluster, Node, cpu_seconds
 from testkit.wire import Connection
@@ -69,7 +70,7 @@ def load(cluster: Cluster, rate: float, seconds: float) -> int:
 
 def measure(voters: int, rate: float, seconds: float) -> dict[str, float]:
     """CPU seconds for 1,000 tasks: of all processes and of the leader; and tasks a second."""
-    with Cluster(voters) as cluster:
+    with WarmCluster(voters) as cluster:
         leader = cluster.leader()
         load(cluster, rate, WARM_S)
         pids = [node.pid for node in cluster.nodes.values()]

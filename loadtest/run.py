@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from testkit.cluster import Cluster
+from bench.cluster import WarmCluster
 
 HERE = Path(__file__).resolve().parent
 
@@ -21,7 +21,7 @@ def main() -> int:
     parser.add_argument("--out", type=Path, default=HERE / "out")
     given = parser.parse_args()
     given.out.mkdir(parents=True, exist_ok=True)
-    with Cluster(3) as cluster:
+    with WarmCluster(3) as cluster:
         cluster.leader()
         servers = cluster.servers
         command = [sys.executable, "-m", "locust", "-f", str(HERE / "locustfile.py"), "--headless", "--only-summary"]
