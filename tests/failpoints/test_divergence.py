@@ -48,7 +48,7 @@ def test_a_replica_that_is_apart_fences_itself_and_is_installed_again(fleet: Fai
     assert counts["lost"] == counts["doubled"] == 0
     answer = victim.call("POST", "/cluster/verify", {"timeout_ms": 10_000}).body
     assert answer["complete"] and answer["agrees"] and len(answer["nodes"]) == 3
-    (kept,) = victim.call("GET", "/cluster/status").body["kept_aside"]
+    (kept,) = until(lambda: victim.call("GET", "/cluster/status").body["kept_aside"], "its last reader has let go of the state")
     aside = fleet.directory / victim.name / kept
     assert list(aside.glob("state-*/CURRENT")), "the state that was apart is kept for study"
     assert (aside / "REASON").read_text()

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use codec::frame::{Frame, FrameKind};
 use codec::log::Bootstrap;
 use codec::row::{AgentStatus, Change, Status};
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use loops::{ApplyHost, ApplyLoop, ApplyRequest};
 use machine::{Machine, Signal};
 use node::{AppliedBatch, ApplyInput, CheckApplied, Event, InstalledReport};
@@ -27,6 +27,8 @@ use crate::telemetry::{Attempts, Metrics, Trace};
 
 /// Counting the slots walks over all agents.
 const SLOTS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an idle node looks whether the last reader has let go of a replaced state: dropping an `Arc` signals nothing.
+const RETIRED_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct ApplyThread {
     pub apply: ApplyLoop,
@@ -52,7 +54,7 @@ pub(super) struct Host {
     pub trace: Arc<Trace>,
     pub node_id: String,
     /// Replaced stores that a reader may still use; their directories go when the last one lets go.
-    pub retired: Vec<Arc<RocksState>>,
+    pub retired: Vec<(Arc<RocksState>, String)>,
     pub clock: Clock,
     /// When the slots were counted last.
     pub slots_at: Option<Instant>,
@@ -67,11 +69,19 @@ impl ApplyThread {
     pub(super) fn run(mut self) {
         let mut first = None;
         loop {
+            if let Err(error) = self.host.remove_retired() {
+                let _ = self.host.raft.send(ToRaft::Halt(error.to_string()));
+                return;
+            }
             let Some(request) = self.apply.take(|| first.take().or_else(|| self.requests.try_recv().ok())) else {
-                first = self.requests.recv().ok();
-                if first.is_none() {
+                let received = match self.host.retired.is_empty() {
+                    true => self.requests.recv().map_err(RecvTimeoutError::from),
+                    false => self.requests.recv_timeout(RETIRED_INTERVAL),
+                };
+                if matches!(received, Err(RecvTimeoutError::Disconnected)) {
                     return;
                 }
+                first = received.ok();
                 continue;
             };
             match &request {
@@ -114,7 +124,12 @@ impl ApplyHost for Host {
         self.state = Arc::new(opened);
         self.retired.push(self.cell.replace(self.state.clone(), state_dir));
         failpoint::point!("runtime::apply_thread::install_switched");
-        self.remove_retired()
+        self.remove_retired()?;
+        let mut keep = self.cell.names();
+        keep.extend(self.retired.iter().map(|(_, name)| name.clone()));
+        self.directory.remove_unnamed(&keep)?;
+        self.cell.set_kept_aside(self.directory.kept_aside()?);
+        Ok(())
     }
 
     fn restore_seed(&mut self, bootstrap: &Bootstrap) -> Result<String, String> {
@@ -218,11 +233,13 @@ impl Host {
         hints
     }
 
-    /// Deletes replaced directories once nobody reads them; the next start deletes what is left.
+    /// Deletes replaced directories once nobody reads them; the next start deletes what is left. Only those: the next
+    /// snapshot may be arriving in a directory that nothing names yet.
     fn remove_retired(&mut self) -> Result<(), StoreError> {
-        self.retired.retain(|state| Arc::strong_count(state) > 1);
-        if self.retired.is_empty() {
-            self.directory.remove_unnamed(&self.cell.names())?;
+        while let Some(at) = self.retired.iter().position(|(state, _)| Arc::strong_count(state) == 1) {
+            let (state, name) = self.retired.swap_remove(at);
+            drop(state);
+            self.directory.discard_state_dir(&name)?;
             self.cell.set_kept_aside(self.directory.kept_aside()?);
         }
         Ok(())

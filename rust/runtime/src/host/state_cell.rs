@@ -55,9 +55,9 @@ impl StateCell {
         names
     }
 
-    /// Returns the store that was in use: it is open until its last reader lets go.
-    pub fn replace(&self, state: Arc<RocksState>, name: String) -> Arc<RocksState> {
+    /// Returns the store that was in use, and its name: it is open until its last reader lets go.
+    pub fn replace(&self, state: Arc<RocksState>, name: String) -> (Arc<RocksState>, String) {
         self.coming.lock().remove(&name);
-        std::mem::replace(&mut *self.current.write(), (state, name)).0
+        std::mem::replace(&mut *self.current.write(), (state, name))
     }
 }

@@ -296,15 +296,19 @@ impl DataDirectory {
         let mut removed = Vec::new();
         for name in files::directories(&self.path)? {
             let ours = keys::state_dir_number(&name).is_some() || name == keys::REBUILDING_DIR;
-            if let Some(reason) = self.mark_of(&name).filter(|_| ours && !keep.contains(&name)) {
-                let aside = self.quarantine_state(&name, &reason)?.unwrap_or_default();
-                ::log::warn!("the damaged state {name} is kept in {}", self.path.join(aside).display());
-            } else if ours && !keep.contains(&name) {
-                self.remove_state_dir(&name)?;
+            if ours && !keep.contains(&name) && self.discard_state_dir(&name)? {
                 removed.push(name);
             }
         }
         Ok(removed)
+    }
+
+    /// [`DataDirectory::remove_unnamed`] for one directory; whether it was deleted and not set aside.
+    pub fn discard_state_dir(&self, name: &str) -> Result<bool, StoreError> {
+        let Some(reason) = self.mark_of(name) else { return self.remove_state_dir(name).map(|()| true) };
+        let aside = self.quarantine_state(name, &reason)?.unwrap_or_default();
+        ::log::warn!("the damaged state {name} is kept in {}", self.path.join(aside).display());
+        Ok(false)
     }
 
     /// Deletes one state directory that nothing names and nobody has open.
