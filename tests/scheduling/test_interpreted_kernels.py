@@ -97,14 +97,40 @@ class Wakes:
 
 def test_machine_code_takes_over_once_it_is_loaded() -> None:
     jit.use_interpreter()
+    gc.unfreeze()
     wake = Wakes()
     loader = KernelLoader(wake)
     assert wake.woken.wait(60) and jit.is_interpreted(), "the policy thread itself takes it, between two decisions"
-    gc.unfreeze()
     loader.before_turn(0)
     assert gc.get_freeze_count() > 0, "full collections skip what was loaded"
     gc.unfreeze()
     assert not jit.is_interpreted() and isinstance(match_kernels.match_mix, type(match_kernels.match_row))
+
+
+TAKE_OVER = """
+import sys, threading
+from taskquorum_server.scheduling import kernel_loading, warmup
+from taskquorum_server.scheduling.kernels import jit
+
+def read_here(event, arguments):
+    if event == "open" and str(arguments[0]).endswith(".nbc"):
+        readers.add(threading.current_thread().name)
+
+readers, loaded, rounds = set(), threading.Event(), 0
+sys.addaudithook(read_here)
+loader = kernel_loading.KernelLoader(loaded.set)
+while not loaded.is_set() and rounds < 10_000:
+    warmup.call_all_kernels()
+    rounds += 1
+loader.before_turn(0)
+warmup.call_all_kernels()
+print(rounds > 0, jit.is_interpreted(), *readers)
+"""
+
+
+def test_the_policy_thread_decides_while_machine_code_is_read_and_reads_none() -> None:
+    done = subprocess.run([sys.executable, "-c", TAKE_OVER], capture_output=True, text=True, timeout=100, check=False)
+    assert done.stdout.split() == ["True", "False", "taskquorum-kernels"], done.stderr
 
 
 def test_a_small_cluster_loads_it_only_when_it_is_busy() -> None:

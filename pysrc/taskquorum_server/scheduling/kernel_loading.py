@@ -1,9 +1,9 @@
 """When the kernels become machine code (`kernels.jit`).
 
 A node decides with interpreted kernels from its first second on. Reading machine code that a wheel has brought, or that this
-machine has compiled before, takes a second or two beside them. Where there is none, which is so after a build from source, after
-each release of numba and on other processors than x86-64 with AVX2, a process of its own compiles it for minutes at low priority,
-and the node goes on deciding meanwhile.
+machine has compiled before, takes a second or two in another thread. Where there is none, which is so after a build from source,
+after each release of numba and on other processors than x86-64 with AVX2, a process of its own compiles it for minutes at low
+priority, and the node goes on deciding meanwhile.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from importlib import import_module
 from typing import Final
 
 from taskquorum_server.scheduling.kernels import jit, prebuilt
@@ -53,7 +52,7 @@ class KernelLoader:
             self._preparing.join()
         if self._is_prepared:
             self._is_prepared = False
-            _load()
+            jit.use_machine_code()
 
     def after_turn(self, busy_s: float) -> None:
         """Applying and deciding took so much processor time; waiting for a busy machine is no reason to compile."""
@@ -70,18 +69,21 @@ class KernelLoader:
             self._preparing.start()
 
     def _run(self) -> None:
-        """What needs no policy: numba is imported here, and what must be compiled is compiled elsewhere."""
+        """All that takes time: a leader that loaded between two decisions would assign nothing for seconds."""
         if not prebuilt.available() and not _compile():
             return
-        import_module(jit.COMPILATION)
+        _load()
         self._is_prepared = True
         self._wake()
 
 
 def _load() -> None:
-    from taskquorum_server.scheduling.warmup import warm
+    from taskquorum_server.scheduling.warmup import call_all_kernels
 
-    LOG.info("placement kernels in machine code loaded in %.1f s", warm())
+    started = time.monotonic()
+    with jit.machine_code_in_this_thread():
+        call_all_kernels()
+    LOG.info("placement kernels in machine code loaded in %.1f s", time.monotonic() - started)
     gc.freeze()  # The objects of numba stay for good, and each full collection would visit them while requests wait.
 
 

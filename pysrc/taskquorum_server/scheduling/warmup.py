@@ -134,6 +134,12 @@ def warm() -> float:
     """
     started = time.monotonic()
     use_machine_code()
+    call_all_kernels()
+    return time.monotonic() - started
+
+
+def call_all_kernels() -> None:
+    """Decides on sample batches, with policies of its own."""
     policy = Policy()
     policy.apply(_WarmupBatch(), 0)
     decisions = policy.decide(0)
@@ -160,7 +166,6 @@ def warm() -> float:
     policy.apply(_FreedAgentBatch(), k.DURATION_US)
     decisions = policy.decide(k.DURATION_US)
     assert decisions is not None and len(decisions) == 1, "the rehearsal recalls a task"
-    return time.monotonic() - started
 
 
 def main() -> None:

@@ -10,7 +10,9 @@ nothing needs no counts, for its caller holds the arrays.
 """
 
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from typing import Any, Final, TypeVar, cast
 
@@ -33,6 +35,33 @@ def use_machine_code() -> None:
         _compiled(function)
     _replace(_machine_code)
     _interpreted = False
+
+
+@contextmanager
+def machine_code_in_this_thread() -> Iterator[None]:
+    """Within it, this thread calls machine code, and so loads it, while all others go on with the interpreted kernels."""
+    import_module(COMPILATION)
+    by_thread = {function: _ByThread(function, _compiled(function)) for function in list(_makers)}
+    _replace(dict(by_thread))
+    try:
+        yield
+    finally:
+        _replace({kernel: function for function, kernel in by_thread.items()})
+
+
+class _ByThread:
+    """A kernel that is machine code for the thread that made it."""
+
+    def __init__(self, function: Callable[..., Any], code: Callable[..., Any]) -> None:
+        self._function, self._code, self._thread = function, code, threading.get_ident()
+
+    def __call__(self, *arguments: Any, **named: Any) -> Any:
+        return (self._code if threading.get_ident() == self._thread else self._function)(*arguments, **named)
+
+    @property
+    def _numba_type_(self) -> Any:
+        """What numba takes it for, if a caller is not in its cache and must be compiled."""
+        return import_module("numba").typeof(self._code)
 
 
 def use_interpreter() -> None:
