@@ -2,14 +2,15 @@
 
 mod support;
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use codec::command::{Body, PutKey};
 use node::{ProposalEnd, Token};
 use runtime::Notice;
 use runtime::{Config, Service};
 
-use support::{Node, TIMEOUT, configs};
+use support::{Node, PATIENCE, TIMEOUT, configs};
 
 /// one node, empty → leads → put, read → stop → start → the key is there.
 #[test]
@@ -90,6 +91,37 @@ fn a_follower_behind_the_log_is_sent_a_snapshot() {
     assert!(back.read("last").is_some());
     assert_eq!(back.handle.counters().snapshots_received, 1);
     nodes.push(back);
+    for node in nodes {
+        node.stop();
+    }
+}
+
+/// a reader holds a follower's state → the follower finds it damaged and installs another → the reader lets go → the old
+/// directory is kept aside, without any further write.
+#[test]
+fn a_replaced_state_is_set_aside_when_its_last_reader_lets_go() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let configs = configs(directory.path(), |_| {});
+    let mut nodes: Vec<Node> = configs.iter().map(Node::start).collect();
+    let leader = nodes[0].wait_leader();
+    let at = nodes.iter().position(|n| n.handle.node_id() != leader).expect("a follower");
+    let follower = &mut nodes[at];
+    let token = follower.put("k", "1");
+    follower.outcomes(token);
+    let reader = follower.handle.state();
+    follower.handle.state_damaged("planted".to_owned());
+    let until = Instant::now() + PATIENCE;
+    // No notice tells of directories.
+    let mut wait_for = |what: &str, holds: &dyn Fn(&Node) -> bool| {
+        while !holds(follower) {
+            assert!(Instant::now() < until, "not in time: {what}");
+            follower.wait_ring(Instant::now() + Duration::from_millis(10));
+        }
+    };
+    wait_for("another state", &|node| !Arc::ptr_eq(&node.handle.state(), &reader) && !node.handle.is_fenced());
+    wait_for("nothing is moved under a reader", &|node| node.handle.view().kept_aside.is_empty());
+    drop(reader);
+    wait_for("it is kept aside", &|node| node.handle.view().kept_aside.len() == 1);
     for node in nodes {
         node.stop();
     }
