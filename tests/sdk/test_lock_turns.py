@@ -192,7 +192,12 @@ def run_script(url: str, directory: Path, ttl: float = 30, child: str = "exec sl
     pipe = directory / "child"
     os.mkfifo(pipe)
     command = [sys.executable, "-m", "taskquorum", "lock", "run", "door", "--server", url, "--ttl", str(ttl), "--"]
-    running = subprocess.Popen([*command, "sh", "-c", f'({child}) & echo $! > "$0"; wait', pipe], env=os.environ)
+    # A shell starts background jobs with SIGINT ignored, which children inherit; a handler they do not.
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        running = subprocess.Popen([*command, "sh", "-c", f'({child}) & echo $! > "$0"; wait', pipe], env=os.environ)
+    finally:
+        signal.signal(signal.SIGINT, before)
     return running, int(pipe.read_text())
 
 
