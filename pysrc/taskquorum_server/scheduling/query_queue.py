@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+import msgspec
+
 from taskquorum.errors import BusyError, ProblemError, UnavailableError
 
 if TYPE_CHECKING:
@@ -83,7 +85,8 @@ class PolicyQueryQueue:
             try:
                 if policy is None:
                     raise UnavailableError("this node does not lead", code="no_leader", retry_after_s=1)
-                answer = query.function(policy, now_us)
+                # Interpreted kernels return numpy's scalars where machine code returns Python's, and JSON takes only the latter.
+                answer = msgspec.to_builtins(query.function(policy, now_us), enc_hook=lambda scalar: scalar.item())
             except ProblemError as raised:
                 problem = raised
             except Exception:  # One caller's bug must not end the placement.
