@@ -27,6 +27,7 @@ mod negotiation;
 mod people;
 mod sharing;
 mod start;
+mod step;
 mod task;
 mod txn;
 
@@ -34,7 +35,7 @@ pub use agent::{
     Complete, DrainAgent, DrainNode, Fail, KeyRead, LeaveAgent, LogLine, Progress, RegisterAgent, ResetAgent, Start,
 };
 pub use audit::Audit;
-pub use budget::{DeleteBudget, DeleteQuota, PutBudget, PutQuota, Spend};
+pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, Spend};
 pub use conflict::ResolveConflict;
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
 pub use graph::{Expand, Plan};
@@ -50,6 +51,7 @@ pub use negotiation::{Bid, Matter, Negotiate, OfferDeadline, PlaceBids, Unwanted
 pub use people::{GiveInput, SendSignal, Suspend};
 pub use sharing::{ConflictPolicy, ConflictRule, Loser, Prefer, Sharing};
 pub use start::{Concurrency, Gang, RateLimit, StartRules};
+pub use step::{AwaitSteps, BeginStep, CallTasks, ForgetSteps, RecordSteps, StepId, StepRecord, StepState};
 pub use task::{Cancel, DependencyFailure, Join, JoinPolicy, Reschedule, Retry, RetryPolicy, Submit, TaskSpec};
 pub use txn::{Comparison, GetKey, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject};
 
@@ -86,7 +88,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106"
     )]
     pub body: Option<Body>,
 }
@@ -223,6 +225,21 @@ pub enum Body {
     OfferDeadline(OfferDeadline),
     #[prost(message, tag = "73")]
     Txn(Txn),
+    // From 100: machine version 6.
+    #[prost(message, tag = "100")]
+    RecordSteps(RecordSteps),
+    #[prost(message, tag = "101")]
+    BeginStep(BeginStep),
+    #[prost(message, tag = "102")]
+    CallTasks(CallTasks),
+    #[prost(message, tag = "103")]
+    AwaitSteps(AwaitSteps),
+    #[prost(message, tag = "104")]
+    ForgetSteps(ForgetSteps),
+    #[prost(message, tag = "105")]
+    AnswerBudget(AnswerBudget),
+    #[prost(message, tag = "106")]
+    SkipTime(SkipTime),
 }
 
 impl Body {
@@ -254,7 +271,21 @@ impl Body {
             Self::DeleteDocument(delete) => delete.kind() == DocumentKind::Token,
             _ => false,
         };
-        if self.has_fields_of_version_5() { 5 } else { 1 + u32::from(of_version_2) }
+        match () {
+            () if self.is_of_version_6() => 6,
+            () if self.has_fields_of_version_5() => 5,
+            () => 1 + u32::from(of_version_2),
+        }
+    }
+
+    fn is_of_version_6(&self) -> bool {
+        match self {
+            Self::RecordSteps(_) | Self::BeginStep(_) | Self::CallTasks(_) | Self::AwaitSteps(_) | Self::ForgetSteps(_) => true,
+            Self::AnswerBudget(_) | Self::SkipTime(_) => true,
+            Self::PutBudget(put) => put.asks,
+            Self::Retry(retry) => retry.payload.is_some() || !retry.limits.is_empty(),
+            _ => false,
+        }
     }
 
     fn has_fields_of_version_5(&self) -> bool {
@@ -343,6 +374,13 @@ impl Body {
             Self::PlaceBids(_) => "place_bids",
             Self::OfferDeadline(_) => "offer_deadline",
             Self::Txn(_) => "txn",
+            Self::RecordSteps(_) => "record_steps",
+            Self::BeginStep(_) => "begin_step",
+            Self::CallTasks(_) => "call_tasks",
+            Self::AwaitSteps(_) => "await_steps",
+            Self::ForgetSteps(_) => "forget_steps",
+            Self::AnswerBudget(_) => "answer_budget",
+            Self::SkipTime(_) => "skip_time",
         }
     }
 }
@@ -352,4 +390,12 @@ impl Body {
 pub struct OpenSession {
     #[prost(string, tag = "1")]
     pub node_id: String,
+}
+
+/// Moves cluster time forward, for tests of what sleeps or waits. Wall time stays.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SkipTime {
+    #[prost(uint64, tag = "1")]
+    pub skip_ms: u64,
 }

@@ -24,5 +24,5 @@ pub mod tail;
 pub use command::{Command, EntryPayload};
 pub use frame::{DecodeError, Frame, FrameKind};
 pub use id::TaskId;
-pub use outcome::{LockLink, LockOutcome, Outcome, Refusal};
+pub use outcome::{LockLink, LockOutcome, Outcome, Refusal, StepOutcome};
 pub use prost::Message;

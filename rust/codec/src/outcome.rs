@@ -79,6 +79,10 @@ pub enum Refusal {
     TooMany = 70,
     /// 409 `agent_id_in_use`: another process works under this id, and its lease has not run out.
     AgentIdInUse = 75,
+    /// 409 `too_many_steps`: the task has as many steps, or bytes of them, as it may.
+    TooManySteps = 76,
+    /// 410 `forgotten`: retention has deleted a task that the command needs.
+    PartForgotten = 77,
 }
 
 /// The outcome of one command. Fields without a meaning for a command stay at their default.
@@ -140,6 +144,25 @@ pub struct Outcome {
     pub value: Vec<u8>,
     #[prost(string, tag = "29")]
     pub lease: String,
+    #[prost(message, optional, boxed, tag = "31")]
+    pub step: Option<Box<StepOutcome>>,
+}
+
+/// What a command came to at a task's steps.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct StepOutcome {
+    /// See [`crate::row::Steps`].
+    #[prost(uint64, tag = "1")]
+    pub calls_ended: u64,
+    /// Why a call may not begin yet.
+    #[prost(enumeration = "crate::row::HeldBack", tag = "2")]
+    pub held_back: i32,
+    /// Until its turn in the quota; 0 while it waits for other calls to end.
+    #[prost(uint64, tag = "3")]
+    pub wait_ms: u64,
+    /// Of the command: sleeps count from it.
+    #[prost(uint64, tag = "4")]
+    pub cluster_us: u64,
 }
 
 /// What a command came to at a lock.

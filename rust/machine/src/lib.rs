@@ -15,6 +15,7 @@ mod agents;
 mod cluster;
 mod core;
 mod state;
+mod steps;
 mod tasks;
 
 pub use crate::core::batch::{Applied, Batch};

@@ -109,7 +109,8 @@ fn of_transaction<'py>(py: Python<'py>, o: &Outcome) -> PyResult<Bound<'py, PyAn
 }
 
 /// (refusal, revision, status, epoch, agent_id, agent_epoch, ids, names, replayed, field, detail, key_revision,
-/// create_revision, key_version, lock, conflict, [`of_transaction`]); ids are 16 bytes each, `lock` is JSON or `None`.
+/// create_revision, key_version, lock, conflict, [`of_transaction`], step); ids are 16 bytes each, `lock` is JSON or `None`,
+/// `step` is (calls_ended, held_back, wait_ms, cluster_us) or `None`.
 fn outcome<'py>(py: Python<'py>, o: &Outcome) -> PyResult<Bound<'py, PyTuple>> {
     let items = [
         o.refusal.into_bound_py_any(py)?,
@@ -129,6 +130,7 @@ fn outcome<'py>(py: Python<'py>, o: &Outcome) -> PyResult<Bound<'py, PyTuple>> {
         bytes_or_none(py, o.lock.as_deref().map(query::lock_outcome)).into_bound_py_any(py)?,
         o.conflict.as_str().into_bound_py_any(py)?,
         of_transaction(py, o)?,
+        o.step.as_deref().map(|s| (s.calls_ended, s.held_back().name(), s.wait_ms, s.cluster_us)).into_bound_py_any(py)?,
     ];
     PyTuple::new(py, items)
 }

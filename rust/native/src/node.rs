@@ -327,6 +327,11 @@ impl Node {
         self.found(py, |rows| query::task_question(rows, id))
     }
 
+    fn task_steps<'py>(&self, py: Python<'py>, task_id: &[u8], after: u32) -> PyResult<Found<'py>> {
+        let id = self::task_id(task_id)?;
+        self.found(py, |rows| query::task_steps(rows, id, after))
+    }
+
     fn negotiation<'py>(&self, py: Python<'py>, task_id: &[u8]) -> PyResult<Found<'py>> {
         let id = self::task_id(task_id)?;
         self.found(py, |rows| query::negotiation(rows, id))

@@ -21,6 +21,9 @@ pub struct PutBudget {
     /// The budget that it is a part of, "" for none; it stays as it was at first.
     #[prost(string, tag = "4")]
     pub parent: String,
+    /// When it is exhausted, tasks wait and its owner is asked; else they fail.
+    #[prost(bool, tag = "5")]
+    pub asks: bool,
     #[prost(oneof = "KeyCondition", tags = "10, 11")]
     pub condition: Option<KeyCondition>,
 }
@@ -34,6 +37,23 @@ pub struct DeleteBudget {
     pub id: String,
     #[prost(oneof = "KeyCondition", tags = "10, 11")]
     pub condition: Option<KeyCondition>,
+}
+
+/// The owner's answer to an exhausted budget's question.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AnswerBudget {
+    #[prost(string, tag = "1")]
+    pub tenant: String,
+    #[prost(string, tag = "2")]
+    pub id: String,
+    /// Revision of the question; 0 for whichever is open.
+    #[prost(uint64, tag = "3")]
+    pub question: u64,
+    /// Added to the limits. Without any, tasks that do not fit fail until the limits are written again.
+    #[prost(message, repeated, tag = "4")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub raise_by: Vec<Amount>,
 }
 
 /// Writes what a provider allows, whole; 0 is no bound.

@@ -190,11 +190,19 @@ pub struct Reschedule {
     pub not_before_wall_us: Option<u64>,
 }
 
-/// Makes a parked or failed task ready again, with all its attempts.
+/// Makes a parked or failed task ready again, with all its attempts; of a graph that has ended, what did not complete.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retry {
     #[prost(bytes = "vec", tag = "1")]
     #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
+    /// JSON text that replaces the task's data.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    #[serde(deserialize_with = "json::present_raw")]
+    pub payload: Option<Vec<u8>>,
+    /// New limits for units of the task's budget.
+    #[prost(message, repeated, tag = "3")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub limits: Vec<Amount>,
 }

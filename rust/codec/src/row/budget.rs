@@ -19,6 +19,27 @@ pub struct BudgetRow {
     pub create_revision: u64,
     #[prost(uint64, tag = "5")]
     pub version: u64,
+    /// See `PutBudget`.
+    #[prost(bool, tag = "6")]
+    pub asks: bool,
+    #[prost(message, optional, tag = "7")]
+    pub question: Option<BudgetQuestion>,
+    /// The owner gave no more: it asks again only after its limits were written.
+    #[prost(bool, tag = "8")]
+    pub declined: bool,
+}
+
+/// What the first task that found a budget exhausted lacks.
+#[derive(Clone, PartialEq, Message)]
+pub struct BudgetQuestion {
+    #[prost(string, tag = "1")]
+    pub unit: String,
+    #[prost(uint64, tag = "2")]
+    pub missing: u64,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub asked_wall_us: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -67,7 +88,7 @@ pub struct QuotaRow {
     pub tokens_per_minute: u64,
     #[prost(uint64, tag = "3")]
     pub concurrency: u64,
-    /// Tasks that have it.
+    /// Tasks and steps that have it.
     #[prost(uint64, tag = "4")]
     pub running: u64,
     #[prost(uint64, tag = "5")]
@@ -90,4 +111,11 @@ pub struct QuotaRow {
     pub create_revision: u64,
     #[prost(uint64, tag = "12")]
     pub version: u64,
+    /// The minute of cluster time in which a call was settled last, and what was settled in it.
+    #[prost(uint64, tag = "13")]
+    pub minute: u64,
+    #[prost(uint64, tag = "14")]
+    pub minute_requests: u64,
+    #[prost(uint64, tag = "15")]
+    pub minute_tokens: u64,
 }

@@ -78,6 +78,8 @@ pub enum EventKind {
     BudgetDeleted = 113,
     /// More was spent than there was.
     BudgetOverdrawn = 114,
+    /// It asks its owner for more.
+    BudgetExhausted = 115,
     QuotaPut = 116,
     QuotaDeleted = 117,
     /// Its provider turned a task away, and takes nothing for a while.
@@ -159,6 +161,7 @@ impl EventKind {
             BudgetPut | QuotaPut => "put",
             BudgetDeleted | QuotaDeleted => "deleted",
             BudgetOverdrawn => "overdrawn",
+            BudgetExhausted => "exhausted",
             QuotaClosed => "closed",
             BidsCalled => "called",
             OfferWanted => "offer_wanted",

@@ -1,6 +1,7 @@
 //! Keys of the rows: made here and nowhere else, big-endian, so that byte order is the order of the domain.
 
 use super::{BlobKind, SharedKind};
+use crate::command::StepId;
 use crate::document::DocumentKind;
 use crate::id::TaskId;
 
@@ -23,6 +24,20 @@ pub fn blob(id: TaskId, kind: BlobKind, attempt: u32) -> Vec<u8> {
     if kind == BlobKind::Log {
         key.extend_from_slice(&attempt.to_be_bytes());
     }
+    key
+}
+
+/// Below [`blob`] of [`BlobKind::Step`].
+pub fn step(id: TaskId, number: u32) -> Vec<u8> {
+    [&id.0[..], &[BlobKind::Step as u8], &number.to_be_bytes()].concat()
+}
+
+/// Below [`blob`] of [`BlobKind::StepIndex`]. Names and keys of steps are at most 255 bytes long.
+pub fn step_index(id: TaskId, step: &StepId) -> Vec<u8> {
+    let mut key = blob(id, BlobKind::StepIndex, 0);
+    tenant(&step.name, &mut key);
+    tenant(&step.key, &mut key);
+    key.extend_from_slice(&step.n.to_be_bytes());
     key
 }
 

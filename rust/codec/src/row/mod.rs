@@ -25,11 +25,12 @@ mod member;
 mod negotiation;
 mod people;
 mod shared;
+mod step;
 mod task;
 
 pub use access::{Change, ReadError, StateRead, row_hash};
 pub use audit::AuditRow;
-pub use budget::{BudgetRow, BudgetUnit, QuotaRow, Reservation};
+pub use budget::{BudgetQuestion, BudgetRow, BudgetUnit, QuotaRow, Reservation};
 pub use conflict::{ConflictKind, ConflictParty, ConflictRow};
 pub use document::DocumentRow;
 pub use event::{Event, EventKind, EventRow, EventRowBuilder, TimelineEvent};
@@ -39,6 +40,7 @@ pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, Question, SignalRow};
 pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, SharedKind};
+pub use step::{OpenStep, STEPS_LABEL, StepIndexRow, StepRow, Steps};
 pub use task::{HeldBack, Status, TaskError, TaskRow};
 
 /// Column families of the state store. The name is on disk.
@@ -49,7 +51,7 @@ pub enum Cf {
     Meta = 0,
     /// task key → [`TaskRow`].
     Task = 1,
-    /// task id + [`BlobKind`] (+ attempt) → raw bytes (no version byte): payload, result, checkpoint, logs, answers.
+    /// task id + [`BlobKind`] (+ attempt) → raw bytes (no version byte): payload, result, checkpoint, logs, answers, steps.
     Blob = 2,
     /// agent id → [`AgentRow`].
     Agent = 3,
@@ -343,4 +345,7 @@ pub enum BlobKind {
     Answers = 7,
     /// The last [`NegotiationRow`] of the task, encoded as a row's value.
     Negotiation = 8,
+    /// A [`StepRow`] by number, and its [`StepIndexRow`] by identity, encoded as rows' values.
+    Step = 9,
+    StepIndex = 10,
 }

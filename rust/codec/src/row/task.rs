@@ -2,8 +2,8 @@
 
 use prost::{Enumeration, Message};
 
-use super::{Dialogue, Reservation, TimelineEvent};
-use crate::command::{Amount, Join, Label, Requirements, RetryPolicy, Sharing, StartRules};
+use super::{Dialogue, Reservation, Steps, TimelineEvent};
+use crate::command::{Amount, Join, Label, Requirements, RetryPolicy, Sharing, StartRules, StepId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
@@ -293,6 +293,11 @@ pub struct TaskRow {
     /// another.
     #[prost(bool, tag = "153")]
     pub suspect: bool,
+    #[prost(message, optional, boxed, tag = "160")]
+    pub steps: Option<Box<Steps>>,
+    /// Of a child that its parent awaits, the parent's step. It takes no part in the parent's join.
+    #[prost(message, optional, boxed, tag = "161")]
+    pub call: Option<Box<StepId>>,
 }
 
 /// Why a task that is ready is given to no agent.

@@ -5,6 +5,7 @@
 //!   where that fits in what is left of all of them;
 //! * when its attempt is over, the reservation becomes what the attempt cost, once. A unit that the attempt did not report cost
 //!   what was reserved of it, and nothing if no agent had begun;
+//! * the reservation of a task with steps is a deposit on which they draw: its attempts cost only what they report;
 //! * only the report of an attempt can overdraw a budget. That leaves a conflict, and nothing is reserved until there is room.
 
 use codec::command::{Amount, DeleteBudget, PutBudget, TaskSpec};
@@ -26,22 +27,22 @@ use crate::tasks::task::status_of;
 impl Entity for BudgetRow {}
 
 /// A unit that has too little left for a reservation.
-struct Shortage {
-    budget: String,
-    unit: String,
-    left: i128,
-    needed: u64,
+pub(super) struct Shortage {
+    pub(super) budget: String,
+    pub(super) unit: String,
+    pub(super) left: i128,
+    pub(super) needed: u64,
     /// What others have reserved may come back.
-    for_now: bool,
+    pub(super) for_now: bool,
 }
 
 impl Shortage {
-    fn detail(&self) -> String {
+    pub(super) fn detail(&self) -> String {
         format!("the budget {} has {} {} left, {} are needed", self.budget, self.left, self.unit, self.needed)
     }
 }
 
-pub(super) fn amount_of(amounts: &[Amount], name: &str) -> Option<u64> {
+pub(crate) fn amount_of(amounts: &[Amount], name: &str) -> Option<u64> {
     amounts.iter().find(|amount| amount.name == name).map(|amount| amount.amount)
 }
 
@@ -52,7 +53,7 @@ fn counted(reservation: Option<&Reservation>, unit: &BudgetUnit) -> u64 {
 }
 
 /// What conditions and answers look at.
-fn standing(row: &BudgetRow) -> KeyRow {
+pub(super) fn standing(row: &BudgetRow) -> KeyRow {
     let (revision, create_revision, version) = (row.revision, row.create_revision, row.version);
     KeyRow { revision, create_revision, version, ..KeyRow::default() }
 }
@@ -124,12 +125,18 @@ impl StateContext<'_> {
             })
             .collect();
         units.sort_by(|a, b| a.name.cmp(&b.name));
-        let row = BudgetRow { units, revision, version: before.version + 1, ..before };
-        let outcome = with_row(Outcome::accepted(revision), &standing(&row));
-        self.upsert(name, row);
-        self.push_event_of(EventKind::BudgetPut, &command.tenant, command.id.clone().into_bytes());
-        self.free(&command.tenant, HeldBack::Budget, &command.id);
-        Ok(outcome)
+        let row = BudgetRow { units, asks: command.asks, ..before };
+        Ok(self.write_limits(&command.tenant, &command.id, row))
+    }
+
+    /// Writes a budget whose limits are new: what waits for it is looked at again, and may ask again.
+    pub(super) fn write_limits(&mut self, tenant: &str, id: &str, row: BudgetRow) -> Outcome {
+        let row = BudgetRow { revision: self.revision, version: row.version + 1, question: None, declined: false, ..row };
+        let outcome = with_row(Outcome::accepted(self.revision), &standing(&row));
+        self.upsert(key::tenant_scoped(tenant, id), row);
+        self.push_event_of(EventKind::BudgetPut, tenant, id.as_bytes().to_vec());
+        self.free(tenant, HeldBack::Budget, id);
+        outcome
     }
 
     fn check_new_budget(&self, command: &PutBudget) -> Step {
@@ -205,7 +212,7 @@ impl StateContext<'_> {
     }
 
     /// The first unit in which `new` does not fit, in place of `old`.
-    fn shortage(&self, tenant: &str, old: Option<&Reservation>, new: &Reservation) -> Option<Shortage> {
+    pub(super) fn shortage(&self, tenant: &str, old: Option<&Reservation>, new: &Reservation) -> Option<Shortage> {
         let mut found: Option<Shortage> = None;
         for id in &new.budgets {
             // One that was deleted meanwhile bounds nothing any more.
@@ -227,8 +234,8 @@ impl StateContext<'_> {
         found
     }
 
-    /// What the task would reserve, if that fits. Changes nothing.
-    pub(super) fn room_in_budget(&self, row: &TaskRow) -> Result<Option<Reservation>, Blocked> {
+    /// What the task would reserve, if that fits. Changes nothing but a budget's question.
+    pub(super) fn room_in_budget(&mut self, row: &TaskRow) -> Result<Option<Reservation>, Blocked> {
         let budget = budget_of(row);
         if budget.is_empty() {
             return Ok(None);
@@ -237,16 +244,24 @@ impl StateContext<'_> {
         let Some(budgets) = self.budgets_above(&row.tenant, budget) else {
             return Err(exhausted(format!("there is no budget {budget} any more")));
         };
-        let reservation = Reservation { budgets, amounts: row.cost_estimate.clone(), revision: self.revision };
+        let reservation = Reservation { budgets, amounts: row.to_reserve(), revision: self.revision };
         match self.shortage(&row.tenant, None, &reservation) {
             None => Ok(Some(reservation)),
-            Some(short) if short.for_now => Err(Blocked::Waits((HeldBack::Budget, short.budget))),
+            Some(short) if short.for_now || self.ask_owner(&row.tenant, &short) => {
+                Err(Blocked::Waits((HeldBack::Budget, short.budget)))
+            }
             Some(short) => Err(exhausted(short.detail())),
         }
     }
 
     /// Puts `new` in the place of `old` in the budgets that they name, and adds to what is spent there.
-    fn move_reservation(&mut self, tenant: &str, old: Option<&Reservation>, new: Option<&Reservation>, spent: &[Amount]) -> Step {
+    pub(super) fn move_reservation(
+        &mut self,
+        tenant: &str,
+        old: Option<&Reservation>,
+        new: Option<&Reservation>,
+        spent: &[Amount],
+    ) -> Step {
         let Some(budgets) = new.or(old).map(|reservation| &reservation.budgets) else { return Ok(()) };
         for id in budgets {
             let name = key::tenant_scoped(tenant, id);
@@ -297,7 +312,8 @@ impl StateContext<'_> {
         let mut spent = Vec::new();
         if has_run(row) {
             spent.clone_from(&row.cost);
-            spent.extend(reservation.amounts.iter().filter(|a| amount_of(&row.cost, &a.name).is_none()).cloned());
+            let unreported = reservation.amounts.iter().filter(|a| amount_of(&row.cost, &a.name).is_none());
+            spent.extend(unreported.filter(|_| row.steps.is_none()).cloned());
         }
         let party = ConflictParty { task_id: id.to_vec(), epoch: row.epoch, name: row.finished_by.clone() };
         self.move_reservation(&row.tenant, Some(&reservation), None, &spent)?;
@@ -308,7 +324,7 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    fn record_overdraft(&mut self, tenant: &str, budget: &str, spent: &[Amount], party: &ConflictParty) -> Step {
+    pub(super) fn record_overdraft(&mut self, tenant: &str, budget: &str, spent: &[Amount], party: &ConflictParty) -> Step {
         let Some(row) = self.entity::<BudgetRow>(&key::tenant_scoped(tenant, budget)) else { return Ok(()) };
         let over =
             row.units.iter().find(|unit| unit.spent > unit.limit && amount_of(spent, &unit.name).is_some_and(|cost| cost > 0));

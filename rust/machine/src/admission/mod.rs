@@ -2,6 +2,7 @@
 //! key. [`queue`] asks for all of it and holds back who must wait; conflicts that come up leave a record.
 
 pub(crate) mod budget;
+mod budget_question;
 pub(crate) mod claims;
 pub(crate) mod conflict_record;
 mod conflict_rules;
@@ -10,3 +11,5 @@ mod quota;
 pub(crate) mod read_conflicts;
 mod resource_conflicts;
 pub(crate) mod start_limits;
+mod step_budget;
+mod step_quota;

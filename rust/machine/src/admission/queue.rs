@@ -170,7 +170,8 @@ impl ApplyContext<'_> {
         self.leave_isolation(id)?;
         let row = self.task(id)?;
         // An attempt that is over is paid for, and the next one pays for itself.
-        let pays = from.held() && to == Status::Ready && (row.reservation.is_some() || !row.quota.is_empty());
+        let has_quota = !row.quota.is_empty() || (row.steps.is_some() && !quotas_of(row).is_empty());
+        let pays = from.held() && to == Status::Ready && (row.reservation.is_some() || has_quota);
         if row.sharing.is_none() || (in_play(to) && !pays) {
             return Ok(());
         }

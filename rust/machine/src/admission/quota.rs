@@ -21,7 +21,7 @@ use crate::tasks::submit::Shape;
 
 const MINUTE_US: u64 = 60_000_000;
 /// The unit of a cost that counts against `tokens_per_minute`.
-const TOKENS: &str = "tokens";
+pub(super) const TOKENS: &str = "tokens";
 /// Codes by which an agent says that its provider takes no more for a while.
 const RATE_LIMITED: [&str; 2] = ["429", "rate_limited"];
 /// Between the names of the quotas that a task waits for: no name holds it.
@@ -39,13 +39,13 @@ fn standing(row: &QuotaRow) -> KeyRow {
 }
 
 /// Uses an amount of a rate, or gives some back (`amount` below zero). Without a bound nothing is counted.
-fn used_after(used: u64, per_minute: u64, amount: i128) -> u64 {
+pub(super) fn used_after(used: u64, per_minute: u64, amount: i128) -> u64 {
     let most = per_minute * MINUTE_US * QUOTA_DEBT_MINUTES_MAX;
     (i128::from(used) + amount.saturating_mul(MINUTE_US.into())).clamp(0, most.into()) as u64
 }
 
 /// µs until an amount fits in a rate. One above a minute's worth fits once nothing is used.
-fn fits_in_us(used: u64, per_minute: u64, amount: u64) -> u64 {
+pub(super) fn fits_in_us(used: u64, per_minute: u64, amount: u64) -> u64 {
     if per_minute == 0 {
         return 0;
     }
@@ -54,7 +54,7 @@ fn fits_in_us(used: u64, per_minute: u64, amount: u64) -> u64 {
 }
 
 /// The row with what has flowed back until now.
-fn at(row: &QuotaRow, cluster_us: u64) -> QuotaRow {
+pub(super) fn at(row: &QuotaRow, cluster_us: u64) -> QuotaRow {
     let elapsed_us = cluster_us.saturating_sub(row.used_cluster_us);
     QuotaRow {
         requests_used: row.requests_used.saturating_sub(elapsed_us.saturating_mul(row.requests_per_minute)),
@@ -72,6 +72,16 @@ fn opens_us(row: &QuotaRow, tokens: u64, cluster_us: u64) -> Option<u64> {
     let requests_us = fits_in_us(row.requests_used, row.requests_per_minute, 1);
     let tokens_us = fits_in_us(row.tokens_used, row.tokens_per_minute, tokens);
     Some(row.closed_until_cluster_us.max(cluster_us.saturating_add(requests_us.max(tokens_us))))
+}
+
+/// Counts a call that has ended in the use of this minute; `row` is as of now.
+pub(super) fn count_in_minute(row: &mut QuotaRow, tokens: u64) {
+    let minute = row.used_cluster_us / MINUTE_US;
+    if row.minute != minute {
+        (row.minute, row.minute_requests, row.minute_tokens) = (minute, 0, 0);
+    }
+    row.minute_requests += 1;
+    row.minute_tokens = row.minute_tokens.saturating_add(tokens);
 }
 
 pub(super) fn quotas_of(row: &TaskRow) -> &[String] {
@@ -195,28 +205,33 @@ impl StateContext<'_> {
 
     /// The task's attempt is over: its place is free, and its tokens count as what they were.
     pub(super) fn free_quota(&mut self, row: &mut TaskRow) -> Step {
+        let ran = has_run(row);
+        self.give_back_quota(row, ran)
+    }
+
+    /// Unless the task `ran` on it, the quota is as if the task had never had it.
+    pub(super) fn give_back_quota(&mut self, row: &mut TaskRow, ran: bool) -> Step {
         let (quota, created) = (std::mem::take(&mut row.quota), std::mem::take(&mut row.quota_revision));
         if quota.is_empty() {
             return Ok(());
         }
         let estimated = i128::from(amount_of(&row.cost_estimate, TOKENS).unwrap_or(0));
-        let more = if has_run(row) {
-            amount_of(&row.cost, TOKENS).map_or(0, |tokens| i128::from(tokens) - estimated)
-        } else {
-            -estimated
-        };
-        let (ran, tenant) = (has_run(row), &row.tenant);
+        let more = if ran { amount_of(&row.cost, TOKENS).map_or(0, |tokens| i128::from(tokens) - estimated) } else { -estimated };
+        let tenant = &row.tenant;
         let name = key::tenant_scoped(tenant, &quota);
         let Some(row) = self.entity::<QuotaRow>(&name).filter(|row| row.create_revision == created) else { return Ok(()) };
         let Some(running) = row.running.checked_sub(1) else {
             return crate::core::apply_context::broken(format!("quota {quota}: given back more often than it was taken"));
         };
         let now = QuotaRow { running, ..at(&row, self.cluster_us) };
-        let row = QuotaRow {
+        let mut row = QuotaRow {
             requests_used: used_after(now.requests_used, now.requests_per_minute, if ran { 0 } else { -1 }),
             tokens_used: used_after(now.tokens_used, now.tokens_per_minute, more),
             ..now
         };
+        if ran && self.knows_steps() {
+            count_in_minute(&mut row, u64::try_from(estimated + more).unwrap_or(0));
+        }
         self.upsert(name, row);
         self.free(tenant, HeldBack::Quota, &quota);
         Ok(())
@@ -240,14 +255,19 @@ impl StateContext<'_> {
         if task.quota.is_empty() {
             return false;
         }
-        let name = key::tenant_scoped(&task.tenant, &task.quota);
+        self.close_quota(&task.tenant, &task.quota, pause_ms);
+        true
+    }
+
+    /// Nobody begins a call on the quota for so long.
+    pub(crate) fn close_quota(&mut self, tenant: &str, quota: &str, pause_ms: u64) {
+        let name = key::tenant_scoped(tenant, quota);
         if let Some(row) = self.entity::<QuotaRow>(&name) {
             let until_us = self.cluster_us.saturating_add(min(pause_ms, BACKOFF_MS_MAX) * 1_000);
             let closed_until_cluster_us = row.closed_until_cluster_us.max(until_us);
             self.upsert(name, QuotaRow { closed_until_cluster_us, ..QuotaRow::clone(&row) });
-            self.push_event_of(EventKind::QuotaClosed, &task.tenant, task.quota.clone().into_bytes());
+            self.push_event_of(EventKind::QuotaClosed, tenant, quota.as_bytes().to_vec());
         }
-        true
     }
 }
 

@@ -73,6 +73,7 @@ impl ApplyContext<'_> {
             let why = "a result that rests on an old value is refused".to_owned();
             let undone = vec!["the attempt".to_owned()];
             let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
+            self.roll_back_stale_steps(id)?;
             self.fail_attempt(id, stale_read(&read.key, false), None, false)?;
             return self.answer_with_conflict(id, conflict_name(found)).map(Some);
         }
@@ -83,6 +84,7 @@ impl ApplyContext<'_> {
         };
         let (why, undone) = ("the newer value stands".to_owned(), vec!["the attempt".to_owned()]);
         let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
+        self.roll_back_stale_steps(id)?;
         match loser {
             // Counted as a failure, so that a key that never rests ends it at last.
             Loser::Rollback => self.fail_attempt(id, stale_read(&read.key, true), None, false)?,
@@ -124,6 +126,7 @@ impl ApplyContext<'_> {
         }
         let (why, undone) = ("the new input counts".to_owned(), vec!["the attempt".to_owned()]);
         self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
+        self.roll_back_steps(id, 0)?;
         match loser_of(rule) {
             Loser::Rollback => self.roll_back(id, "stale_input"),
             Loser::Wait => self.revoke_attempt(id, "stale_input"),

@@ -17,9 +17,10 @@ use crate::core::invariant;
 use crate::core::machine::Machine;
 use crate::core::sorted::SortedMap;
 use crate::core::state_context::StateContext;
+use crate::steps::rows::StepEdits;
 use crate::tasks::dag::GraphEdits;
 use crate::tasks::direct::DirectEdits;
-use crate::tasks::task::{LiveTask, agent_of, decode_row, status_of};
+use crate::tasks::task::{LiveTask, agent_of, decode_row, status_of, stored_bytes};
 
 /// Why a command did not go through.
 pub(crate) enum Stop {
@@ -53,6 +54,9 @@ pub(crate) struct Before {
     /// See [`agent_of`].
     pub(super) agent: String,
     pub(super) completed_wall_us: u64,
+    /// See [`stored_bytes`].
+    pub(super) stored_bytes: i64,
+    payload_bytes: u64,
     hash: u128,
     live: bool,
 }
@@ -72,6 +76,8 @@ impl Before {
             epoch: row.epoch,
             agent: agent_of(row).to_owned(),
             completed_wall_us: row.completed_wall_us,
+            stored_bytes: stored_bytes(row),
+            payload_bytes: row.payload_bytes,
             hash,
             live,
         }
@@ -104,6 +110,7 @@ pub(crate) struct ApplyContext<'a> {
     pub(crate) tasks: SortedMap<TaskId, Box<TaskEdit>>,
     pub(crate) agents: SortedMap<Arc<str>, Box<AgentEdit>>,
     pub(crate) graph: GraphEdits,
+    pub(crate) steps: StepEdits,
     pub(crate) admission: AdmissionEdits,
     /// Attempts that began (+) and ended (−), by concurrency key.
     pub(crate) running: StartCounts,
@@ -127,6 +134,7 @@ impl<'a> ApplyContext<'a> {
             tasks: SortedMap::default(),
             agents: SortedMap::default(),
             graph: GraphEdits::default(),
+            steps: StepEdits::new(),
             admission: AdmissionEdits::default(),
             running: StartCounts::default(),
             direct: DirectEdits::default(),
@@ -316,7 +324,8 @@ impl<'a> ApplyContext<'a> {
             LiveTask::new(id, row, value, hash, agent)
         });
         let ties = (before.is_some_and(|b| b.live) != live.is_some()).then(|| Ties::of(row));
-        TaskAfter { live, ties }
+        let resized = before.filter(|b| b.live && b.payload_bytes != row.payload_bytes);
+        TaskAfter { live, ties, resized: resized.map(|b| (row.tenant.clone(), b.payload_bytes, row.payload_bytes)) }
     }
 
     fn shared_agent(&self, id: &str) -> Arc<str> {

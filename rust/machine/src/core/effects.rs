@@ -58,4 +58,6 @@ pub(super) struct TaskAfter {
     pub(super) live: Option<LiveTask>,
     /// Only if it came to life by the command, or ended.
     pub(super) ties: Option<Ties>,
+    /// Only if it lived and lives with other data: its tenant, and the bytes of the data before and after.
+    pub(super) resized: Option<(String, u64, u64)>,
 }

@@ -7,7 +7,7 @@ use crate::Signal;
 use crate::core::apply_context::{ApplyContext, Step, TaskEdit, broken};
 use crate::core::invariant::arrow_allowed;
 use crate::core::limits::TIMELINE_MAX;
-use crate::tasks::task::{agent_of, parent_of, status_of};
+use crate::tasks::task::{agent_of, parent_of, status_of, stored_bytes};
 
 impl ApplyContext<'_> {
     /// Moves a task along an arrow: status, revision, timeline, event and signals.
@@ -124,11 +124,7 @@ pub(super) fn index_changes(context: &mut ApplyContext<'_>, id: TaskId, edit: &T
         if let Some(at) = ended_now {
             set(index::by_end(at, id), true);
         }
-        let bytes = i64::try_from(row.payload_bytes + row.result_bytes).unwrap_or(i64::MAX);
-        match (ended_before, ended_now) {
-            (None, Some(_)) => context.state.counters.ended_bytes += bytes,
-            (Some(_), None) => context.state.counters.ended_bytes -= bytes,
-            _ => {}
-        }
     }
+    let bytes_before = before.filter(|b| b.status.ended()).map_or(0, |b| b.stored_bytes);
+    context.state.counters.ended_bytes += ended_now.map_or(0, |_| stored_bytes(row)) - bytes_before;
 }

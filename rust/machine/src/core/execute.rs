@@ -61,6 +61,13 @@ pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outco
         Body::PlaceBids(c) => context.place_bids(c),
         Body::OfferDeadline(c) => context.offer_deadline(c),
         Body::Txn(c) => context.transaction(c),
+        Body::RecordSteps(c) => context.record_steps(c),
+        Body::BeginStep(c) => context.begin_step(c),
+        Body::CallTasks(c) => context.call_tasks(c),
+        Body::AwaitSteps(c) => context.await_steps(c),
+        Body::ForgetSteps(c) => context.forget_steps(c),
+        Body::AnswerBudget(c) => context.state.answer_budget(c),
+        Body::SkipTime(c) => Ok(context.state.skip_time(c)),
         Body::RaiseVersion(c) => context.state.raise_version(c),
         Body::OpenSession(_) | Body::HashCheck(_) | Body::ClockAdvance(_) => Ok(Outcome::accepted(context.state.revision)),
     }?;

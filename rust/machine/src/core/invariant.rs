@@ -16,7 +16,7 @@ pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
         None => matches!(to, Blocked | Delayed | Waiting | Ready),
         Some(Blocked) => matches!(to, Ready | Delayed | Failed | Skipped | Cancelled),
         Some(Delayed) => matches!(to, Ready | Delayed | Failed | Cancelled),
-        Some(Waiting) => matches!(to, Completed | Failed | Cancelled),
+        Some(Waiting) => matches!(to, Ready | Completed | Failed | Cancelled),
         Some(Ready) => matches!(to, Ready | Assigned | Delayed | Failed | Cancelled),
         Some(Assigned) => {
             matches!(to, Running | Ready | Delayed | Parked | Waiting | Completed | Failed | Cancelling | Cancelled)
@@ -26,9 +26,10 @@ pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
         }
         Some(Cancelling) => matches!(to, Completed | Failed | Cancelled),
         Some(Parked) => matches!(to, Ready | Failed | Cancelled),
-        Some(Failed) => matches!(to, Ready),
         Some(InputRequired) => matches!(to, Ready | Failed | Cancelled),
-        Some(Completed | Skipped | Cancelled) => false,
+        // By a retry alone.
+        Some(Failed | Cancelled) => matches!(to, Blocked | Delayed | Waiting | Ready),
+        Some(Completed | Skipped) => matches!(to, Blocked | Delayed | Ready),
     }
 }
 
@@ -90,9 +91,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_failed_tasks_open_again() {
-        for from in Status::ALL.into_iter().filter(|s| s.ended() && *s != Status::Failed) {
-            assert!(Status::ALL.into_iter().all(|to| !arrow_allowed(Some(from), to)), "{from:?}");
+    fn an_ended_task_opens_as_a_new_one_does() {
+        for from in Status::ALL.into_iter().filter(|s| s.ended()) {
+            assert!(Status::ALL.into_iter().all(|to| !arrow_allowed(Some(from), to) || arrow_allowed(None, to)), "{from:?}");
         }
         assert!(arrow_allowed(Some(Status::Failed), Status::Ready));
     }

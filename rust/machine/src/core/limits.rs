@@ -8,6 +8,19 @@ pub const SUBMIT_TASKS_MAX: usize = 10_001;
 pub const CHILDREN_MAX: usize = SUBMIT_TASKS_MAX - 1;
 /// Parents above a child: tasks that were added may add tasks themselves, so deep and no deeper.
 pub const NESTING_MAX: usize = 8;
+/// Parents above an awaited child, so that a function that calls itself comes to an end.
+pub const CALL_DEPTH_MAX: usize = 64;
+/// Steps that one task keeps, and the bytes of their rows together. More are refused with `TooManySteps`.
+pub const STEPS_MAX: u32 = 10_000;
+pub const STEP_BYTES_MAX: u64 = 64 << 20;
+/// Bytes of one step's result.
+pub const STEP_RESULT_BYTES_MAX: usize = 1 << 20;
+/// Calls of one attempt that have room in a quota or budget at once: they stand in the task's row.
+pub const OPEN_STEPS_MAX: usize = 64;
+/// Units of one step's estimate or cost.
+pub const COST_UNITS_MAX: usize = 64;
+/// Tasks and steps that one retry of a graph reads.
+pub const REOPENED_ROWS_MAX: usize = 50_000;
 /// Dependencies of one task.
 pub const DEPENDENCIES_MAX: usize = 10_000;
 /// Agent rows, those lost or left included until retention forgets them, whatever the settings allow.
@@ -93,6 +106,8 @@ pub const TASK_QUOTAS_MAX: usize = 8;
 pub const QUOTA_RATE_MAX: u64 = 1_000_000_000;
 /// What was used beyond a quota's rate keeps it closed for so long at most.
 pub const QUOTA_DEBT_MINUTES_MAX: u64 = 60;
+/// A call takes its turn in a quota at most so far ahead, in µs: less than the debt that a quota remembers.
+pub const QUOTA_QUEUE_US: u64 = 1_800_000_000;
 /// Patterns that one task reads, and that it writes.
 pub const CLAIMS_MAX: usize = 64;
 /// Bytes of such a pattern: `state/` and a key fit.
@@ -145,6 +160,8 @@ pub const DOCUMENTS_MAX: u64 = 10_000;
 pub const BACKOFF_MS_MAX: u64 = 86_400_000;
 /// Any other duration in a command is cut to this many ms (100 years), so that sums cannot overflow.
 pub const DURATION_MS_MAX: u64 = 3_155_760_000_000;
+/// Cluster time that one command skips, in ms: a year.
+pub const SKIP_MS_MAX: u64 = 31_622_400_000;
 /// Items of one Retention command.
 pub const RETENTION_ITEMS_MAX: usize = 1_000;
 /// Entries whose state hash is remembered for a HashCheck.

@@ -240,7 +240,7 @@ fn insert(machine: &mut Machine, key: &[u8], value: &[u8], row: &TaskRow) -> Res
         state.ahead = Some(id);
     }
     let live = Some(LiveTask::new(id, row, value.into(), row_hash(Cf::Task, key, value), agent));
-    machine.update_task(id, TaskAfter { live, ties: Some(Ties::of(row)) });
+    machine.update_task(id, TaskAfter { live, ties: Some(Ties::of(row)), resized: None });
     Ok(())
 }
 

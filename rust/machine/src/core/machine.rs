@@ -329,6 +329,7 @@ impl Machine {
         for (count, change) in meta.tasks_by_status.iter_mut().zip(counters.by_status) {
             *count = count.saturating_add_signed(change);
         }
+        meta.cluster_us += counters.skipped_us;
         meta.tasks_submitted += counters.submitted;
         meta.tasks_forgotten += counters.forgotten;
         meta.idempotency_rows = meta.idempotency_rows.saturating_add_signed(counters.idempotency_rows);
@@ -347,6 +348,10 @@ impl Machine {
     }
 
     pub(super) fn update_task(&mut self, id: TaskId, after: TaskAfter) {
+        if let Some((tenant, bytes_before, bytes)) = after.resized {
+            Usage::count(&mut self.usage, tenant.clone(), bytes, true);
+            Usage::count(&mut self.usage, tenant, bytes_before, false);
+        }
         if let Some(ties) = after.ties {
             let live = after.live.is_some();
             let mut link = |set: fn(&mut Self) -> &mut BTreeSet<(TaskId, TaskId)>, pair| {

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use codec::Outcome;
+use codec::command::SkipTime;
 use codec::row::{Cf, Change, Event, EventKind, EventRowBuilder, MemberRow, Status, row_hash};
 
 use crate::Signal;
@@ -12,6 +14,7 @@ use crate::admission::conflict_record::ConflictEdits;
 use crate::cluster::document::Documents;
 use crate::core::apply_context::Step;
 use crate::core::hash::HashSum;
+use crate::core::limits::SKIP_MS_MAX;
 use crate::core::machine::Machine;
 use crate::core::view::View;
 use crate::state::entities::EntityEdits;
@@ -30,6 +33,8 @@ pub(crate) struct Counters {
     pub(crate) audits: i64,
     /// What the machine's version is raised to; 0 leaves it.
     pub(super) machine_version: u32,
+    /// What cluster time moves forward by.
+    pub(super) skipped_us: u64,
 }
 
 pub(crate) struct StateContext<'a> {
@@ -104,6 +109,20 @@ impl<'a> StateContext<'a> {
         let hash = self.write(cf, name.1.clone(), value, old);
         self.replaced.insert(name, is_there.then_some(hash));
         Ok(())
+    }
+
+    /// A row that this command may have written a moment ago.
+    pub(crate) fn written_or_stored(&self, cf: Cf, key: &[u8]) -> Step<Option<Vec<u8>>> {
+        match self.changes.iter().rev().find(|change| change.cf == cf && change.key == key) {
+            Some(change) => Ok(change.value.clone()),
+            None => Ok(self.view.get(cf, key)?),
+        }
+    }
+
+    /// The leader's clock follows the applied state, and then finds what has become due.
+    pub(super) fn skip_time(&mut self, command: &SkipTime) -> Outcome {
+        self.counters.skipped_us = command.skip_ms.min(SKIP_MS_MAX) * 1_000;
+        Outcome::accepted(self.revision)
     }
 
     /// An event about something of a tenant's.

@@ -38,7 +38,9 @@ impl Timers {
             timers.total_at = after_ms(row.created_cluster_us, row.total_ms);
         }
         let step = match status {
-            Status::Delayed if row.delayed_until_cluster_us > 0 => Some((row.delayed_until_cluster_us, ExpireReason::Delay)),
+            Status::Delayed | Status::Waiting if row.delayed_until_cluster_us > 0 => {
+                Some((row.delayed_until_cluster_us, ExpireReason::Delay))
+            }
             Status::Delayed => {
                 timers.step_wall_at = row.not_before_wall_us.max(1);
                 timers.step_reason = ExpireReason::Delay as u8;

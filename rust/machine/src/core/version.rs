@@ -10,7 +10,7 @@ use crate::core::apply_context::{ApplyContext, Step};
 use crate::core::state_context::StateContext;
 
 /// The newest version that this release can apply; a new cluster begins with it.
-pub const MACHINE_VERSION: u32 = 5;
+pub const MACHINE_VERSION: u32 = 6;
 /// From this version on, what a key was before it was written or deleted is kept for a while.
 pub(crate) const KEY_HISTORY_VERSION: u32 = 2;
 /// From this version on a schedule keeps why its last due time submitted nothing, and may be put back to an earlier due time.
@@ -18,6 +18,8 @@ pub(crate) const SCHEDULE_ERROR_VERSION: u32 = 5;
 /// From this version on, lost attempts count in a row, whichever agents were lost; a process has its agent id alone; and late
 /// reports are passed over.
 const ATTEMPTS_VERSION: u32 = 5;
+/// From this version on tasks have steps, a graph that has ended can be retried, and quotas count the use of a minute.
+const STEPS_VERSION: u32 = 6;
 
 impl ApplyContext<'_> {
     pub(crate) fn bounds_attempts(&self) -> bool {
@@ -26,6 +28,10 @@ impl ApplyContext<'_> {
 }
 
 impl StateContext<'_> {
+    pub(crate) fn knows_steps(&self) -> bool {
+        self.machine.meta().machine_version >= STEPS_VERSION
+    }
+
     /// The node has stopped before it applies a version that it does not know.
     pub(super) fn raise_version(&mut self, command: &RaiseVersion) -> Step<Outcome> {
         self.counters.machine_version = command.machine_version;

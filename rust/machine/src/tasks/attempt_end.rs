@@ -110,6 +110,7 @@ impl ApplyContext<'_> {
         if success.is_some() {
             self.forget_losses(id)?;
         }
+        self.settle_open_steps(id)?;
         let row = self.task(id)?;
         let agent_id: Arc<str> = std::mem::take(&mut row.assigned_agent_id).into();
         let started = row.started_cluster_us;

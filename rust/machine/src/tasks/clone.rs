@@ -51,7 +51,7 @@ impl ApplyContext<'_> {
         let runs = status_of(row) == Status::Running && row.epoch == item.epoch && row.assigned_agent_id != item.agent_id;
         let alone = row.idempotent && row.clone_id.is_empty() && row.clone_of.is_empty() && row.join.is_none() && !row.plans;
         // A second attempt at once would spend more than was reserved.
-        let alone = alone && row.reservation.is_none() && row.quota.is_empty();
+        let alone = alone && row.reservation.is_none() && row.quota.is_empty() && row.steps.is_none();
         let (clone, mut new) = (clone_id(id, row.epoch), clone_row(row, id));
         if !runs || !alone || self.find_task(clone)?.is_some() {
             return Ok(false);

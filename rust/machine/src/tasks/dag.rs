@@ -124,6 +124,7 @@ impl ApplyContext<'_> {
         while let Some(id) = self.graph.ended.pop_front() {
             self.notify_dependents(id)?;
             self.child_ended(id)?;
+            self.end_calls(id)?;
         }
         Ok(())
     }
@@ -179,6 +180,9 @@ impl ApplyContext<'_> {
 
     fn child_ended(&mut self, id: TaskId) -> Step {
         let child = self.task(id)?;
+        if child.call.is_some() {
+            return self.call_ended(id);
+        }
         let (ended_as, part) = (status_of(child), Part::of(child));
         let Some(parent) = parent_of(child) else { return Ok(()) };
         let live = self.machine.tasks.contains_key(&parent) || self.tasks.get(&parent).is_some();
@@ -219,8 +223,9 @@ impl ApplyContext<'_> {
     }
 
     /// Children that have not ended at this point of the command, in order of id.
-    fn live_children(&mut self, parent: TaskId) -> Step<Vec<TaskId>> {
-        if self.task(parent)?.join.is_none() {
+    pub(crate) fn live_children(&mut self, parent: TaskId) -> Step<Vec<TaskId>> {
+        let row = self.task(parent)?;
+        if row.join.is_none() && row.steps.as_ref().is_none_or(|steps| steps.calls_open == 0) {
             return Ok(Vec::new());
         }
         let mut children: Vec<TaskId> = self.machine.children.range(pairs_of(parent)).map(|(_, child)| *child).collect();

@@ -20,11 +20,6 @@ use crate::tasks::attempts::{AttemptRef, Completion};
 use crate::tasks::submit::{Shape, check_spec, row_of};
 use crate::tasks::task::{parent_of, status_of};
 
-/// Whether the parent still counts this child: it came with it, or the attempt that added it stands.
-pub(super) fn belongs(child: &TaskRow, parent: &TaskRow) -> bool {
-    child.parent_epoch == 0 || (parent.join.is_some() && child.parent_epoch == parent.epoch)
-}
-
 impl ApplyContext<'_> {
     pub(crate) fn expand(&mut self, command: &Expand) -> Step<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
@@ -92,7 +87,7 @@ impl ApplyContext<'_> {
     }
 
     /// The ids of the new tasks, each of which is in order and not taken.
-    fn check_new(&mut self, shape: Shape, specs: &[TaskSpec]) -> Step<Vec<TaskId>> {
+    pub(crate) fn check_new(&mut self, shape: Shape, specs: &[TaskSpec]) -> Step<Vec<TaskId>> {
         if specs.is_empty() || specs.len() > CHILDREN_MAX {
             return refuse(Refusal::Invalid, "/tasks", format!("1 to {CHILDREN_MAX} tasks"));
         }
@@ -126,10 +121,12 @@ impl ApplyContext<'_> {
         if JoinPolicy::try_from(join.policy).is_err() || (quorum && !(1..=children).contains(&(join.count as usize))) {
             return refuse(Refusal::Invalid, "/join", format!("a quorum is from 1 to {children}"));
         }
-        let (mut above, mut next) = (1, parent_of(self.task(parent)?));
+        // Calls have a limit of their own.
+        let (mut above, mut next) = (1, Some(parent));
         while let Some(id) = next {
-            above += 1;
-            next = self.find_task(id)?.and_then(|edit| parent_of(&edit.row));
+            let Some(edit) = self.find_task(id)? else { break };
+            next = parent_of(&edit.row);
+            above += usize::from(next.is_some() && edit.row.call.is_none());
         }
         if above > NESTING_MAX {
             return refuse(Refusal::Invalid, "/tasks", format!("tasks nest at most {NESTING_MAX} deep"));
@@ -161,7 +158,11 @@ impl ApplyContext<'_> {
         if self.task(id)?.join.is_none() {
             return Ok(());
         }
-        self.cancel_children_now(id, "parent_attempt_over")?;
+        for child in self.live_children(id)? {
+            if self.task(child)?.call.is_none() {
+                self.cancel_now(child, "parent_attempt_over")?;
+            }
+        }
         let row = self.task(id)?;
         row.join = None;
         (row.children, row.children_completed, row.children_ended, row.children_failed) = (0, 0, 0, 0);
@@ -179,7 +180,7 @@ fn with_children(answer: Outcome, specs: &[TaskSpec]) -> Outcome {
 }
 
 /// A child's row with what it has from its parent, unless it says otherwise.
-fn inherited(mut row: TaskRow, parent: TaskId, parent_row: &TaskRow) -> TaskRow {
+pub(crate) fn inherited(mut row: TaskRow, parent: TaskId, parent_row: &TaskRow) -> TaskRow {
     inherit_budget(&mut row, budget_of(parent_row));
     let or = |own: u64, parents: u64| if own == 0 { parents } else { own };
     TaskRow {

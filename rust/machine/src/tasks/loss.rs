@@ -4,7 +4,7 @@
 //! * an attempt that began and was lost counts, whichever agent it was and however the loss was noticed. One whose agent never
 //!   said that it began does not; instead the next agent calls the function only once its start is committed, so a task that ends
 //!   its process at once escapes the count at most once;
-//! * a saved checkpoint, or a failure that the agent reports, begins the count anew;
+//! * a saved checkpoint, a recorded step or a failure that the agent reports, begins the count anew;
 //! * a task is parked for a loss only if nothing else was lost with the agent. Before the loss that could park it, it therefore
 //!   runs alone ([`crate::tasks::isolation`]), so a crash is never held against the neighbours of the task that caused it. A
 //!   bound three times as high holds in any case: tasks may bring an agent down together that it can run one by one.
@@ -90,7 +90,7 @@ impl ApplyContext<'_> {
     }
 
     /// The attempt has got somewhere, or its agent says how it ended: what was lost before counts no more.
-    pub(super) fn forget_losses(&mut self, id: TaskId) -> Step {
+    pub(crate) fn forget_losses(&mut self, id: TaskId) -> Step {
         let row = self.task(id)?;
         if row.losses == 0 && !row.confirm_start {
             return Ok(());

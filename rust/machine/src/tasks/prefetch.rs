@@ -23,7 +23,8 @@ use crate::tasks::task::status_of;
 
 /// Whether a task may begin without a word of the leader: nothing else is asked at its start, and twice does no harm.
 fn may_begin_alone(row: &TaskRow) -> bool {
-    row.idempotent && !row.confirm_start && row.start.as_ref().is_none_or(|rules| **rules == StartRules::default())
+    let is_free = row.start.as_ref().is_none_or(|rules| **rules == StartRules::default());
+    row.idempotent && !row.confirm_start && row.steps.is_none() && is_free
 }
 
 impl ApplyContext<'_> {

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use codec::command::Retention;
 use codec::document::Retention as Limits;
-use codec::row::{AgentStatus, Cf, EventKind, EventRow, ReadError, StateRead, index, key, row_hash};
+use codec::row::{AgentStatus, Cf, EventKind, EventRow, ReadError, StateRead, TaskRow, index, key, row_hash};
 use codec::{Outcome, TaskId};
 
 use crate::core::apply_context::{ApplyContext, Step};
-use crate::core::limits::RETENTION_ITEMS_MAX;
+use crate::core::limits::{RETENTION_ITEMS_MAX, STEP_BYTES_MAX, STEPS_MAX};
 use crate::core::machine::Machine;
 use crate::tasks::dag::pairs_of;
 use crate::tasks::task::{decode_row, parent_of};
@@ -81,19 +81,24 @@ impl Machine {
         let before = self.wall_us().saturating_sub(us(limits.tasks_ms));
         let mut ids = Vec::new();
         let mut seen = 0usize;
+        // One command deletes about as many steps as one task may have.
+        let (mut steps, mut step_bytes) = (0, 0);
         let mut read = Ok(());
         let start = from.clone();
         rows.scan(Cf::Index, &[index::BY_END], &start, &mut |index_key, _| {
             index_key.clone_into(from);
             let Some((ended_at, id)) = index::time_and_rest(index_key) else { return false };
-            if (ended_at >= before && surplus == 0) || ids.len() >= left || seen >= 4 * RETENTION_ITEMS_MAX {
+            let is_full = ids.len() >= left || steps >= STEPS_MAX || step_bytes >= STEP_BYTES_MAX;
+            if (ended_at >= before && surplus == 0) || is_full || seen >= 4 * RETENTION_ITEMS_MAX {
                 return false;
             }
             seen += 1;
             let Ok(task) = TaskId::from_slice(id) else { return true };
-            match self.stays(rows, task) {
-                Ok(true) => {}
-                Ok(false) => {
+            match self.forgettable(rows, task) {
+                Ok(None) => {}
+                Ok(Some(row)) => {
+                    let own = row.steps.unwrap_or_default();
+                    (steps, step_bytes) = (steps + own.count, step_bytes + own.bytes);
                     surplus = surplus.saturating_sub(1);
                     ids.push(id.to_vec());
                 }
@@ -174,18 +179,24 @@ impl Machine {
         by_status.filter(|(status, _)| status.ended()).map(|(_, count)| count).sum()
     }
 
-    /// [`ApplyContext::forget_task`] would pass over it.
-    fn stays(&self, rows: &dyn StateRead, id: TaskId) -> Result<bool, ReadError> {
+    /// Its row, unless [`ApplyContext::forget_task`] would pass over it.
+    fn forgettable(&self, rows: &dyn StateRead, id: TaskId) -> Result<Option<TaskRow>, ReadError> {
         if self.is_needed(id) {
-            return Ok(true);
+            return Ok(None);
         }
-        let Some(value) = rows.get(Cf::Task, &id.0)? else { return Ok(false) };
+        let Some(value) = rows.get(Cf::Task, &id.0)? else { return Ok(Some(TaskRow::default())) };
         let row = decode_row(&value).map_err(|e| ReadError::Damaged(format!("the row of task {id} cannot be decoded: {e}")))?;
-        Ok(parent_of(&row).is_some_and(|parent| self.tasks.contains_key(&parent)))
+        Ok((!self.is_part_of_result(&row)).then_some(row))
+    }
+
+    /// A live parent's result is composed of its children's. That of an awaited child is in the parent's steps, unless it is
+    /// composed itself.
+    fn is_part_of_result(&self, row: &TaskRow) -> bool {
+        (row.call.is_none() || row.join.is_some()) && parent_of(row).is_some_and(|parent| self.tasks.contains_key(&parent))
     }
 
     /// A live task depends on it: its result is still an input.
-    fn is_needed(&self, id: TaskId) -> bool {
+    pub(super) fn is_needed(&self, id: TaskId) -> bool {
         self.dependents.range(pairs_of(id)).next().is_some()
     }
 }
@@ -230,10 +241,10 @@ impl ApplyContext<'_> {
         if self.machine.tasks.contains_key(&id) || self.machine.is_needed(id) {
             return Ok(());
         }
+        let machine = self.machine;
         let Some(edit) = self.find_task(id)? else { return Ok(()) };
-        let (parent, tenant) = (parent_of(&edit.row), edit.row.tenant.clone());
-        // A live parent's result is composed of its children's.
-        if edit.forgotten || parent.is_some_and(|parent| self.machine.tasks.contains_key(&parent)) {
+        let tenant = edit.row.tenant.clone();
+        if edit.forgotten || machine.is_part_of_result(&edit.row) {
             return Ok(());
         }
         if any_conflict {

@@ -1,13 +1,14 @@
 //! Putting tasks back by hand: into the queue with other terms, or from the dead with all their attempts.
 
 use codec::command::{Reschedule, Retry};
-use codec::row::{EventKind, Status, TaskRow};
+use codec::row::{BlobKind, Cf, EventKind, Status, TaskRow, key};
 use codec::{Outcome, Refusal, TaskId};
 
+use crate::admission::budget::budget_of;
 use crate::core::apply_context::{ApplyContext, Step, refuse};
 use crate::core::limits::EXCLUDED_AGENTS_MAX;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
-use crate::tasks::expand::belongs;
+use crate::tasks::reopen::is_graph;
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
 impl ApplyContext<'_> {
@@ -53,31 +54,108 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    /// A parked or failed task gets all its attempts again.
+    /// A parked or failed task gets all its attempts again. A graph that has ended goes on, also if one of its tasks is named.
     pub(crate) fn retry(&mut self, command: &Retry) -> Step<Outcome> {
         let (id, row) = self.named_task(&command.task_id)?;
         let status = status_of(row);
-        if !matches!(status, Status::Parked | Status::Failed) {
+        let graph = self.ended_graph_of(id)?;
+        if graph.is_none() && !matches!(status, Status::Parked | Status::Failed) {
             return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
+        }
+        self.change_terms(id, command)?;
+        if let Some(graph) = graph {
+            self.rejoin_parent(graph)?;
+            self.reopen_ended(graph)?;
+            self.cascade()?;
+            return self.answer(id);
         }
         if status == Status::Failed {
             self.reopen(id)?;
         }
-        let cluster_us = self.state.cluster_us;
+        self.delete_failed_steps(id)?;
+        self.reset_attempts(id)?;
         let row = self.task(id)?;
-        row.failures = 0;
-        row.lost_agents.clear();
-        (row.losses, row.confirm_start, row.suspect) = (0, false, false);
-        row.open_dependencies = 0;
-        row.error = None;
-        row.completed_wall_us = 0;
+        (row.open_dependencies, row.finished_epoch, row.progress_bp) = (0, 0, 0);
         row.finished_by.clear();
-        row.finished_epoch = 0;
-        row.progress_bp = 0;
-        row.created_cluster_us = cluster_us;
         self.record_event(id, EventKind::TaskRetried, "")?;
         self.make_ready(id, "retried")?;
         self.answer(id)
+    }
+
+    /// Nothing that went wrong before counts against the task.
+    pub(super) fn reset_attempts(&mut self, id: TaskId) -> Step {
+        let cluster_us = self.state.cluster_us;
+        let row = self.task(id)?;
+        row.lost_agents.clear();
+        (row.failures, row.losses, row.confirm_start, row.suspect) = (0, 0, false, false);
+        (row.error, row.completed_wall_us, row.created_cluster_us) = (None, 0, cluster_us);
+        Ok(())
+    }
+
+    /// The topmost graph that has ended without completing, of which the task is a part that did not complete, or all.
+    fn ended_graph_of(&mut self, id: TaskId) -> Step<Option<TaskId>> {
+        let is_unfinished = |row: &TaskRow| status_of(row).ended() && status_of(row) != Status::Completed;
+        let mut row = self.task(id)?.clone();
+        if !self.state.knows_steps() || !is_unfinished(&row) {
+            return Ok(None);
+        }
+        let mut graph = is_graph(&row).then_some(id);
+        while let Some(parent) = parent_of(&row) {
+            match self.find_task(parent)?.map(|edit| &edit.row) {
+                Some(above) if is_unfinished(above) && is_graph(above) && above.joins(&row) => row = above.clone(),
+                _ => break,
+            }
+            graph = Some(parent);
+        }
+        Ok(graph)
+    }
+
+    /// Other data for the task, and other limits for its budget.
+    fn change_terms(&mut self, id: TaskId, command: &Retry) -> Step {
+        if let Some(payload) = &command.payload {
+            let row = self.task(id)?;
+            if is_graph(row) {
+                return refuse(
+                    Refusal::Invalid,
+                    "/task_data",
+                    "a graph does not run itself: retry the task that is to get the data",
+                );
+            }
+            row.payload_bytes = payload.len() as u64;
+            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Payload, 0), Some(payload.clone()))?;
+        }
+        if command.limits.is_empty() {
+            return Ok(());
+        }
+        let (row, state) = self.task_and_state(id)?;
+        if budget_of(row).is_empty() {
+            return refuse(Refusal::Invalid, "/budget", "the task has no budget");
+        }
+        state.change_limits(&row.tenant, budget_of(row), "/budget", &command.limits, |_, limit| limit).map(drop)
+    }
+
+    /// The parent of a task that opens again, if it has one, waits for it as before.
+    fn rejoin_parent(&mut self, id: TaskId) -> Step {
+        let row: TaskRow = self.task(id)?.clone();
+        let Some(parent) = parent_of(&row) else { return Ok(()) };
+        if row.call.is_some() {
+            return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} awaited it: retry that"));
+        }
+        if self.state.knows_steps() && self.find_task(parent)?.is_none() {
+            let detail = format!("retention has forgotten its graph {parent}: submit it again");
+            return self.refuse_task(id, Refusal::PartForgotten, detail);
+        }
+        if !self.machine.tasks.contains_key(&parent) {
+            return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} has ended"));
+        }
+        let revision = self.state.revision;
+        let parent_row = self.task(parent)?;
+        if !parent_row.joins(&row) {
+            return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} has begun anew without it"));
+        }
+        count_child(parent_row, status_of(&row), Part::of(&row), -1);
+        parent_row.revision = revision;
+        Ok(())
     }
 
     /// What must hold before a failed task may be live again.
@@ -87,18 +165,7 @@ impl ApplyContext<'_> {
         if row.join.is_some() {
             return self.refuse_task(id, Refusal::WrongState, "a graph that has ended is not opened again: submit it again");
         }
-        if let Some(parent) = parent_of(&row) {
-            if !self.machine.tasks.contains_key(&parent) {
-                return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} has ended"));
-            }
-            let revision = self.state.revision;
-            if !belongs(&row, self.task(parent)?) {
-                return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} has begun anew without it"));
-            }
-            let parent_row = self.task(parent)?;
-            count_child(parent_row, Status::Failed, Part::of(&row), -1);
-            parent_row.revision = revision;
-        }
+        self.rejoin_parent(id)?;
         match self.weigh_stored_dependencies(&row)? {
             None => Ok(()),
             Some((dependency, status)) => {

@@ -162,7 +162,7 @@ impl ApplyContext<'_> {
     }
 
     /// A new task; [`ApplyContext::place`] then gives it its first state.
-    pub(super) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) {
+    pub(crate) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) {
         let row = TaskRow {
             created_wall_us: self.state.wall_us,
             created_cluster_us: self.state.cluster_us,
@@ -180,7 +180,7 @@ impl ApplyContext<'_> {
     }
 
     /// The first state of a new task. Dependencies that have ended already decide at once.
-    pub(super) fn place(&mut self, id: TaskId) -> Step {
+    pub(crate) fn place(&mut self, id: TaskId) -> Step {
         let wall_us = self.state.wall_us;
         let (open, decided) = self.weigh_dependencies(id)?;
         let row = self.task(id)?;
@@ -237,7 +237,7 @@ impl ApplyContext<'_> {
     }
 
     /// Refuses tasks that would go beyond what the cluster or the tenant may have alive.
-    pub(super) fn check_room(&self, tenant: &str, tasks: u64, bytes: u64) -> Step {
+    pub(crate) fn check_room(&self, tenant: &str, tasks: u64, bytes: u64) -> Step {
         // A transaction may have submitted some already.
         let own = || self.tasks.iter().filter(|(_, edit)| edit.before.is_none()).map(|(_, edit)| &edit.row);
         let most = self.machine.documents.settings().limits.live_tasks.min(limits::LIVE_TASKS_MAX as u64);
@@ -347,7 +347,7 @@ pub(super) fn check_spec(spec: &TaskSpec) -> Result<TaskId, (&'static str, Strin
 
 /// The stored part of a spec, made regular: dependencies once each, `slots` among the resources,
 /// resources sorted by name, durations bounded.
-pub(super) fn row_of(spec: &TaskSpec) -> TaskRow {
+pub(crate) fn row_of(spec: &TaskSpec) -> TaskRow {
     let mut seen = BTreeSet::new();
     let dependencies = spec.dependencies.iter().filter(|id| seen.insert(id.as_slice())).cloned().collect();
     let mut requirements: Requirements = spec.requirements.clone().unwrap_or_default();

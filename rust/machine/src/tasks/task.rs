@@ -119,6 +119,11 @@ pub(crate) fn agent_of(row: &TaskRow) -> &str {
     if status_of(row).held() { &row.assigned_agent_id } else { &row.ahead_agent_id }
 }
 
+/// Bytes of its data, result and steps: what retention counts of a task that has ended.
+pub(crate) fn stored_bytes(row: &TaskRow) -> i64 {
+    i64::try_from(row.payload_bytes + row.result_bytes + row.steps.as_ref().map_or(0, |steps| steps.bytes)).unwrap_or(i64::MAX)
+}
+
 pub(crate) fn parent_of(row: &TaskRow) -> Option<TaskId> {
     TaskId::from_slice(&row.parent_id).ok()
 }

@@ -190,6 +190,7 @@ impl Columns {
         let flag = |holds: bool, flag: u8| if holds { flag } else { 0 };
         let may_be_doubled = task.idempotent
             && !task.confirm_start
+            && task.steps.is_none()
             && task.clone_id.is_empty()
             && task.reservation.is_none()
             && task.quota.is_empty();
@@ -329,6 +330,9 @@ impl TaskGraphs {
     /// The number of a task's graph; one that is new is told whole in `columns`, with its classes.
     pub fn of(&mut self, task: &TaskRow, live: &dyn Live, classes: &mut Classes, columns: &mut Columns) -> u32 {
         let Ok(parent) = <[u8; 16]>::try_from(&*task.parent_id).map(TaskId) else { return 0 };
+        if task.call.is_some() {
+            return 0;
+        }
         if let Some(number) = self.numbers.get(&parent) {
             return *number;
         }

@@ -92,6 +92,12 @@ pub(super) fn assignment(out: &mut Vec<u8>, rows: &dyn StateRead, id: TaskId, ta
     if task.confirm_start {
         object.boolean("confirm_start", true);
     }
+    if task.steps.is_some() {
+        object.boolean("has_steps", true);
+    }
+    if !task.clone_of.is_empty() {
+        object.id("clone_of", &task.clone_of);
+    }
     object.text("task_type", &task.task_type);
     object.text("tenant", &task.tenant);
     object.raw_or_null("task_data", blob(rows, source(id, task), BlobKind::Payload)?.as_deref());

@@ -66,6 +66,15 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
             out.end();
         }
         units.end();
+        object.text("when_exhausted", if row.asks { "ask" } else { "fail" });
+        if let Some(question) = &row.question {
+            let mut out = Object::new(object.value("question"));
+            out.number("id", question.revision);
+            out.text("unit", &question.unit);
+            out.number("missing", question.missing);
+            out.time("asked_at", question.asked_wall_us);
+            out.end();
+        }
         (row.version, row.revision)
     } else {
         let row: QuotaRow = row::decode(value)?;
@@ -73,6 +82,11 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
         object.number("tokens_per_minute", row.tokens_per_minute);
         object.number("concurrency", row.concurrency);
         object.number("running", row.running);
+        let is_current = row.minute == meta(rows)?.cluster_us / 60_000_000;
+        let mut used = Object::new(object.value("this_minute"));
+        used.number("requests", if is_current { row.minute_requests } else { 0 });
+        used.number("tokens", if is_current { row.minute_tokens } else { 0 });
+        used.end();
         object.time("closed_until", wall_us(rows, row.closed_until_cluster_us)?);
         (row.version, row.revision)
     };
@@ -83,7 +97,7 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
 }
 
 /// The wall time of a cluster time that is to come; 0 for one that has passed.
-fn wall_us(rows: &dyn StateRead, cluster_us: u64) -> Result<u64> {
+pub(super) fn wall_us(rows: &dyn StateRead, cluster_us: u64) -> Result<u64> {
     let now = meta(rows)?;
     Ok(cluster_us.checked_sub(now.cluster_us).filter(|left_us| *left_us > 0).map_or(0, |left_us| now.wall_us + left_us))
 }
@@ -117,7 +131,8 @@ pub(super) fn held_back(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow)
     object.text("name", &task.held_back_by.replace('\n', ", "));
     if why == HeldBack::Budget {
         let budget: BudgetRow = find(rows, SharedKind::Budget, &task.tenant, &task.held_back_by)?.unwrap_or_default();
-        let needs = |name: &str| task.cost_estimate.iter().find(|amount| amount.name == name).map_or(0, |amount| amount.amount);
+        let to_reserve = task.to_reserve();
+        let needs = |name: &str| to_reserve.iter().find(|amount| amount.name == name).map_or(0, |amount| amount.amount);
         if let Some(unit) = budget.units.iter().find(|unit| i128::from(needs(&unit.name)) > unit.left()) {
             object.text("unit", &unit.name);
             object.number("needs", needs(&unit.name));

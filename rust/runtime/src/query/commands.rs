@@ -69,6 +69,13 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::PlaceBids(c) => bids(&mut object, c),
         Body::OfferDeadline(c) => offer_deadline(&mut object, c),
         Body::Txn(c) => super::txn::write(&mut object, c),
+        Body::RecordSteps(c) => super::step::record_steps(&mut object, c),
+        Body::BeginStep(c) => super::step::begin_step(&mut object, c),
+        Body::CallTasks(c) => super::step::call_tasks(&mut object, c),
+        Body::AwaitSteps(c) => super::step::await_steps(&mut object, c),
+        Body::ForgetSteps(c) => attempt(&mut object, &c.task_id, c.epoch, &c.agent_id),
+        Body::AnswerBudget(c) => answer_budget(&mut object, c),
+        Body::SkipTime(c) => object.number("skip_ms", c.skip_ms),
         Body::RaiseVersion(c) => object.number("machine_version", c.machine_version.into()),
     }
     object.end();
@@ -198,6 +205,11 @@ fn put_budget(object: &mut Object<'_>, c: &command::PutBudget) {
     object.text_or_null("parent", &c.parent);
 }
 
+fn answer_budget(object: &mut Object<'_>, c: &command::AnswerBudget) {
+    named(object, &c.tenant, &c.id);
+    amounts(object.value("raise_by"), &c.raise_by);
+}
+
 fn put_quota(object: &mut Object<'_>, c: &command::PutQuota) {
     named(object, &c.tenant, &c.id);
     object.number("requests_per_minute", c.requests_per_minute);
@@ -291,7 +303,7 @@ fn member(object: &mut Object<'_>, node_id: &str, address: &str) {
     object.text_or_null("address", address);
 }
 
-fn attempt(object: &mut Object<'_>, task_id: &[u8], epoch: u32, agent_id: &str) {
+pub(super) fn attempt(object: &mut Object<'_>, task_id: &[u8], epoch: u32, agent_id: &str) {
     object.id("task_id", task_id);
     object.number("epoch", epoch.into());
     object.text("agent_id", agent_id);
@@ -303,7 +315,7 @@ fn submit(object: &mut Object<'_>, c: &command::Submit) {
     json::array(object.value("tasks"), &c.tasks, task);
 }
 
-fn task(out: &mut Vec<u8>, spec: &TaskSpec) {
+pub(super) fn task(out: &mut Vec<u8>, spec: &TaskSpec) {
     let mut object = Object::new(out);
     object.id("id", &spec.id);
     object.text_or_null("name", &spec.name);

@@ -27,6 +27,7 @@ mod placement;
 mod raft_log;
 mod result;
 mod status;
+mod step;
 mod task;
 #[cfg(test)]
 mod testing;
@@ -58,6 +59,7 @@ pub use placement::placement;
 pub use raft_log::{LogRows, log_rows};
 pub use result::{TaskResult, completed, task_result, unsettled};
 pub use status::status;
+pub use step::task_steps;
 pub use task::{task, task_events, task_logs, task_status};
 
 /// Bounds of one read.
@@ -75,6 +77,8 @@ pub mod limits {
     pub const INLINE_BYTES_MAX: usize = 1 << 20;
     /// Children of one task: a DAG's limit.
     pub const CHILDREN_MAX: usize = 10_000;
+    /// Attempts of a task whose children one answer has room for.
+    pub const CHILD_ATTEMPTS_MAX: usize = 10;
     /// Tasks of an agent that one poll looks at.
     pub const HELD_MAX: usize = 10_000;
     /// Bytes of events in one answer; the first revision always fits.
@@ -146,7 +150,9 @@ fn indexed(rows: &dyn StateRead, prefix: &[u8], limit: usize) -> Result<Vec<Task
 /// The rows of a task's children in the order they were submitted, those of all its attempts.
 fn children(rows: &dyn StateRead, parent: TaskId) -> Result<Vec<(TaskId, TaskRow)>> {
     let attempts = task_row(rows, parent)?.map_or(1, |task| task.attempts.max(1));
-    let ids = indexed(rows, &row::index::by_parent_prefix(parent), limits::CHILDREN_MAX * attempts as usize)?;
+    // A task that awaits children has an attempt for each round.
+    let most = limits::CHILDREN_MAX * (attempts as usize).min(limits::CHILD_ATTEMPTS_MAX);
+    let ids = indexed(rows, &row::index::by_parent_prefix(parent), most)?;
     let mut found = Vec::with_capacity(ids.len());
     for id in ids {
         found.extend(task_row(rows, id)?.map(|task| (id, task)));

@@ -83,7 +83,7 @@ pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Resul
     }
     let mut children = children(rows, id)?;
     // What an earlier attempt added was cancelled with it.
-    children.retain(|(_, child)| child.parent_epoch == 0 || child.parent_epoch == task.epoch);
+    children.retain(|(_, child)| task.joins(child));
     // What planned the others is no part of what they come to.
     children.retain(|(_, child)| !child.plans);
     let inner: BTreeSet<&[u8]> = children.iter().flat_map(|(_, child)| &child.dependencies).map(Vec::as_slice).collect();

@@ -76,6 +76,7 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
     object.text("tenant", &task.tenant);
     labels(object.value("labels"), &task.labels);
     question(object, rows, id, task)?;
+    super::step::summary(object, rows, task)?;
     result_fields(object, rows, id, task, detail)
 }
 

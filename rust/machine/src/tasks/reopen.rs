@@ -1,0 +1,196 @@
+//! Tasks that have ended go on: a graph runs again what did not complete and what depends on that, and keeps the rest.
+//!
+//! What always holds: all of it opens in one command or none does; a completed task runs again only if a dependency of it does, and
+//! nothing alive waits for its result.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use codec::row::{BlobKind, Cf, DependentsRow, EventKind, Status, TaskRow, index, key};
+use codec::{Refusal, TaskId};
+
+use crate::Signal;
+use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::limits::{REOPENED_ROWS_MAX, STEPS_MAX};
+use crate::tasks::dag::{Part, Verdict, count_child, verdict};
+use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
+
+/// Whether all that it had left to do was to wait for its children.
+pub(super) fn is_graph(row: &TaskRow) -> bool {
+    let stopped_early = row.timeline.last().is_some_and(|event| event.reason == "agent_stopped");
+    row.join.is_some() && (row.attempts == 0 || (row.result_bytes > 0 && !stopped_early))
+}
+
+/// How a task opens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opens {
+    /// It waits for its children again.
+    AsGraph,
+    /// It runs with the results that its steps have.
+    AsTask,
+    /// It had come to its end with inputs that now change.
+    Anew,
+}
+
+/// All that opens, parents before their children.
+#[derive(Default)]
+struct Reopening {
+    order: Vec<TaskId>,
+    opens: BTreeMap<TaskId, Opens>,
+    /// Of tasks and steps that were read.
+    rows: usize,
+}
+
+impl ApplyContext<'_> {
+    /// Opens a task that has ended without completing, and what has to run again below it.
+    pub(crate) fn reopen_ended(&mut self, root: TaskId) -> Step {
+        let mut plan = Reopening::default();
+        let opens = if is_graph(self.task(root)?) { Opens::AsGraph } else { Opens::AsTask };
+        self.plan_reopening(root, opens, &mut plan)?;
+        let mut bytes = 0;
+        for id in &plan.order {
+            bytes += self.task(*id)?.payload_bytes;
+        }
+        let tenant = self.task(root)?.tenant.clone();
+        self.check_room(&tenant, plan.order.len() as u64, bytes)?;
+        // Before any of them changes: one that enters the queue may fail at once, which its dependents hear of afterwards.
+        let open = plan.order.iter().map(|id| self.dependencies_to_await(*id, &plan)).collect::<Step<Vec<_>>>()?;
+        for (id, open) in plan.order.iter().zip(open) {
+            self.open_again(*id, plan.opens[id], open)?;
+        }
+        for id in plan.order.iter().rev().filter(|id| plan.opens[id] == Opens::AsGraph) {
+            self.state.signals.push(Signal::Expanded { task: *id });
+            if status_of(self.task(*id)?) == Status::Waiting {
+                self.decide_join(*id, "")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn plan_reopening(&mut self, id: TaskId, opens: Opens, plan: &mut Reopening) -> Step {
+        plan.order.push(id);
+        plan.opens.insert(id, opens);
+        plan.rows += self.task(id)?.steps.as_ref().map_or(0, |steps| steps.count.min(STEPS_MAX) as usize);
+        let children = if opens == Opens::AsGraph { self.joined_children(id, plan)? } else { Vec::new() };
+        if plan.rows > REOPENED_ROWS_MAX {
+            let detail = format!("one retry reads at most {REOPENED_ROWS_MAX} tasks and steps: submit what is missing anew");
+            return self.refuse_task(id, Refusal::WrongState, detail);
+        }
+        let again = self.children_to_reopen(&children)?;
+        let row = self.task(id)?;
+        (row.children_completed, row.children_ended, row.children_failed) = (0, 0, 0);
+        for child in children {
+            if let Some(opens) = again.get(&child) {
+                self.plan_reopening(child, *opens, plan)?;
+            } else {
+                let part = Part::of(self.task(child)?);
+                count_child(self.task(id)?, Status::Completed, part, 1);
+            }
+        }
+        Ok(())
+    }
+
+    /// All children of a graph's join, which have ended.
+    fn joined_children(&mut self, id: TaskId, plan: &mut Reopening) -> Step<Vec<TaskId>> {
+        let (parent, prefix) = (self.task(id)?.clone(), index::by_parent_prefix(id));
+        let stored = self.state.view.scan(Cf::Index, &prefix, &prefix, REOPENED_ROWS_MAX)?;
+        plan.rows += stored.len();
+        let mut children = Vec::new();
+        for child in stored.iter().filter_map(|(index_key, _)| index::plain_id_at_end(index_key)) {
+            let is_telling = self.state.entity::<DependentsRow>(&child.0).is_some();
+            let row = self.task(child)?;
+            if !parent.joins(row) {
+                continue;
+            }
+            if is_telling || !status_of(row).ended() {
+                return self.refuse_task(id, Refusal::WrongState, format!("its task {child} is still ending: retry in a moment"));
+            }
+            children.push(child);
+        }
+        if children.len() < parent.children as usize {
+            let (gone, all) = (parent.children as usize - children.len(), parent.children);
+            let detail = format!("retention has forgotten {gone} of the {all} tasks of the graph {id}: submit it again");
+            return self.refuse_task(id, Refusal::PartForgotten, detail);
+        }
+        Ok(children)
+    }
+
+    fn children_to_reopen(&mut self, children: &[TaskId]) -> Step<BTreeMap<TaskId, Opens>> {
+        let (mut again, mut dependents) = (BTreeMap::new(), BTreeSet::new());
+        for child in children {
+            let row = self.task(*child)?;
+            dependents.extend(dependencies_of(row).map(|dependency| (dependency, *child)));
+            if status_of(row) != Status::Completed {
+                again.insert(*child, if is_graph(row) { Opens::AsGraph } else { Opens::AsTask });
+            }
+        }
+        let mut changed: Vec<TaskId> = again.keys().copied().collect();
+        while let Some(dependency) = changed.pop() {
+            for (_, dependent) in dependents.range(crate::tasks::dag::pairs_of(dependency)) {
+                match again.get(dependent) {
+                    Some(Opens::AsGraph) => {}
+                    None if !self.machine.is_needed(*dependent) => changed.push(*dependent),
+                    _ => continue,
+                }
+                again.insert(*dependent, Opens::Anew);
+            }
+        }
+        Ok(again)
+    }
+
+    /// How many dependencies it waits for. Refuses if one that does not open would end it again.
+    fn dependencies_to_await(&mut self, id: TaskId, plan: &Reopening) -> Step<u32> {
+        let row = self.task(id)?;
+        let (policy, dependencies) = (dependency_failure_of(row), dependencies_of(row).collect::<Vec<_>>());
+        let mut open = 0;
+        for dependency in dependencies {
+            let Some(status) = self.find_task(dependency)?.map(|edit| status_of(&edit.row)) else {
+                let detail = format!("retention has forgotten {dependency}, whose result the task {id} needs: submit it again");
+                return self.refuse_task(id, Refusal::PartForgotten, detail);
+            };
+            match if plan.opens.contains_key(&dependency) { Verdict::Open } else { verdict(status, policy) } {
+                Verdict::Open => open += 1,
+                Verdict::Done => {}
+                Verdict::Fail | Verdict::Skip => {
+                    let detail = format!("the dependency {dependency} of {id} is {}: retry that first", status.name());
+                    return self.refuse_task(id, Refusal::WrongState, detail);
+                }
+            }
+        }
+        Ok(open)
+    }
+
+    fn open_again(&mut self, id: TaskId, opens: Opens, open_dependencies: u32) -> Step {
+        if opens == Opens::Anew {
+            self.roll_back_steps(id, 0)?;
+            self.task(id)?.has_checkpoint = false;
+            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Checkpoint, 0), None)?;
+        }
+        if opens != Opens::AsGraph {
+            self.delete_failed_steps(id)?;
+            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Result, 0), None)?;
+            let row = self.task(id)?;
+            // Children that it had added belong to an attempt that no longer counts.
+            (row.join, row.children, row.result_bytes, row.progress_bp, row.finished_epoch) = (None, 0, 0, 0, 0);
+            row.finished_by.clear();
+        }
+        self.reset_attempts(id)?;
+        let row = self.task(id)?;
+        row.open_dependencies = open_dependencies;
+        row.assigned_agent_id.clear();
+        let (parent, dependencies) = (parent_of(row), dependencies_of(row).collect::<Vec<_>>());
+        self.graph.new_links.extend(dependencies.into_iter().map(|dependency| (dependency, id)));
+        self.graph.new_children.extend(parent.map(|parent| (parent, id)));
+        self.record_event(id, EventKind::TaskRetried, "")?;
+        match opens {
+            Opens::AsGraph => self.transition(id, Status::Waiting, EventKind::TaskWaiting, "retried"),
+            _ if open_dependencies > 0 => {
+                self.clear_start(id)?;
+                self.transition(id, Status::Blocked, EventKind::TaskBlocked, "retried")
+            }
+            _ if self.task(id)?.not_before_wall_us > self.state.wall_us => {
+                self.transition(id, Status::Delayed, EventKind::TaskDelayed, "not_before")
+            }
+            _ => self.make_ready(id, "retried"),
+        }
+    }
+}
