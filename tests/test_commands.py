@@ -21,7 +21,7 @@ NAMED = {
     "on_dependency_failure": "skip", "comparison": "gt", "kind": "schedule", "overlap": "queue", "role": "observer",
     "loser": "rollback", "matter": "writes", "unwanted": "fail", "order": "priority", "body_hash": "0f" * 16,
     "process": "1f" * 16, "request": "2f" * 16, "condition": cmd.KeyCondition(revision=7), "value": msgspec.Raw(b'{"a": 1}'),
-    "rule": {"prefer": "newest", "loser": "cancel"},
+    "rule": {"prefer": "newest", "loser": "cancel"}, "state": "failed",
 }  # fmt: skip
 """Texts that have to be one of a few, or digits."""
 POLICIES = {cmd.Join: "quorum", cmd.AcquireLock: "wound"}
@@ -31,6 +31,9 @@ CHOSEN_IDS = (
     cmd.RevokeLease,
     cmd.PutBudget,
     cmd.DeleteBudget,
+    cmd.AnswerBudget,
+    cmd.StepRecord,
+    cmd.BeginStep,
     cmd.PutQuota,
     cmd.DeleteQuota,
     cmd.Gang,

@@ -26,6 +26,7 @@ __all__ = [
     "RESOURCE_BYTES_MAX",
     "ROUND_MS_MAX",
     "ROUND_MS_MIN",
+    "SKIP_MS_MAX",
     "TASK_QUOTAS_MAX",
     "TXN_OPERATIONS_MAX",
     "AgentStatus",
@@ -72,6 +73,7 @@ READS_MAX: Final[int]
 RESOURCE_BYTES_MAX: Final[int]
 ROUND_MS_MAX: Final[int]
 ROUND_MS_MIN: Final[int]
+SKIP_MS_MAX: Final[int]
 TASK_QUOTAS_MAX: Final[int]
 TXN_OPERATIONS_MAX: Final[int]
 
@@ -113,6 +115,8 @@ class Refusal(IntEnum):
     NEGOTIATION_OVER = 65
     TOO_MANY = 70
     AGENT_ID_IN_USE = 75
+    TOO_MANY_STEPS = 76
+    PART_FORGOTTEN = 77
 
 class TaskStatus(IntEnum):
     """`codec::row::Status`."""
@@ -237,7 +241,8 @@ class Node:
         0 proposed  (0, token, failure, revision, outcomes): failure 0 none, 1 outcome unknown,
                     2 no leader took it before the deadline (nothing was applied); outcomes a list of
                     (refusal, revision, status, epoch, agent_id, agent_epoch, ids, names, replayed,
-                    field, detail, key_revision, create_revision, key_version, lock, conflict, of_transaction), one a command; ids 16 bytes
+                    field, detail, key_revision, create_revision, key_version, lock, conflict, of_transaction, step), one a command; step is
+                    None or (calls_ended, held_back, wait_ms, cluster_us); ids 16 bytes
                     each; of_transaction is None or (succeeded, refused operation from 1, outcomes, value, lease),
                     `lock` JSON {token, expires_in_ms, asked, holder, circle} or None
         1 readable  (1, token, ok): local state is at least as new as the read index
@@ -328,6 +333,9 @@ class Node:
         all."""
     def task_question(self, task_id: bytes) -> tuple[int, bytes | None]:
         """{epoch, waits_for?: {name, prompt, signal, schema, asked_at, deadline, otherwise?}}"""
+    def task_steps(self, task_id: bytes, after: int) -> tuple[int, bytes | None]:
+        """A page of the steps with numbers above `after`; None if the task is unknown."""
+
     def negotiation(self, task_id: bytes) -> tuple[int, bytes | None]:
         """The newest negotiation over a task; None if there was none."""
     def calls(self, agent_id: str) -> bytes:

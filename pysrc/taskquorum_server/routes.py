@@ -18,6 +18,7 @@ from taskquorum_server.features.documents.routes import ROUTES as DOCUMENTS
 from taskquorum_server.features.human_input.routes import ROUTES as HUMAN_INPUT
 from taskquorum_server.features.locks.routes import ROUTES as LOCKS
 from taskquorum_server.features.state.routes import ROUTES as STATE
+from taskquorum_server.features.steps.routes import ROUTES as STEPS
 from taskquorum_server.features.tasks.routes import ROUTES as TASKS
 from taskquorum_server.features.tokens.routes import ROUTES as TOKENS
 from taskquorum_server.http import documentation
@@ -44,6 +45,6 @@ def _both(routes: tuple[Route, ...]) -> tuple[Route, ...]:
 
 
 ROUTES: Final = (
-    *TASKS, *AGENTS, *HUMAN_INPUT, *STATE, *LOCKS, *CONFLICTS, *CLUSTER, *DASHBOARD, *DOCUMENTS, *BUDGETS, *TOKENS,
+    *TASKS, *AGENTS, *STEPS, *HUMAN_INPUT, *STATE, *LOCKS, *CONFLICTS, *CLUSTER, *DASHBOARD, *DOCUMENTS, *BUDGETS, *TOKENS,
     *_both(_PROCESS),
 )  # fmt: skip

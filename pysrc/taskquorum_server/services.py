@@ -25,6 +25,7 @@ from taskquorum_server.features.cluster.leadership import transfer_if_drained
 from taskquorum_server.features.dashboard.feed import DashboardFeed
 from taskquorum_server.features.schedules.runner import ScheduleRunner
 from taskquorum_server.features.state.event_tail import EventTail
+from taskquorum_server.features.steps.quota_waits import QuotaWaits
 from taskquorum_server.features.tasks.estimates import Estimates
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.metrics import Metrics
@@ -91,6 +92,7 @@ class Services:
             node.native.outlook, agents=node.native.agents, watch=lambda changed: node.watch_agent(ANY_AGENT, changed)
         )
         self.planning = NodeContext(node.native, self.estimates)
+        self.quota_waits = QuotaWaits(node)
         self.polls = Polls(self)
         self.heartbeats = Heartbeats(self)
         self.agent_streams = AgentStreams(self)
@@ -131,5 +133,6 @@ class Services:
         self.schedules.stop()
         self.dashboard.stop()
         self.polls.end_empty()
+        self.quota_waits.stop()
         for stream in list(self.streams):
             stream.end()

@@ -30,6 +30,7 @@ def outcome(**given: Any) -> tuple[Any, ...]:
         "replayed": False, "field": "", "detail": "", "key_revision": 0, "create_revision": 0, "key_version": 0,
         "lock": None, "conflict": "",
         "of_transaction": None,
+        "step": None,
     }  # fmt: skip
     assert set(given) <= set(fields)
     return tuple((fields | given).values())

@@ -37,6 +37,8 @@ TENANT_LABEL: Final = "taskquorum.tenant"
 """Label of an agent that works for one tenant; agents without it work for all. The state machine knows it too
 (`codec::row::TENANT_LABEL`)."""
 
+STEPS_LABEL: Final = "taskquorum.steps"
+"""Label of an agent that replays steps; a task that has any requires it (`codec::row::STEPS_LABEL`)."""
 SCORE_TERMS: Final = ("match", "success", "load", "fit", "data", "spread")
 """Terms of a placement's score, in the order in which an assignment stores them, in basis points."""
 
@@ -61,4 +63,7 @@ TENANT_BYTES_MAX: Final = 255
 KEY_BYTES_MAX: Final = 1_024
 READS_MAX: Final = 256
 """Keys that one result rests on."""
+STEPS_MAX: Final = 10_000
+"""Steps that one task keeps."""
+LABELS_MAX: Final = 64
 BASIS_POINTS: Final = 10_000

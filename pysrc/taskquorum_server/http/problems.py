@@ -16,6 +16,7 @@ from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import (
     BusyError,
     ConflictError,
+    GoneError,
     InvalidError,
     MalformedError,
     NotFoundError,
@@ -215,6 +216,10 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
             )
         case Refusal.AGENT_ID_IN_USE:
             return ConflictError(detail, code="agent_id_in_use", field=where, headers=b"Retry-After: 1\r\n")
+        case Refusal.TOO_MANY_STEPS:
+            return ConflictError(detail, code="too_many_steps", field=where)
+        case Refusal.PART_FORGOTTEN:
+            return GoneError(detail, code="forgotten", field=where)
         case Refusal.NEGOTIATION_OVER:
             return ConflictError(detail or "the negotiation is over", code="negotiation_over", field=where)
         case Refusal.PLAN_EXPECTED:

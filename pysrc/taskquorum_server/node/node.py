@@ -66,6 +66,8 @@ class Outcome(NamedTuple):
     """The id of the conflict that kept a completion from counting."""
     of_transaction: tuple[bool, int, Sequence[tuple[Any, ...]], bytes, str] | None = None
     """(succeeded, refused operation from 1 or 0, its operations' outcomes, the value read, the key's lease)"""
+    step: tuple[int, str, int, int] | None = None
+    """(children ended, what holds a call back or "", ms until its turn, cluster time)"""
 
 
 _outcome: Final[Callable[[tuple[Any, ...]], Outcome]] = partial(tuple.__new__, Outcome)

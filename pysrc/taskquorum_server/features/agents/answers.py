@@ -38,6 +38,9 @@ class Assignment(Struct):
     """Fetched ahead: it begins when one of these tasks has ended at the agent. Only for agents with `prefetch`."""
     answers: list[Answer] | UnsetType = UNSET
     """To what earlier attempts asked, oldest first."""
+    has_steps: bool | UnsetType = UNSET
+    """Earlier attempts have recorded steps: `GET /tasks/{id}/steps`."""
+    clone_of: str | UnsetType = UNSET
     confirm_start: bool | UnsetType = UNSET
     """The attempt before it ended without a word from its agent: this one's function is called once a report that lists it under
     `begun` has been answered."""

@@ -76,7 +76,8 @@ def held_json(held: Sequence[Held]) -> bytes:
     return msgspec.json.encode([(item.task_id, item.epoch) for item in held])
 
 
-def _bounded(text: Raw, field: str) -> Raw:
+def bounded(text: Raw, field: str) -> Raw:
+    """A value that one row keeps. Raises ProblemError 413."""
     if len(text) > PAYLOAD_BYTES_MAX:
         raise ProblemError(f"at most {PAYLOAD_BYTES_MAX} bytes", status=413, code="payload_too_large", field=field)
     return text
@@ -89,14 +90,14 @@ def progress_command(agent_id: str, task_id: str, body: ProgressBody | TaskProgr
         agent_id,
         progress_bp=None if body.progress is UNSET else basis_points(body.progress),
         message=body.message,
-        checkpoint=None if body.checkpoint is UNSET else _bounded(body.checkpoint, f"{base}/checkpoint"),
+        checkpoint=None if body.checkpoint is UNSET else bounded(body.checkpoint, f"{base}/checkpoint"),
         log=[cmd.LogLine(0 if line.t is UNSET else wall_us(line.t), line.level, line.text) for line in body.log],
     )
 
 
 def complete_command(agent_id: str, task_id: str, body: CompleteBody | TaskFinished, field: str) -> cmd.Complete:
     quality_bp = None if body.quality is UNSET else basis_points(body.quality)
-    return cmd.Complete(task_id, body.epoch, agent_id, _bounded(body.result, field), body.cost, quality_bp, body.read_revisions)
+    return cmd.Complete(task_id, body.epoch, agent_id, bounded(body.result, field), body.cost, quality_bp, body.read_revisions)
 
 
 def fail_command(agent_id: str, task_id: str, epoch: int, error: FailureError, cost: Mapping[str, int]) -> cmd.Fail:

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from taskquorum.errors import NotFoundError
-from taskquorum_server.features.budgets.schema import BudgetPut, QuotaPut, SpendBody
+from taskquorum_server.features.budgets.schema import BudgetAnswer, BudgetPut, QuotaPut, SpendBody
 from taskquorum_server.features.state.keys import condition, show
 from taskquorum_server.features.tasks.handlers import change, idempotency_key
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT, body_hash
@@ -18,6 +18,7 @@ from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 
 _spend: Final = msgspec.json.Decoder(SpendBody)
+_answer: Final = msgspec.json.Decoder(BudgetAnswer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,16 +36,20 @@ class SpendingLimits:
         tenant, name, body = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.decode(self.decoder)
 
         def applied(outcome: Outcome) -> None:
-            self._show(call, 201 if outcome.key_version == 1 else 200)
+            self.show(call, 201 if outcome.key_version == 1 else 200)
 
-        call.propose(self.put_command(tenant, name, **msgspec.structs.asdict(body), condition=condition(call)), applied)
+        fields = msgspec.structs.asdict(body)
+        if fields.pop("when_exhausted", None) == "ask":
+            fields["asks"] = True
+        call.propose(self.put_command(tenant, name, **fields, condition=condition(call)), applied)
 
     def get(self, call: Call) -> None:
         """One, with its revision as entity tag."""
         call.name("id")
-        call.read(lambda: self._show(call, 200))
+        call.read(lambda: self.show(call, 200))
 
-    def _show(self, call: Call, status: int) -> None:
+    def show(self, call: Call, status: int) -> None:
+        """Answers with the one that the path names."""
         tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.params["id"]
         revision, text, own_revision = call.services.state.budget_or_quota(self.kind, tenant, name)
         if text is None:
@@ -73,6 +78,12 @@ def spend(call: Call) -> None:
     if key:
         command.idempotency_key, command.body_hash = key, body_hash(call.request.body)
     change(call, task_id, command)
+
+
+def answer(call: Call) -> None:
+    """The owner's answer to a budget that is exhausted: the tasks that wait go on in their order, or fail."""
+    tenant, name, body = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.decode(_answer)
+    call.propose(cmd.AnswerBudget(tenant, name, body.question, body.raise_by), lambda _: BUDGETS.show(call, 200))
 
 
 BUDGETS: Final = SpendingLimits("budget", msgspec.json.Decoder(BudgetPut), cmd.PutBudget, cmd.DeleteBudget)

@@ -7,7 +7,7 @@ from typing import Final
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, WORKS
 from taskquorum_server.features.budgets import handlers, schema
 from taskquorum_server.features.tasks.answers import TaskState
-from taskquorum_server.http.route_table import IDEMPOTENCY, document_routes, route
+from taskquorum_server.http.route_table import IDEMPOTENCY, OF_TENANT, document_routes, route
 
 ROUTES: Final = (
     route(
@@ -17,6 +17,10 @@ ROUTES: Final = (
     *document_routes(
         "/budgets", handlers.BUDGETS, schema.BudgetPut, schema.BudgetShown, "budget (docs/budgets.md)", read=LOOKS,
         write=OPERATES,
+    ),
+    route(
+        "answer_budget", "POST", "/budgets/{id}/answer", handlers.answer, "Answer an exhausted budget's question", "operator",
+        {200: schema.BudgetShown}, query=OF_TENANT, body=schema.BudgetAnswer, body_required=True, permission=OPERATES,
     ),
     *document_routes("/quotas", handlers.QUOTAS, schema.QuotaPut, schema.QuotaShown, "quota", read=LOOKS, write=OPERATES),
 )  # fmt: skip

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -20,10 +20,18 @@ Rate = Annotated[int, Meta(ge=0, le=QUOTA_RATE_MAX)]
 
 class BudgetPut(Struct, forbid_unknown_fields=True):
     """Most that may be spent, by unit: `tokens`, `money` in millionths, `calls` or any other name. What is spent of a budget is
-    spent of its `parent` too."""
+    spent of its `parent` too. `when_exhausted`: tasks that do not fit fail, or wait while the budget asks for more."""
 
     limits: Annotated[dict[Name, Amount], Meta(min_length=1, max_length=BUDGET_UNITS_MAX)]
     parent: Name | UnsetType = UNSET
+    when_exhausted: Literal["fail", "ask"] = "fail"
+
+
+class BudgetAnswer(Struct, forbid_unknown_fields=True):
+    """`raise_by` is added to the limits; with `{}` the tasks that wait fail. With the question's id, a repeat raises nothing."""
+
+    raise_by: Annotated[dict[Name, Amount], Meta(max_length=BUDGET_UNITS_MAX)]
+    question: Amount = 0
 
 
 class QuotaPut(Struct, forbid_unknown_fields=True):
@@ -54,21 +62,40 @@ class BudgetUnit(Struct):
     left: int
 
 
-class BudgetShown(Struct):
+class BudgetQuestion(Struct):
+    """The first task that waits lacks `missing` of `unit`."""
+
+    id: int
+    unit: str
+    missing: int
+    asked_at: datetime
+
+
+class BudgetShown(Struct, kw_only=True):
     id: str
     tenant: str
     parent: str | None
     units: dict[str, BudgetUnit]
+    when_exhausted: Literal["fail", "ask"]
+    question: BudgetQuestion | UnsetType = UNSET
     version: int
     revision: int
 
 
+class QuotaUse(Struct):
+    """Of the calls that have ended in this minute."""
+
+    requests: int
+    tokens: int
+
+
 class QuotaShown(QuotaPut, kw_only=True):
-    """`running` tasks have it; its provider takes nothing before `closed_until`."""
+    """`running` tasks and steps have it; its provider takes nothing before `closed_until`."""
 
     id: str
     tenant: str
     running: int
+    this_minute: QuotaUse
     closed_until: datetime | None
     version: int
     revision: int

@@ -125,6 +125,17 @@ class JoinState(Struct):
     count: int | UnsetType = UNSET
 
 
+class StepSummary(Struct):
+    """`cost` is all that was settled for steps; `cost_unrecorded` of it is the estimates of calls whose attempt ended first."""
+
+    count: int
+    bytes: int
+    children_running: int
+    sleeps_until: datetime | None
+    cost: dict[str, int]
+    cost_unrecorded: dict[str, int]
+
+
 class Task(Struct):
     id: str
     parent_task_id: str | None
@@ -168,6 +179,7 @@ class Task(Struct):
     negotiate: Negotiate | UnsetType = UNSET
     waits_for: Question | UnsetType = UNSET
     """With `input_required` alone."""
+    steps: StepSummary | UnsetType = UNSET
     result: Any = None
     reads: list[str] | UnsetType = UNSET
     writes: list[str] | UnsetType = UNSET

@@ -11,18 +11,17 @@ from msgspec import UNSET
 
 from taskquorum.common.explanation import explanation
 from taskquorum.common.ids import uuid_bytes, uuid_text
-from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, SETTLED_STATUSES, STATUSES
 from taskquorum.errors import ConflictError, InvalidError, NotFoundError, ProblemError, StorageFullError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.tasks import causes, normalize, preview
 from taskquorum_server.features.tasks.normalize import Submit
-from taskquorum_server.features.tasks.schema import CancelBody, ExpandBody, RescheduleBody
+from taskquorum_server.features.tasks.schema import CancelBody, ExpandBody, RescheduleBody, RetryBody
 from taskquorum_server.features.tasks.specs import stored_requirements
 from taskquorum_server.features.tasks.waits import unknown_task, wait_for_task
 from taskquorum_server.http import leader_proxy, lists, problems
 from taskquorum_server.http.bodies import strip_bom
 from taskquorum_server.http.call import NDJSON, Call
-from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import OnOutcomes, Outcome, Propose
 from taskquorum_server.node.units import wall_us
@@ -37,7 +36,7 @@ _WHITE: Final = b" \t\r\n"
 
 _cancel: Final = msgspec.json.Decoder(CancelBody)
 _reschedule: Final = msgspec.json.Decoder(RescheduleBody)
-_empty: Final = msgspec.json.Decoder(EmptyBody)
+_retry: Final = msgspec.json.Decoder(RetryBody)
 _expand: Final = msgspec.json.Decoder(ExpandBody)
 
 
@@ -365,10 +364,14 @@ def cancel(call: Call) -> None:
 
 
 def retry(call: Call) -> None:
-    """Makes a parked or failed task ready again."""
-    task_id = call.task_id()
-    call.decode(_empty)
-    change(call, task_id, cmd.Retry(task_id))
+    """Makes a parked or failed task ready again; of a graph that has ended, what did not complete."""
+    task_id, body = call.task_id(), call.decode(_retry)
+    if body.budget:
+        call.check_permission("put_budget")
+        call.is_audited = True
+    if body.task_data is not UNSET and len(body.task_data) > PAYLOAD_BYTES_MAX:
+        raise ProblemError(f"at most {PAYLOAD_BYTES_MAX} bytes", status=413, code="payload_too_large", field="/task_data")
+    change(call, task_id, cmd.Retry(task_id, None if body.task_data is UNSET else body.task_data, body.budget))
 
 
 def reschedule(call: Call) -> None:

@@ -8,7 +8,6 @@ from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, STATUSES
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SUBMITS, WORKS, all_tenants, own_tenant
 from taskquorum_server.features.tasks import answers, bulk, changes, handlers, schema, wait
 from taskquorum_server.http import query
-from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.route_table import IDEMPOTENCY, LOCAL, PAGE, RESUMES, queries, route
 from taskquorum_server.http.routing import OneOf
 
@@ -51,8 +50,8 @@ ROUTES: Final = (
         {200: answers.TaskState}, body=schema.CancelBody, permission=own_tenant("submit", "operate"),
     ),
     route(
-        "retry_task", "POST", "/tasks/{id}/retry", handlers.retry, "Make a parked or failed task ready again", "tasks",
-        {200: answers.TaskState}, body=EmptyBody, permission=own_tenant("submit", "operate"),
+        "retry_task", "POST", "/tasks/{id}/retry", handlers.retry, "Retry a parked or failed task, or an ended graph", "tasks",
+        {200: answers.TaskState}, body=schema.RetryBody, permission=own_tenant("submit", "operate"),
     ),
     route(
         "expand_task", "POST", "/tasks/{id}/expand", handlers.expand, "Add children to a running task (docs/graphs.md)",

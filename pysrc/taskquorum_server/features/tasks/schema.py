@@ -189,6 +189,13 @@ class CancelBody(Struct, forbid_unknown_fields=True):
     grace_ms: Milliseconds = 30_000
 
 
+class RetryBody(Struct, forbid_unknown_fields=True):
+    """`task_data` replaces the task's data. `budget` has new limits for units of its budget, and needs the scope `operate`."""
+
+    task_data: Raw | UnsetType = UNSET
+    budget: Costs = {}
+
+
 class RescheduleBody(Struct, forbid_unknown_fields=True):
     exclude_agents: Annotated[list[Name], Meta(max_length=64)] = []
     priority: Priority | UnsetType = UNSET

@@ -25,6 +25,7 @@ from taskquorum_server.node.commands.human_input import *
 from taskquorum_server.node.commands.shared_state import *
 from taskquorum_server.node.commands.transactions import *
 from taskquorum_server.node.commands.cluster import *
+from taskquorum_server.node.commands.steps import *
 # isort: on
 
 _encode: Final = msgspec.json.Encoder().encode

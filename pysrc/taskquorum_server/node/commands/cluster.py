@@ -73,3 +73,8 @@ class Audit(Command):
     action: str
     subject: str = ""
     detail: str = ""
+
+
+class SkipTime(Command):
+    NAME = "skip_time"
+    skip_ms: int

@@ -110,6 +110,15 @@ class PutBudget(Command):
     limits: Mapping[str, int]
     parent: str = ""
     condition: KeyCondition | None = None
+    asks: bool = False
+
+
+class AnswerBudget(Command):
+    NAME = "answer_budget"
+    tenant: str
+    id: str
+    question: int = 0
+    raise_by: Mapping[str, int] = {}
 
 
 class DeleteBudget(Command):

@@ -134,6 +134,8 @@ class Reschedule(Command):
 class Retry(Command):
     NAME = "retry"
     task_id: str
+    payload: Raw | None = None
+    limits: Mapping[str, int] = {}
 
 
 class Expand(Command):
