@@ -16,7 +16,10 @@ if TYPE_CHECKING:
     from taskquorum.agent.exceptions import BudgetExhausted as BudgetExhausted
     from taskquorum.agent.exceptions import Cancelled as Cancelled
     from taskquorum.agent.exceptions import LeaseLost as LeaseLost
+    from taskquorum.agent.exceptions import StepFailed as StepFailed
     from taskquorum.agent.exceptions import TaskFailed as TaskFailed
+    from taskquorum.agent.steps.decorator import current as current
+    from taskquorum.agent.steps.decorator import step as step
     from taskquorum.client.async_client import AsyncClient as AsyncClient
     from taskquorum.client.fencing_token import Fence as Fence
     from taskquorum.client.fencing_token import StaleToken as StaleToken
@@ -73,6 +76,7 @@ _HOMES = {
     "StaleAgentError": "errors",
     "StaleEpochError": "errors",
     "StaleToken": "client.fencing_token",
+    "StepFailed": "agent.exceptions",
     "StorageFullError": "errors",
     "Task": "client.task",
     "TaskFailed": "agent.exceptions",
@@ -80,6 +84,8 @@ _HOMES = {
     "TaskquorumError": "errors",
     "UnauthorizedError": "errors",
     "UnavailableError": "errors",
+    "current": "agent.steps.decorator",
+    "step": "agent.steps.decorator",
 }
 
 __all__ = [
@@ -109,6 +115,7 @@ __all__ = [
     "StaleAgentError",
     "StaleEpochError",
     "StaleToken",
+    "StepFailed",
     "StorageFullError",
     "Task",
     "TaskFailed",
@@ -117,6 +124,8 @@ __all__ = [
     "UnauthorizedError",
     "UnavailableError",
     "__version__",
+    "current",
+    "step",
 ]
 
 

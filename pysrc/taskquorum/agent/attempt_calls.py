@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Mapping
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
+from taskquorum.agent.steps.history import HistoryCache
+from taskquorum.agent.steps.journal import StepJournal
 from taskquorum.client.locks import Hold, Lock
 from taskquorum.client.task import Submitted
 from taskquorum.client.transport import Link
@@ -31,7 +33,10 @@ class _AttemptHold(Hold):
 class Calls:
     """Made in the agent's loop. Each call raises LeaseLost when the attempt is no longer the agent's."""
 
-    def __init__(self, link: Link, agent_id: str) -> None:
+    def __init__(self, link: Link, agent_id: str, keeps_steps: bool = True) -> None:
+        """`keeps_steps`: between the attempts of a task, for who learns of new registrations and clears `histories` then."""
+        self.histories = HistoryCache()
+        self._keeps_steps = keeps_steps
         self._link = link
         self._agent_id = agent_id
         self._loop = asyncio.get_running_loop()
@@ -48,6 +53,15 @@ class Calls:
     def spend(self, key: Key, cost: dict[str, int]) -> Future[None]:
         """Reserves more for the attempt. Raises BudgetExhausted."""
         return asyncio.run_coroutine_threadsafe(self._spend(key, cost), self._loop)
+
+    def step_journal(self, key: Key) -> StepJournal:
+        """The requests for the attempt's steps."""
+        cache = self.histories if self._keeps_steps else HistoryCache()
+        return StepJournal(self._request, self._loop, self._agent_id, key, cache)
+
+    async def _request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
+        wait_ms = int(query.get("wait_ms", 0))
+        return (await self._link.call(method, path, body=body, params=query or None, safe=True, wait_ms=wait_ms)).body
 
     def lock(self, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
         """A lock that the attempt will hold."""

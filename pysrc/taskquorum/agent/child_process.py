@@ -82,7 +82,7 @@ class _Child:
         self._loop = asyncio.get_running_loop()
         self._lease = SharedLease()
         self._link = Link(config.servers, credentials=Credentials(config.token, config.ca))
-        self._calls = Calls(self._link, config.id)
+        self._calls = Calls(self._link, config.id, keeps_steps=False)
         self._preparation: dict[str, Any] | None = preparation
         self._executors: dict[tuple[str, bytes], Executor] = {}
         """By task type and pickled function."""
@@ -172,9 +172,9 @@ class _Child:
             return
         fields = {"progress": report.progress, "message": report.message, "log": report.log, "dropped": report.dropped}
         saves = report.checkpoint is not None
-        if saves:
+        if report.waiting:
             self._reports[report.sequence] = report
-        self._send({"report": report.sequence, "saves": saves, **fields}, report.checkpoint or b"")
+        self._send({"report": report.sequence, "saves": saves, "waits": bool(report.waiting), **fields}, report.checkpoint or b"")
 
     def _send(self, fields: dict[str, Any], value: bytes = b"") -> None:
         from taskquorum.agent.process_isolation import FRAME
@@ -189,4 +189,6 @@ class _Child:
         accounts: dict[str, Any] = {"status": "completed"}
         context.account(accounts)
         fields = {"cost": accounts.get("cost", {}), "reads": accounts.get("read_revisions", {}), "trace": ended.trace}
+        # A checkpoint that replaced the steps went to the servers from here.
+        fields["checkpoint_is_saved"] = context.saved_checkpoint is not None and not context.journal.has_saved
         self._send({"ended": ended.wire, "is_lost": ended.is_lost, "question": ended.question, **fields}, ended.result or b"")

@@ -11,11 +11,13 @@ from contextvars import ContextVar
 from datetime import datetime
 from hashlib import blake2b
 from operator import index
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, overload
 
 from taskquorum.agent.attempt_calls import Calls
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended
 from taskquorum.agent.journal import Journal, Saving
+from taskquorum.agent.steps.calls import DurableCalls
+from taskquorum.agent.steps.runner import StepRunner
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Submitted, Task, rfc3339
 from taskquorum.common.json_values import decode, encode, encode_bounded
@@ -63,7 +65,7 @@ class Expansion(Reply[Submitted]):
         return self.value.tasks
 
 
-class Context:
+class Context(DurableCalls):
     """One attempt at a task; usable from the function's own thread and any it starts."""
 
     key: Key
@@ -89,6 +91,9 @@ class Context:
         self._lost = ""
         self._stopping: threading.Event | None = None
         self._asked: Counter[str] | None = None
+        self._answers: Sequence[Mapping[str, Any]] = assignment.get("answers") or ()
+        self.step_runner: StepRunner | None = None
+        """Made by the first step (the agent reads this)."""
         self.journal = Journal(wake)
         """Its reports (the agent reads this)."""
         self.watches_cancel = False
@@ -105,6 +110,13 @@ class Context:
         if self._calls is None:
             raise RuntimeError("this context belongs to no agent")
         return self._calls
+
+    @property
+    def _steps(self) -> StepRunner:
+        with self._lock:
+            if self.step_runner is None:
+                self.step_runner = StepRunner(self, self._cluster.step_journal(self.key), self._assignment)
+            return self.step_runner
 
     @property
     def task_id(self) -> str:
@@ -153,7 +165,7 @@ class Context:
 
     @property
     def cost(self) -> Mapping[str, int]:
-        """What the attempt has cost so far: the sums of `add_cost`."""
+        """What the attempt has cost so far: the sums of `add_cost` outside of steps."""
         with self._lock:
             return dict(self._cost)
 
@@ -202,26 +214,40 @@ class Context:
             raise ValueError("progress is between 0 and 1")
         self.journal.progress(float(fraction), None if message is None else str(message))
 
-    def save_checkpoint(self, checkpoint: Any) -> Saving:
+    @overload
+    def save_checkpoint(self, checkpoint: Any) -> Saving: ...
+
+    @overload
+    def save_checkpoint(self, checkpoint: Any, *, forget_steps: bool) -> Any: ...
+
+    def save_checkpoint(self, checkpoint: Any, *, forget_steps: bool = False) -> Any:
         """Saves JSON (≤ 1 MiB) that `checkpoint` shows from now on, here and in the next attempt.
 
         The call returns at once, and the cluster has it some milliseconds later. To go on only when it is safe, whatever dies:
         `await ctx.save_checkpoint(x)`, in a plain function `ctx.save_checkpoint(x).wait()`. What is saved is the value as it is
         now. Raises NotJsonError or TooLargeError (taskquorum.common.json_values).
+
+        With `forget_steps` it replaces all recorded steps and answers, and their names count anew, so that a loop can go on for
+        ever (docs/steps.md). Async functions must `await` that, plain ones are held until it is saved.
         """
         raw = encode_bounded(checkpoint, "checkpoint")
+        if forget_steps:
+            return self._steps.run(self._steps.forget(raw))
         self.saved_checkpoint = raw
         return self.journal.save(raw)
 
     def add_cost(self, **amounts: int) -> None:
-        """Counts what was spent, by unit (`tokens=812, calls=1`); the result carries the sum. A unit of the budget that is never
-        counted costs what was reserved of it. Raises TypeError for what is no whole number, ValueError below 0."""
+        """Counts what was spent, by unit (`tokens=812, calls=1`); the result carries the sum, and inside a step its record.
+        A unit of the budget that is never counted costs what was reserved of it. Raises TypeError for what is no whole number,
+        ValueError below 0."""
         counted = {unit: index(amount) for unit, amount in amounts.items()}
         if min(counted.values(), default=0) < 0:
             raise ValueError(f"a cost is never below 0: {amounts}")
+        step = None if self.step_runner is None else self.step_runner.outer()
+        cost = self._cost if step is None else step.cost
         with self._lock:
             for unit, amount in counted.items():
-                self._cost[unit] = self._cost.get(unit, 0) + amount
+                cost[unit] = cost.get(unit, 0) + amount
 
     def spend(self, **cost: int) -> Reply[None]:
         """Reserves more of the task's budget than it was estimated to cost, before that is spent.
@@ -234,8 +260,7 @@ class Context:
     @property
     def input(self) -> Any:
         """The newest answer that the task got, None before there is one."""
-        answers = self._assignment.get("answers") or ()
-        return answers[-1]["value"] if answers else None
+        return self._answers[-1]["value"] if self._answers else None
 
     def ask(
         self,
@@ -262,17 +287,26 @@ class Context:
         return self._answer_to(name, {"signal": name}, deadline, otherwise)
 
     def _answer_to(self, name: str, question: dict[str, Any], deadline: datetime | str | None, otherwise: Any) -> Any:
+        answer = self.answer_now(name, question, deadline, otherwise)
+        return _awaited(answer) if _in_event_loop() else answer
+
+    def answer_now(
+        self, name: str, question: dict[str, Any], deadline: datetime | str | None = None, otherwise: Any = None
+    ) -> Any:
+        """The next answer under a name. Raises Suspended while there is none (the agent calls this)."""
         if self._asked is None:
             self._asked = Counter()
         before = self._asked[name]
         self._asked[name] += 1
-        given = [answer["value"] for answer in self._assignment.get("answers") or () if answer["name"] == name]
+        given = [answer["value"] for answer in self._answers if answer["name"] == name]
         if before >= len(given):
             more = {"name": name, "deadline": None if deadline is None else rfc3339(deadline), "otherwise": otherwise}
             asked = {field: value for field, value in (question | more).items() if value is not None}
             encode(asked, "question")  # An invalid question raises here, where it was written.
+            if self.step_runner is not None:
+                self.step_runner.is_asking = True
             raise Suspended(asked)
-        return _awaited(given[before]) if _in_event_loop() else given[before]
+        return given[before]
 
     def expand(self, tasks: Sequence[Task], *, join: str | None = None, count: int | None = None) -> Expansion:
         """Adds children to this task: all or none. They are fenced by this attempt and cancelled if it fails; once it
@@ -318,6 +352,29 @@ class Context:
     def charge(self, cost: Mapping[str, int], reads: Mapping[str, int]) -> None:
         """Takes over what the function's own process has counted (the agent calls this)."""
         self._cost, self._read_revisions = dict(cost), dict(reads)
+
+    def read_revisions(self) -> dict[str, int]:
+        """The keys that were read (the agent calls this)."""
+        with self._lock:
+            return dict(self._read_revisions)
+
+    def rest_on(self, reads: Mapping[str, int]) -> None:
+        """Recorded steps rest on these keys, as they were then (the agent calls this)."""
+        with self._lock:
+            self._read_revisions.update(reads)
+
+    def begin_anew(self, checkpoint: bytes) -> None:
+        """This checkpoint has replaced steps and answers (the agent calls this)."""
+        self.saved_checkpoint, self._answers, self._asked = checkpoint, (), None
+
+    def check_held(self) -> None:
+        """Raises LeaseLost once the cluster has taken the attempt back (the agent calls this)."""
+        if self._lost:
+            raise LeaseLost(f"task {self.task_id} epoch {self.fence} is no longer ours: {self._lost}")
+
+    def is_stopping(self) -> bool:
+        """A cancel came, and the function does not watch for it (the agent calls this)."""
+        return self._cancelled and not self.watches_cancel
 
     def account(self, wire: dict[str, Any]) -> None:
         """Adds to the attempt's end what it has cost, and to a result the keys that it rests on (the agent calls this)."""

@@ -34,10 +34,22 @@ class BudgetExhausted(TaskFailed):
         super().__init__("budget_exhausted", message, retryable=False)
 
 
+class StepFailed(TaskFailed):
+    """A step has failed for good, or an awaited child did not complete. Every attempt gets it again; left alone, it ends the task
+    with the same `code`."""
+
+    def __init__(self, code: str, message: str = "", *, step: str = "", child_id: str | None = None) -> None:
+        """`step` is the step's name, `child_id` the child's id."""
+        where = f"step {step!r}" if child_id is None else f"child {step} {child_id}"
+        super().__init__(code, f"{message} ({where})" if message else where, retryable=False)
+        self.step = step
+        self.child_id = child_id
+
+
 class Suspended(BaseException):
-    """The attempt ends here: its task waits for an answer. No Exception, so that `except Exception` around a question does
+    """The attempt ends here: its task waits for an answer, a time or children. No Exception, so that `except Exception` does
     not catch it; a function that must tidy up does so in `finally`."""
 
     def __init__(self, question: dict[str, Any]) -> None:
-        super().__init__(question.get("prompt") or question.get("signal"))
+        super().__init__(question.get("prompt") or question.get("signal") or "the task waits without a slot")
         self.question = question

@@ -12,6 +12,7 @@ import inspect
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from concurrent.futures import Future
 from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
@@ -25,6 +26,8 @@ from taskquorum.agent.attempt import (
 from taskquorum.agent.context import Context, current
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.outbox import Entry
+from taskquorum.agent.steps.plans import is_async
+from taskquorum.agent.steps.runner import StepRunner
 from taskquorum.agent.threads import Threads
 from taskquorum.agent.tracing import running
 from taskquorum.client.transport import Link
@@ -49,14 +52,25 @@ class TaskType:
 
     @property
     def is_async(self) -> bool:
-        call = getattr(self.function, "__call__", None)  # noqa: B004 — of an object with an async `__call__`.
-        return inspect.iscoroutinefunction(self.function) or inspect.iscoroutinefunction(call)
+        return is_async(self.function)
 
 
 class Attempt:
     """One attempt that runs here."""
 
-    __slots__ = ("assignment", "context", "ended", "entry", "interrupt", "key", "started_at", "stop", "task", "timer")
+    __slots__ = (
+        "assignment",
+        "context",
+        "ended",
+        "entry",
+        "interrupt",
+        "is_suspending",
+        "key",
+        "started_at",
+        "stop",
+        "task",
+        "timer",
+    )
 
     def __init__(self, key: Key, assignment: Mapping[str, Any], context: Context, entry: Entry, started_at: float) -> None:
         self.key = key
@@ -67,6 +81,8 @@ class Attempt:
         """On the loop's clock."""
         self.stop: Stop | None = None
         self.ended = False
+        self.is_suspending = False
+        """The request that ends it is in flight: the cluster may say that it is over before it answers."""
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.interrupt: Callable[[Stop | None], None] | None = None
@@ -179,7 +195,7 @@ class Executor:
 
     def _begin(self, attempt: Attempt) -> None:
         context = attempt.context
-        function, is_async, isolated = self._types.get(context.task_type, (None, False, False))
+        function, awaited, isolated = self._types.get(context.task_type, (None, False, False))
         if unreadable := attempt.assignment.get("unreadable"):
             self._end(attempt, ended_by(TaskFailed("data_not_readable", str(unreadable), retryable=False)))
         elif function is None:
@@ -187,7 +203,7 @@ class Executor:
             self._end(attempt, ended_by(unknown))
         elif isolated:
             self._spawn(attempt, self._isolated(attempt))
-        elif is_async:
+        elif awaited:
             self._spawn(attempt, self._awaited(attempt, function))
         else:
             attempt.task = None
@@ -255,7 +271,26 @@ class Executor:
             ended = ended_by(error, attempt.stop)
         self._end(attempt, ended)
 
+    async def _await_steps(self, attempt: Attempt, ended: Ended, steps: StepRunner, settled: Future[None]) -> None:
+        """Steps of other branches are being paid for: they are recorded before the attempt ends."""
+        try:
+            await asyncio.wrap_future(settled)
+        except asyncio.CancelledError as error:
+            steps.cancel()
+            ended = ended_by(error, attempt.stop)
+        self._end(attempt, ended)
+
     def _end(self, attempt: Attempt, ended: Ended) -> None:
+        steps = attempt.context.step_runner
+        if steps is not None and not steps.is_closed:
+            # Whatever the function has made of `Suspended`, as `gather(return_exceptions=True)` does, it has not got its values.
+            if steps.waits.suspension is not None and ended.question is None and not ended.is_lost and attempt.stop is None:
+                ended = Ended(question={"await": steps.waits.suspension})
+            if (settled := steps.close()) is not None:
+                if ended.result is None and not ended.is_lost and attempt.stop is None:
+                    self._spawn(attempt, self._await_steps(attempt, ended, steps, settled))
+                    return
+                steps.cancel()
         self.working.discard(attempt.key)
         attempt.ended = True
         if attempt.timer is not None:

@@ -114,7 +114,7 @@ class Saving:
 class Journal:
     """The open report of one attempt."""
 
-    __slots__ = ("_is_closed", "_lock", "_report", "_wake", "sequence", "urgent")
+    __slots__ = ("_is_closed", "_lock", "_report", "_wake", "has_saved", "sequence", "urgent")
 
     def __init__(self, wake: Callable[[], None]) -> None:
         """`wake` is called, from any thread, when there is something to take, and again when that became urgent."""
@@ -124,6 +124,8 @@ class Journal:
         self.sequence = 0
         """Of the report that was taken last. The cluster passes over an attempt's reports whose number is not higher."""
         self._is_closed = False
+        self.has_saved = False
+        """A checkpoint may be on its way that no `sync` has followed."""
         self.urgent = False
         """A checkpoint is among it: it is sent at once."""
 
@@ -147,18 +149,27 @@ class Journal:
 
     def save(self, checkpoint: bytes) -> Saving:
         """Takes JSON."""
+        return Saving(self._send_now(checkpoint))
+
+    def sync(self) -> Future[None]:
+        """Ends once the cluster knows that the attempt has begun, and has all that it has reported."""
+        return self._send_now(None)
+
+    def _send_now(self, checkpoint: bytes | None) -> Future[None]:
         saved: Future[None] = Future()
         with self._lock:
             if self._is_closed:
                 saved.set_exception(_over())
-                return Saving(saved)
+                return saved
             _, report = self._open()
-            report.checkpoint = checkpoint
+            self.has_saved = checkpoint is not None
+            if checkpoint is not None:
+                report.checkpoint = checkpoint
             report.waiting.append(saved)
             first, self.urgent = not self.urgent, True
         if first:
             self._wake()
-        return Saving(saved)
+        return saved
 
     def flush(self) -> Future[None] | None:
         """Ends once a majority has what is open now; None when nothing is."""

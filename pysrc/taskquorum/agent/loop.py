@@ -121,6 +121,7 @@ class AgentLoop:
     async def _serve(self, granted: Registered, stopping: asyncio.Task[bool]) -> None:
         """Until the registration has ended, or `stopping` has drained."""
         self._unregistered.clear()
+        self._calls.histories.clear()
         self._lease.grant(granted.sent_at, granted.lease_ms)
         log.info("registered as %s (agent_epoch %d) at %s", self._config.id, granted.agent_epoch, self._link.server)
         reporter = self._reporter = Reporter(
@@ -300,6 +301,8 @@ class AgentLoop:
 
     def _lose(self, key: Key, reason: str) -> None:
         """The attempt is no longer the agent's: its function is to stop, nothing is reported."""
+        if key in self._attempts and self._attempts[key].is_suspending:
+            return
         self._lease.lose(key)
         self._prefetched.pop(key, None)
         attempt = self._attempts.pop(key, None)
@@ -417,19 +420,26 @@ class AgentLoop:
             log.warning("%s failed: %s", _title(attempt), ended.reason)
 
     async def _suspend(self, attempt: Attempt, question: dict[str, Any]) -> None:
-        """Ends the attempt with its question; it fails when the question itself is refused."""
-        context, path = attempt.context, f"/tasks/{attempt.key[0]}/suspend"
-        body = {"agent_id": self._config.id, "epoch": attempt.key[1], **question}
+        """Ends the attempt with its question, or with what its steps wait for; it fails when that itself is refused."""
+        context, is_question = attempt.context, "await" not in question
+        path = f"/tasks/{attempt.key[0]}/{'suspend' if is_question else 'steps/await'}"
+        body = {"agent_id": self._config.id, "epoch": attempt.key[1], **question.get("await", question)}
         if context.cost:
             body["cost"] = context.cost
-        if context.saved_checkpoint is not None:
+        if is_question and context.saved_checkpoint is not None:
             body["checkpoint"] = context.checkpoint
         try:
             if flushed := self._outbox.flush(attempt.entry):
                 self._wake()
                 with contextlib.suppress(ProblemError):
                     await asyncio.wrap_future(flushed)
-            await self._link.call("POST", path, body=encode(body, "question"), safe=True)
+            if self._attempts.get(attempt.key) is not attempt:
+                return
+            attempt.is_suspending = True
+            try:
+                await self._link.call("POST", path, body=encode(body, "question"), safe=True)
+            finally:
+                attempt.is_suspending = False
         except (StaleEpochError, ServerUnreachableError, LeaseLost) as error:
             self._lose(attempt.key, str(error))
         except ProblemError as problem:

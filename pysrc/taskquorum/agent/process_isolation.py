@@ -29,6 +29,7 @@ import orjson
 from taskquorum.agent.attempt import Ended, Stop, failure
 from taskquorum.agent.config import AgentConfig
 from taskquorum.agent.executor import Attempt, TaskType
+from taskquorum.agent.journal import Saving
 from taskquorum.common.lease import Lease
 
 KILL_AFTER_S = 5.0
@@ -169,8 +170,12 @@ class Child:
             if message["saves"]:
                 context.saved_checkpoint = value
                 context.journal.save(value).on_saved(lambda error: self._saved(message["report"], error))
+            elif message["waits"]:
+                Saving(context.journal.sync()).on_saved(lambda error: self._saved(message["report"], error))
         elif "ended" in message:
             context.charge(message["cost"], message["reads"])
+            if message["checkpoint_is_saved"]:
+                context.saved_checkpoint = None
             result = value if message["ended"].get("status") == "completed" else None
             return Ended(message["ended"], result, message["is_lost"], message["question"], message["trace"])
         return None

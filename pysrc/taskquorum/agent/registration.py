@@ -6,13 +6,14 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from taskquorum.agent.config import AgentConfig
 from taskquorum.client.transport import Link
 from taskquorum.common.lease import lease_clock
+from taskquorum.common.protocol import LABELS_MAX, STEPS_LABEL
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
@@ -71,7 +72,7 @@ class Registration:
             "id": config.id,
             "capabilities": dict(config.capabilities),
             "resources": {"slots": config.slots, **config.resources},
-            "labels": dict(config.labels),
+            "labels": _with_steps_label(config.labels),
             "task_types": sorted(task_types),
             "prefetch": 1,
         }
@@ -140,6 +141,11 @@ class Registration:
         else:
             log.info("agent id %s is still in use: retrying in %.1f s", self._id, pause)
         await asyncio.sleep(pause)
+
+
+def _with_steps_label(labels: Mapping[str, str]) -> dict[str, str]:
+    """An agent that has all the labels that it may have keeps them, and gets no tasks with steps."""
+    return {**labels, STEPS_LABEL: "true"} if len(labels) < LABELS_MAX else dict(labels)
 
 
 def _is_unknown_field(problem: ProblemError) -> bool:

@@ -237,9 +237,22 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
             body["not_before"] = not_before
         return await self._post(f"/tasks/{segment(task_id)}/reschedule", body)
 
-    async def retry(self, task_id: str) -> Mapping[str, Any]:
-        """Makes a parked or failed task ready again. Raises ConflictError in any other status."""
-        return await self._post(f"/tasks/{segment(task_id)}/retry", {})
+    async def retry(self, task_id: str, *, data: Any = None, budget: Mapping[str, int] | None = None) -> Mapping[str, Any]:
+        """Makes a parked or failed task ready again, with its recorded steps. Of a graph that has ended, named by itself or by
+        such a task, runs what did not complete. `data` replaces the task's data, `budget` limits of its budget. Raises
+        ConflictError in any other status, GoneError when retention has forgotten a part."""
+        body = ({} if data is None else {"task_data": data}) | ({} if budget is None else {"budget": dict(budget)})
+        return await self._post(f"/tasks/{segment(task_id)}/retry", body)
+
+    async def steps(self, task_id: str) -> Sequence[Mapping[str, Any]]:
+        """The task's recorded steps in order, each with `name`, `status`, and its `result` or `error`. Raises NotFoundError."""
+        items: list[Mapping[str, Any]] = []
+        after = 0
+        while after is not None:
+            answer = await self.link.call("GET", f"/tasks/{segment(task_id)}/steps", params={"after": str(after)})
+            items += answer.body["items"]
+            after = answer.body["next_after"]
+        return items
 
     # ---- lists ----------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from taskquorum.client.operations import OperatorCalls
+from taskquorum.common.urls import segment
 
 
 class BudgetCalls(OperatorCalls):
@@ -15,11 +16,22 @@ class BudgetCalls(OperatorCalls):
         """A budget: `units` has `limit`, `reserved`, `spent` and `left` by unit. Raises NotFoundError."""
         return await self.document("budgets", budget_id)
 
-    async def put_budget(self, budget_id: str, limits: Mapping[str, int], *, parent: str | None = None) -> Mapping[str, Any]:
-        """Writes a budget's limits, as `{"tokens": 100_000}`; what is spent stays. `parent`: the budget that it is a part of."""
+    async def put_budget(
+        self, budget_id: str, limits: Mapping[str, int], *, parent: str | None = None, when_exhausted: str = "fail"
+    ) -> Mapping[str, Any]:
+        """Writes a budget's limits, as `{"tokens": 100_000}`; what is spent stays. `parent`: the budget that it is a part of.
+        With `when_exhausted="ask"` tasks that do not fit wait, and the budget has a `question`."""
+        body: dict[str, Any] = {"limits": dict(limits)} | ({} if parent is None else {"parent": parent})
         return await self.put_document(
-            "budgets", budget_id, {"limits": dict(limits)} | ({} if parent is None else {"parent": parent})
+            "budgets", budget_id, body | ({} if when_exhausted == "fail" else {"when_exhausted": when_exhausted})
         )
+
+    async def answer_budget(self, budget_id: str, raise_by: Mapping[str, int], *, question: int = 0) -> Mapping[str, Any]:
+        """Raises an exhausted budget's limits, which wakes its tasks; with `{}` they fail. `question` is the question's `id`.
+        Raises ConflictError when the budget asks nothing, or something else."""
+        path, body = f"/budgets/{segment(budget_id)}/answer", {"raise_by": dict(raise_by), "question": question}
+        shown: Mapping[str, Any] = (await self.link.call("POST", path, json=body, params=self._own("budgets"))).body
+        return shown
 
     async def quota(self, quota_id: str) -> Mapping[str, Any]:
         """A provider's quota. Raises NotFoundError."""

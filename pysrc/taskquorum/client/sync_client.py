@@ -357,9 +357,19 @@ class Client(SyncBase):
         """A budget: `units` has `limit`, `reserved`, `spent` and `left` by unit. Raises NotFoundError."""
         return self._run(self.aio.budget(budget_id))
 
-    def put_budget(self, budget_id: str, limits: Mapping[str, int], *, parent: str | None = None) -> Mapping[str, Any]:
-        """Writes a budget's limits, as `{"tokens": 100_000}`; what is spent stays. `parent`: the budget that it is a part of."""
-        return self._run(self.aio.put_budget(budget_id, limits, parent=parent))
+    def put_budget(
+        self, budget_id: str, limits: Mapping[str, int], *, parent: str | None = None, when_exhausted: str = "fail"
+    ) -> Mapping[str, Any]:
+        """Writes a budget's limits, as `{"tokens": 100_000}`; what is spent stays. `parent`: the budget that it is a part of.
+        With `when_exhausted="ask"` tasks that do not fit wait, and the budget has a `question`.
+        """
+        return self._run(self.aio.put_budget(budget_id, limits, parent=parent, when_exhausted=when_exhausted))
+
+    def answer_budget(self, budget_id: str, raise_by: Mapping[str, int], *, question: int = 0) -> Mapping[str, Any]:
+        """Raises an exhausted budget's limits, which wakes its tasks; with `{}` they fail. `question` is the question's `id`.
+        Raises ConflictError when the budget asks nothing, or something else.
+        """
+        return self._run(self.aio.answer_budget(budget_id, raise_by, question=question))
 
     def quota(self, quota_id: str) -> Mapping[str, Any]:
         """A provider's quota. Raises NotFoundError."""
@@ -456,9 +466,16 @@ class Client(SyncBase):
         """Puts a live task back into the queue; a running attempt is revoked. Raises ConflictError when it ended."""
         return self._run(self.aio.reschedule(task_id, exclude_agents=exclude_agents, priority=priority, not_before=not_before))
 
-    def retry(self, task_id: str) -> Mapping[str, Any]:
-        """Makes a parked or failed task ready again. Raises ConflictError in any other status."""
-        return self._run(self.aio.retry(task_id))
+    def retry(self, task_id: str, *, data: Any = None, budget: Mapping[str, int] | None = None) -> Mapping[str, Any]:
+        """Makes a parked or failed task ready again, with its recorded steps. Of a graph that has ended, named by itself or by
+        such a task, runs what did not complete. `data` replaces the task's data, `budget` limits of its budget. Raises
+        ConflictError in any other status, GoneError when retention has forgotten a part.
+        """
+        return self._run(self.aio.retry(task_id, data=data, budget=budget))
+
+    def steps(self, task_id: str) -> Sequence[Mapping[str, Any]]:
+        """The task's recorded steps in order, each with `name`, `status`, and its `result` or `error`. Raises NotFoundError."""
+        return self._run(self.aio.steps(task_id))
 
     def list(
         self,

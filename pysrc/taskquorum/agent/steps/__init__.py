@@ -1,0 +1,1 @@
+"""Durable work inside a task: steps, effects, sleeps and awaited children (docs/steps.md)."""

@@ -1,0 +1,67 @@
+"""An agent and a client in the test's own event loop, and functions that an isolated process can import."""
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+from taskquorum import Agent, AsyncClient, Context, Task, TaskState
+from testkit.cluster import Cluster
+
+QUICK = {"max_attempts": 5, "backoff_ms": 1}
+
+
+class Fleet:
+    """A client, and an agent whose functions have types of their own for one test."""
+
+    def __init__(self, client: AsyncClient, prefix: str) -> None:
+        self.client, self.prefix = client, prefix
+
+    def task(self, kind: str, data: Any = None, **options: Any) -> Task:
+        return Task(self.prefix + kind, data, **{"retry": QUICK, **options})
+
+    async def run(self, kind: str, data: Any = None, **options: Any) -> TaskState:
+        return await self.client.submit(self.task(kind, data, **options), wait=True, timeout_s=60)
+
+    async def reaches(self, task_id: str, status: str) -> TaskState:
+        answer = await self.client.link.call(
+            "GET", f"/tasks/distributed/{task_id}", params={"wait_ms": "30000", "until": status}, wait_ms=30_000
+        )
+        assert answer.body["status"] == status, answer.body
+        return TaskState(answer.body)
+
+
+@asynccontextmanager
+async def fleet_of(cluster: Cluster, *functions: Callable[..., Any], slots: int = 4, **options: Any) -> AsyncIterator[Fleet]:
+    prefix, stop = uuid.uuid4().hex[:8] + "-", asyncio.Event()
+    agent = Agent(cluster.servers, slots=slots, drain_grace_s=0, **options)
+    for function in functions:
+        agent.add(prefix + function.__name__, function)
+    serving = asyncio.create_task(agent.serve(stop))
+    try:
+        async with AsyncClient(cluster.servers) as client:
+            yield Fleet(client, prefix)
+    finally:
+        stop.set()
+        await serving
+
+
+def sibling(ctx: Context, kind: str, data: Any = None, **options: Any) -> Task:
+    """A task for another function of the same fleet."""
+    return Task(ctx.task_type[:9] + kind, data, **options)
+
+
+async def double(ctx: Context, number: int) -> int:
+    return 2 * number
+
+
+def supervise(ctx: Context, rounds: int) -> Any:
+    """Awaits two children a round, and forgets its steps every fifth round."""
+    state = ctx.checkpoint or {"round": 0, "sum": 0}
+    while state["round"] < rounds:
+        found = ctx.gather(sibling(ctx, "double", state["round"] + n) for n in range(2))
+        state = {"round": state["round"] + 1, "sum": state["sum"] + sum(found) + ctx.step("one", int, 1)}
+        if state["round"] % 5 == 0:
+            ctx.save_checkpoint(state, forget_steps=True)
+    return state["sum"]

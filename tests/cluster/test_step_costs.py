@@ -1,0 +1,171 @@
+"""A call as a transaction: quotas count calls, budgets settle them, and an exhausted budget may ask."""
+
+import asyncio
+import time
+import types
+import uuid
+from collections import Counter
+
+import pytest
+
+import taskquorum
+from taskquorum import AsyncClient, ConflictError, Dag
+from testkit.cluster import Cluster
+from testkit.fleet import fleet_of
+
+pytestmark = pytest.mark.cluster
+
+
+def call_model(tokens: int) -> int:
+    taskquorum.current().add_cost(tokens=tokens)
+    return tokens
+
+
+async def tokens_of(client: AsyncClient, budget: str) -> tuple[int, int]:
+    unit = (await client.budget(budget))["units"]["tokens"]
+    return unit["spent"], unit["reserved"]
+
+
+async def question_of(client: AsyncClient, budget: str, after: int = 0) -> dict:
+    async with asyncio.timeout(30):
+        while (question := (await client.budget(budget)).get("question")) is None or question["id"] <= after:
+            pass
+    return question
+
+
+async def test_a_quota_counts_calls_and_not_tasks(shared: Cluster) -> None:
+    """10 requests a minute, 15 tasks of 5 calls each → 10 calls are made, and the eleventh waits for its turn."""
+    quota, calls, tenth = uuid.uuid4().hex, [], asyncio.Event()
+
+    async def call():
+        calls.append(time.monotonic())
+        if len(calls) == 11:
+            tenth.set()
+
+    async def react(ctx, data):
+        for _ in range(5):
+            await ctx.step("think", call, quota=quota)
+
+    async with fleet_of(shared, react, slots=20) as fleet:
+        await fleet.client.put_quota(quota, requests_per_minute=10)
+        before = time.monotonic()
+        tasks = await fleet.client.submit_many([fleet.task("react") for _ in range(15)])
+        await asyncio.wait_for(tenth.wait(), 30)
+        assert calls[10] - before > 5.5, "a request flows back every 6 s"
+        for task in tasks:
+            await fleet.client.link.call("POST", f"/tasks/{task.id}/cancel", json={"mode": "kill"})
+        assert (await fleet.client.quota(quota))["running"] == 0
+
+
+async def test_calls_at_once_are_bounded_also_if_the_task_has_the_quota(shared: Cluster) -> None:
+    quota, running, most = uuid.uuid4().hex, Counter(), []
+
+    async def call():
+        running["now"] += 1
+        most.append(running["now"])
+        await asyncio.sleep(0.002)
+        running["now"] -= 1
+        return call_model(3)
+
+    async def work(ctx, data):
+        return sum(await asyncio.gather(*(ctx.step("ask", call, quota=quota, estimate={"tokens": 9}) for _ in range(70))))
+
+    async with fleet_of(shared, work) as fleet:
+        await fleet.client.put_quota(quota, concurrency=2)
+        tasks = await asyncio.gather(fleet.run("work", quotas=[quota]), fleet.run("work", quotas=[quota]))
+        shown = await fleet.client.quota(quota)
+    assert [task.result for task in tasks] == [210, 210] and max(most) <= 2 and shown["running"] == 0
+    assert shown["this_minute"]["tokens"] == 3 * shown["this_minute"]["requests"] <= 420
+
+
+async def test_a_429_closes_the_quota_for_all_and_costs_nothing(shared: Cluster) -> None:
+    name, calls, refused = uuid.uuid4().hex, [], asyncio.Event()
+
+    class RateLimitError(Exception):
+        response = types.SimpleNamespace(status_code=429, headers={"Retry-After": "2"})
+
+    async def call(who):
+        calls.append((who, time.monotonic()))
+        if len(calls) == 1:
+            refused.set()
+            raise RateLimitError
+        return call_model(7)
+
+    async def work(ctx, who):
+        return [await ctx.step("ask", call, who, quota=name, estimate={"tokens": 100}), ctx.attempt]
+
+    async with fleet_of(shared, work) as fleet:
+        await fleet.client.put_quota(name)
+        await fleet.client.put_budget(name, {"tokens": 1000})
+        terms = {"budget": name, "cost_estimate": {"tokens": 100}}
+        first = asyncio.create_task(fleet.run("work", "first", **terms))
+        await refused.wait()
+        while not (await fleet.client.quota(name))["closed_until"] and not first.done():
+            pass
+        assert (await fleet.run("work", "second", **terms)).result == (await first).result == [7, 1]
+        assert await tokens_of(fleet.client, name) == (14, 0)
+    assert all(at - calls[0][1] > 1.8 for _, at in calls[1:]) and len(calls) == 3
+
+
+async def test_steps_draw_on_the_tasks_estimate_and_nothing_is_paid_twice(shared: Cluster) -> None:
+    """The estimate is the whole budget, the task is suspended between its calls → it fits, and only the calls are spent."""
+    budget = uuid.uuid4().hex
+
+    async def child(ctx, data):
+        ctx.add_cost(tokens=0)
+
+    async def work(ctx, data):
+        for _ in range(3):
+            await ctx.step("ask", call_model, 30, estimate={"tokens": 35})
+            await ctx.call(taskquorum.Task(ctx.task_type[:9] + "child", cost_estimate={"tokens": 0}))
+        await ctx.step("unestimated", call_model, 4)
+
+    async with fleet_of(shared, work, child) as fleet:
+        await fleet.client.put_budget(budget, {"tokens": 100})
+        task = await fleet.run("work", budget=budget, cost_estimate={"tokens": 100})
+        assert task.succeeded and task.raw["steps"]["cost"] == {"tokens": 94}
+        assert await tokens_of(fleet.client, budget) == (94, 0)
+
+
+async def test_a_graph_goes_on_with_a_raised_budget(shared: Cluster) -> None:
+    budget, paid = uuid.uuid4().hex, []
+
+    async def work(ctx, name):
+        for number in range(2):
+            await ctx.step("ask", lambda number=number: paid.append((name, number)) or call_model(10), estimate={"tokens": 10})
+
+    async with fleet_of(shared, work) as fleet:
+        await fleet.client.put_budget(budget, {"tokens": 35})
+        estimate = {"cost_estimate": {"tokens": 1}}
+        tasks = [fleet.task("work", "a", name="a", **estimate), fleet.task("work", "b", name="b", dependencies=["a"], **estimate)]
+        graph = await fleet.client.submit(Dag(tasks, budget=budget), wait=True, timeout_s=30)
+        assert graph.status == "failed" and "budget_exhausted" in str(graph.error)
+        await fleet.client.retry(graph.id, budget={"tokens": 40})
+        assert (await fleet.client.wait(graph.id, timeout_s=30)).succeeded
+        assert await tokens_of(fleet.client, budget) == (40, 0) and len(paid) == len(set(paid)) == 4
+
+
+async def test_an_exhausted_budget_asks_once_and_the_answer_wakes_in_order(shared: Cluster) -> None:
+    budget, order = uuid.uuid4().hex, []
+
+    async def work(ctx, number):
+        await ctx.step("ask", lambda: order.append(number) or call_model(10), estimate={"tokens": 10})
+
+    async with fleet_of(shared, work, slots=1) as fleet:
+        client = fleet.client
+        await client.put_budget(budget, {"tokens": 15}, when_exhausted="ask")
+        tasks = [
+            await client.submit(fleet.task("work", n, budget=budget, cost_estimate={"tokens": 10 * (n != 1)})) for n in range(4)
+        ]
+        question = await question_of(client, budget)
+        assert (question["unit"], question["missing"], order) == ("tokens", 5, [0])
+        while (await client.get(tasks[1].id)).raw.get("steps") is None or (await client.get(tasks[1].id)).status != "ready":
+            pass
+        await client.answer_budget(budget, {"tokens": 15}, question=question["id"])
+        with pytest.raises(ConflictError):
+            await client.answer_budget(budget, {"tokens": 15}, question=question["id"])
+        assert [(await client.wait(task.id, timeout_s=30)).succeeded for task in tasks[1:3]] == [True, True]
+        assert sorted(order) == [0, 1, 2], "the older ones get what there is"
+        await question_of(client, budget, question["id"])
+        await client.answer_budget(budget, {})
+        assert (await client.wait(tasks[3].id, timeout_s=30)).error["code"] == "budget_exhausted"
