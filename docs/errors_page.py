@@ -80,6 +80,7 @@ MEANINGS: Final = {
     "empty": "The body has no task, or nothing is left to do",
     "exists": "The id belongs to an object with other content",
     "fenced": "The node's state is damaged or differs from the others', and is being replaced: use another node",
+    "forgotten": "Retention has deleted a task that the retried graph needs: submit the graph again",
     "graph_too_large": "The graph has too many tasks or levels; `limit` and `max` say which",
     "headers_too_large": "The header block is too large",
     "headers_too_many": "The request has too many headers",
@@ -136,6 +137,7 @@ MEANINGS: Final = {
     "too_many_live_tasks": "The cluster has as many unfinished tasks as it may have",
     "too_many_parameters": "The query string has too many parameters",
     "too_many_registrations": "The agent id registers too often: two processes probably use it",
+    "too_many_steps": "The task has 10,000 [steps](steps.md), or 64 MiB of them",
     "transaction_conflict": "Raised by the client: what a transaction read changed in each of its runs",
     "transaction_too_large": "The transaction reads or compares too many bytes",
     "two_producers": "Two tasks produce the same artefact",
@@ -165,10 +167,12 @@ REPEAT: Final = {
 }
 """Where the exception's `retryable` does not say all."""
 OF_TASKS: Final = {
-    "*_not_json": ("no", "The function returned or saved a value that JSON cannot hold; `*` is `result` or `checkpoint`"),
+    "*_not_json": ("no", "The function returned or saved a value that JSON cannot hold; `*` is `result`, `checkpoint` or `step`"),
     "*_too_large": ("no", "The value exceeds 1 MiB"),
     "budget_exhausted": ("no", "The [budget](budgets.md) has less left than the task needs"),
     "cancelled": ("no", "The function stopped after a cancel"),
+    "clone_has_steps": ("no", "A second, speculative attempt reached a [step](steps.md): the first goes on alone"),
+    "data_not_readable": ("no", "The agent's Python cannot read the task's data"),
     "child_failed": ("no", "A task of the graph failed; `cause` names it"),
     "conflict": ("no", "The task lost a [conflict](conflicts.md) whose policy cancels the loser"),
     "deadline_exceeded": ("no", "`queue_ms`, `total_ms` or `deadline` is over"),
@@ -178,8 +182,12 @@ OF_TASKS: Final = {
     "no_bids": ("no", "No agent [bid](negotiation.md) for it, and `otherwise` is `fail`"),
     "process_died": ("yes", "The function's own process crashed or was killed"),
     "stale_read": ("by policy", "A key that the result rests on changed"),
+    "step_changed": ("no", "An earlier attempt used the name of this [step](steps.md) for a sleep, a child or an effect"),
+    "steps_unsupported": ("yes", "A node of an earlier release was asked to record a step"),
     "timeout": ("yes", "The attempt took longer than `run_ms`"),
+    "too_many_steps": ("no", "It has 10,000 steps, or 64 MiB of them: [forget some](waiting.md#loops-without-end)"),
     "unknown_quota": ("no", "The [quota](budgets.md) was deleted"),
+    "unknown_task_type": ("yes", "The agent that got it has no function for its type"),
 }
 """Of a task's `error`: whether it is tried again, and what happened."""
 
@@ -223,8 +231,8 @@ def _codes_of_tasks() -> set[str]:
     found: set[str] = set()
     for path in (ROOT / "rust" / "machine" / "src").rglob("*.rs"):
         found.update(re.findall(r'(?:TaskError \{ code: |[ (]error\()"(\w+)"', path.read_text(encoding="utf-8")))
-    for path in (ROOT / "pysrc" / "taskquorum" / "agent").glob("*.py"):
-        found.update(re.findall(r'failure\(\s*f?"([a-z{][^"]*)"', path.read_text(encoding="utf-8")))
+    for path in (ROOT / "pysrc" / "taskquorum" / "agent").rglob("*.py"):
+        found.update(re.findall(r'(?:failure\(|TaskFailed\((?="\w+", ))\s*f?"([a-z{][^"]*)"', path.read_text(encoding="utf-8")))
     return {code.replace("{error.what}", "*") for code in found}
 
 

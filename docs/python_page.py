@@ -7,7 +7,7 @@ import inspect
 import json
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 
@@ -16,6 +16,7 @@ from generated import linked, table, wrapped
 import taskquorum
 from taskquorum.agent.bidding import Call
 from taskquorum.agent.config import AgentConfig, Counts
+from taskquorum.agent.steps.calls import DurableCalls
 from taskquorum.client.locks import Lock
 from taskquorum.client.sync_client import SyncTransaction
 from taskquorum.client.task import Page, Submitted, Value, WatchEvent
@@ -54,6 +55,7 @@ SECTIONS: Final = {
     "Locks and keys": (Lock, taskquorum.Fence, SyncTransaction, Value, Page, WatchEvent),
 }
 """The other classes: all that are exported, and what their calls return."""
+FUNCTIONS: Final = (taskquorum.current, taskquorum.step)
 FOR_THE_PACKAGE: Final = re.compile(r"\(the (?:agent|client) (?:reads|calls) this\)")
 """Marks members that programs have no use for."""
 UNMARKED: Final = {"from_wire", "saved_checkpoint", "submit_raw", "to_wire", "validate"}
@@ -187,12 +189,22 @@ def _described(kind: type) -> Iterator[str]:
     if kind in (taskquorum.Agent, taskquorum.Fence) and (started := source.constructor(name)):
         yield started.entry()
     members = source.members()
+    if kind is taskquorum.Context:
+        members += Source(DurableCalls).members()
     if kind is taskquorum.Agent:
         # Its arguments are the fields of its configuration, which explain them.
         arguments = [one for one in Source(AgentConfig).members() if one.text]
         yield "\n" + table(("argument", "meaning"), [(f"`{one.name}`", linked(one.text)) for one in arguments]) + "\n"
         members = [one for one in members if "(" in one.code]
     yield from (one.entry() for one in members)
+
+
+def _function(function: Callable[..., Any]) -> str:
+    """With the names of its arguments alone: its docstring explains them."""
+    signature = inspect.signature(function)
+    plain = [one.replace(annotation=one.empty) for one in signature.parameters.values()]
+    code = f"{function.__name__}{signature.replace(parameters=plain, return_annotation=signature.empty)}"
+    return Member(function.__name__, code, inspect.getdoc(function) or "").entry()
 
 
 def _exceptions(kinds: list[type]) -> str:
@@ -205,6 +217,7 @@ def _exceptions(kinds: list[type]) -> str:
 def page() -> str:
     """The page's text."""
     exported = {getattr(taskquorum, name) for name in taskquorum.__all__ if name != "__version__"}
+    exported -= set(FUNCTIONS)
     exceptions = [kind for kind in exported if issubclass(kind, BaseException)]
     shown = {taskquorum.Client, taskquorum.AsyncClient, *exceptions, *(kind for kinds in SECTIONS.values() for kind in kinds)}
     assert exported <= shown, f"exported and in no section: {exported - shown}"
@@ -215,4 +228,6 @@ def page() -> str:
         parts.append(f"\n## {heading}")
         for kind in kinds:
             parts += _described(kind)
+        if heading == "Agents":
+            parts += ["\n### Functions\n", *map(_function, FUNCTIONS)]
     return "\n".join([*parts, EXCEPTIONS, _exceptions(exceptions)]) + "\n"

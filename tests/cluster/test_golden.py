@@ -80,6 +80,8 @@ def _shared_is_there(node: Node, expected: dict[str, Any]) -> None:
     """Keys and what else clients share. Locks, leases and the keys under them end with time."""
     assert node.call("GET", "/state/config/a").body == expected["keys"]["config/a"]
     assert node.call("GET", "/state/config/b").status == 404
+    for task, steps in expected.get("steps", {}).items():
+        assert node.call("GET", f"/tasks/{task}/steps").body["items"] == steps
     for path, was in expected.get("shared", {}).items():
         if path not in ("/locks/door", "/state/leased"):
             now = node.call("GET", path).body

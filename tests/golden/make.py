@@ -20,9 +20,10 @@ from testkit.cluster import Cluster, Node, until  # noqa: E402
 
 KINDS = ("clean", "killed")
 PADDING = {"text": "golden " * 16}
+LABELS = {"a": "b", "taskquorum.steps": "true"}
 SHARED = (
     "/state/config/versions", "/state/leased", "/locks/door", "/budgets/spring", "/quotas/provider", "/tenants/research",
-    "/templates/pair", "/schedules/yearly", "/pauses/upgrade",
+    "/templates/pair", "/schedules/yearly", "/pauses/upgrade", "/budgets/asks",
 )  # fmt: skip
 """What is read again in a later release."""
 
@@ -33,6 +34,7 @@ class Maker:
     def __init__(self, node: Node) -> None:
         self.node = node
         self.polls = 0
+        self.with_steps = ""
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         answer = self.node.call(method, path, body, timeout_s=30)
@@ -44,7 +46,7 @@ class Maker:
         return str(self.call("POST", "/tasks/distributed", body)["id"])
 
     def agent(self, name: str) -> int:
-        body = {"id": name, "task_types": [name], "resources": {"slots": 4}, "capabilities": {"nlp": 0.5}, "labels": {"a": "b"}}
+        body = {"id": name, "task_types": [name], "resources": {"slots": 4}, "capabilities": {"nlp": 0.5}, "labels": LABELS}
         return int(self.call("POST", "/agents", body)["agent_epoch"])
 
     def poll(self, name: str, epoch: int, **more: object) -> list[Any]:
@@ -137,6 +139,20 @@ class Maker:
         parent = self.run("parent")
         self.end(parent, "expand", tasks=[{"name": "child", "task_type": "child"}])
         self.end(parent, "complete", result=None)
+        self.steps()
+
+    def steps(self) -> None:
+        """A step in every status, of a task that waits for its child; and a budget that asks its owner."""
+        held = self.run("stepping", budget="spring")
+        done = {"name": "ask", "result": {"text": "yes"}, "cost": {"tokens": 7}}
+        failed = {"name": "ask", "n": 1, "status": "failed", "error": {"code": "refused"}}
+        asleep = {"name": "nap", "status": "sleeping", "sleep_ms": 86_400_000}
+        self.end(held, "steps", steps=[done, failed, asleep, {"name": "refund", "key": "7", "status": "begun"}])
+        self.end(held, "steps/call", calls=[{"name": "awaited", "task": {"task_type": "awaited"}}])
+        self.end(held, "steps/await", calls_ended=1)
+        self.with_steps = held["task"]
+        self.call("PUT", "/budgets/asks", {"limits": {"tokens": 10}, "when_exhausted": "ask"})
+        self.submit("asks-for-more", budget="asks", cost_estimate={"tokens": 50})
 
     def statuses(self) -> dict[str, int]:
         found = self.call("GET", "/cluster/status")["tasks"]
@@ -156,6 +172,7 @@ class Maker:
             "state_hash": status["state_hash"]["hash"],
             "keys": {"config/a": self.call("GET", "/state/config/a")},
             "shared": {path: self.call("GET", path) for path in SHARED},
+            "steps": {self.with_steps: self.call("GET", f"/tasks/{self.with_steps}/steps")["items"]},
         }
 
 
