@@ -228,6 +228,13 @@ impl<'a> ApplyContext<'a> {
         }
     }
 
+    /// The id of an agent that can be given a task. From machine version 6 on, that includes one which this command registers
+    /// for the first time: nothing else would offer it a task that waits to run alone.
+    pub(crate) fn assignable_agent(&self, id: &str) -> Option<Arc<str>> {
+        let registered = || self.agents.iter().map(|(new, _)| new).find(|new| ***new == *id && self.state.knows_steps());
+        self.machine.agents.get_key_value(id).map(|(known, _)| known).or_else(registered).cloned()
+    }
+
     pub(crate) fn agent_or_new(&mut self, id: &Arc<str>) -> &mut AgentEdit {
         let machine = self.machine;
         if self.agents.get(id).is_none() {

@@ -132,8 +132,7 @@ impl ApplyContext<'_> {
 
     /// The item's agent, if it takes new tasks and may run this one whatever its load.
     pub(super) fn placeable_agent(&mut self, id: TaskId, item: &Assignment) -> Step<Option<Arc<str>>> {
-        let Some((agent_id, _)) = self.machine.agents.get_key_value(item.agent_id.as_str()) else { return Ok(None) };
-        let agent_id = agent_id.clone();
+        let Some(agent_id) = self.assignable_agent(&item.agent_id) else { return Ok(None) };
         let agent_row = self.agent_row(&agent_id);
         let placeable = agent_row.agent_epoch == item.agent_epoch && self.is_schedulable(&agent_row);
         let documents = &self.machine.documents;

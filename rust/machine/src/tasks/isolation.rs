@@ -78,8 +78,8 @@ impl ApplyContext<'_> {
 
     /// From here on the agent gets nothing but this task; all tasks without one.
     fn isolate_agent(&mut self, agent: &str, task: &[u8]) {
-        let Some((agent, _)) = self.machine.agents.get_key_value(agent) else { return };
-        let (agent, revision) = (agent.clone(), self.state.revision);
+        let Some(agent) = self.assignable_agent(agent) else { return };
+        let revision = self.state.revision;
         let edit = self.agent_or_new(&agent);
         edit.row_changed = true;
         let row = Arc::make_mut(&mut edit.row);
