@@ -143,15 +143,15 @@ class Maker:
 
     def steps(self) -> None:
         """A step in every status, of a task that waits for its child; and a budget that asks its owner."""
-        held = self.run("stepping", budget="spring")
+        self.call("PUT", "/budgets/asks", {"limits": {"tokens": 20}, "when_exhausted": "ask"})
+        held = self.run("stepping", budget="asks", cost_estimate={"tokens": 10})
         done = {"name": "ask", "result": {"text": "yes"}, "cost": {"tokens": 7}}
         failed = {"name": "ask", "n": 1, "status": "failed", "error": {"code": "refused"}}
         asleep = {"name": "nap", "status": "sleeping", "sleep_ms": 86_400_000}
         self.end(held, "steps", steps=[done, failed, asleep, {"name": "refund", "key": "7", "status": "begun"}])
-        self.end(held, "steps/call", calls=[{"name": "awaited", "task": {"task_type": "awaited"}}])
+        self.end(held, "steps/call", calls=[{"name": "awaited", "task": {"task_type": "awaited", "cost_estimate": {"tokens": 1}}}])
         self.end(held, "steps/await", calls_ended=1)
         self.with_steps = held["task"]
-        self.call("PUT", "/budgets/asks", {"limits": {"tokens": 10}, "when_exhausted": "ask"})
         self.submit("asks-for-more", budget="asks", cost_estimate={"tokens": 50})
 
     def statuses(self) -> dict[str, int]:
