@@ -1,6 +1,8 @@
 //! Which machine version a command needs, and what it can do without.
 
-use codec::command::{Assign, Assignment, Body, DirectType, Progress, RegisterAgent};
+mod common;
+
+use codec::command::{Assign, Assignment, Body, DirectType, Progress, PutBudget, RegisterAgent, Retry};
 
 fn bodies() -> [Body; 3] {
     let register = RegisterAgent { agent_id: "a".into(), process: vec![1; 16], request: vec![2; 16], ..RegisterAgent::default() };
@@ -23,4 +25,15 @@ fn an_older_version_gets_the_command_without_what_it_does_not_know() {
     let [_, mut progress, _] = bodies();
     progress.adapt_to(4);
     assert!(matches!(progress, Body::Progress(Progress { epoch: 1, message, .. }) if message == "half"));
+}
+
+/// Left out, any of this would change what the command means: a cluster that is being upgraded refuses it whole.
+#[test]
+fn steps_budget_questions_and_new_terms_need_version_6() {
+    for mut body in common::steps::bodies().into_iter().chain(common::steps::grown_bodies().map(|(_, body)| body)) {
+        body.adapt_to(5);
+        assert_eq!(body.machine_version(), 6, "{}", body.name());
+    }
+    assert_eq!(Body::Retry(Retry::default()).machine_version(), 1);
+    assert!(Body::PutBudget(PutBudget::default()).machine_version() < 5);
 }

@@ -156,7 +156,7 @@ fn who_was_not_told_of_a_failure_waits_for_the_retry() {
     let failed = Fail { task_id: id(1).to_vec(), epoch: 1, agent_id: "a".into(), code: "broken".into(), ..Fail::default() };
     run(&mut cluster, Body::Fail(failed));
     assert_eq!(count(&cluster, Status::Failed), DEPENDENTS_TOLD_MAX + 1);
-    run(&mut cluster, Body::Retry(Retry { task_id: id(1).to_vec() }));
+    run(&mut cluster, Body::Retry(Retry { task_id: id(1).to_vec(), ..Retry::default() }));
     assert_eq!(go_on(&mut cluster).last(), Some(&(DEPENDENTS as usize - DEPENDENTS_TOLD_MAX)));
     assign(&mut cluster, id(1));
     let again = completed(&cluster, id(1));

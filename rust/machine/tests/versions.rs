@@ -3,11 +3,12 @@
 mod common;
 
 use codec::command::{
-    Assign, Assignment, Body, Cancel, DeleteKey, Expire, ExpiredAgent, PutKey, RaiseVersion, Start, Submit, TaskSpec,
+    Assign, Assignment, Body, Cancel, DeleteKey, Expire, ExpiredAgent, Fail, Join, PutKey, PutQuota, RaiseVersion, Retry, Start,
+    Submit, TaskSpec,
 };
-use codec::row::{self, Cf, MetaRow, SharedKind, Status};
+use codec::row::{self, Cf, MetaRow, QuotaRow, SharedKind, Status};
 use codec::{Outcome, Refusal};
-use common::{Cluster, id, register, spec, submit};
+use common::{Cluster, budgets, id, register, spec, submit};
 use machine::limits::DEPENDENTS_TOLD_MAX;
 use machine::{LoadError, Machine};
 
@@ -116,4 +117,51 @@ fn an_old_log_parks_a_task_only_after_three_agents_as_it_did() {
     };
     assert_eq!(after_three_losses(of_version(4).expect("an earlier release's rows load")), (Status::Ready, 0));
     assert_eq!(after_three_losses(Cluster::new()), (Status::Parked, 3));
+}
+
+/// An agent begins the task, and fails it for good.
+fn fail(cluster: &mut Cluster, task: u64) {
+    cluster.run(vec![register("a", "n1", 1)]);
+    let (task_id, agent_id) = (id(task).to_vec(), "a".to_owned());
+    let agent_epoch = cluster.machine.agent("a").expect("it has registered").row().agent_epoch;
+    let item = Assignment { task_id: task_id.clone(), agent_id: agent_id.clone(), agent_epoch, ..Assignment::default() };
+    cluster.run(vec![Body::Assign(Assign { items: vec![item], ..Assign::default() })]);
+    let start = Body::Start(Start { task_id: task_id.clone(), epoch: 1, agent_id: agent_id.clone() });
+    let fail = Body::Fail(Fail { task_id, epoch: 1, agent_id, code: "boom".into(), ..Fail::default() });
+    assert!(cluster.run(vec![start, fail]).outcomes.iter().all(Outcome::is_accepted));
+}
+
+/// A graph fails with its only task; then the graph is retried, or the task.
+#[test]
+fn an_old_log_opens_no_graph_that_has_ended() {
+    let retried = |mut cluster: Cluster, task: u64| {
+        let graph = TaskSpec { join: Some(Join::default()), ..spec(id(1)) };
+        let tasks = vec![graph, TaskSpec { parent_id: id(1).to_vec(), ..spec(id(2)) }];
+        cluster.run(vec![Body::Submit(Submit { tenant: "default".into(), tasks, ..Submit::default() })]);
+        fail(&mut cluster, 2);
+        let applied = cluster.run(vec![Body::Retry(Retry { task_id: id(task).to_vec(), ..Retry::default() })]);
+        cluster.check();
+        (applied.outcomes[0].refusal(), cluster.rows.tasks().map(|(_, row)| row.status()).collect::<Vec<_>>())
+    };
+    for task in [1, 2] {
+        let old = of_version(5).expect("an earlier release's rows load");
+        assert_eq!(retried(old, task), (Refusal::WrongState, vec![Status::Failed; 2]));
+        assert_eq!(retried(Cluster::new(), task), (Refusal::None, vec![Status::Waiting, Status::Ready]));
+    }
+}
+
+/// Fields at their default are not encoded, so the row has the bytes that an earlier release wrote.
+#[test]
+fn an_old_log_counts_no_minute_in_a_quota() {
+    let minute_after_a_call = |mut cluster: Cluster| {
+        cluster.advance_ms(130_000);
+        let quota = Body::PutQuota(PutQuota { tenant: "default".into(), id: "q".into(), ..PutQuota::default() });
+        let (sharing, cost_estimate) = (budgets::sharing("", &["q"]).map(Box::new), budgets::amounts("tokens:7"));
+        cluster.run(vec![quota, submit(TaskSpec { sharing, cost_estimate, ..spec(id(1)) })]);
+        fail(&mut cluster, 1);
+        let row = &budgets::rows_of::<QuotaRow>(&cluster, SharedKind::Quota)["q"];
+        (row.minute, row.minute_requests, row.minute_tokens)
+    };
+    assert_eq!(minute_after_a_call(of_version(5).expect("an earlier release's rows load")), (0, 0, 0));
+    assert_eq!(minute_after_a_call(Cluster::new()), (2, 1, 7));
 }

@@ -112,7 +112,7 @@ fn budget_or_quota(rng: &mut Rng) -> Body {
         0..5 => {
             let parent = if second == 1 { "b0".into() } else { String::new() };
             let limits = tokens(rng.range(TASK_TOKENS, BUDGET_TOKENS));
-            Body::PutBudget(PutBudget { tenant, id: format!("b{second}"), limits, parent, condition: None })
+            Body::PutBudget(PutBudget { tenant, id: format!("b{second}"), limits, parent, ..PutBudget::default() })
         }
         5 => Body::DeleteBudget(DeleteBudget { tenant, id: format!("b{second}"), condition: None }),
         _ => Body::PutQuota(PutQuota {
@@ -297,7 +297,7 @@ impl World {
                 let body = ResolveConflict { tenant: TENANT.into(), revision, position, winner, loser };
                 Operation::Write { body: Body::ResolveConflict(body) }
             }
-            (_, Some(id)) => Operation::Write { body: Body::Retry(Retry { task_id: id.to_vec() }) },
+            (_, Some(id)) => Operation::Write { body: Body::Retry(Retry { task_id: id.to_vec(), ..Retry::default() }) },
         };
         self.clients[client].operation = Some(operation);
     }

@@ -117,7 +117,7 @@ impl World {
             .take(64)
             .map(|(id, status)| match status {
                 Status::InputRequired => client::answer((id, self.invariants.tasks.get(id).map_or(0, |task| task.epoch))),
-                Status::Parked => Body::Retry(Retry { task_id: id.to_vec() }),
+                Status::Parked => Body::Retry(Retry { task_id: id.to_vec(), ..Retry::default() }),
                 _ => Body::Cancel(Cancel { task_id: id.to_vec(), kill: true, grace_ms: 0 }),
             })
             .collect();

@@ -11,7 +11,7 @@ use super::sample::*;
 /// Of the attempt that reports.
 const EPOCH: u32 = 4;
 
-fn task_spec() -> TaskSpec {
+pub fn task_spec() -> TaskSpec {
     TaskSpec {
         id: id(1),
         name: text("first"),
@@ -84,6 +84,7 @@ pub fn bodies() -> Vec<Body> {
         leases(),
         locks(),
         budgets(),
+        super::steps::bodies(),
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,
@@ -114,7 +115,7 @@ fn tasks() -> Vec<Body> {
             priority: Some(-1),
             not_before_wall_us: Some(7),
         }),
-        Body::Retry(Retry { task_id: id(1) }),
+        Body::Retry(Retry { task_id: id(1), ..Retry::default() }),
     ]
 }
 
@@ -334,6 +335,7 @@ fn budgets() -> Vec<Body> {
             id: text("part"),
             limits: vec![amount()],
             parent: text("whole"),
+            asks: false,
             condition: Some(KeyCondition::Revision(7)),
         }),
         Body::DeleteBudget(DeleteBudget { tenant: text("default"), id: text("part"), condition: None }),

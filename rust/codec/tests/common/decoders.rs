@@ -27,6 +27,8 @@ pub fn decode_all(bytes: &[u8]) {
     let _ = decode::<KeyRow>(bytes);
     let _ = decode::<IdempotencyRow>(bytes);
     let _ = decode::<EventRow>(bytes);
+    let _ = decode::<StepRow>(bytes);
+    let _ = decode::<StepIndexRow>(bytes);
     let _ = codec::TaskId::from_slice(bytes);
     let _ = index::id_at_end(bytes);
     let _ = index::plain_id_at_end(bytes);

@@ -7,6 +7,7 @@ mod logs;
 mod peers;
 mod rows;
 mod sample;
+pub mod steps;
 
 pub use commands::command_samples;
 pub use logs::log_samples;
@@ -14,7 +15,7 @@ pub use peers::peer_samples;
 pub use sample::Sample;
 
 pub fn samples() -> Vec<Sample> {
-    [command_samples(), commands::grown_commands(), rows::row_samples(), log_samples(), peer_samples()]
+    [command_samples(), commands::grown_commands(), rows::row_samples(), steps::samples(), log_samples(), peer_samples()]
         .into_iter()
         .flatten()
         .collect()

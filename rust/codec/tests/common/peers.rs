@@ -68,7 +68,7 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
     let seeded = Bootstrap { seed: Some(seed), ..bootstrap.clone() };
     let met = BootstrapMember { node_id: text("node-1"), raft_id: 2, address: text("host:5000") };
     let welcome = Welcome { raft_id: 4, bootstrap: Some(bootstrap.clone()), members: vec![met] };
-    let commands = entry(Body::Retry(Retry { task_id: id(1) })).commands;
+    let commands = entry(Body::Retry(Retry { task_id: id(1), ..Retry::default() })).commands;
     let chunk = SnapshotChunk { transfer: 1, file: 2, offset: 3, data: b"data".as_slice().into(), crc32c: None };
     let checked = SnapshotChunk { crc32c: Some(4), ..chunk.clone() };
     let word = SnapshotAnswer { transfer: 1, index: 2, installed: true, reason: text("done") };

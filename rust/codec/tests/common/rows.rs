@@ -206,7 +206,7 @@ fn audit_row() -> AuditRow {
 
 fn budget_row() -> BudgetRow {
     let unit = BudgetUnit { name: text("tokens"), limit: 1, reserved: 2, spent: 3, since_revision: 4 };
-    BudgetRow { units: vec![unit], parent: text("whole"), revision: 3, create_revision: 4, version: 5 }
+    BudgetRow { units: vec![unit], parent: text("whole"), revision: 3, create_revision: 4, version: 5, ..BudgetRow::default() }
 }
 
 fn quota_row() -> QuotaRow {
@@ -223,6 +223,7 @@ fn quota_row() -> QuotaRow {
         revision: 10,
         create_revision: 11,
         version: 12,
+        ..QuotaRow::default()
     }
 }
 

@@ -185,7 +185,8 @@ pub(crate) fn inherited(mut row: TaskRow, parent: TaskId, parent_row: &TaskRow) 
     let or = |own: u64, parents: u64| if own == 0 { parents } else { own };
     TaskRow {
         parent_id: parent.to_vec(),
-        parent_epoch: parent_row.epoch,
+        // A plan joins the children that a graph has, also after a kill and a retry have raised its epoch.
+        parent_epoch: if status_of(parent_row) == Status::Waiting { parent_row.finished_epoch } else { parent_row.epoch },
         tenant: parent_row.tenant.clone(),
         priority: if row.priority == 0 { parent_row.priority } else { row.priority },
         labels: if row.labels.is_empty() { parent_row.labels.clone() } else { row.labels },

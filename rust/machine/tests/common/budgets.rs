@@ -16,8 +16,12 @@ pub fn amounts(text: &str) -> Vec<Amount> {
 }
 
 pub fn put_budget(id: &str, limits: &str, parent: &str) -> Body {
+    Body::PutBudget(budget(id, limits, parent))
+}
+
+pub fn budget(id: &str, limits: &str, parent: &str) -> PutBudget {
     let (tenant, id, parent) = (TENANT.into(), id.into(), parent.into());
-    Body::PutBudget(PutBudget { tenant, id, limits: amounts(limits), parent, condition: None })
+    PutBudget { tenant, id, limits: amounts(limits), parent, ..PutBudget::default() }
 }
 
 /// Those that random histories begin with.

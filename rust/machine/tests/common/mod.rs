@@ -343,11 +343,12 @@ impl Cluster {
     fn check_family(&self, id: TaskId, row: &TaskRow, status: Status) {
         let parent = TaskId::from_slice(&row.parent_id).ok().and_then(|parent| self.row(parent));
         if let Some(parent) = parent.filter(|p| row.parent_epoch > 0 && !p.status().ended() && !status.ended()) {
-            let stands = parent.join.is_some() && parent.epoch == row.parent_epoch;
+            let stands = row.call.is_some() || (parent.join.is_some() && joined_epoch(&parent) == row.parent_epoch);
             assert!(stands || status == Status::Cancelling, "{id} outlived the attempt that added it");
         }
         if row.join.is_some() && !status.ended() {
-            let children = self.rows.tasks().filter(|(_, child)| child.parent_id == id.0 && child.parent_epoch == row.epoch);
+            let is_joined = |child: &TaskRow| child.call.is_none() && child.parent_epoch == joined_epoch(row);
+            let children = self.rows.tasks().filter(|(_, child)| child.parent_id == id.0 && is_joined(child));
             let (mut all, mut ended) = (0, 0);
             for (_, child) in children {
                 all += 1;
@@ -368,6 +369,11 @@ impl Cluster {
         assert!(rows == self.rows, "a replay gives the same rows");
         assert_eq!(machine.difference(&self.machine), None);
     }
+}
+
+/// Of the children in a live parent's join. One that was killed and retried waits for them under a later epoch of its own.
+fn joined_epoch(parent: &TaskRow) -> u32 {
+    if parent.status() == Status::Waiting { parent.finished_epoch } else { parent.epoch }
 }
 
 fn expect_index(expected: &mut BTreeMap<Vec<u8>, ()>, id: TaskId, row: &TaskRow, status: Status) {

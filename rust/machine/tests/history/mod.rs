@@ -54,7 +54,7 @@ impl History {
             Op::Revoke { task } => self.revoke_body(task),
             Op::Forecast { task, ms } => self.forecast_body(task, ms),
             Op::Audit => Body::Audit(Audit { by: "ops".into(), action: "PUT /settings".into(), ..Audit::default() }),
-            Op::Retry { task } => Body::Retry(Retry { task_id: self.pick(task).to_vec() }),
+            Op::Retry { task } => Body::Retry(Retry { task_id: self.pick(task).to_vec(), ..Retry::default() }),
             Op::Lose { agent } => self.lose_body(agent),
             Op::Poison { task } => return self.poison(self.pick(task)),
             Op::Wait { ms } => self.wait_body(ms),

@@ -105,7 +105,9 @@ impl History {
     pub(super) fn budget_body(part: bool, limit: Option<u64>) -> Body {
         let (id, parent) = if part { ("part", "whole") } else { ("whole", "") };
         match limit {
-            Some(limit) => budgets::put_budget(id, &format!("tokens:{limit}"), parent),
+            Some(limit) => {
+                Body::PutBudget(PutBudget { asks: limit % 2 == 1, ..budgets::budget(id, &format!("tokens:{limit}"), parent) })
+            }
             None => Body::DeleteBudget(DeleteBudget { tenant: "default".into(), id: id.into(), condition: None }),
         }
     }

@@ -276,7 +276,7 @@ pub fn op() -> impl Strategy<Value = Op> {
             |(verb, name, owner, wait_ms, shared, wound)| Op::Lock { verb, name, owner, wait_ms, shared, wound }
         ),
         1 => (any::<bool>(), proptest::option::of(10..60u8)).prop_map(|(pause, most)| Op::Document { pause, most }),
-        2 => (any::<bool>(), proptest::option::weighted(0.8, 1..30u64)).prop_map(|(part, limit)| Op::Budget { part, limit }),
+        2 => (any::<bool>(), proptest::option::weighted(0.8, prop_oneof![1..4u64, 1..30u64])).prop_map(|(part, limit)| Op::Budget { part, limit }),
         2 => (any::<bool>(), proptest::option::weighted(0.8, (0..3u64, 0..9u64, 0..3u64)))
             .prop_map(|(second, bounds)| Op::Quota { second, bounds }),
         2 => (0..40u64, 0..9u64).prop_map(|(task, amount)| Op::Spend { task, amount }),

@@ -195,7 +195,7 @@ impl Scenario {
                 priority: None,
                 not_before_wall_us: words.number("wait_ms").map(|ms| self.cluster.wall_us + ms * 1_000),
             }),
-            "retry" => Body::Retry(Retry { task_id: self.task(words.at(1)).to_vec() }),
+            "retry" => Body::Retry(Retry { task_id: self.task(words.at(1)).to_vec(), ..Retry::default() }),
             // offer TASK deadline_ms=
             "offer" => {
                 let task_id = self.task(words.at(1)).to_vec();

@@ -178,7 +178,7 @@ mod tests {
             Body::Submit(Submit { tasks: vec![spec.clone(), spec.clone()], ..Default::default() }),
             Body::Cancel(Cancel::default()),
             Body::Reschedule(Reschedule { priority: Some(-3), ..Default::default() }),
-            Body::Retry(Retry { task_id: id() }),
+            Body::Retry(Retry { task_id: id(), ..Retry::default() }),
             Body::RegisterAgent(RegisterAgent { capabilities: vec![Amount::default()], ..Default::default() }),
             Body::LeaveAgent(LeaveAgent::default()),
             Body::DrainAgent(DrainAgent::default()),
@@ -225,6 +225,13 @@ mod tests {
             Body::SendSignal(SendSignal { value: b"1".to_vec(), ..Default::default() }),
             Body::PlaceBids(PlaceBids { bids: vec![Bid::default()], ..Default::default() }),
             Body::OfferDeadline(OfferDeadline::default()),
+            Body::RecordSteps(RecordSteps { steps: vec![StepRecord::default()], ..Default::default() }),
+            Body::BeginStep(BeginStep { id: Some(StepId::default()), ..Default::default() }),
+            Body::CallTasks(CallTasks { steps: vec![StepId::default()], tasks: vec![TaskSpec::default()], ..Default::default() }),
+            Body::AwaitSteps(AwaitSteps::default()),
+            Body::ForgetSteps(ForgetSteps::default()),
+            Body::AnswerBudget(AnswerBudget { raise_by: vec![Amount::default()], ..Default::default() }),
+            Body::SkipTime(SkipTime::default()),
         ];
         let names: Vec<&str> = bodies.iter().map(Body::name).collect();
         let row = parsed(&log_row(&entry(bodies.clone()), 0).expect("row"));

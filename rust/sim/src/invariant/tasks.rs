@@ -16,6 +16,8 @@ pub struct Task {
     pub agent: String,
     pub submitted: u64,
     pub changed: u64,
+    /// Its last event was a retry.
+    pub retried: bool,
 }
 
 #[derive(Default)]
@@ -87,7 +89,7 @@ impl Tasks {
                 return broken("id unique", format!("task {id}: {} before it was submitted", kind.name()));
             }
             Self::count_held(&mut self.held, status, &agent, 1);
-            self.tasks.insert(id, Task { status, epoch, agent, submitted: revision, changed: revision });
+            self.tasks.insert(id, Task { status, epoch, agent, submitted: revision, changed: revision, retried: false });
             self.order.push(id);
             self.by_status[status as usize] += 1;
             return Ok(());
@@ -101,7 +103,7 @@ impl Tasks {
             self.tasks.remove(&id);
             return Ok(());
         }
-        if status != task.status && !arrows::allowed(task.status, status) {
+        if status != task.status && !arrows::allowed(task.status, status, task.retried) {
             let text = format!("task {id}: {} → {} at {revision} ({})", task.status.name(), status.name(), kind.name());
             return broken("status moves along the arrows", text);
         }
@@ -127,7 +129,8 @@ impl Tasks {
         Self::count_held(&mut self.held, task.status, &task.agent, -1);
         Self::count_held(&mut self.held, status, &agent, 1);
         let holder = if status.held() { agent } else { String::new() };
-        *task = Task { status, epoch, agent: holder, submitted: task.submitted, changed: revision };
+        let retried = kind == EventKind::TaskRetried;
+        *task = Task { status, epoch, agent: holder, submitted: task.submitted, changed: revision, retried };
         Ok(())
     }
 
@@ -181,10 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_completed_never_opens_again() {
+    fn what_has_ended_opens_only_by_a_retry() {
         let mut tasks = assigned();
         assert!(tasks.event(3, &event(EventKind::TaskCompleted, Status::Completed, 1, "a")).is_ok());
         assert_eq!(tasks.live(), 0);
         assert!(tasks.event(4, &event(EventKind::TaskReady, Status::Ready, 2, "")).is_err());
+        assert!(tasks.event(5, &event(EventKind::TaskRetried, Status::Completed, 1, "")).is_ok());
+        assert!(tasks.event(5, &event(EventKind::TaskBlocked, Status::Blocked, 1, "")).is_ok());
+        assert_eq!(tasks.live(), 1);
     }
 }
