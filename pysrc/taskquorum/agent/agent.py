@@ -59,6 +59,7 @@ class Agent:
         ca: str | None = None,
         isolation: Isolation = "thread",
         task_logs: str = "",
+        typed: bool = False,
     ) -> None:
         """`id` defaults to one made of host, process and chance. Raises ValueError for a bad field."""
         self.config = AgentConfig(
@@ -75,11 +76,14 @@ class Agent:
             ca=ca,
             isolation=isolation,
             task_logs=task_logs,
+            typed=typed,
         )
         self.config.validate()
         self.functions: dict[str, TaskFunction] = {}
         self.isolation: dict[str, Isolation] = {}
         """Of the types that name one."""
+        self.typed: dict[str, bool] = {}
+        """Of the types that say so."""
         self.bidders: dict[str, BidFunction] = {}
         self.counts = Counts()
         self._stop: Callable[[], None] | None = None
@@ -88,16 +92,21 @@ class Agent:
     def task(self, task_type: F) -> F: ...
 
     @overload
-    def task(self, task_type: str | None = None, *, isolation: Isolation | None = None) -> Callable[[F], F]: ...
+    def task(
+        self, task_type: str | None = None, *, isolation: Isolation | None = None, typed: bool | None = None
+    ) -> Callable[[F], F]: ...
 
-    def task(self, task_type: F | str | None = None, *, isolation: Isolation | None = None) -> F | Callable[[F], F]:
+    def task(
+        self, task_type: F | str | None = None, *, isolation: Isolation | None = None, typed: bool | None = None
+    ) -> F | Callable[[F], F]:
         """Registers the function for tasks of this type, by default its name: `@agent.task`, `@agent.task("summarize")`.
 
-        With `isolation="process"` it runs in a process of its own. Raises ValueError when the type has a function.
+        With `isolation="process"` it runs in a process of its own. With `typed=True` its data and result are converted and
+        checked by its annotations (docs/types.md). Raises ValueError when the type has a function.
         """
 
         def register(function: F) -> F:
-            self.add(function.__name__ if task_type is None else str(task_type), function, isolation=isolation)
+            self.add(function.__name__ if task_type is None else str(task_type), function, isolation=isolation, typed=typed)
             return function
 
         if task_type is None or isinstance(task_type, str):
@@ -107,7 +116,9 @@ class Agent:
         function, task_type = task_type, None
         return register(function)
 
-    def add(self, task_type: str, function: TaskFunction, *, isolation: Isolation | None = None) -> None:
+    def add(
+        self, task_type: str, function: TaskFunction, *, isolation: Isolation | None = None, typed: bool | None = None
+    ) -> None:
         """What `task` does, without a decorator. Types are ≤ 50 characters."""
         if not isinstance(task_type, str):
             raise TypeError(f"a task type is text, not {task_type!r}")
@@ -120,7 +131,24 @@ class Agent:
         if isolation is not None:
             check_isolation(isolation)
             self.isolation[task_type] = isolation
+        if typed is not None:
+            self.typed[task_type] = typed
         self.functions[task_type] = function
+
+    def prepared_functions(self) -> dict[str, TaskFunction]:
+        """The functions as they are called: with conversions where they are typed (the agent calls this).
+
+        Annotations are read now, because they may name classes that are defined below the function. Raises ValueError."""
+        prepared = dict(self.functions)
+        for name, function in self.functions.items():
+            if self.typed.get(name, self.config.typed):
+                from taskquorum.agent.typed_function import with_types
+
+                try:
+                    prepared[name] = with_types(function)
+                except TypeError as error:
+                    raise ValueError(f"task type {name!r} is typed: {error}") from error
+        return prepared
 
     def bid(self, task_type: str) -> Callable[[F], F]:
         """Registers the function that answers calls for tasks of this type: it gets a `Call` and returns a `Bid`, or why the
@@ -177,7 +205,7 @@ class Agent:
             raise ValueError("an agent needs at least one task function")
         types = {
             name: TaskType(function, self.isolation.get(name, self.config.isolation) == "process")
-            for name, function in self.functions.items()
+            for name, function in self.prepared_functions().items()
         }
         stop, loop = stop or asyncio.Event(), asyncio.get_running_loop()
         self._stop = lambda: _set_threadsafe(loop, stop)

@@ -60,6 +60,8 @@ class AgentConfig:
     """For functions that name none."""
     task_logs: str = ""
     """Lines of `logging` from this level on (`"INFO"`), written while a task's function runs, also go to the task's log."""
+    typed: bool = False
+    """Data and results are converted and checked by the annotations of functions that do not say otherwise (docs/types.md)."""
 
     def validate(self) -> None:
         """Raises ValueError that names the field."""

@@ -26,6 +26,7 @@ def agent(
     node_id: Annotated[str | None, typer.Option(help=HELP["node_id"])] = None,
     isolation: Annotated[str | None, typer.Option(help=HELP["isolation"])] = None,
     task_logs: Annotated[str | None, typer.Option(metavar="LEVEL", help=HELP["task_logs"])] = None,
+    typed: Annotated[bool, typer.Option("--typed", help=HELP["typed"])] = False,
     grace: Annotated[float, typer.Option(min=0, help=HELP["grace"])] = 30.0,
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help=HELP["verbose"])] = False,
     log_format: Annotated[str, typer.Option(envvar="TASKQUORUM_LOG_FORMAT", help=HELP["log_format"])] = "text",

@@ -27,6 +27,7 @@ HELP: Final = {
     "node_id": "Node whose failure domain it shares; default where it registers.",
     "isolation": "thread, or process: each function in a process of its own.",
     "task_logs": "Lines of `logging` from this level on (INFO) also go to the log of the task that writes them.",
+    "typed": "Convert and check data and results by the functions' annotations.",
     "grace": "Seconds for running tasks after SIGTERM.",
     "verbose": "Tell what happens on standard error.",
     "log_format": "text, or json: one object a line.",
@@ -54,6 +55,7 @@ class AgentOptions:
     log_format: str
     server: str
     json: bool
+    typed: bool = False
 
 
 def run_agent(options: AgentOptions) -> None:
@@ -71,6 +73,7 @@ def run_agent(options: AgentOptions) -> None:
     config.slots = options.slots or config.slots
     config.isolation = cast(Isolation, options.isolation or config.isolation)
     config.task_logs = options.task_logs or config.task_logs
+    config.typed = options.typed or config.typed
     config.drain_grace_s = options.grace
     config.capabilities = {**config.capabilities, **_pairs(options.capability, float)}
     config.labels = {**config.labels, **_pairs(options.label, str)}

@@ -11,9 +11,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, TypeVar, overload
 
 from taskquorum.common.protocol import END_STATUSES
+
+T = TypeVar("T")
 
 _OF_TASK: Final = re.compile(r"(?:/\d+)?(?:/tasks/(\d+))?/(?:task_type|requirements)")
 """Where a submit (or one of an array) says what a task needs: group 1 is the task's position in a graph."""
@@ -40,6 +42,7 @@ class Task:
 
     task_type: str
     data: Any = None
+    """JSON, or a dataclass, a Pydantic model or a msgspec struct (docs/types.md)."""
     capabilities: Mapping[str, float | Mapping[str, float]] = field(default_factory=dict)
     name: str | None = None
     """Local name in a DAG."""
@@ -220,6 +223,24 @@ class TaskState:
     def result(self) -> Any:
         """The result, or None while there is none."""
         return self.raw.get("result")
+
+    @overload
+    def result_as(self, kind: type[T]) -> T: ...
+
+    @overload
+    def result_as(self, kind: Any) -> Any: ...
+
+    def result_as(self, kind: Any) -> Any:
+        """The result as an object of that type (docs/types.md). Raises ValueError: while there is none, or with the place
+        where it does not fit."""
+        from taskquorum.common.typed_values import convert
+
+        if not self.succeeded:
+            why = "" if self.error is None else f" ({self.error.get('code')}: {self.error.get('message')})"
+            raise ValueError(f"task {self.id} has no result: it is {self.status}{why}")
+        if "result" not in self.raw:
+            raise ValueError(f"the result of task {self.id} is not in this answer: `wait` fetches it")
+        return convert(self.result, kind, "result")
 
     @property
     def error(self) -> Mapping[str, Any] | None:

@@ -10,6 +10,7 @@ One rule for all of them:
 | Decimal, integers beyond 64 bits | text, because most readers would round the number |
 | dates, UUIDs, enums, paths | text (an enum's value) |
 | dataclasses, pydantic models, other mappings | objects |
+| msgspec structs | as msgspec writes them |
 | sets (sorted), deques, ranges, other sequences, arrays and scalars of numpy | arrays and numbers |
 
 All else is refused with its place: bytes, half of a surrogate pair, more than 64 levels, two keys that are the same text. Nothing
@@ -22,6 +23,7 @@ import dataclasses
 import inspect
 import json
 import os
+import sys
 from collections.abc import Iterator, Mapping, Sequence, Set, ValuesView
 from decimal import Decimal
 from enum import Enum
@@ -146,6 +148,8 @@ def _substitute(value: Any) -> Any:
         return os.fsdecode(value)
     if callable(dump := getattr(value, "model_dump", None)) and not isinstance(value, type):
         return dump(mode="json")
+    if hasattr(type(value), "__struct_fields__"):
+        return sys.modules["msgspec"].to_builtins(value, enc_hook=_substitute, str_keys=True)
     if isinstance(value, Mapping):
         return dict(value)
     if isinstance(value, Set):
