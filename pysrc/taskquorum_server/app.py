@@ -9,6 +9,7 @@ from taskquorum.common.protocol import BODY_BYTES_MAX
 from taskquorum.errors import MalformedError, ProblemError
 from taskquorum_server._http import Request
 from taskquorum_server.auth import tenancy
+from taskquorum_server.features.cluster import skip_time
 from taskquorum_server.http import damaged_node, query
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.routing import Match, Route, Router
@@ -24,10 +25,11 @@ UNAUTHENTICATED_BODY_BYTES_MAX: Final = 16_384
 class App:
     """Dispatches requests to handlers, which use `services`."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, allow_skip_time: bool = False) -> None:
         self.services = services
-        self.router = Router(ROUTES)
-        services.routes = {route.name: route for route in ROUTES}
+        routes = skip_time.allowed(ROUTES) if allow_skip_time else ROUTES
+        self.router = Router(routes)
+        services.routes = {route.name: route for route in routes}
 
     def admit(self, request: Request) -> int:
         """Finds the route; the body's bound in bytes."""

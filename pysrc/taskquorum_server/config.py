@@ -32,7 +32,7 @@ _OPTION = re.compile(r"--([a-z-]+): ")
 SETTINGS: Final = (
     "node_id", "data_dir", "role", "http", "raft", "cluster", "insecure", "json", "node", "snapshot_rate_mib",
     "admin_token", "admin_token_file", "jwt_key", "tls_cert", "tls_key", "tls_ca",
-    "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small",
+    "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small", "allow_skip_time",
 )  # fmt: skip
 _TABLES: Final = ("node", "alerts")
 """Settings that only the file has."""
@@ -105,6 +105,8 @@ class Config:
     """When alerts fire (a TOML table `[alerts]`)."""
     small: bool = False
     """For a cluster of few agents: the scheduler is loaded in machine code only once its work asks for it."""
+    allow_skip_time: bool = False
+    """For tests: an administrator may move cluster time forward through this node."""
     otlp_endpoint: str = ""
     """URL of an OTLP/HTTP receiver that gets traces; empty: there are none."""
     node: Mapping[str, Any] = field(default_factory=dict)
@@ -234,6 +236,7 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
         alert_secret=str(settings.get("alert_secret") or ""),
         alerts=limits_from(settings.get("alerts", {}), config_file.error_at),
         small=_boolean(settings.get("small", False), "--small"),
+        allow_skip_time=_boolean(settings.get("allow_skip_time", False), "--allow-skip-time"),
         otlp_endpoint=str(settings.get("otlp_endpoint") or ""),
         node=settings.get("node", {}),
         admin_token=_read_admin_tokens(settings),

@@ -183,7 +183,7 @@ class _Process:
         node.on_leader_known = self._announce_ready
         metrics = Metrics(self._native)
         services = Services(node, loop, metrics)
-        app = App(services)
+        app = App(services, self._config.allow_skip_time)
         disk = Disk(self._config.data_dir)
         services.disk_full = disk.full
         configure_access(services, self._config)

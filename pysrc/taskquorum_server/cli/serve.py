@@ -38,6 +38,9 @@ def serve(
         Path | None, typer.Option(help="The cluster's own authority: nodes prove themselves to each other.")
     ] = None,
     small: Annotated[bool | None, typer.Option("--small", help="For few agents: saves 60 MB until there are more.")] = None,
+    allow_skip_time: Annotated[
+        bool | None, typer.Option("--allow-skip-time", help="For tests: an administrator may move cluster time forward.")
+    ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print the ready line as JSON.")] = False,
     check: Annotated[
         bool, typer.Option("--check", help="Check the settings and files, print what counts, and start nothing.")
@@ -63,6 +66,7 @@ def serve(
         "alert_secret": alert_secret,
         "otlp_endpoint": otlp_endpoint,
         "small": small,
+        "allow_skip_time": allow_skip_time,
         "json": json or None,
         "admin_token_file": admin_token_file,
         "jwt_key": jwt_key,

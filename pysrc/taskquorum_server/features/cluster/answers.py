@@ -202,6 +202,11 @@ class Done(Struct):
     detail: str
 
 
+class TimeSkipped(Struct):
+    skipped_ms: int
+    revision: int
+
+
 class LogRow(Struct):
     log_index: int
     term: int

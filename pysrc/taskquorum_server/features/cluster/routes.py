@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from taskquorum_server.auth.permissions import READS, all_tenants
-from taskquorum_server.features.cluster import answers, backup, handlers, members, schema
+from taskquorum_server.features.cluster import answers, backup, handlers, members, schema, skip_time
 from taskquorum_server.http import query
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.route_table import EVENTS, RESUMES, queries, route
@@ -52,6 +52,10 @@ ROUTES: Final = (
     route(
         "verify_state", "POST", "/cluster/verify", handlers.verify, "Verify the state of every node",
         "cluster", {200: answers.Verification}, body=schema.VerifyBody, process_only=True, permission=all_tenants("operate"),
+    ),
+    route(
+        "skip_time", "POST", "/cluster/skip-time", skip_time.refuse, "Move cluster time forward, for tests (docs/unit-tests.md)",
+        "cluster", {200: answers.TimeSkipped}, body=schema.SkipTimeBody, body_required=True, permission=all_tenants("admin"),
     ),
     route(
         "download_backup", "GET", "/cluster/backup", backup.backup,

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
+from taskquorum_server._native import SKIP_MS_MAX
 from taskquorum_server.http.field_types import TEN_YEARS_MS, Name, WaitMs
 
 NodeId = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]{1,255}$")]
@@ -31,6 +32,12 @@ class MemberAdd(Struct, forbid_unknown_fields=True):
     role: MemberRole = "voter"
     replace: NodeId | None = None
     wait_ms: WaitMs = MEMBER_WAIT_MS
+
+
+class SkipTimeBody(Struct, forbid_unknown_fields=True):
+    """Sleeps, backoffs, timeouts, rates and leases move by `skip_ms`; dates and schedules follow the wall clock and stay."""
+
+    skip_ms: Annotated[int, Meta(ge=0, le=SKIP_MS_MAX)]
 
 
 class TransferBody(Struct, forbid_unknown_fields=True):
