@@ -1,0 +1,64 @@
+"""How soon the cluster of `taskquorum.testing` is of use: `python -m bench.local_cluster [--runs N]`.
+
+Each run starts a `LocalCluster` and an agent, and completes a task that sleeps for an hour. Exits 1 when the median start misses
+its target.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import sys
+import time
+from typing import Any, Final
+
+import psutil
+
+from taskquorum import Agent, Context, Task
+from taskquorum.testing import LocalCluster
+
+READY_S_MAX: Final = 2.0
+
+
+async def sleeper(ctx: Context, data: Any) -> None:
+    await ctx.sleep(3600)
+
+
+def measure() -> dict[str, float]:
+    """Seconds of each part of one test."""
+    figures, last = {}, time.monotonic()
+
+    def lap(name: str) -> None:
+        nonlocal last
+        figures[name], last = time.monotonic() - last, time.monotonic()
+
+    agent = Agent()
+    agent.task(sleeper)
+    with LocalCluster() as cluster:
+        lap("ready")
+        # Comparable on a busy machine too.
+        figures["processor time of the node until then"] = sum(sum(one.cpu_times()[:2]) for one in psutil.Process().children())
+        cluster.start_agent(agent)
+        lap("agent registered")
+        task = cluster.client.submit(Task("sleeper"))
+        cluster.wait_for(task.id, "delayed")
+        lap("first task asleep")
+        cluster.skip_time(3600)
+        cluster.wait_for(task.id, "completed")
+        lap("hour skipped, task completed")
+    lap("stopped")
+    return figures
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--runs", type=int, default=5)
+    runs = [measure() for _ in range(max(1, parser.parse_args().runs))]
+    for name in runs[0]:
+        seconds = [run[name] for run in runs]
+        print(f"{name:40} median {statistics.median(seconds):5.2f} s, at most {max(seconds):5.2f} s")
+    return int(statistics.median(run["ready"] for run in runs) > READY_S_MAX)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,242 @@
+"""`LocalCluster` and its fixture, skipped time, and typed functions on a real node."""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+import tomllib
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import psutil
+import pytest
+
+from taskquorum import Agent, Client, ForbiddenError, InvalidError, NotFoundError, Task, TaskFailed
+from taskquorum.testing import LocalCluster, local_cluster
+from taskquorum_server._native import SKIP_MS_MAX
+from testkit.cluster import Cluster, until
+
+pytestmark = pytest.mark.cluster
+
+ROOT = Path(__file__).parents[2]
+PLUGIN = "taskquorum.testing.pytest_plugin"
+HOUR = timedelta(hours=1)
+SHOP = """
+from __future__ import annotations
+import os
+from dataclasses import dataclass
+import msgspec, pydantic
+
+def price(ctx, order: Order) -> Bill:
+    ctx.save_checkpoint(Bill(0, 0))
+    return Bill(ctx.step("add", lambda: Line(sum(line.cents for line in order.lines)), returns=Line).cents, os.getpid())
+
+async def price_async(ctx, order: Order) -> Bill:
+    return Bill(order.lines[0].cents if order.lines else None, os.getpid())
+
+@dataclass
+class Line:
+    cents: int
+
+class Order(pydantic.BaseModel):
+    lines: list[Line]
+
+class Bill(msgspec.Struct):
+    cents: int
+    pid: int
+"""
+
+
+@pytest.fixture(scope="module")
+def local():
+    with LocalCluster() as cluster:
+        yield cluster
+
+
+def skip(client, skip_ms):
+    return client._run(client.aio.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms}, safe=False)).body
+
+
+def examples(page):
+    return re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.M | re.S)
+
+
+def test_the_page_on_types(local):
+    agent = Agent()
+    names = {"agent": agent, "client": local.client, "Task": Task, "__name__": __name__}
+    price, submit, total, convert = examples("types.md")
+    exec(price + total + convert, names)
+    local.start_agent(agent)
+    exec(submit, names)
+    assert local.client.submit(Task("total", [{"items": ["a"]}, {"items": [], "express": True}]), wait=True).result == 1300
+    message = local.client.submit(Task("price", {"items": ["a", 7]}), wait=True).error["message"]
+    assert f"`{message}`" in (ROOT / "docs/types.md").read_text()
+
+
+def test_sleeps_end_one_by_one_with_their_skips(local):
+    agent, woken = Agent(), []
+
+    @agent.task
+    async def sleeper(ctx, data):
+        for number in range(3):
+            await ctx.sleep(HOUR)
+            await ctx.step("woken", woken.append, number)
+
+    local.start_agent(agent)
+    task_id = local.client.submit(Task("sleeper")).id
+    for number in range(3):
+        local.wait_for(task_id, "delayed")
+        local.skip_time(HOUR / 2)
+        assert local.client.get(task_id).status == "delayed" and woken == list(range(number))
+        local.skip_time(1800)
+    local.wait_for(task_id, "completed")
+    local.stop_agent(agent)
+    assert woken == [0, 1, 2] and agent.config == Agent(id=agent.config.id).config
+
+
+def test_backoffs_and_timeouts_move(local):
+    agent = Agent()
+
+    @agent.task
+    def flaky(ctx, data):
+        if ctx.attempt == 1:
+            raise TaskFailed("busy", retry_after_ms=3_600_000)
+
+    local.start_agent(agent)
+    retried = local.client.submit(Task("flaky")).id
+    unserved = [local.client.submit(Task("unserved", **{limit: 3_600_000})).id for limit in ("queue_ms", "total_ms")]
+    local.wait_for(retried, "delayed")
+    local.skip_time(2 * HOUR)
+    assert [local.client.get(task_id).error["code"] for task_id in unserved] == ["deadline_exceeded"] * 2
+    local.wait_for(retried, "completed")
+    with pytest.raises(AssertionError, match="is completed, not delayed"):
+        local.wait_for(retried, "delayed")
+
+
+def test_a_quota_has_room_again(local):
+    agent = Agent()
+    agent.add("limited", lambda ctx, data: None)
+    local.start_agent(agent)
+    local.client.put_quota("slow", requests_per_minute=1)
+    local.client.submit(Task("limited", quotas=["slow"]), wait=True, timeout_s=30)
+    second = local.client.submit(Task("limited", quotas=["slow"])).id
+    local.skip_time(60)
+    local.wait_for(second, "completed")
+
+
+def test_leases_move_and_dates_stay(local):
+    client, soon = local.client, datetime.now(UTC) + HOUR
+    client.kv_put("held", 1, lease=client.grant_lease(600_000))
+    client.acquire_lock("door", "owner", ttl=600)
+    dated = [client.submit(Task("unserved", **{date: soon})).id for date in ("not_before", "deadline")]
+    local.skip_time(local_cluster.SKIP_MAX)
+    assert not client.locks().items
+    with pytest.raises(NotFoundError):
+        client.kv_get("held")
+    assert [client.get(task_id).status for task_id in dated] == ["delayed", "ready"]
+
+
+def test_a_skip_is_bounded(local):
+    assert timedelta(milliseconds=SKIP_MS_MAX) == local_cluster.SKIP_MAX
+    with pytest.raises(ValueError, match="0 to 366 days"):
+        local.skip_time(-1)
+    with pytest.raises(InvalidError):
+        skip(local.client, SKIP_MS_MAX + 1)
+
+
+def test_a_node_refuses_to_skip_unless_it_was_started_for_that():
+    with Cluster(1) as cluster, Client(cluster.servers) as client, pytest.raises(ForbiddenError, match="--allow-skip-time"):
+        skip(client, 1)
+
+
+def test_only_an_administrator_skips(monkeypatch):
+    admin = "a" * 64
+    monkeypatch.setenv("TASKQUORUM_ALLOW_SKIP_TIME", "1")
+    monkeypatch.setenv("TASKQUORUM_ADMIN_TOKEN", admin)
+    with Cluster(1) as cluster, Client(cluster.servers, token=admin) as client:
+        assert skip(client, 5)["skipped_ms"] == 5
+        token = client.create_token(["read", "submit", "work", "operate"])["token"]
+        with Client(cluster.servers, token=token) as operator, pytest.raises(ForbiddenError, match="admin"):
+            skip(operator, 5)
+
+
+@pytest.mark.parametrize("isolation", ["thread", "process"])
+def test_typed_functions(local, isolation, tmp_path, monkeypatch):
+    (tmp_path / f"shop_{isolation}.py").write_text(SHOP)
+    monkeypatch.syspath_prepend(tmp_path)
+    shop, agent = __import__(f"shop_{isolation}"), Agent(typed=True, isolation=isolation)
+    agent.task(shop.price)
+    agent.task(shop.price_async)
+    local.start_agent(agent)
+    for kind in ("price", "price_async"):
+        bill = local.client.submit(Task(kind, shop.Order(lines=[shop.Line(7)])), wait=True, timeout_s=60).result_as(shop.Bill)
+        assert bill.cents == 7 and (bill.pid == os.getpid()) == (isolation == "thread")
+    for data, code, place in [({"lines": [{}]}, "data", "data at /lines/0/cents"), ({"lines": []}, "result", "result at /cents")]:
+        state = local.client.submit(Task("price_async", data), wait=True, timeout_s=60)
+        assert (state.status, state["attempts"], state.error["code"]) == ("failed", 1, f"{code}_wrong_type")
+        assert state.error["message"].startswith(place)
+    local.stop_agent(agent)
+
+
+def test_an_agent_that_cannot_start_says_why_and_one_that_was_stopped_starts_again(local):
+    agent, begun = Agent(), threading.Event()
+    with pytest.raises(ValueError, match="at least one task function"):
+        local.start_agent(agent)
+
+    @agent.task
+    def endless(ctx, data):
+        if not begun.is_set():
+            begun.set()
+            ctx.wait(60)
+
+    local.start_agent(agent)
+    task_id = local.client.submit(Task("endless")).id
+    assert begun.wait(60)
+    local.stop_agent(agent)
+    local.start_agent(agent)
+    local.wait_for(task_id, "completed")
+
+
+def test_a_node_that_does_not_start_shows_its_log_and_leaves_nothing(tmp_path, monkeypatch):
+    (tmp_path / "uvloop.py").write_text("raise ImportError('no event loop')")
+    (tmp_path / "temp").mkdir()
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), *sys.path]))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "temp"))
+    with pytest.raises(RuntimeError, match="no event loop"), LocalCluster():
+        pass
+    assert not list((tmp_path / "temp").iterdir())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux ends a process with its parent")
+def test_the_node_ends_with_a_test_process_that_is_killed(tmp_path):
+    program = "from taskquorum.testing import LocalCluster\nwith LocalCluster(): input('ready\\n')"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", program], env=os.environ | {"TMPDIR": str(tmp_path)}, **pipes) as test:
+        assert test.stdout.readline() == b"ready\n"
+        (node,) = psutil.Process(test.pid).children()
+        test.kill()
+
+    def has_ended():
+        try:
+            return node.status() == psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
+            return True
+
+    until(has_ended, "the node has ended")
+
+
+def test_the_page_on_tests_runs_with_the_fixture_of_the_entry_point(tmp_path):
+    """Settings in the environment do not reach the node, and its directory is deleted."""
+    whole, client = (tomllib.loads((ROOT / name).read_text())["project"] for name in ("pyproject.toml", "client/pyproject.toml"))
+    assert whole["entry-points"] == client["entry-points"] == {"pytest11": {PLUGIN: PLUGIN}}
+    (tmp_path / "installed-1.dist-info").mkdir()
+    (tmp_path / "installed-1.dist-info/METADATA").write_text("Name: installed\nVersion: 1\n")
+    (tmp_path / "installed-1.dist-info/entry_points.txt").write_text(f"[pytest11]\n{PLUGIN} = {PLUGIN}\n")
+    (tmp_path / "test_it.py").write_text("\n".join(examples("unit-tests.md")))
+    (tmp_path / "temp").mkdir()
+    settings = {"TASKQUORUM_ROLE": "observer", "CLUSTER_SIZE": "none", "TMPDIR": str(tmp_path / "temp")}
+    command = [sys.executable, "-m", "pytest", "-q", "test_it.py"]
+    done = subprocess.run(command, cwd=tmp_path, env=os.environ | settings, capture_output=True, text=True, timeout=100)
+    assert "3 passed" in done.stdout and not list((tmp_path / "temp").glob("taskquorum-*")), done.stdout + done.stderr
