@@ -28,7 +28,8 @@ BOUNDS_US: Final = (
 GAUGES: Final = frozenset(
     {"commit_index", "applied_index", "lag_entries", "revision", "live_tasks", "live_agents", "peers_up", "state_hash_differs",
      "fenced", "writes_stopped", "checkpoints_held", "kept_aside", "placement_oldest_seconds",
-     "start_seconds", "open_files", "open_files_max", "http_connections_max", "log_write_stopped", "policy_machine_code"}
+     "start_seconds", "open_files", "open_files_max", "http_connections_max", "log_write_stopped", "policy_machine_code",
+     "output_watchers"}
 )  # fmt: skip
 """Of the node's plain numbers those that can fall; so can all with the beginnings and endings of `_is_gauge`."""
 STAGES: Final = {
@@ -103,6 +104,8 @@ class Metrics(Collector):
         """Counters of the policy thread; empty where there is none."""
         self.process: Callable[[], Mapping[str, Any]] = dict
         """Further counters of this process, by the names of the metrics."""
+        self.output: Callable[[], Mapping[str, int]] = dict
+        """Counters of tasks' output."""
         self.alerts: Callable[[], Mapping[str, bool]] = dict
         """By the alert's name whether it fires."""
         self.nodes: Callable[[], Mapping[str, int]] = dict
@@ -204,7 +207,7 @@ class Metrics(Collector):
 
     def _counters(self) -> Mapping[str, Any]:
         counters: dict[str, Any] = msgspec.json.decode(self._native.counters())
-        return counters | dict(self.policy()) | dict(self.process())
+        return counters | dict(self.policy()) | dict(self.process()) | dict(self.output())
 
     def _server_numbers(self) -> dict[str, int]:
         server = self.server

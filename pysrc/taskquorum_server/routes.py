@@ -17,6 +17,7 @@ from taskquorum_server.features.dashboard.routes import ROUTES as DASHBOARD
 from taskquorum_server.features.documents.routes import ROUTES as DOCUMENTS
 from taskquorum_server.features.human_input.routes import ROUTES as HUMAN_INPUT
 from taskquorum_server.features.locks.routes import ROUTES as LOCKS
+from taskquorum_server.features.output.routes import ROUTES as OUTPUT
 from taskquorum_server.features.state.routes import ROUTES as STATE
 from taskquorum_server.features.steps.routes import ROUTES as STEPS
 from taskquorum_server.features.tasks.routes import ROUTES as TASKS
@@ -46,5 +47,5 @@ def _both(routes: tuple[Route, ...]) -> tuple[Route, ...]:
 
 ROUTES: Final = (
     *TASKS, *AGENTS, *STEPS, *HUMAN_INPUT, *STATE, *LOCKS, *CONFLICTS, *CLUSTER, *DASHBOARD, *DOCUMENTS, *BUDGETS, *TOKENS,
-    *_both(_PROCESS),
+    *OUTPUT, *_both(_PROCESS),
 )  # fmt: skip

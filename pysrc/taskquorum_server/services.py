@@ -23,11 +23,13 @@ from taskquorum_server.features.agents.registration import RegistrationRate
 from taskquorum_server.features.agents.stream import AgentStreams
 from taskquorum_server.features.cluster.leadership import transfer_if_drained
 from taskquorum_server.features.dashboard.feed import DashboardFeed
+from taskquorum_server.features.output.service import OutputService
 from taskquorum_server.features.schedules.runner import ScheduleRunner
 from taskquorum_server.features.state.event_tail import EventTail
 from taskquorum_server.features.steps.quota_waits import QuotaWaits
 from taskquorum_server.features.tasks.estimates import Estimates
 from taskquorum_server.features.tasks.planning_context import NodeContext
+from taskquorum_server.http.leader_proxy import IdleConnections
 from taskquorum_server.metrics import Metrics
 from taskquorum_server.node.node import ANY_AGENT, Failed, Node
 
@@ -75,6 +77,7 @@ class Services:
         """Authenticates requests; None without access control."""
         self.peers_tls: SSLContext | None = None
         """TLS for requests to other nodes; None: without TLS."""
+        self.leader_connections = IdleConnections()
         self.access = "loopback"
         """`Config.access`, as the status shows it."""
         self.tenancy = Tenancy(node.native)
@@ -93,6 +96,8 @@ class Services:
         )
         self.planning = NodeContext(node.native, self.estimates)
         self.quota_waits = QuotaWaits(node)
+        self.output = OutputService(node, loop)
+        metrics.output = self.output.counters
         self.polls = Polls(self)
         self.heartbeats = Heartbeats(self)
         self.agent_streams = AgentStreams(self)
@@ -112,6 +117,7 @@ class Services:
     def _on_elected(self) -> None:
         transfer_if_drained(self)
         self.schedules.on_elected()
+        self.output.on_elected()
 
     def status(self) -> bytes:
         """This node's view of the cluster as JSON, with the alerts that fire here and the mode of access control."""
@@ -134,5 +140,6 @@ class Services:
         self.dashboard.stop()
         self.polls.end_empty()
         self.quota_waits.stop()
+        self.leader_connections.close()
         for stream in list(self.streams):
             stream.end()

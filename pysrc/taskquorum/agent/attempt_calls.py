@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
@@ -33,9 +33,10 @@ class _AttemptHold(Hold):
 class Calls:
     """Made in the agent's loop. Each call raises LeaseLost when the attempt is no longer the agent's."""
 
-    def __init__(self, link: Link, agent_id: str, keeps_steps: bool = True) -> None:
+    def __init__(self, link: Link, agent_id: str, emit: Callable[[Key, str], None], keeps_steps: bool = True) -> None:
         """`keeps_steps`: between the attempts of a task, for who learns of new registrations and clears `histories` then."""
         self.histories = HistoryCache()
+        self._emit = emit
         self._keeps_steps = keeps_steps
         self._link = link
         self._agent_id = agent_id
@@ -53,6 +54,10 @@ class Calls:
     def spend(self, key: Key, cost: dict[str, int]) -> Future[None]:
         """Reserves more for the attempt. Raises BudgetExhausted."""
         return asyncio.run_coroutine_threadsafe(self._spend(key, cost), self._loop)
+
+    def emit(self, key: Key, text: str) -> None:
+        """Adds to the attempt's output. It neither waits nor raises: text of an attempt that is over is dropped."""
+        self._emit(key, text)
 
     def step_journal(self, key: Key) -> StepJournal:
         """The requests for the attempt's steps."""

@@ -1,7 +1,7 @@
 """A process that runs functions for an agent (`process_isolation.py` is the other end).
 
-It calls them as the agent does (`executor.py`), with the same `ctx`. A function's reports go to the agent, which sends them on;
-its requests to the cluster (locks, keys, children) go to the servers from here."""
+It calls them as the agent does (`executor.py`), with the same `ctx`. A function's reports and output go to the agent, which sends
+them on; its requests to the cluster (locks, keys, children) go to the servers from here."""
 
 from __future__ import annotations
 
@@ -61,6 +61,7 @@ class _Child:
         import mmap
 
         from taskquorum.agent.attempt_calls import Calls
+        from taskquorum.agent.child_output import ChildOutput
         from taskquorum.agent.exit_guard import guard
         from taskquorum.agent.process_isolation import UNTIL
         from taskquorum.client.transport import Credentials, Link
@@ -82,7 +83,8 @@ class _Child:
         self._loop = asyncio.get_running_loop()
         self._lease = SharedLease()
         self._link = Link(config.servers, credentials=Credentials(config.token, config.ca))
-        self._calls = Calls(self._link, config.id, keeps_steps=False)
+        self._output = ChildOutput(writer, self._send)
+        self._calls = Calls(self._link, config.id, self._output.emit, keeps_steps=False)
         self._preparation: dict[str, Any] | None = preparation
         self._executors: dict[tuple[str, bytes], Executor] = {}
         """By task type and pickled function."""
@@ -125,6 +127,7 @@ class _Child:
         assignment = {name: value for name, value in assignment.items() if name not in ("inputs", "run_ms")}
         attempt = Attempt(context.key, assignment, context, Entry(context.key, context.journal), self._loop.time())
         self._attempt = attempt
+        self._output.begin(context.key)
         try:
             key = (context.task_type, function)
             if key not in self._executors:
@@ -185,6 +188,7 @@ class _Child:
 
     def _on_end(self, attempt: Attempt, ended: Ended) -> None:
         self._send_report()
+        self._output.end()
         context, self._attempt = attempt.context, None
         accounts: dict[str, Any] = {"status": "completed"}
         context.account(accounts)

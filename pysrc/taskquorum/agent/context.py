@@ -387,6 +387,13 @@ class Context(DurableCalls):
         """Adds a line to the attempt's log."""
         self.journal.log(str(text), str(level))
 
+    def emit(self, text: str) -> None:
+        """Streams text to the task's watchers, and never waits. It is kept in memory only, and what exceeds a limit shows as a
+        gap (docs/output.md). Raises TypeError for what is no text."""
+        if not isinstance(text, str):
+            raise TypeError(f"emit takes text, not {type(text).__name__}")
+        self._cluster.emit(self.key, text)
+
     def ask_to_stop(self) -> None:
         """A cancel came (the agent calls this)."""
         self._cancelled = True

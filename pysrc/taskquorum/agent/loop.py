@@ -37,6 +37,7 @@ from taskquorum.agent.executor import Attempt, Executor, TaskType
 from taskquorum.agent.exit_guard import guard
 from taskquorum.agent.heartbeat import HeartbeatThread
 from taskquorum.agent.outbox import Entry, Outbox
+from taskquorum.agent.output import OutputSender
 from taskquorum.agent.process_isolation import Processes
 from taskquorum.agent.registration import Registered, Registration
 from taskquorum.agent.reporter import Reporter
@@ -76,10 +77,12 @@ class AgentLoop:
         self._link = Link(config.servers, credentials=Credentials(config.token, config.ca))
         self._registration = Registration(config, types, self._link)
         self._lease = Lease()
-        self._calls = Calls(self._link, config.id)
+        output_link = Link(config.servers, credentials=self._link.credentials)
+        self._output = OutputSender(output_link, config.id, lambda key: key in self._attempts)
+        self._calls = Calls(self._link, config.id, self._output.emit)
         self._outbox = Outbox(self._lease)
         self._bidding = Bidding(bidders, self._wake)
-        self._processes = Processes(config, types, self._lease)
+        self._processes = Processes(config, types, self._lease, self._output)
         self._executor = Executor(types, self._link, self._processes.run, self._on_end)
         self._attempts: dict[Key, Attempt] = {}
         self._prefetched: dict[Key, Mapping[str, Any]] = {}
@@ -111,6 +114,7 @@ class AgentLoop:
         finally:
             await self._executor.close()
             await self._processes.close()
+            await self._output.close()
             unguard()
             uncapture()
             stopping.cancel()
@@ -310,6 +314,7 @@ class AgentLoop:
             self._counts.lost += 1
             log.warning("%s lost: %s", _title(attempt), reason)
             self._outbox.drop(attempt.entry)
+            self._output.drop(key)
             attempt.context.lose(reason)
             self._executor.interrupt(attempt, Stop.LOST)
         self._note_idle()
@@ -387,7 +392,23 @@ class AgentLoop:
             return
         if ended.is_lost:
             self._lose(attempt.key, "another attempt holds the task")
-        elif ended.question is not None:
+        elif self._output.has_output(attempt.key):
+            attempt.task = self._loop.create_task(self._flush_output(attempt, ended))
+        else:
+            self._report_end(attempt, ended)
+
+    async def _flush_output(self, attempt: Attempt, ended: Ended) -> None:
+        """Output goes before the end, after which it would be refused."""
+        has_died = (ended.wire.get("error") or {}).get("code") == "process_died"
+        missing = await self._output.flush(attempt.key, is_whole=not has_died)
+        if self._attempts.get(attempt.key) is not attempt:
+            return
+        if missing:
+            attempt.context.log(f"{missing} bytes of output did not reach the leader in time", "warn")
+        self._report_end(attempt, ended)
+
+    def _report_end(self, attempt: Attempt, ended: Ended) -> None:
+        if ended.question is not None:
             attempt.task = self._loop.create_task(self._suspend(attempt, ended.question))
         else:
             self._settle(attempt, ended)

@@ -30,6 +30,7 @@ from taskquorum.agent.attempt import Ended, Stop, failure
 from taskquorum.agent.config import AgentConfig
 from taskquorum.agent.executor import Attempt, TaskType
 from taskquorum.agent.journal import Saving
+from taskquorum.agent.output import OutputSender
 from taskquorum.common.lease import Lease
 
 KILL_AFTER_S = 5.0
@@ -44,17 +45,18 @@ log = logging.getLogger("taskquorum.agent")
 class Processes:
     """The child processes of one agent."""
 
-    def __init__(self, config: AgentConfig, types: Mapping[str, TaskType], lease: Lease) -> None:
+    def __init__(self, config: AgentConfig, types: Mapping[str, TaskType], lease: Lease, output: OutputSender) -> None:
         """Raises ValueError for an isolated function that another process cannot import."""
         self._config = config
         self._lease = lease
+        self._output = output
         self._functions = {name: _pickled(name, kind) for name, kind in types.items() if kind.isolated}
         self._children: set[Child] = set()
         self._idle: list[Child] = []
 
     async def run(self, attempt: Attempt) -> Ended:
         """Does the attempt in a free process, or a new one."""
-        child = next((child for child in iter(self._take_idle, None) if child.is_alive), None) or Child(self._lease)
+        child = next((child for child in iter(self._take_idle, None) if child.is_alive), None) or Child(self._lease, self._output)
         self._children.add(child)
         try:
             if not child.is_alive:
@@ -93,8 +95,9 @@ def _pickled(task_type: str, kind: TaskType) -> bytes:
 class Child:
     """One process."""
 
-    def __init__(self, lease: Lease) -> None:
+    def __init__(self, lease: Lease, output: OutputSender) -> None:
         self._lease = lease
+        self._output = output
         self._loop = asyncio.get_running_loop()
         self._process: asyncio.subprocess.Process | None = None
         self._reader: asyncio.StreamReader | None = None
@@ -172,6 +175,8 @@ class Child:
                 context.journal.save(value).on_saved(lambda error: self._saved(message["report"], error))
             elif message["waits"]:
                 Saving(context.journal.sync()).on_saved(lambda error: self._saved(message["report"], error))
+        elif "output_dropped" in message:
+            self._output.append(attempt.key, value, message["output_dropped"])
         elif "ended" in message:
             context.charge(message["cost"], message["reads"])
             if message["checkpoint_is_saved"]:

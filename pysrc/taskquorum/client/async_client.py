@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import aclosing
 from types import TracebackType
 from typing import Any, Literal, Self, overload
 
@@ -20,6 +21,7 @@ from taskquorum.client.budgets import BudgetCalls
 from taskquorum.client.human_input import HumanInputCalls
 from taskquorum.client.lock_calls import LockCalls
 from taskquorum.client.operations import page
+from taskquorum.client.output import OutputChunk, follow_output
 from taskquorum.client.state import StateCalls
 from taskquorum.client.task import (
     Dag,
@@ -200,6 +202,14 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         if isinstance(body, dict):
             return list(body.get("items", []))
         return list(body or [])
+
+    async def output(self, task_id: str) -> AsyncIterator[OutputChunk]:
+        """Yields what the task's attempts emit, from what is kept until the task has ended or is parked: in order, each byte
+        once, over the death of any server. A chunk has `attempt` and `text`, or `is_gap` and the bytes `dropped` (None: not
+        known). Raises NotFoundError, and ServerUnreachableError when no server sent it for `timeout_s`."""
+        async with aclosing(follow_output(self.link, task_id)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def graph(self, task_id: str) -> Mapping[str, Any]:
         """The DAG around the task as the server draws it."""

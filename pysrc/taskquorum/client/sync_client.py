@@ -13,6 +13,7 @@ from typing import Any, Literal, overload
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.lock_calls import LockMode, LockPolicy
 from taskquorum.client.locks import Lock, Run
+from taskquorum.client.output import OutputChunk
 from taskquorum.client.state import T
 from taskquorum.client.sync_base import SyncBase
 from taskquorum.client.task import Dag, Page, Submitted, Task, TaskState, Value, WatchEvent
@@ -447,6 +448,13 @@ class Client(SyncBase):
     def logs(self, task_id: str, *, attempt: int | None = None) -> list[Mapping[str, Any]]:
         """Log lines `{"t", "level", "text"}` of one attempt (default: the newest), at most 64 KiB of them."""
         return self._run(self.aio.logs(task_id, attempt=attempt))
+
+    def output(self, task_id: str) -> Iterator[OutputChunk]:
+        """Yields what the task's attempts emit, from what is kept until the task has ended or is parked: in order, each byte
+        once, over the death of any server. A chunk has `attempt` and `text`, or `is_gap` and the bytes `dropped` (None: not
+        known). Raises NotFoundError, and ServerUnreachableError when no server sent it for `timeout_s`.
+        """
+        return self._iterate(self.aio.output(task_id))
 
     def graph(self, task_id: str) -> Mapping[str, Any]:
         """The DAG around the task as the server draws it."""

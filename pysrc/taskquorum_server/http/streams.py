@@ -67,7 +67,14 @@ class EventStream:
 
     def begin(self) -> None:
         """Starts the answer and sends what is there."""
-        self._stream = self._call.stream(self._content_type, b"X-Accel-Buffering: no\r\n")
+        try:
+            self._stream = self._call.stream(self._content_type, b"X-Accel-Buffering: no\r\n")
+        except ProblemError:
+            self._ended()
+            raise
+        if not self._stream.open:  # The client has left while the request waited: `on_gone` will not be called.
+            self._ended()
+            return
         self._call.request.on_gone = self.end
         self._stream.on_drain = self.pump
         self._call.services.streams.add(self)

@@ -1,0 +1,106 @@
+"""The agent's side of output against servers that do not take it: tasks end all the same, and memory stays bounded."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from taskquorum.agent import output
+from taskquorum.agent.output import OutputSender
+from taskquorum.client.transport import Link
+
+KEY = ("task", 1)
+
+
+@asynccontextmanager
+async def sending_to(answer: Callable[[list[dict]], Awaitable[web.Response]]) -> AsyncIterator[OutputSender]:
+    async def handle(request: web.Request) -> web.Response:
+        return await answer((await request.json())["writes"])
+
+    app = web.Application()
+    app.router.add_post("/api/v1/agents/agent/output", handle)
+    async with TestServer(app) as server:
+        sender = OutputSender(Link(str(server.make_url(""))), "agent", lambda key: key[0] != "over")
+        try:
+            yield sender
+        finally:
+            await sender.close()
+
+
+def taking(seen: list[dict]) -> Callable[[list[dict]], Awaitable[web.Response]]:
+    async def answer(writes: list[dict]) -> web.Response:
+        seen.extend(writes)
+        return web.json_response({"items": [{"status": "ok", "offset": one["offset"] + len(one["text"])} for one in writes]})
+
+    return answer
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("FLUSH_S", "REQUEST_S", "PROBE_S"):
+        monkeypatch.setattr(output, name, 60.0)
+
+
+async def test_a_server_of_an_earlier_release_costs_one_warning_and_no_wait(caplog: pytest.LogCaptureFixture) -> None:
+    requests = []
+
+    async def unknown(writes: list[dict]) -> web.Response:
+        requests.append(writes)
+        return web.json_response({"status": 404, "code": "no_such_call"}, status=404)
+
+    async with sending_to(unknown) as sender:
+        for epoch in range(5):
+            sender.emit(("task", epoch), "text")
+            assert await sender.flush(("task", epoch), is_whole=True) == 0
+            assert not sender.has_output(("task", epoch))
+    warnings = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+    assert warnings == ["output of ctx.emit is dropped: the server is of an earlier release"] and len(requests) == 1
+
+
+async def test_the_end_of_an_attempt_waits_for_a_bounded_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def leaderless(_: list[dict]) -> web.Response:
+        return web.json_response({"status": 503, "code": "no_leader"}, status=503)
+
+    monkeypatch.setattr(output, "FLUSH_S", 0.05)
+    async with sending_to(leaderless) as sender:
+        sender.emit(KEY, "twelve bytes")
+        assert await sender.flush(KEY, is_whole=True) == 12
+
+
+async def test_a_deferred_write_is_sent_again_and_a_stale_one_is_not() -> None:
+    statuses, texts = ["stale_epoch", "deferred", "deferred"], []
+
+    async def answer(writes: list[dict]) -> web.Response:
+        texts.append(writes[0]["text"])
+        return web.json_response({"items": [{"status": statuses.pop(), "retry_after_ms": 1}]})
+
+    async with sending_to(answer) as sender:
+        sender.emit(KEY, "text")
+        await sender.flush(KEY, is_whole=True)
+    assert texts == ["text"] * 3
+
+
+async def test_many_attempts_share_the_agents_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(output, "AGENT_BYTES_MAX", 800)
+    keys, seen = [("task", epoch) for epoch in range(8)], []
+    async with sending_to(taking(seen)) as sender:
+        for key in (*keys, ("over", 1)):
+            sender.emit(key, "x" * 1_000)
+        await asyncio.gather(*(sender.flush(key, is_whole=True) for key in keys))
+    sent = [(one["task_id"], one["offset"], one["oldest"], len(one["text"])) for one in seen if one["text"]]
+    assert sent == [("task", 900, 900, 100)] * 8
+
+
+async def test_an_attempt_that_is_assigned_again_goes_on_behind_its_output() -> None:
+    """From offset 0 the leader would pass over the new text as a repeat."""
+    seen: list[dict] = []
+    async with sending_to(taking(seen)) as sender:
+        sender.emit(KEY, "first run")
+        sender.drop(KEY)
+        sender.emit(KEY, "second run")
+        await sender.flush(KEY, is_whole=True)
+    assert (seen[0]["offset"], seen[0]["oldest"], seen[0]["text"]) == (9, 9, "second run")
