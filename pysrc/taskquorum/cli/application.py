@@ -20,6 +20,7 @@ from taskquorum.cli import (
     human_input,
     kv,
     lock,
+    steps,
     submit,
     tasks,
     tokens,
@@ -38,6 +39,7 @@ if has_server():
 agent.register(app)
 submit.register(app)
 tasks.register(app)
+steps.register(app)
 graphs.register(app)
 human_input.register(app)
 app.add_typer(cluster.app, name="cluster")

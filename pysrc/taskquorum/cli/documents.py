@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from taskquorum.cli.files import read_json, read_value
+from taskquorum.cli.files import read_argument, read_json
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows
 from taskquorum.client.sync_client import Client
 
@@ -57,8 +57,15 @@ def _as_given(body: Any) -> Any:
     return body
 
 
-def commands(kind: str, about: str, columns: Sequence[str], shape: Callable[[Any], Any] = _as_given) -> typer.Typer:
-    """put, get, list and delete for one kind of document; `shape` makes its body of what was given."""
+def commands(
+    kind: str,
+    about: str,
+    columns: Sequence[str],
+    shape: Callable[[Any], Any] = _as_given,
+    cells: Mapping[str, Callable[[Any], str]] = {},
+) -> typer.Typer:
+    """put, get, list and delete for one kind of document; `shape` makes its body of what was given, `cells` the text of some
+    columns."""
     app = typer.Typer(help=about, no_args_is_help=True)
 
     @app.command()
@@ -76,6 +83,9 @@ def commands(kind: str, about: str, columns: Sequence[str], shape: Callable[[Any
         with Client(server) as client:
             _print(client.document(kind, name), json)
 
+    def cell(column: str, value: Any) -> Any:
+        return cells[column](value) if column in cells and value is not None else value
+
     @app.command("list")
     def listing(server: ServerOption = SERVER, json: JsonOption = False) -> None:
         """List all by name."""
@@ -89,7 +99,7 @@ def commands(kind: str, about: str, columns: Sequence[str], shape: Callable[[Any
         if json:
             print_json({"items": items})
         else:
-            print_rows(columns, [[item.get(column) for column in columns] for item in items])
+            print_rows(columns, [[cell(column, item.get(column)) for column in columns] for item in items])
 
     @app.command()
     def delete(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
@@ -120,7 +130,7 @@ def _print(document: Mapping[str, Any], json: bool) -> None:
 def _body(members: Sequence[str]) -> Any:
     """The document that arguments describe. Raises ValueError or OSError."""
     if len(members) == 1 and "=" not in members[0]:
-        return read_json("-") if members[0] == "-" else _value(members[0])
+        return read_json("-") if members[0] == "-" else read_argument(members[0])
     return dict(_pairs(members))
 
 
@@ -130,14 +140,4 @@ def _pairs(members: Sequence[str]) -> list[tuple[str, Any]]:
     if wrong is not None:
         raise ValueError(f"{wrong!r} is not NAME=VALUE")
     # Cron's own names, as @daily, name no file.
-    return [(name, text if name == "cron" else _value(text)) for name, _, text in pairs]
-
-
-def _value(text: str) -> Any:
-    if text.startswith("@"):
-        try:
-            return read_json(text[1:])
-        except FileNotFoundError as error:
-            hint = f"a text that begins with @ stands in quotes, as in '\"{text[:20]}\"'"
-            raise ValueError(f"there is no file {text[1:]!r}: {hint}") from error
-    return read_value(text)
+    return [(name, text if name == "cron" else read_argument(text)) for name, _, text in pairs]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -56,6 +57,30 @@ def read_value(text: str) -> Any:
         return _parse(text.encode())
     except orjson.JSONDecodeError:
         return text
+
+
+def read_argument(text: str) -> Any:
+    """As `read_value`, and for `@FILE` the value in that file. Raises ValueError or OSError."""
+    if text.startswith("@"):
+        try:
+            return read_json(text[1:])
+        except FileNotFoundError as error:
+            hint = f"a text that begins with @ stands in quotes, as in '\"{text[:20]}\"'"
+            raise ValueError(f"there is no file {text[1:]!r}: {hint}") from error
+    return read_value(text)
+
+
+def read_amounts(arguments: Sequence[str]) -> dict[str, int]:
+    """Amounts by unit from `tokens=5000`. Raises ValueError."""
+    amounts: dict[str, int] = {}
+    for argument in arguments:
+        unit, _, digits = argument.partition("=")
+        if not (unit and digits.isascii() and digits.isdigit()):
+            raise ValueError(f"{argument!r} is not UNIT=N with a whole number, as tokens=5000")
+        if unit in amounts:
+            raise ValueError(f"the unit {unit!r} stands twice")
+        amounts[unit] = read_value(digits.lstrip("0") or "0")
+    return amounts
 
 
 def _parse(text: bytes) -> Any:

@@ -88,6 +88,11 @@ def text(value: Any) -> str:
     return str(value)
 
 
+def amounts_text(amounts: Mapping[str, int] | None) -> str:
+    """As commands take them: `tokens=812 calls=1`."""
+    return " ".join(f"{unit}={amount}" for unit, amount in (amounts or {}).items())
+
+
 def visible(shown: str) -> str:
     """Text with its control characters written out: a terminal would obey them, whoever they come from."""
     return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", shown)

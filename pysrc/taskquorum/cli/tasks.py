@@ -11,7 +11,22 @@ from typing import Annotated, Any, Final
 import typer
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, on_terminal, print_fields, print_json, print_rows, say, text
+from taskquorum.cli.files import read_amounts, read_argument, read_json
+from taskquorum.cli.output import (
+    SERVER,
+    JsonOption,
+    ServerOption,
+    amounts_text,
+    on_terminal,
+    print_fields,
+    print_json,
+    print_rows,
+    say,
+    text,
+    visible,
+)
+from taskquorum.cli.task_output import print_output
+from taskquorum.client.output import OutputChunk
 from taskquorum.client.sync_client import Client
 from taskquorum.client.task import TaskState, WatchEvent
 from taskquorum.common.explanation import phrase
@@ -84,6 +99,7 @@ def get(
 def _readable(task: Mapping[str, Any]) -> dict[str, Any]:
     """Status and error first, long values last, and on a terminal cut."""
     first = {name: task[name] for name in ("id", "status", "error") if name in task}
+    task = {**task, "steps": _steps_summary(task)}
     shown = {name: text(value) for name, value in {**first, **task}.items() if value not in (None, "", [], {})}
     ordered = sorted(shown, key=lambda name: name not in first and len(shown[name]) > LONG)
     if on_terminal():
@@ -91,6 +107,21 @@ def _readable(task: Mapping[str, Any]) -> dict[str, Any]:
             if len(value) > SHOWN_MAX:
                 shown[name] = f"{value[:SHOWN_MAX]}… ({len(value):,} characters: --json shows all)"
     return {name: shown[name] for name in ordered}
+
+
+def _steps_summary(task: Mapping[str, Any]) -> str | None:
+    """None for a task without steps."""
+    steps = task.get("steps")
+    if not steps:
+        return None
+    parts = {
+        "cost": amounts_text(steps["cost"]),
+        "cost of calls that were not recorded": amounts_text(steps["cost_unrecorded"]),
+        "children running": steps["children_running"],
+        "sleeps until": steps["sleeps_until"],
+    }
+    recorded = f"{steps['count']} recorded ({steps['bytes']:,} bytes)"
+    return "; ".join([recorded, *(f"{name} {value}" for name, value in parts.items() if value)])
 
 
 def explain(
@@ -168,7 +199,8 @@ def watch(
             task_id = whole_id(client, task_id)
         if task_id is not None and not json:
             state = follow(client, task_id, quiet=False)
-            print_fields({"id": state.id, "status": state.status, "result": state.result, "error": state.error})
+            shown = {"id": state.id, "status": state.status, "result": state.result, "error": state.error}
+            print_fields(shown | {"steps": _steps_summary(state.raw)})
             raise typer.Exit(0 if state.succeeded else 1)
         if task_id is not None and from_revision is None:
             # Asked for before the task is looked at: whatever comes after that look is watched.
@@ -248,10 +280,20 @@ def reschedule(
         _print_done(answer, json)
 
 
-def retry(task_id: TaskArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Make a parked or failed task ready again."""
+def retry(
+    task_id: TaskArgument,
+    data: Annotated[str | None, typer.Option(metavar="VALUE|@FILE|-", help="Replaces the task's data: JSON, or a text.")] = None,
+    budget: Annotated[list[str] | None, typer.Option(metavar="UNIT=N", help="A new limit of the task's budget.")] = None,
+    server: ServerOption = SERVER,
+    json: JsonOption = False,
+) -> None:
+    """Make a parked or failed task ready again, with its steps; a graph that has ended goes on with what did not complete."""
+    value = None if data is None else read_json("-") if data == "-" else read_argument(data)
+    if data is not None and value is None:
+        raise ValueError("--data null would leave the data as it is: give another value, as {}")
+    limits = read_amounts(budget) if budget else None
     with Client(server) as client:
-        _print_done(client.retry(whole_id(client, task_id)), json)
+        _print_done(client.retry(whole_id(client, task_id), data=value, budget=limits), json)
 
 
 def _print_done(answer: Any, json: bool) -> None:
@@ -263,15 +305,38 @@ def _print_done(answer: Any, json: bool) -> None:
 
 def logs(
     task_id: TaskArgument,
-    attempt: Annotated[int | None, typer.Option(min=1, help="Which attempt; default the newest.")] = None,
+    attempt: Annotated[
+        int | None, typer.Option(min=1, help="Which attempt; default the newest, or all that are followed.")
+    ] = None,
+    follows: Annotated[
+        bool, typer.Option("--follow", "-f", help="Print what it emits until it ended; exit 1 unless it completed.")
+    ] = False,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Print what a task's attempt logged."""
+    """Print what a task's attempt logged, or follow the task's output."""
     with Client(server) as client:
-        lines = client.logs(whole_id(client, task_id), attempt=attempt)
+        task_id = whole_id(client, task_id)
+        if follows:
+            _follow_output(client, task_id, attempt, json)
+            return
+        lines = client.logs(task_id, attempt=attempt)
     if json:
         print_json(lines)
         return
     for line in lines:
-        sys.stdout.write(f"{line.get('t', '')}  {line.get('level', ''):<5}  {line.get('text', '')}\n")
+        shown = f"{line.get('t', '')}  {line.get('level', ''):<5}  {line.get('text', '')}\n"
+        sys.stdout.write(visible(shown) if on_terminal() else shown)
+
+
+def _follow_output(client: Client, task_id: str, attempt: int | None, json: bool) -> None:
+    def is_wanted(chunk: OutputChunk) -> bool:
+        # A gap without a size may cover later attempts too.
+        return attempt is None or chunk.attempt == attempt or (chunk.dropped is None and chunk.attempt < attempt)
+
+    print_output(filter(is_wanted, client.output(task_id)), json)
+    state = client.get(task_id)
+    if not state.succeeded:
+        error = state.raw.get("error")
+        say(visible(f"the task is {state.status}" + (f": {error['code']}: {error['message']}" if error else "")))
+        raise typer.Exit(1)
