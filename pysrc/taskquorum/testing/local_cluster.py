@@ -13,18 +13,19 @@ import subprocess
 import sys
 import tempfile
 import threading
+from collections.abc import AsyncGenerator
 from concurrent.futures import Future
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Self
+from typing import Final, Self, cast
 
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.steps.plans import new_future
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.sync_client import Client
-from taskquorum.client.task import TaskState
+from taskquorum.client.task import TaskState, WatchEvent
 from taskquorum.common.ids import uuid7
 from taskquorum.common.process import PARENT_VARIABLE, child_environment
 from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
@@ -37,6 +38,8 @@ SKIP_MAX: Final = timedelta(days=366)
 """At once, as the server has it."""
 _MARKER_TTL_MS: Final = 100
 """The least that a lock lasts."""
+_SETTINGS: Final = "[node]\nheartbeat_ms = 200\n"
+"""After a skip an agent seems silent, and gets no task until its next heartbeat."""
 _CONTAINER_VARIABLES: Final = ("NODE_ID", "CLUSTER_NODES", "CLUSTER_SIZE", "RAFT_PORT")
 
 
@@ -110,13 +113,17 @@ class LocalCluster:
 
 
 async def _skip(client: AsyncClient, skip_ms: int) -> None:
-    """The leader ends timers in their order, a moment after the skip. A lock that runs out with the skip's end shows when."""
+    """The leader ends timers in their order, a moment after the skip. A lock that runs out with the skip's end shows when:
+    by its event, for a second owner would get it without the leader's help."""
     marker, last_ms = f"taskquorum.testing/{uuid7()}", min(skip_ms, _MARKER_TTL_MS)
-    await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms - last_ms}, safe=False)
-    await client.acquire_lock(marker, "before", ttl=_MARKER_TTL_MS / 1000)
+    before = await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms - last_ms}, safe=False)
+    await client.acquire_lock(marker, "skip_time", ttl=_MARKER_TTL_MS / 1000)
     await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": last_ms}, safe=False)
-    held = await client.acquire_lock(marker, "after", wait_ms=int(TIMEOUT_S * 1000))
-    await client.release_lock(marker, held["token"])
+    events = cast("AsyncGenerator[WatchEvent, None]", client.watch(kinds=["lock"], from_revision=before.revision))
+    async with asyncio.timeout(TIMEOUT_S), contextlib.aclosing(events):
+        async for event in events:
+            if (event.id, event.type) == (marker, "expired"):
+                return
 
 
 class _Node:
@@ -126,12 +133,14 @@ class _Node:
         self.url: Future[str] = new_future()
         self._process: Future[subprocess.Popen[bytes]] = new_future()
         self._folder = folder
+        (folder / "node.toml").write_text(_SETTINGS)
         self._thread = threading.Thread(target=self._run, name="taskquorum-test-node", daemon=True)
         self._thread.start()
 
     def _run(self) -> None:
         command = [sys.executable, "-m", "taskquorum", "serve", "--small", "--allow-skip-time", "--json"]
         command += ["--http", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--data-dir", str(self._folder / "data")]
+        command += ["--config", str(self._folder / "node.toml")]
         environment = {
             name: value
             for name, value in child_environment().items()

@@ -21,7 +21,7 @@ _skip: Final = msgspec.json.Decoder(SkipTimeBody)
 
 def refuse(call: Call) -> None:
     """The route's handler, unless `allowed` has replaced it."""
-    raise ForbiddenError("time is skipped only in tests: start the node with --allow-skip-time")
+    raise ForbiddenError("time is skipped only in tests: start the node with --allow-skip-time", code="skip_not_allowed")
 
 
 def allowed(routes: Sequence[Route]) -> list[Route]:
