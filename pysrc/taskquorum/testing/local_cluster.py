@@ -38,8 +38,6 @@ SKIP_MAX: Final = timedelta(days=366)
 """At once, as the server has it."""
 _MARKER_TTL_MS: Final = 100
 """The least that a lock lasts."""
-_SETTINGS: Final = "[node]\nheartbeat_ms = 200\n"
-"""After a skip an agent seems silent, and gets no task until its next heartbeat."""
 _CONTAINER_VARIABLES: Final = ("NODE_ID", "CLUSTER_NODES", "CLUSTER_SIZE", "RAFT_PORT")
 
 
@@ -133,14 +131,12 @@ class _Node:
         self.url: Future[str] = new_future()
         self._process: Future[subprocess.Popen[bytes]] = new_future()
         self._folder = folder
-        (folder / "node.toml").write_text(_SETTINGS)
         self._thread = threading.Thread(target=self._run, name="taskquorum-test-node", daemon=True)
         self._thread.start()
 
     def _run(self) -> None:
         command = [sys.executable, "-m", "taskquorum", "serve", "--small", "--allow-skip-time", "--json"]
         command += ["--http", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--data-dir", str(self._folder / "data")]
-        command += ["--config", str(self._folder / "node.toml")]
         environment = {
             name: value
             for name, value in child_environment().items()
