@@ -2,10 +2,13 @@
 
 import json
 import random
+from unittest.mock import Mock
 
 import pytest
 
 from taskquorum.common.output import Tail
+from taskquorum.errors import BusyError
+from taskquorum_server.features.output import service
 from taskquorum_server.features.output.cursor import Cursor
 from taskquorum_server.features.output.store import AttemptOutput, Limits, OutputStore, TaskOutput
 
@@ -95,3 +98,20 @@ def test_watchers_of_any_speed_get_each_byte_once_or_a_gap_for_it(seed: int) -> 
             assert emitted[name].startswith(text.encode(), offset)
             offset += len(text.encode()) + dropped
         assert offset == len(emitted[name])
+
+
+def test_watchers_beyond_a_tenants_or_the_nodes_limit_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "TENANT_WATCHERS_MAX", 2)
+    monkeypatch.setattr(service, "NODE_WATCHERS_MAX", 3)
+    output, first = service.OutputService(Mock(), Mock()), Mock()
+    output.add_stream(first, "a")
+    output.add_stream(Mock(), "a")
+    with pytest.raises(BusyError):
+        output.add_stream(Mock(), "a")
+    output.add_stream(Mock(), "b")
+    with pytest.raises(BusyError):
+        output.add_stream(Mock(), "c")
+    output.remove_stream(first)
+    output.remove_stream(first)
+    output.add_stream(Mock(), "a")
+    assert output.counters()["output_watchers"] == 3

@@ -257,7 +257,7 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
     async def steps(self, task_id: str) -> Sequence[Mapping[str, Any]]:
         """The task's recorded steps in order, each with `name`, `status`, and its `result` or `error`. Raises NotFoundError."""
         items: list[Mapping[str, Any]] = []
-        after = 0
+        after: int | None = 0
         while after is not None:
             answer = await self.link.call("GET", f"/tasks/{segment(task_id)}/steps", params={"after": str(after)})
             items += answer.body["items"]

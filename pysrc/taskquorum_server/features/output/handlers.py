@@ -19,14 +19,7 @@ from taskquorum_server.http import leader_proxy
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.streams import EventStream
 
-
-class _Event(msgspec.Struct):
-    type: str
-    revision: int
-
-
 _body: Final = msgspec.json.Decoder(OutputBody)
-_decode_events: Final = msgspec.json.Decoder(list[_Event]).decode
 
 
 def write(call: Call) -> None:
@@ -129,7 +122,7 @@ class _Watcher:
     def _sent_nothing(self, attempt: int) -> bool:
         """Whether the attempt was assigned while this node led and had forgotten nothing. Where the timeline has lost
         assignments an earlier event stands in, which errs towards a gap."""
-        events = _decode_events(self._state.task_events(self._task_id)[1] or b"[]")
+        events = self._output.timeline(self._task_id)
         assigned = [event.revision for event in events if event.type == "assigned"]
         index = len(assigned) - 1 - (self._facts.attempts - attempt)
         return bool(events) and (assigned[index] if index >= 0 else events[0].revision) > self._output.store.complete_after

@@ -40,10 +40,22 @@ class TaskFacts(msgspec.Struct):
     status: str
     epoch: int
     attempts: int
-    assigned_agent_id: str | None
+
+
+class TimelineEvent(msgspec.Struct):
+    type: str
+    at: str
+    revision: int
+
+
+class _Holder(msgspec.Struct):
+    epoch: int
+    agent_id: str | None
 
 
 _decode_facts: Final = msgspec.json.Decoder(TaskFacts).decode
+_decode_timeline: Final = msgspec.json.Decoder(list[TimelineEvent]).decode
+_decode_holder: Final = msgspec.json.Decoder(_Holder).decode
 
 
 class OutputService:
@@ -54,6 +66,8 @@ class OutputService:
         self._node = node
         self._loop = loop
         self._wakers: dict[bytes, set[Callable[[int], None]]] = {}
+        self._written: set[bytes] = set()
+        """Tasks whose watchers are woken, once, at the end of this iteration of the loop."""
         self._streams: dict[Endable, tuple[str, tuple[str | None, int]]] = {}
         """With their tenant, and the leader and term in which they began."""
         self._tenant_streams: Counter[str] = Counter()
@@ -73,7 +87,10 @@ class OutputService:
     def on_elected(self) -> None:
         """Attempts that were assigned until now may have written to another node."""
         self.store.complete_after = math.inf
-        self._node.await_read_index(self.note_caught_up, lambda _: None)  # After a failure the first watcher does it.
+        if self._node.term == 1:  # It has no predecessor.
+            self.note_caught_up()
+        else:
+            self._node.await_read_index(self.note_caught_up, lambda _: None)  # After a failure the first watcher does it.
 
     def note_caught_up(self) -> None:
         """This node leads, and has applied all that its predecessors committed."""
@@ -81,9 +98,13 @@ class OutputService:
             self.store.complete_after = self._node.native.task_status(bytes(16))[0]
 
     def facts(self, task_id: bytes) -> TaskFacts | None:
-        """Reads the whole task: once an attempt, not once a write."""
+        """Reads the whole task with its data: once an attempt, not once a write."""
         _, text = self._node.native.task(task_id, False, False)
         return None if text is None else _decode_facts(text)
+
+    def timeline(self, task_id: bytes) -> list[TimelineEvent]:
+        """The submit is its first event; empty for an unknown task."""
+        return _decode_timeline(self._node.native.task_events(task_id)[1] or b"[]")
 
     # ---- writes ---------------------------------------------------------------------------------
 
@@ -106,20 +127,26 @@ class OutputService:
             if wait_s := self.store.wait_s(task, now):
                 return self._defer(math.ceil(wait_s * 1000))
             self.store.write(task, attempt, write.offset, write.text.encode(), now)
-        if task_id in self._wakers:
+        if task_id in self._wakers and task_id not in self._written:
+            self._written.add(task_id)
             self._loop.call_soon(self._wake, task_id)
         return OutputWritten("ok", attempt.tail.end)
 
     def _held(self, task_id: bytes, tenant: str, agent_id: str, write: OutputWrite, revision: int) -> TaskOutput | None:
         """The task's output, whose newest attempt is the writer's; None when that is another."""
         task = self.store.task(task_id)
-        # What is kept may be of an earlier task with this id: the first write of an attempt finds that out.
-        if task is not None and task.tenant == tenant and write.offset > write.oldest:
+        if task is not None and task.tenant == tenant:
             newest = next(reversed(task.attempts.values()))
-            if (newest.epoch, newest.agent_id) == (write.epoch, agent_id):
+            # What is kept may be of an earlier task with this id: the first write of an attempt finds that out.
+            if (newest.epoch, newest.agent_id) == (write.epoch, agent_id) and (
+                write.offset > write.oldest or any(first.at == task.created_at for first in self.timeline(task_id)[:1])
+            ):
                 return task
+        _, placement = self._node.native.task_placement(task_id)
+        if placement is None or _decode_holder(placement) != _Holder(write.epoch, agent_id):
+            return None
         facts = self.facts(task_id)
-        if facts is None or (facts.epoch, facts.assigned_agent_id) != (write.epoch, agent_id):
+        if facts is None or facts.epoch != write.epoch:
             return None
         attempt = AttemptOutput(write.epoch, agent_id)
         return self.store.open(task_id, facts.tenant, facts.created_at, facts.attempts, attempt, revision)
@@ -129,6 +156,7 @@ class OutputService:
         return OutputWritten("deferred", retry_after_ms=wait_ms)
 
     def _wake(self, task_id: bytes) -> None:
+        self._written.discard(task_id)
         for wake in list(self._wakers.get(task_id, ())):
             wake(0)
 
