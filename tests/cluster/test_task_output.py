@@ -141,6 +141,27 @@ async def test_plain_functions_emit_from_steps_and_threads(shared: Cluster, isol
             assert await rest(fleet.client.output(task.id)) == [(1, expected)]
 
 
+async def test_the_example_of_the_page(shared: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    [example] = re.findall(r"^```python\n(.*?)^```", (Path(__file__).parents[2] / "docs/output.md").read_text(), re.M | re.S)
+    names: dict[str, Any] = {"Client": Client, "Context": Context}
+    exec(example, names)
+    async with fleet_of(shared, names["tell"]) as fleet:
+        task = await fleet.client.submit(fleet.task("tell", "Once upon a time"))
+        with Client(shared.servers) as client:
+            await asyncio.to_thread(names["show"], client, task.id)
+    assert capsys.readouterr().out == "Once upon a time "
+
+
+async def test_tasks_that_were_fetched_ahead_emit_before_their_assignment(shared: Cluster) -> None:
+    async def quick(ctx: Context, number: int) -> None:
+        ctx.emit(str(number))
+
+    async with fleet_of(shared, quick, slots=1) as fleet:
+        tasks = await asyncio.gather(*(fleet.client.submit(fleet.task("quick", n, idempotent=True)) for n in range(12)))
+        for number, task in enumerate(tasks):
+            assert (await rest(fleet.client.output(task.id)))[-1][1] == str(number)
+
+
 async def test_attempts_are_marked_and_send_their_output_before_they_fail_or_suspend(shared: Cluster) -> None:
     async def moody(ctx: Context, _: None) -> None:
         if ctx.attempt != 2:
