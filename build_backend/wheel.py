@@ -84,7 +84,7 @@ def _server_project(files: dict[str, bytes]) -> bytes:
     version = tomllib.loads(files["Cargo.toml"].decode())["workspace"]["package"]["version"]
     document = tomllib.loads(files["pyproject.toml"].decode())
     document["project"]["dependencies"].append(f"taskquorum-client=={version}")
-    del document["project"]["scripts"]
+    del document["project"]["scripts"], document["project"]["entry-points"]
     document["tool"]["maturin"]["python-packages"].remove("taskquorum")
     return tomli_w.dumps(document).encode()
 

@@ -57,6 +57,7 @@ MEANINGS: Final = {
     "log_format": (", ".join(f"`{name}`" for name in LOG_FORMATS), "Format of the [log](tracing.md#logs)"),
     "alert_webhook": ("`http://` or `https://`", "URL that receives [alerts](alerts.md#webhook); needs `alert_secret`"),
     "alert_secret": ("", "Key that signs them. Not as a flag, which other users of the machine can read"),
+    "allow_skip_time": ("`true`, `false`", "For [tests](unit-tests.md#skipping-time): an administrator may move cluster time"),
     "small": (
         "`true`, `false`",
         "For a few agents: saves about 60 MB by loading the scheduler in machine code only once its work asks for it",

@@ -122,6 +122,7 @@ MEANINGS: Final = {
     "rate_limited": "The token exceeds its `requests_per_s`",
     "request_timeout": "The connection is closed: send the request again",
     "settled": "The conflict is resolved already",
+    "skip_not_allowed": "The node was not started with `--allow-skip-time`",
     "stale_agent": "The agent has registered again: this process has been replaced",
     "stale_epoch": "Another attempt holds the task, or it has ended: this attempt's reports are refused",
     "stale_read": "The request rests on a state that has changed",
@@ -169,6 +170,7 @@ REPEAT: Final = {
 OF_TASKS: Final = {
     "*_not_json": ("no", "The function returned or saved a value that JSON cannot hold; `*` is `result`, `checkpoint` or `step`"),
     "*_too_large": ("no", "The value exceeds 1 MiB"),
+    "*_wrong_type": ("no", "The value does not fit its [annotation](types.md); `*` is `data`, `result` or `step`"),
     "budget_exhausted": ("no", "The [budget](budgets.md) has less left than the task needs"),
     "cancelled": ("no", "The function stopped after a cancel"),
     "clone_has_steps": ("no", "A second, speculative attempt reached a [step](steps.md): the first goes on alone"),
@@ -232,8 +234,10 @@ def _codes_of_tasks() -> set[str]:
     for path in (ROOT / "rust" / "machine" / "src").rglob("*.rs"):
         found.update(re.findall(r'(?:TaskError \{ code: |[ (]error\()"(\w+)"', path.read_text(encoding="utf-8")))
     for path in (ROOT / "pysrc" / "taskquorum" / "agent").rglob("*.py"):
-        found.update(re.findall(r'(?:failure\(|TaskFailed\((?="\w+", ))\s*f?"([a-z{][^"]*)"', path.read_text(encoding="utf-8")))
-    return {code.replace("{error.what}", "*") for code in found}
+        found.update(
+            re.findall(r'(?:failure\(|TaskFailed\((?=f?"[^"]+", ))\s*f?"([a-z{][^"]*)"', path.read_text(encoding="utf-8"))
+        )
+    return {re.sub(r"{.*}", "*", code) for code in found}
 
 
 def _same(found: set[str], explained: Mapping[str, object]) -> None:

@@ -18,6 +18,7 @@ from taskquorum.agent.bidding import Call
 from taskquorum.agent.config import AgentConfig, Counts
 from taskquorum.agent.steps.calls import DurableCalls
 from taskquorum.client.locks import Lock
+from taskquorum.client.output import OutputChunk
 from taskquorum.client.sync_client import SyncTransaction
 from taskquorum.client.task import Page, Submitted, Value, WatchEvent
 
@@ -50,7 +51,7 @@ CALLS: Final = {
 }
 """Headings for the calls of a client, by the class of `AsyncClient` that has them."""
 SECTIONS: Final = {
-    "Tasks": (taskquorum.Task, taskquorum.Dag, taskquorum.TaskState, Submitted),
+    "Tasks": (taskquorum.Task, taskquorum.Dag, taskquorum.TaskState, Submitted, OutputChunk),
     "Agents": (taskquorum.Agent, taskquorum.Context, taskquorum.Bid, Call, Counts),
     "Locks and keys": (Lock, taskquorum.Fence, SyncTransaction, Value, Page, WatchEvent),
 }

@@ -1,5 +1,6 @@
 """`LocalCluster` and its fixture, skipped time, and typed functions on a real node."""
 
+import asyncio
 import os
 import re
 import subprocess
@@ -17,6 +18,7 @@ from taskquorum import Agent, Client, ForbiddenError, InvalidError, NotFoundErro
 from taskquorum.testing import LocalCluster, local_cluster
 from taskquorum_server._native import SKIP_MS_MAX
 from testkit.cluster import Cluster, until
+from testkit.process import Process
 
 pytestmark = pytest.mark.cluster
 
@@ -94,6 +96,25 @@ def test_sleeps_end_one_by_one_with_their_skips(local):
     local.wait_for(task_id, "completed")
     local.stop_agent(agent)
     assert woken == [0, 1, 2] and agent.config == Agent(id=agent.config.id).config
+
+
+def test_a_sleep_beside_a_running_step_ends_with_a_skip(local):
+    agent, recorded, skipped = Agent(), threading.Event(), threading.Event()
+
+    @agent.task
+    async def both(ctx, data):
+        async def work():
+            await ctx.step("first", int)
+            await ctx.step("second", lambda: recorded.set() or skipped.wait(60))
+
+        await asyncio.gather(ctx.sleep(HOUR), work())
+
+    local.start_agent(agent)
+    task_id = local.client.submit(Task("both")).id
+    assert recorded.wait(60)
+    local.skip_time(HOUR)
+    skipped.set()
+    local.wait_for(task_id, "completed")
 
 
 def test_backoffs_and_timeouts_move(local):
@@ -178,6 +199,13 @@ def test_typed_functions(local, isolation, tmp_path, monkeypatch):
         assert (state.status, state["attempts"], state.error["code"]) == ("failed", 1, f"{code}_wrong_type")
         assert state.error["message"].startswith(place)
     local.stop_agent(agent)
+
+
+def test_the_command_takes_typed(local, tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP)
+    command = [sys.executable, "-m", "taskquorum", "agent", "shop:price", "--task-type", "bill", "--typed", "--server", local.url]
+    with Process(command, tmp_path / "log", {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}):
+        assert local.client.submit(Task("bill", {"lines": [{"cents": 3}]}), wait=True, timeout_s=60).result["cents"] == 3
 
 
 def test_an_agent_that_cannot_start_says_why_and_one_that_was_stopped_starts_again(local):

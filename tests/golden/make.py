@@ -149,7 +149,9 @@ class Maker:
         failed = {"name": "ask", "n": 1, "status": "failed", "error": {"code": "refused"}}
         asleep = {"name": "nap", "status": "sleeping", "sleep_ms": 86_400_000}
         self.end(held, "steps", steps=[done, failed, asleep, {"name": "refund", "key": "7", "status": "begun"}])
-        self.end(held, "steps/call", calls=[{"name": "awaited", "task": {"task_type": "awaited", "cost_estimate": {"tokens": 1}}}])
+        self.end(
+            held, "steps/call", calls=[{"name": "awaited", "task": {"task_type": "awaited", "cost_estimate": {"tokens": 1}}}]
+        )
         self.end(held, "steps/await", calls_ended=1)
         self.with_steps = held["task"]
         self.submit("asks-for-more", budget="asks", cost_estimate={"tokens": 50})

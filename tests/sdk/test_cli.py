@@ -37,7 +37,7 @@ async def test_a_task_from_submit_to_result_with_an_agent_from_a_function() -> N
         await cluster.until(lambda: "worker" in cluster.agents, 20)
         shown = cluster.agents["worker"]
         assert shown["capabilities"] == {"nlp": 0.8}
-        assert shown["labels"] == {"zone": "a"}
+        assert shown["labels"] == {"zone": "a", "taskquorum.steps": "true"}
         assert shown["resources"] == {"slots": 3}
         out, _ = await run(
             "submit", "-", "--wait", "--json", server=servers[0], stdin=b'{"task_type":"echo","task_data":{"a":1}}'

@@ -46,6 +46,7 @@ def parse_agent(arguments: list[str]) -> AgentOptions:
         option(flag)
     option("--id", dest="agent_id")
     option("--slots", type=int)
+    option("--typed", action="store_true")
     option("--grace", type=float, default=30.0)
     option("--verbose", "-v", action="store_true")
     option("--log-format", default=os.environ.get("TASKQUORUM_LOG_FORMAT") or "text")

@@ -200,14 +200,8 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
             return BusyError(detail or "the tenant's limit is reached", code="tenant_limit", field=where, retry_after_s=5)
         case Refusal.LOCK_HELD | Refusal.STALE_TOKEN | Refusal.DEADLOCK:
             return _lock_refused(outcome, where)
-        case Refusal.BUDGET_EXHAUSTED:
-            return ConflictError(detail or "the budget is exhausted", code="budget_exhausted", field=where)
-        case Refusal.COST_ESTIMATE_NEEDED:
-            return MalformedError(detail or "cost_estimate is missing", code="cost_estimate_needed", field=where)
-        case Refusal.UNKNOWN_BUDGET:
-            return InvalidError(detail or "there is no such budget", code="unknown_budget", field=where)
-        case Refusal.UNKNOWN_QUOTA:
-            return InvalidError(detail or "there is no such quota", code="unknown_quota", field=where)
+        case Refusal.BUDGET_EXHAUSTED | Refusal.COST_ESTIMATE_NEEDED | Refusal.UNKNOWN_BUDGET | Refusal.UNKNOWN_QUOTA:
+            return _cost_refused(outcome, where)
         case Refusal.SETTLED:
             return ConflictError(detail or "the conflict is resolved already", code="settled", field=where)
         case Refusal.CONFLICT:
@@ -228,6 +222,19 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
             return ProblemError(detail or "too large", status=413, code="transaction_too_large", field=where)
         case _:
             return ProblemError(detail or "the command was refused", code="internal_invariant")
+
+
+def _cost_refused(outcome: Outcome, field: str | None) -> ProblemError:
+    detail = outcome.detail
+    match outcome.refusal:
+        case Refusal.BUDGET_EXHAUSTED:
+            return ConflictError(detail or "the budget is exhausted", code="budget_exhausted", field=field)
+        case Refusal.COST_ESTIMATE_NEEDED:
+            return MalformedError(detail or "cost_estimate is missing", code="cost_estimate_needed", field=field)
+        case Refusal.UNKNOWN_BUDGET:
+            return InvalidError(detail or "there is no such budget", code="unknown_budget", field=field)
+        case _:
+            return InvalidError(detail or "there is no such quota", code="unknown_quota", field=field)
 
 
 def _lock_refused(outcome: Outcome, field: str | None) -> ProblemError:

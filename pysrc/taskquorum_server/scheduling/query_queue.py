@@ -28,6 +28,11 @@ ANSWER_S: Final = 5.0
 """A question that is not answered by then fails with 503."""
 
 
+def for_json(query: Callable[[Policy, int], Any]) -> Callable[[Policy, int], Any]:
+    """Interpreted kernels return numpy's scalars where machine code returns Python's, and JSON takes only the latter."""
+    return lambda policy, now_us: msgspec.to_builtins(query(policy, now_us), enc_hook=lambda scalar: scalar.item())
+
+
 class _Query:
     """Belongs to the loop's thread; the policy thread only reads `function`."""
 
@@ -85,8 +90,7 @@ class PolicyQueryQueue:
             try:
                 if policy is None:
                     raise UnavailableError("this node does not lead", code="no_leader", retry_after_s=1)
-                # Interpreted kernels return numpy's scalars where machine code returns Python's, and JSON takes only the latter.
-                answer = msgspec.to_builtins(query.function(policy, now_us), enc_hook=lambda scalar: scalar.item())
+                answer = query.function(policy, now_us)
             except ProblemError as raised:
                 problem = raised
             except Exception:  # One caller's bug must not end the placement.

@@ -184,6 +184,10 @@ class Waits:
         self._idle_timer = None
         self._end_calls()
         sleeps = [wait for wait in self._waits if not wait.calls]
+        for wait in sleeps:
+            if wait.timer is not None and self._left_s(wait) < IN_MEMORY_S:  # Time may have been skipped since it was set.
+                wait.timer.cancel()
+                wait.timer = self._loop.call_later(self._left_s(wait), self._end, wait)
         if self._running or self._idle_timer or not self._waits or any(self._left_s(wait) < IN_MEMORY_S for wait in sleeps):
             return
         conditions = {}

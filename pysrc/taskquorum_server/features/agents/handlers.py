@@ -115,8 +115,9 @@ def get(call: Call) -> None:
             return
         # Only a process with a policy has its packages loaded.
         from taskquorum_server.scheduling.feedback import learned
+        from taskquorum_server.scheduling.query_queue import for_json
 
-        services.query_policy(learned(agent_id), answer, lambda problem: answer(None))
+        services.query_policy(for_json(learned(agent_id)), answer, lambda problem: answer(None))
 
     call.read(show)
 

@@ -330,11 +330,12 @@ def explain(call: Call) -> None:
         elif services.node.is_leader and services.policy_queries is not None:
             # Only a process with a policy has its packages loaded.
             from taskquorum_server.scheduling import explain as policy
+            from taskquorum_server.scheduling.query_queue import for_json
 
             needs = stored_requirements(known["requirements"])
             shown, tenant = call.query.get("agents", EXPLAINED_AGENTS), services.tenancy.tenant_of_task(known["id"]) or ""
             question = policy.explain(raw, known["task_type"], needs, shown, tenant)
-            services.query_policy(question, answer, call.fail)
+            services.query_policy(for_json(question), answer, call.fail)
         else:
             leader_proxy.forward_to_leader(call)
 
