@@ -132,8 +132,12 @@ impl TaskRow {
 
     /// Whether its join counts this child: it came with the task, or the attempt that added it stands or has completed.
     pub fn joins(&self, child: &TaskRow) -> bool {
-        let completed = self.result_bytes > 0 && child.parent_epoch == self.finished_epoch;
-        let stands = self.join.is_some() && (child.parent_epoch == self.epoch || completed);
-        child.call.is_none() && (child.parent_epoch == 0 || stands)
+        child.call.is_none() && self.joins_epoch(child.parent_epoch)
+    }
+
+    /// The same of the children that were added under an epoch, and are not awaited.
+    pub fn joins_epoch(&self, epoch: u32) -> bool {
+        let completed = self.result_bytes > 0 && epoch == self.finished_epoch;
+        epoch == 0 || (self.join.is_some() && (epoch == self.epoch || completed))
     }
 }

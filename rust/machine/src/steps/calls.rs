@@ -39,7 +39,7 @@ impl ApplyContext<'_> {
         let id = self.check_steps(claim, &[Status::Assigned, Status::Running], Some(command.generation))?;
         let ids = self.check_calls(id, command)?;
         let parent = self.task(id)?.clone();
-        let (mut reads, mut replayed, mut added) = (command.reads.clone(), false, Vec::new());
+        let (mut reads, mut replayed, mut reopened, mut added) = (command.reads.clone(), false, false, Vec::new());
         for (position, ((step, spec), child)) in command.steps.iter().zip(&command.tasks).zip(ids).enumerate() {
             let before = self.find_step(id, check_step_id(Some(step), &format!("/tasks/{position}"))?)?;
             if before.is_some_and(|before| before.state() != StepState::Retried) {
@@ -54,6 +54,7 @@ impl ApplyContext<'_> {
                 Some(earlier) => {
                     self.task(earlier)?.cost_estimate.clone_from(&spec.cost_estimate);
                     self.reopen_ended(earlier)?;
+                    reopened = true;
                 }
                 None => {
                     // After the children of its join, in the order of the calls.
@@ -64,8 +65,8 @@ impl ApplyContext<'_> {
                 }
             }
         }
-        if !added.is_empty() {
-            // They are inserted, and so counted.
+        if reopened || !added.is_empty() {
+            // They are live, and so counted.
             self.check_room(&parent.tenant, 0, 0)?;
             self.forget_losses(id)?;
         }
@@ -104,12 +105,15 @@ impl ApplyContext<'_> {
         self.check_new(shape, specs)
     }
 
-    /// The child that the same call had before its task was retried, if that has ended and is still kept.
+    /// The child that the same call had before its task was retried, if that has ended and is still kept whole.
     fn earlier_child(&mut self, id: TaskId, step: Option<StepIndexRow>, body_hash: &[u8]) -> Step<Option<TaskId>> {
         let Some(step) = step else { return Ok(None) };
         let child = TaskId::from_slice(&self.step_row(id, step.number)?.child_id).unwrap_or_default();
         let same = |row: &TaskRow| status_of(row).ended() && row.body_hash == body_hash;
-        Ok(self.find_task(child)?.filter(|edit| same(&edit.row)).map(|_| child))
+        let Some(status) = self.find_task(child)?.filter(|edit| same(&edit.row)).map(|edit| status_of(&edit.row)) else {
+            return Ok(None);
+        };
+        Ok((status == Status::Completed || self.can_reopen(child)?).then_some(child))
     }
 
     fn open_call(&mut self, id: TaskId, before: Option<StepIndexRow>, step: &StepId, child: TaskId, reads: Vec<KeyRead>) -> Step {
@@ -131,7 +135,9 @@ impl ApplyContext<'_> {
         let row = self.task(child)?;
         let (Some(step), Some(parent)) = (row.call.clone(), parent_of(row)) else { return Ok(()) };
         let (error, is_graph) = ((status_of(row) != Status::Completed).then(|| error_of(row)), row.join.is_some());
-        if self.find_task(parent)?.is_none_or(|edit| status_of(&edit.row).ended()) {
+        // A graph that has ended awaits none any more, also once it is retried.
+        let awaits = |row: &TaskRow| !status_of(row).ended() && row.steps.as_ref().is_some_and(|steps| steps.calls_open > 0);
+        if self.find_task(parent)?.is_none_or(|edit| !awaits(&edit.row)) {
             return Ok(());
         }
         // The parent may have been rolled back or retried meanwhile.

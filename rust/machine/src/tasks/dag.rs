@@ -183,15 +183,17 @@ impl ApplyContext<'_> {
         if child.call.is_some() {
             return self.call_ended(id);
         }
-        let (ended_as, part) = (status_of(child), Part::of(child));
+        let (ended_as, part, parent_epoch) = (status_of(child), Part::of(child), child.parent_epoch);
         let Some(parent) = parent_of(child) else { return Ok(()) };
         let live = self.machine.tasks.contains_key(&parent) || self.tasks.get(&parent).is_some();
         if !live {
             return Ok(());
         }
-        let revision = self.state.revision;
+        let (revision, knows_steps) = (self.state.revision, self.state.knows_steps());
         let row = self.task(parent)?;
-        if row.join.is_none() {
+        // One that was asked to stop may end only after its parent was retried and has added others.
+        let is_left_over = knows_steps && !status_of(row).ended() && !row.joins_epoch(parent_epoch);
+        if row.join.is_none() || is_left_over {
             // It was cancelled with the attempt that had added it.
             return Ok(());
         }

@@ -9,7 +9,7 @@ use codec::row::{BlobKind, Cf, DependentsRow, EventKind, Status, TaskRow, index,
 use codec::{Refusal, TaskId};
 
 use crate::Signal;
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, Step, Stop};
 use crate::core::limits::{REOPENED_ROWS_MAX, STEPS_MAX};
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
@@ -41,19 +41,9 @@ struct Reopening {
 }
 
 impl ApplyContext<'_> {
-    /// Opens a task that has ended without completing, and what has to run again below it.
+    /// Opens a task that has ended without completing, and what has to run again below it. The caller checks that they have room.
     pub(crate) fn reopen_ended(&mut self, root: TaskId) -> Step {
-        let mut plan = Reopening::default();
-        let opens = if is_graph(self.task(root)?) { Opens::AsGraph } else { Opens::AsTask };
-        self.plan_reopening(root, opens, &mut plan)?;
-        let mut bytes = 0;
-        for id in &plan.order {
-            bytes += self.task(*id)?.payload_bytes;
-        }
-        let tenant = self.task(root)?.tenant.clone();
-        self.check_room(&tenant, plan.order.len() as u64, bytes)?;
-        // Before any of them changes: one that enters the queue may fail at once, which its dependents hear of afterwards.
-        let open = plan.order.iter().map(|id| self.dependencies_to_await(*id, &plan)).collect::<Step<Vec<_>>>()?;
+        let (plan, open) = self.prepare_reopening(root)?;
         for (id, open) in plan.order.iter().zip(open) {
             self.open_again(*id, plan.opens[id], open)?;
         }
@@ -64,6 +54,24 @@ impl ApplyContext<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether [`ApplyContext::reopen_ended`] would not refuse.
+    pub(crate) fn can_reopen(&mut self, root: TaskId) -> Step<bool> {
+        match self.prepare_reopening(root) {
+            Err(Stop::Refused(_)) => Ok(false),
+            other => other.map(|_| true),
+        }
+    }
+
+    /// What opens, and how many dependencies each waits for. It only counts the children of graphs anew, and writes no row.
+    fn prepare_reopening(&mut self, root: TaskId) -> Step<(Reopening, Vec<u32>)> {
+        let mut plan = Reopening::default();
+        let opens = if is_graph(self.task(root)?) { Opens::AsGraph } else { Opens::AsTask };
+        self.plan_reopening(root, opens, &mut plan)?;
+        // Before any of them changes: one that enters the queue may fail at once, which its dependents hear of afterwards.
+        let open = plan.order.iter().map(|id| self.dependencies_to_await(*id, &plan)).collect::<Step<_>>()?;
+        Ok((plan, open))
     }
 
     fn plan_reopening(&mut self, id: TaskId, opens: Opens, plan: &mut Reopening) -> Step {
@@ -126,9 +134,11 @@ impl ApplyContext<'_> {
         let mut changed: Vec<TaskId> = again.keys().copied().collect();
         while let Some(dependency) = changed.pop() {
             for (_, dependent) in dependents.range(crate::tasks::dag::pairs_of(dependency)) {
+                // The graph has the tasks of a plan, and would get them a second time.
+                let plans = self.task(*dependent)?.plans;
                 match again.get(dependent) {
                     Some(Opens::AsGraph) => {}
-                    None if !self.machine.is_needed(*dependent) => changed.push(*dependent),
+                    None if !plans && !self.machine.is_needed(*dependent) => changed.push(*dependent),
                     _ => continue,
                 }
                 again.insert(*dependent, Opens::Anew);
@@ -139,6 +149,10 @@ impl ApplyContext<'_> {
 
     /// How many dependencies it waits for. Refuses if one that does not open would end it again.
     fn dependencies_to_await(&mut self, id: TaskId, plan: &Reopening) -> Step<u32> {
+        if plan.opens[&id] == Opens::AsGraph {
+            // It does not run, and needs no input.
+            return Ok(0);
+        }
         let row = self.task(id)?;
         let (policy, dependencies) = (dependency_failure_of(row), dependencies_of(row).collect::<Vec<_>>());
         let mut open = 0;

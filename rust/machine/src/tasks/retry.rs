@@ -66,6 +66,8 @@ impl ApplyContext<'_> {
         if let Some(graph) = graph {
             self.rejoin_parent(graph)?;
             self.reopen_ended(graph)?;
+            let tenant = self.task(graph)?.tenant.clone();
+            self.check_room(&tenant, 0, 0)?;
             self.cascade()?;
             return self.answer(id);
         }
@@ -113,6 +115,7 @@ impl ApplyContext<'_> {
     /// Other data for the task, and other limits for its budget.
     fn change_terms(&mut self, id: TaskId, command: &Retry) -> Step {
         if let Some(payload) = &command.payload {
+            let revision = self.state.revision;
             let row = self.task(id)?;
             if is_graph(row) {
                 return refuse(
@@ -121,7 +124,8 @@ impl ApplyContext<'_> {
                     "a graph does not run itself: retry the task that is to get the data",
                 );
             }
-            row.payload_bytes = payload.len() as u64;
+            // It stays as it ended if a task above it begins anew.
+            (row.payload_bytes, row.revision) = (payload.len() as u64, revision);
             self.state.replace(Cf::Blob, key::blob(id, BlobKind::Payload, 0), Some(payload.clone()))?;
         }
         if command.limits.is_empty() {
@@ -147,6 +151,9 @@ impl ApplyContext<'_> {
         }
         if !self.machine.tasks.contains_key(&parent) {
             return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} has ended"));
+        }
+        if self.state.knows_steps() && status_of(self.task(parent)?) == Status::Cancelling {
+            return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} is being cancelled"));
         }
         let revision = self.state.revision;
         let parent_row = self.task(parent)?;

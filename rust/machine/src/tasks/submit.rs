@@ -238,15 +238,17 @@ impl ApplyContext<'_> {
 
     /// Refuses tasks that would go beyond what the cluster or the tenant may have alive.
     pub(crate) fn check_room(&self, tenant: &str, tasks: u64, bytes: u64) -> Step {
-        // A transaction may have submitted some already.
-        let own = || self.tasks.iter().filter(|(_, edit)| edit.before.is_none()).map(|(_, edit)| &edit.row);
+        // The command may have submitted some already, or opened them again.
+        let is_reopened = |id: &TaskId, row: &TaskRow| !row.status().ended() && !self.machine.tasks.contains_key(id);
+        let own = self.tasks.iter().filter(|(id, edit)| edit.before.is_none() || is_reopened(id, &edit.row));
+        let own: Vec<&TaskRow> = own.map(|(_, edit)| &edit.row).collect();
         let most = self.machine.documents.settings().limits.live_tasks.min(limits::LIVE_TASKS_MAX as u64);
-        if (self.machine.tasks.len() + own().count()) as u64 + tasks > most {
+        if (self.machine.tasks.len() + own.len()) as u64 + tasks > most {
             return refuse(Refusal::LimitExceeded, "", format!("at most {most} tasks may be live"));
         }
         let allowed = self.machine.documents.tenant(tenant);
         let mut used = self.machine.usage.get(tenant).copied().unwrap_or_default();
-        own().filter(|row| row.tenant == tenant).for_each(|row| used.add(row.payload_bytes));
+        own.iter().filter(|row| row.tenant == tenant).for_each(|row| used.add(row.payload_bytes));
         if let Some(most) = allowed.max_live.filter(|most| used.tasks + tasks > *most) {
             let detail = format!("the tenant has {} live tasks and may have {most}", used.tasks);
             return refuse(Refusal::TenantLimit, "/tenant", detail);
