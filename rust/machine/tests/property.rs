@@ -11,7 +11,7 @@ use codec::command::*;
 use codec::row::{Cf, Status};
 use common::{Cluster, id, spec, submit};
 use history::History;
-use operations::{Op, op};
+use operations::{Op, durable_op, op};
 use proptest::prelude::*;
 
 /// Applies operations as one entry, and checks what holds after each.
@@ -58,21 +58,30 @@ fn step(history: &mut History, ops: &[Op]) {
     }
 }
 
+fn check_history(ops: &[Vec<Op>]) {
+    let mut history = History::new();
+    for (at, entry) in ops.iter().enumerate() {
+        step(&mut history, entry);
+        if at % 8 == 0 {
+            history.cluster.check();
+        }
+    }
+    history.cluster.check();
+    history.cluster.check_replay();
+    common::seeded(&history.cluster).check();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
     fn every_history_keeps_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(op(), 1..4), 1..80)) {
-        let mut history = History::new();
-        for (at, entry) in ops.iter().enumerate() {
-            step(&mut history, entry);
-            if at % 8 == 0 {
-                history.cluster.check();
-            }
-        }
-        history.cluster.check();
-        history.cluster.check_replay();
-        common::seeded(&history.cluster).check();
+        check_history(&ops);
+    }
+
+    #[test]
+    fn steps_and_retries_keep_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(durable_op(), 1..3), 1..100)) {
+        check_history(&ops);
     }
 }
 

@@ -56,7 +56,7 @@ pub fn rows_of<M: codec::Message + Default>(cluster: &Cluster, kind: SharedKind)
     named.collect()
 }
 
-/// For each unit, what is reserved is what the tasks have reserved; a quota has as many tasks as draw on it; and a task that is
+/// For each unit, what is reserved is what tasks and steps have reserved; a quota has as many of them as draw on it; and a task that is
 /// not in play has nothing.
 pub fn check(cluster: &Cluster) {
     let tasks: Vec<TaskRow> = cluster.rows.tasks().map(|(_, row)| row).collect();
@@ -65,9 +65,12 @@ pub fn check(cluster: &Cluster) {
         assert!(in_play || (!row.admitted && row.reservation.is_none() && row.quota.is_empty()), "kept by {:?}", row.status());
         assert!(row.admitted || row.reservation.is_none() && row.quota.is_empty(), "taken without being let in");
     }
+    let calls = || tasks.iter().flat_map(|row| &row.steps).flat_map(|steps| &steps.open);
     for (id, budget) in rows_of::<BudgetRow>(cluster, SharedKind::Budget) {
+        assert!(budget.question.is_none() || (budget.asks && !budget.declined), "{id} asks though it may not");
         for unit in &budget.units {
-            let reservations = tasks.iter().filter_map(|row| row.reservation.as_ref());
+            let reservations = tasks.iter().filter_map(|row| row.reservation.as_deref());
+            let reservations = reservations.chain(calls().filter_map(|call| call.reservation.as_ref()));
             let own = reservations.filter(|r| r.budgets.contains(&id) && r.revision >= unit.since_revision);
             let reserved: u64 = own.flat_map(|r| &r.amounts).filter(|a| a.name == unit.name).map(|a| a.amount).sum();
             assert_eq!(unit.reserved, reserved, "{} reserved of {id}", unit.name);
@@ -75,6 +78,7 @@ pub fn check(cluster: &Cluster) {
     }
     for (id, quota) in rows_of::<QuotaRow>(cluster, SharedKind::Quota) {
         let running = tasks.iter().filter(|row| row.quota == id && row.quota_revision == quota.create_revision).count();
-        assert_eq!(quota.running, running as u64, "tasks with {id}");
+        let calls = calls().filter(|call| call.is_running && call.quota == id && call.quota_revision == quota.create_revision);
+        assert_eq!(quota.running, (running + calls.count()) as u64, "tasks and steps with {id}");
     }
 }

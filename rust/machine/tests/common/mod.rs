@@ -2,10 +2,11 @@
 #![allow(dead_code)]
 
 pub mod budgets;
+pub mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use codec::command::{Amount, Body, RegisterAgent, Submit, TaskSpec};
+use codec::command::{Amount, Body, Label, RegisterAgent, Submit, TaskSpec};
 use codec::log::{Bootstrap, BootstrapMember};
 use codec::row::{self, Cf, Change, ConflictRow, DocumentRow, EventKind, EventRow, HeldBack, KeyRow, LockRow, NegotiationRow};
 use codec::row::{ReadError, SharedKind, StateRead, Status, TaskRow, index};
@@ -72,6 +73,8 @@ pub struct Cluster {
     pub wall_us: u64,
     pub sequence: u64,
     pub log: Vec<EntryPayload>,
+    /// The rows before the first entry of `log`.
+    origin: Rows,
 }
 
 pub fn first_rows() -> Rows {
@@ -86,7 +89,8 @@ impl Cluster {
     pub fn new() -> Self {
         let rows = first_rows();
         let machine = Machine::load(&rows).expect("bootstrap rows load");
-        let mut cluster = Self { machine, rows, cluster_us: 0, wall_us: START_WALL_US, sequence: 0, log: Vec::new() };
+        let mut cluster =
+            Self { machine, origin: rows.clone(), rows, cluster_us: 0, wall_us: START_WALL_US, sequence: 0, log: Vec::new() };
         let open = Body::OpenSession(codec::command::OpenSession { node_id: "tester".into() });
         cluster.apply(vec![Command { session: SESSION, body: Some(open), ..Command::default() }]);
         cluster
@@ -122,6 +126,8 @@ impl Cluster {
         let applied = self.machine.apply(&self.rows, index, 1, &payload).expect("memory can be read");
         self.rows.write(&applied.changes);
         self.log.push(payload);
+        // The leader's clock follows the time that was skipped.
+        self.cluster_us = self.cluster_us.max(self.machine.cluster_us());
         applied
     }
 
@@ -176,6 +182,7 @@ impl Cluster {
         assert_eq!(meta.idempotency_rows as usize, self.rows.family(Cf::Idempotency).count());
         let audits = row::key::all_shared(SharedKind::Audit);
         assert_eq!(meta.audits as usize, self.rows.family(Cf::Key).filter(|(key, _)| key.starts_with(&audits)).count());
+        steps::check(self);
         self.check_documents();
         self.check_locks();
     }
@@ -360,10 +367,10 @@ impl Cluster {
 
     /// A second machine fed with the same log has the same rows.
     pub fn check_replay(&self) {
-        let mut rows = first_rows();
-        let mut machine = Machine::load(&rows).expect("bootstrap rows load");
-        for (at, payload) in self.log.iter().enumerate() {
-            let applied = machine.apply(&rows, at as u64 + 1, 1, payload).expect("readable");
+        let mut rows = self.origin.clone();
+        let mut machine = Machine::load(&rows).expect("the first rows load");
+        for payload in &self.log {
+            let applied = machine.apply(&rows, machine.applied_index() + 1, 1, payload).expect("readable");
             rows.write(&applied.changes);
         }
         assert!(rows == self.rows, "a replay gives the same rows");
@@ -402,7 +409,15 @@ pub fn seeded(old: &Cluster) -> Cluster {
     let mut rows = Rows(old.rows.0.clone());
     rows.write(&Machine::seed_rows(&old.rows, &bootstrap).expect("the rows load"));
     let machine = Machine::load(&rows).expect("the new rows load");
-    Cluster { machine, rows, cluster_us: old.cluster_us, wall_us: old.wall_us + 5, sequence: 0, log: Vec::new() }
+    Cluster {
+        machine,
+        origin: rows.clone(),
+        rows,
+        cluster_us: old.cluster_us,
+        wall_us: old.wall_us + 5,
+        sequence: 0,
+        log: Vec::new(),
+    }
 }
 
 pub fn id(number: u64) -> TaskId {
@@ -425,6 +440,7 @@ pub fn register(agent: &str, node: &str, slots: u64) -> Body {
         node_id: node.into(),
         resources: vec![Amount { name: "slots".into(), amount: slots }],
         prefetch: 1,
+        labels: vec![Label { key: row::STEPS_LABEL.into(), value: "true".into() }],
         ..RegisterAgent::default()
     })
 }

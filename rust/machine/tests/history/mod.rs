@@ -4,18 +4,21 @@ mod attempts;
 mod cluster;
 mod leader;
 mod state;
+mod steps;
 mod tasks;
 
 use codec::TaskId;
 use codec::command::*;
 
 use crate::common::{Cluster, budgets, id, register};
-use crate::operations::Op;
+use crate::operations::{Aim, Op};
 
 /// A cluster, and the operations that make commands for it.
 pub struct History {
     pub cluster: Cluster,
     next_id: u64,
+    /// Of the operation at hand.
+    aim: Option<Aim>,
 }
 
 impl History {
@@ -23,7 +26,7 @@ impl History {
         let mut cluster = Cluster::new();
         cluster.run((0..4).map(|a| register(&format!("a{a}"), &format!("n{}", a % 3 + 1), 2)).collect());
         cluster.run(budgets::first());
-        Self { cluster, next_id: 0 }
+        Self { cluster, next_id: 0, aim: None }
     }
 
     /// What an operation comes to, on the cluster as it is now.
@@ -73,6 +76,16 @@ impl History {
             Op::Budget { part, limit } => Self::budget_body(part, limit),
             Op::Quota { second, bounds } => Self::quota_body(second, bounds),
             Op::Spend { task, amount } => self.spend_body(task, amount),
+            Op::Step { task, n, op } => self.step_body(self.pick(task), n, op),
+            Op::RetryChanged { task, payload_bytes, limit } => self.retry_body(task, payload_bytes, limit),
+            Op::AnswerBudget { part, raise_by } => Self::answer_budget_body(part, raise_by),
+            Op::SkipTime { ms } => Body::SkipTime(SkipTime { skip_ms: ms }),
+            Op::Aimed(aim, op) => {
+                self.aim = Some(aim);
+                let bodies = self.bodies(&op);
+                self.aim = None;
+                return bodies;
+            }
             Op::Again | Op::NewSession => unreachable!("handled by the caller"),
         }]
     }
@@ -84,7 +97,9 @@ impl History {
 
     /// An existing task near the wanted number, so that most operations meet one.
     fn pick(&self, wanted: u64) -> TaskId {
-        id(wanted % self.next_id.max(1) + 1)
+        let hit = |aim: Aim| self.cluster.rows.tasks().filter(move |(_, row)| aim.hits(row.status())).map(|(id, _)| id);
+        let hits: Vec<TaskId> = self.aim.into_iter().flat_map(hit).collect();
+        hits.get(wanted as usize % hits.len().max(1)).copied().unwrap_or(id(wanted % self.next_id.max(1) + 1))
     }
 
     fn holder(&self, task: TaskId, stale: bool) -> (u32, String) {

@@ -1,7 +1,10 @@
 //! The operations that random histories are made of, and how often each comes.
 
+mod steps;
+
 use codec::command::{ConflictRule, Sharing};
 use proptest::prelude::*;
+pub use steps::{Aim, StepOp, durable_op};
 
 #[derive(Clone, Debug)]
 pub enum Op {
@@ -206,6 +209,28 @@ pub enum Op {
         task: u64,
         amount: u64,
     },
+    /// The holder says something about its step `n`.
+    Step {
+        task: u64,
+        n: u32,
+        op: StepOp,
+    },
+    /// With other data, and another limit for its budget.
+    RetryChanged {
+        task: u64,
+        payload_bytes: Option<usize>,
+        limit: Option<u64>,
+    },
+    /// 0 declines.
+    AnswerBudget {
+        part: bool,
+        raise_by: u64,
+    },
+    SkipTime {
+        ms: u64,
+    },
+    /// The operation chooses among tasks in certain states.
+    Aimed(Aim, Box<Op>),
     Again,
     NewSession,
 }
@@ -280,6 +305,8 @@ pub fn op() -> impl Strategy<Value = Op> {
         2 => (any::<bool>(), proptest::option::weighted(0.8, (0..3u64, 0..9u64, 0..3u64)))
             .prop_map(|(second, bounds)| Op::Quota { second, bounds }),
         2 => (0..40u64, 0..9u64).prop_map(|(task, amount)| Op::Spend { task, amount }),
+        12 => steps::step(),
+        6 => steps::intervention(),
         1 => Just(Op::Again),
         1 => Just(Op::NewSession),
     ]

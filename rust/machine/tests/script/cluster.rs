@@ -10,7 +10,7 @@ impl Scenario {
     /// Agents, and nodes that are drained of them.
     pub(crate) fn agent_command(words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=]
+            // agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=] [old]: an old one knows no steps
             "agent" => {
                 let node = words.options.get("node").copied().unwrap_or("n1");
                 let Body::RegisterAgent(agent) = register(words.at(1), node, words.number("slots").unwrap_or(1)) else {
@@ -21,7 +21,8 @@ impl Scenario {
                     words.options.get("tenant").map(|tenant| Label { key: row::TENANT_LABEL.into(), value: (*tenant).into() });
                 let drawn = |name: &str| words.number(name).map_or(Vec::new(), |n| vec![n as u8; 16]);
                 let (process, request) = (drawn("process"), drawn("request"));
-                Body::RegisterAgent(RegisterAgent { prefetch, labels: own.into_iter().collect(), process, request, ..agent })
+                let labels = agent.labels.iter().filter(|_| !words.flag("old")).cloned().chain(own).collect();
+                Body::RegisterAgent(RegisterAgent { prefetch, labels, process, request, ..agent })
             }
             "leave" => Body::LeaveAgent(LeaveAgent { agent_id: words.at(1).into() }),
             "reset" => Body::ResetAgent(ResetAgent { agent_id: words.at(1).into() }),

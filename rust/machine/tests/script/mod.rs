@@ -4,6 +4,7 @@ mod cluster;
 mod documents;
 mod leader;
 mod state;
+mod steps;
 mod tasks;
 mod told;
 
@@ -15,7 +16,7 @@ use codec::command::Body;
 use codec::row::{self, Cf, EventRow};
 use machine::Signal;
 
-use crate::common::{Cluster, id};
+use crate::common::{Cluster, id, seeded};
 
 /// A cluster and the names that its scenario gives to tasks.
 pub(crate) struct Scenario {
@@ -83,8 +84,16 @@ impl Scenario {
     }
 
     pub(crate) fn step(&mut self, line: &str) -> String {
-        if let Some(shown) = self.show(&Words::of(line)) {
+        if let Some(shown) = self.show(&Words::of(line)).or_else(|| self.show_steps(&Words::of(line))) {
             return format!("> {shown}\n");
+        }
+        // restore: a new cluster begins with these rows
+        if line == "restore" {
+            self.cluster.check_replay();
+            self.cluster = seeded(&self.cluster);
+            self.cluster.open_session();
+            self.cluster.check();
+            return "> ok\n".into();
         }
         let body = self.line(line);
         let applied = self.cluster.run(vec![body]);
@@ -114,6 +123,7 @@ impl Scenario {
         let command = Self::agent_command(&words)
             .or_else(|| self.task_command(line, &words))
             .or_else(|| self.attempt_command(&words))
+            .or_else(|| self.step_command(line, &words))
             .or_else(|| self.leader_command(&words))
             .or_else(|| self.key_command(line, &words))
             .or_else(|| self.shared_command(&words))

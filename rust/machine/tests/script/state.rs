@@ -89,11 +89,14 @@ impl Scenario {
         TaskId::from_slice(&owner.task_id).map_or(owner.name, |task| format!("@{}", self.name(task)))
     }
 
-    /// budget ID UNIT:LIMIT,… [parent=]; drop-budget ID; quota ID [rpm= tpm= at_once=]; drop-quota ID; spend TASK cost=
+    /// budget ID UNIT:LIMIT,… [parent=] [asks]; drop-budget ID; quota ID [rpm= tpm= at_once=]; drop-quota ID; spend TASK cost=
     pub(crate) fn allowance(&mut self, words: &Words<'_>) -> Body {
         let (tenant, id) = (budgets::TENANT.to_owned(), words.at(1).to_owned());
         match words.at(0) {
-            "budget" => budgets::put_budget(&id, words.at(2), words.options.get("parent").copied().unwrap_or_default()),
+            "budget" => {
+                let budget = budgets::budget(&id, words.at(2), words.options.get("parent").copied().unwrap_or_default());
+                Body::PutBudget(PutBudget { asks: words.flag("asks"), ..budget })
+            }
             "drop-budget" => Body::DeleteBudget(DeleteBudget { tenant, id, condition: None }),
             "quota" => Body::PutQuota(PutQuota {
                 tenant,

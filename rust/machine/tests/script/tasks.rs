@@ -195,7 +195,12 @@ impl Scenario {
                 priority: None,
                 not_before_wall_us: words.number("wait_ms").map(|ms| self.cluster.wall_us + ms * 1_000),
             }),
-            "retry" => Body::Retry(Retry { task_id: self.task(words.at(1)).to_vec(), ..Retry::default() }),
+            // retry TASK [data=JSON] [limits=UNIT:LIMIT,…]
+            "retry" => Body::Retry(Retry {
+                task_id: self.task(words.at(1)).to_vec(),
+                payload: words.options.get("data").map(|json| json.as_bytes().to_vec()),
+                limits: budgets::amounts(words.options.get("limits").copied().unwrap_or_default()),
+            }),
             // offer TASK deadline_ms=
             "offer" => {
                 let task_id = self.task(words.at(1)).to_vec();

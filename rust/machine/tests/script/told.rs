@@ -57,7 +57,8 @@ impl Scenario {
             "show-budget" => {
                 let row: BudgetRow = budgets::rows_of(&self.cluster, SharedKind::Budget).remove(words.at(1))?;
                 let unit = row.units.first()?;
-                Some(format!("{} of {} {} reserved, {} spent", unit.reserved, unit.limit, unit.name, unit.spent))
+                let asks = row.question.map_or(String::new(), |question| format!(", asks for {}", question.missing));
+                Some(format!("{} of {} {} reserved, {} spent{asks}", unit.reserved, unit.limit, unit.name, unit.spent))
             }
             "show-quota" => {
                 let row: QuotaRow = budgets::rows_of(&self.cluster, SharedKind::Quota).remove(words.at(1))?;
@@ -147,6 +148,9 @@ impl Scenario {
             for link in &lock.circle {
                 let _ = write!(text, " {} wants {},", self.owner_name(link.owner.as_ref()), link.wants);
             }
+        }
+        if let Some(step) = outcome.step.as_ref().filter(|step| step.held_back != 0) {
+            let _ = write!(text, " waits for its {}, {} ms", step.held_back().name(), step.wait_ms);
         }
         if !outcome.conflict.is_empty() {
             let _ = write!(text, " conflict={}", outcome.conflict);
