@@ -7,7 +7,9 @@ mod support;
 
 use codec::TaskId;
 use codec::command::{Assign, Assignment, Body, Complete, Expire, ExpiredAgent, PutKey};
-use common::{Cluster, SESSION, id, register, spec, submit};
+use codec::command::{AwaitSteps, BeginStep, CallTasks, Cancel, RecordSteps, StepId, StepRecord};
+use codec::row::Status;
+use common::{Cluster, SESSION, budgets, id, register, spec, submit};
 use machine::{Machine, SessionLookup};
 use support::only_with;
 
@@ -82,5 +84,54 @@ fn capacity_freed_twice_leaves_an_agent_with_more_than_it_has() {
         let epoch = cluster.row(id(1)).unwrap().epoch;
         cluster.run(vec![complete(id(1), epoch)]);
         cluster.machine.agent("a").unwrap().used() != [2]
+    });
+}
+
+fn step() -> StepId {
+    StepId { name: "ask".into(), ..StepId::default() }
+}
+
+fn record(epoch: u32) -> Body {
+    let steps = vec![StepRecord { id: Some(step()), ..StepRecord::default() }];
+    Body::RecordSteps(RecordSteps { task_id: id(1).to_vec(), epoch, agent_id: "a".into(), steps, ..RecordSteps::default() })
+}
+
+#[test]
+fn step_recorded_twice_takes_a_repeated_record_for_the_first() {
+    only_with("step-recorded-twice", || !holding(1, 1).run(vec![record(1), record(1)]).outcomes[1].replayed);
+}
+
+#[test]
+fn step_unfenced_takes_a_record_of_another_epoch() {
+    only_with("step-unfenced", || holding(1, 1).run(vec![record(0)]).outcomes[0].is_accepted());
+}
+
+#[test]
+fn step_settled_twice_pays_again_at_the_end_of_the_attempt() {
+    only_with("step-settled-twice", || {
+        let mut cluster = holding(1, 1);
+        let (task_id, estimate) = (id(1).to_vec(), budgets::amounts("tokens:5"));
+        let begin = BeginStep { task_id, epoch: 1, agent_id: "a".into(), id: Some(step()), estimate, ..BeginStep::default() };
+        cluster.run(vec![Body::BeginStep(begin), record(1), complete(id(1), 1)]);
+        cluster.row(id(1)).unwrap().steps.unwrap().spent != budgets::amounts("tokens:5")
+    });
+}
+
+#[test]
+fn wake_missed_waits_for_a_child_that_has_ended() {
+    only_with("wake-missed", || {
+        let mut cluster = holding(1, 1);
+        let (task_id, agent_id, steps, tasks) = (id(1).to_vec(), "a".to_owned(), vec![step()], vec![spec(id(2))]);
+        let wait = AwaitSteps {
+            task_id: task_id.clone(),
+            epoch: 1,
+            agent_id: agent_id.clone(),
+            calls_ended: 1,
+            ..AwaitSteps::default()
+        };
+        let call = CallTasks { task_id, epoch: 1, agent_id, steps, tasks, ..CallTasks::default() };
+        let cancel = Cancel { task_id: id(2).to_vec(), ..Cancel::default() };
+        cluster.run(vec![Body::CallTasks(call), Body::Cancel(cancel), Body::AwaitSteps(wait)]);
+        cluster.row(id(1)).unwrap().status() == Status::Waiting
     });
 }

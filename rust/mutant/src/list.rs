@@ -66,6 +66,10 @@ pub const ALL: &[Mutant] = &[
     mutant("neighbours-blamed", "machine", "tasks never run alone, and each that was lost with an agent is blamed for it"),
     mutant("agent-id-taken-over", "machine", "a process registers under the id of another one that lives"),
     mutant("late-progress-counts", "machine", "a report that comes after a newer one replaces what that said"),
+    mutant("step-recorded-twice", "machine", "a step that has its outcome is recorded again"),
+    mutant("step-unfenced", "machine", "an attempt that lost the task writes its steps"),
+    mutant("step-settled-twice", "machine", "a call that is settled is paid for again when its attempt ends"),
+    mutant("wake-missed", "machine", "a task suspends for children that have ended already"),
     mutant("lease-by-followers-clock", "node", "a new leader expires leases by what its own clock saw as a follower"),
     mutant("election-timeout-once", "consensus", "the election timeout is drawn once per process"),
     mutant(

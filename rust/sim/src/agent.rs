@@ -2,6 +2,7 @@
 //! beyond their lease, wake up, and go on as if nothing had been.
 
 mod poll;
+mod steps;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,7 @@ use codec::peer::{Beat, BeatAnswer};
 use codec::{Outcome, Refusal, TaskId};
 use node::{Event, ProposalEnd};
 
+use self::steps::{Execution, steps_label};
 use crate::client::{TASK_TOKENS, tokens};
 use crate::crash::is_deadly;
 use crate::host::Waiter;
@@ -53,7 +55,7 @@ pub enum AgentStep {
     },
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Held {
     epoch: u32,
     fails: bool,
@@ -67,6 +69,7 @@ struct Held {
     asks: bool,
     /// How long it will take once its start is committed, if it must wait for that.
     waits_us: Option<Time>,
+    execution: Execution,
 }
 
 pub struct Agent {
@@ -89,6 +92,8 @@ pub struct Agent {
     expansions: BTreeMap<u64, (TaskId, u32)>,
     /// Starts that an attempt waits for, in the same way.
     starts: BTreeMap<u64, (TaskId, u32)>,
+    /// Commands on steps, in the same way.
+    step_requests: BTreeMap<u64, (TaskId, u32)>,
     next_request: u64,
     /// Number of the registration, the same in its repeats, and when it was first asked for.
     registration: (u64, Time),
@@ -111,6 +116,7 @@ impl Agent {
             reports: BTreeMap::new(),
             expansions: BTreeMap::new(),
             starts: BTreeMap::new(),
+            step_requests: BTreeMap::new(),
             next_request: 1,
             registration: (0, 0),
             register_request: (0, 0),
@@ -133,6 +139,7 @@ impl Agent {
         self.reports.clear();
         self.expansions.clear();
         self.starts.clear();
+        self.step_requests.clear();
         self.paused_until = 0;
     }
 
@@ -227,6 +234,7 @@ impl World {
             prefetch: u32::from(self.budget.fetches_ahead && agent % 4 != 2),
             process: if is_released(agent) { Vec::new() } else { this.name_of(this.serial) },
             request: if is_released(agent) { Vec::new() } else { this.name_of(this.registration.0) },
+            labels: (self.budget.steps && !is_released(agent)).then(steps_label).into_iter().collect(),
             ..RegisterAgent::default()
         };
         let request = self.propose_for_agent(agent, Body::RegisterAgent(body));
@@ -314,6 +322,9 @@ impl World {
         if self.budget.crashes && is_deadly(task) && self.agents[agent].works_on(task, epoch) {
             return self.crash_agent(agent);
         }
+        if self.budget.steps && !is_released(agent) && self.execute_step(agent, task, epoch) {
+            return;
+        }
         let this = &mut self.agents[agent];
         let Some(held) = this.held.get_mut(&task).filter(|h| h.epoch == epoch) else { return };
         let ended = !std::mem::replace(&mut held.reporting, true);
@@ -361,7 +372,7 @@ impl World {
         let this = &mut self.agents[agent];
         let Some((task, epoch, plans)) = this.ahead.take() else { return };
         let fails = this.rng.chance(1_500);
-        this.held.insert(task, Held { epoch, fails, reporting: false, expanded: false, plans, asks: false, waits_us: None });
+        this.held.insert(task, Held { epoch, fails, plans, ..Held::default() });
         let (serial, when) = (this.serial, self.now + this.rng.skewed(5_000, 700_000));
         self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
     }
@@ -392,6 +403,10 @@ impl World {
                 let (serial, when) = (this.serial, now + this.rng.range(10_000, 100_000));
                 self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Register });
             }
+            return Ok(());
+        }
+        if let Some((task, epoch)) = this.step_requests.remove(&request) {
+            self.step_answered(agent, task, epoch, outcomes.first().filter(|_| end == ProposalEnd::Applied));
             return Ok(());
         }
         if let Some((task, epoch)) = this.expansions.remove(&request) {

@@ -17,6 +17,7 @@ use node::{Event, ProposalEnd};
 
 use crate::clock::WALL_US;
 use crate::host::Waiter;
+use crate::intervention::intervention;
 use crate::invariant::Violation;
 use crate::invariant::locks::Locks;
 use crate::queue::Time;
@@ -27,7 +28,7 @@ use crate::world::{SimEvent, World};
 const DEADLINE_US: u64 = 2_000_000;
 /// When a client gives a node up.
 const PATIENCE_US: u64 = 2_500_000;
-const TENANT: &str = "default";
+pub(crate) const TENANT: &str = "default";
 const KEYS: u64 = 8;
 const LOCKS: u64 = 3;
 /// Most that a task is estimated to cost, and a budget has; few of them suffice to empty one.
@@ -106,7 +107,7 @@ pub(crate) fn tokens(amount: u64) -> Vec<Amount> {
 }
 
 /// Writes a budget or a quota, or deletes a budget.
-fn budget_or_quota(rng: &mut Rng) -> Body {
+pub(crate) fn budget_or_quota(rng: &mut Rng) -> Body {
     let (tenant, second) = (TENANT.to_owned(), rng.below(2));
     match rng.below(10) {
         0..5 => {
@@ -229,6 +230,11 @@ impl World {
     }
 
     fn choose(&mut self, client: usize) {
+        if self.budget.steps && self.clients[client].rng.chance(1_500) {
+            let body = intervention(&mut self.clients[client].rng, &self.invariants.tasks);
+            self.clients[client].operation = Some(Operation::Write { body });
+            return;
+        }
         let now = self.now;
         let known = self.invariants.tasks.known();
         let asks = self.invariants.tasks.left_behind().find(|(_, status)| *status == Status::InputRequired);

@@ -17,6 +17,7 @@ mod disk;
 mod ending;
 mod fault;
 mod host;
+mod intervention;
 pub mod invariant;
 mod members;
 mod network;

@@ -132,6 +132,7 @@ fn assignments(machine: &Machine, careless: bool) -> Vec<Assignment> {
         let fits = |a: &machine::AgentState, agent_id: &str| {
             (a.row().task_types.is_empty() || a.row().task_types.contains(&row.task_type))
                 && !row.excluded_agents.iter().any(|e| e == agent_id)
+                && row.requirements.iter().flat_map(|needs| &needs.labels).all(|label| a.row().labels.contains(label))
         };
         let Some(chosen) = free.iter().position(|(agent_id, a, _)| fits(a, agent_id)) else { continue };
         let (agent_id, agent, left) = &mut free[chosen];

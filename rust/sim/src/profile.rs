@@ -30,6 +30,8 @@ pub enum Profile {
     Ahead,
     /// The faults of `Everything`, while tasks, agents and clients also use locks, budgets, quotas, claims, questions and bids.
     Shared,
+    /// `Shared`, while tasks record steps, sleep and await children, and clients retry graphs and answer budgets.
+    Steps,
 }
 
 /// One kind of fault.
@@ -106,6 +108,8 @@ pub struct Budget {
     pub fault_us: u64,
     /// Whether tasks, agents and clients use what they share: see [`Profile::Shared`].
     pub shares: bool,
+    /// See [`Profile::Steps`].
+    pub steps: bool,
     /// Some tasks end every process that runs them, and attempts save checkpoints.
     pub crashes: bool,
     /// Most agents fetch a task ahead.
@@ -242,7 +246,7 @@ const EVERYTHING: &[(Kind, u32)] = &[
 ];
 
 impl Profile {
-    /// What seeds go round. `Ahead` and `Shared` stand apart: one profile more would turn every seed on record into another run.
+    /// What seeds go round. `Ahead`, `Shared` and `Steps` stand apart: one profile more would turn every seed on record into another run.
     pub const ALL: [Profile; 9] = [
         Profile::Calm,
         Profile::Partition,
@@ -268,11 +272,12 @@ impl Profile {
             Profile::Everything => "everything",
             Profile::Shared => "shared",
             Profile::Ahead => "ahead",
+            Profile::Steps => "steps",
         }
     }
 
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().chain([Self::Ahead, Self::Shared]).find(|p| p.name() == name)
+        Self::ALL.into_iter().chain([Self::Ahead, Self::Shared, Self::Steps]).find(|p| p.name() == name)
     }
 
     /// The budget of one seed.
@@ -286,13 +291,14 @@ impl Profile {
             Profile::Membership => MEMBERSHIP,
             Profile::Snapshot => SNAPSHOT,
             Profile::Agents => AGENTS,
-            Profile::Everything | Profile::Shared | Profile::Ahead => EVERYTHING,
+            Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps => EVERYTHING,
         };
         let mut budget = Budget {
             kinds,
             faults: rng.range(21, 27),
             fault_us: rng.range(6_000_000, 8_500_000),
-            shares: self == Profile::Shared,
+            shares: matches!(self, Profile::Shared | Profile::Steps),
+            steps: self == Profile::Steps,
             crashes: self == Profile::Agents,
             fetches_ahead: self == Profile::Ahead,
             operations: 304,

@@ -38,6 +38,7 @@ pub fn run(options: &Options) -> Report {
     report.trace = world.trace.hash();
     report.events = world.trace.events;
     report.tasks = world.invariants.tasks.known().len() as u32;
+    (report.steps, report.wakes) = (world.invariants.steps.recorded() as u32, world.invariants.wakes.woken);
     report.elections = world.invariants.election.elections();
     report.entries = world.invariants.replay.last();
     report.simulated_ms = world.now / 1_000;

@@ -132,6 +132,9 @@ pub struct Report {
     pub reads: u32,
     pub faults: u32,
     pub tasks: u32,
+    /// Steps that were recorded, and suspended tasks that went on.
+    pub steps: u32,
+    pub wakes: u32,
     pub elections: u64,
     pub entries: u64,
     pub snapshots: u32,

@@ -32,6 +32,13 @@ fn every_profile_holds_its_promises_at_three_voters() {
 }
 
 #[test]
+fn tasks_record_steps_and_wake_in_their_own_profile_alone() {
+    let report = clean(&options(1, Profile::Steps, 3));
+    assert!(report.steps > 0 && report.wakes > 0, "{report:?}");
+    assert_eq!(clean(&options(1, Profile::Shared, 3)).steps, 0);
+}
+
+#[test]
 fn five_and_seven_voters_hold_theirs() {
     for voters in [5, 7] {
         clean(&options(3, Profile::Everything, voters));

@@ -98,7 +98,7 @@ impl Agent {
         let (fails, asks) = (self.rng.chance(1_500), budget.shares && self.rng.chance(800));
         let (epoch, plans, done) = (row.epoch, row.plans, now + self.rng.skewed(5_000, 700_000));
         let waits_us = confirms.then_some(done - now);
-        self.held.insert(task, Held { epoch, fails, reporting: false, expanded: false, plans, asks, waits_us });
+        self.held.insert(task, Held { epoch, fails, plans, asks, waits_us, ..Held::default() });
         found.starts.push((task, epoch));
         if confirms {
             return;
@@ -127,7 +127,7 @@ fn tasks_of(state: &dyn StateRead, agent_id: &str) -> Vec<TaskId> {
     tasks
 }
 
-fn row_of(state: &dyn StateRead, task: TaskId) -> Option<TaskRow> {
+pub(super) fn row_of(state: &dyn StateRead, task: TaskId) -> Option<TaskRow> {
     let value = state.get(Cf::Task, &task.0).expect("a state that works")?;
     codec::row::decode(&value).ok()
 }

@@ -1,4 +1,4 @@
-//! A budget's reservations never exceed what is left, and are what the tasks that were let in have reserved.
+//! A budget's reservations never exceed what is left, and are what the tasks that were let in, and their steps, have reserved.
 //!
 //! The sums are kept here, from the rows of the tasks that an entry touched; the budgets are read as they are stored.
 
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
 use codec::command::Body;
-use codec::row::{self, BudgetRow, Cf, Reservation, SharedKind, StateRead, key};
+use codec::row::{self, BudgetRow, Cf, Reservation, SharedKind, StateRead, TaskRow, key};
 use machine::Machine;
 
 use super::replay::Executed;
@@ -15,8 +15,8 @@ use super::{Check, broken};
 
 #[derive(Default)]
 pub struct Budgets {
-    /// Of tasks that have one.
-    reservations: BTreeMap<TaskId, Box<Reservation>>,
+    /// Of tasks that have any.
+    reservations: BTreeMap<TaskId, Vec<Reservation>>,
     touched: BTreeSet<TaskId>,
     /// The entry wrote limits.
     put: bool,
@@ -26,7 +26,9 @@ pub struct Budgets {
 
 impl Budgets {
     pub fn command(&mut self, executed: &Executed) {
-        self.put |= matches!(executed.command.body, Some(Body::PutBudget(_) | Body::DeleteBudget(_)));
+        self.put |= matches!(executed.command.body, Some(Body::PutBudget(_) | Body::DeleteBudget(_) | Body::AnswerBudget(_)));
+        self.put |= matches!(&executed.command.body, Some(Body::Retry(retry)) if !retry.limits.is_empty());
+        self.touched.extend(executed.on_steps().map(|(id, ..)| id));
         self.touched.extend(executed.events.iter().filter_map(|event| TaskId::from_slice(&event.id).ok()));
     }
 
@@ -35,7 +37,7 @@ impl Budgets {
         let put = std::mem::take(&mut self.put);
         let mut moved = put;
         for id in std::mem::take(&mut self.touched) {
-            let now = machine.task(id).and_then(|task| task.row().reservation);
+            let now = machine.task(id).map(|task| reservations_of(task.row())).filter(|all| !all.is_empty());
             let before = match now.clone() {
                 Some(reservation) => self.reservations.insert(id, reservation),
                 None => self.reservations.remove(&id),
@@ -62,7 +64,7 @@ impl Budgets {
     fn check(&self, name: &[u8], budget: &BudgetRow, put: bool) -> Check {
         let id = key::tenant_and_name(name).map_or("", |(_, id)| id);
         for unit in &budget.units {
-            let counted = self.reservations.values().filter(|r| r.revision >= unit.since_revision);
+            let counted = self.reservations.values().flatten().filter(|r| r.revision >= unit.since_revision);
             let own = counted.filter(|r| r.budgets.iter().any(|budget| budget == id)).flat_map(|r| &r.amounts);
             let reserved: u64 = own.filter(|amount| amount.name == unit.name).map(|amount| amount.amount).sum();
             if reserved != unit.reserved {
@@ -79,4 +81,9 @@ impl Budgets {
         }
         Ok(())
     }
+}
+
+fn reservations_of(row: TaskRow) -> Vec<Reservation> {
+    let of_steps = row.steps.into_iter().flat_map(|steps| steps.open).filter_map(|open| open.reservation);
+    row.reservation.map(|own| *own).into_iter().chain(of_steps).collect()
 }

@@ -33,6 +33,7 @@ impl Claims {
             Some(Body::Submit(submit)) => &submit.tasks[..],
             Some(Body::Expand(expand)) => &expand.tasks,
             Some(Body::Plan(plan)) => &plan.tasks,
+            Some(Body::CallTasks(call)) => &call.tasks,
             _ => &[],
         };
         self.wanted.extend(new.iter().filter_map(|task| Some((TaskId::from_slice(&task.id).ok()?, task.sharing.clone()?))));

@@ -29,6 +29,9 @@ pub struct Losses {
 impl Losses {
     /// One applied command, with the tasks as they were before it.
     pub fn command(&mut self, executed: &Executed, tasks: &Tasks) -> Check {
+        if let Some((id, ..)) = executed.on_steps() {
+            self.in_a_row.remove(&id);
+        }
         let mut lost = BTreeSet::new();
         let mut of_tasks: Vec<(TaskId, EventKind)> = Vec::new();
         for event in &executed.events {

@@ -39,10 +39,13 @@ pub mod snapshot_replay;
 pub mod starts;
 pub mod state_machine_safety;
 pub mod status_sum;
+pub mod step_costs;
+pub mod steps;
 pub mod synced_log;
 pub mod tasks;
 pub mod term_monotone;
 pub mod timeout_drawn;
+pub mod wakes;
 pub mod whole;
 
 use codec::log::{Bootstrap, ConfState, LogEntry};
@@ -109,6 +112,9 @@ pub struct Invariants {
     pub starts: starts::Starts,
     pub budgets: budgets::Budgets,
     pub claims: claims::Claims,
+    pub steps: steps::Steps,
+    pub step_costs: step_costs::StepCosts,
+    pub wakes: wakes::Wakes,
 }
 
 impl Invariants {
@@ -220,6 +226,8 @@ impl Invariants {
                 self.starts.command(command, self.replay.machine().cluster_us(), &self.tasks)?;
                 self.claims.command(command)?;
                 self.losses.command(command, &self.tasks)?;
+                self.steps.command(command, &self.tasks)?;
+                self.step_costs.command(command);
                 self.capacity.command(command);
                 self.budgets.command(command);
                 for event in &command.events {
@@ -227,8 +235,12 @@ impl Invariants {
                     self.keys.event(command.revision, event, &self.acknowledged)?;
                 }
                 self.family.command(command, &self.tasks)?;
+                self.wakes.command(command, &self.tasks)?;
                 self.locks.command(command)?;
             }
+            self.steps.entry(&self.replay.rows)?;
+            self.step_costs.entry(&self.replay.rows)?;
+            self.wakes.entry(self.replay.machine())?;
             self.capacity.entry(&self.tasks, self.replay.machine())?;
             self.budgets.entry(&self.replay.rows, self.replay.machine())?;
             status_sum::entry(&self.tasks, self.replay.machine())?;

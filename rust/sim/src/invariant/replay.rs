@@ -1,11 +1,11 @@
 //! The replay: one machine that applies every committed entry once, in order, one at a time. Its
 //! hashes are what every replica must show; its outcomes and events feed the task models.
 
-use codec::command::Command;
+use codec::command::{Body, Command};
 use codec::frame::{Frame, FrameKind};
 use codec::log::{ConfState, EntryKind, LogEntry};
 use codec::row::{self, Cf, Change, Event, EventRow};
-use codec::{EntryPayload, Outcome};
+use codec::{EntryPayload, Outcome, TaskId};
 use machine::{Batch, Machine};
 
 use super::log_matching::data_hash;
@@ -26,6 +26,26 @@ pub struct Executed {
     pub command: Command,
     pub outcome: Outcome,
     pub events: Vec<Event>,
+}
+
+impl Executed {
+    /// The body of a command that was accepted here, and not answered from its session's memory.
+    pub fn accepted(&self) -> Option<&Body> {
+        self.command.body.as_ref().filter(|_| self.outcome.is_accepted() && self.outcome.revision == self.revision)
+    }
+
+    /// Task, epoch and agent of an accepted command on steps.
+    pub fn on_steps(&self) -> Option<(TaskId, u32, &str)> {
+        let (task_id, epoch, agent_id) = match self.accepted()? {
+            Body::RecordSteps(c) => (&c.task_id, c.epoch, &c.agent_id),
+            Body::BeginStep(c) => (&c.task_id, c.epoch, &c.agent_id),
+            Body::CallTasks(c) => (&c.task_id, c.epoch, &c.agent_id),
+            Body::ForgetSteps(c) => (&c.task_id, c.epoch, &c.agent_id),
+            Body::AwaitSteps(c) if !self.outcome.replayed => (&c.task_id, c.epoch, &c.agent_id),
+            _ => return None,
+        };
+        Some((TaskId::from_slice(task_id).ok()?, epoch, agent_id))
+    }
 }
 
 #[derive(Default)]

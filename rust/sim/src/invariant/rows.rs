@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use codec::row::{Cf, Change, ReadError, StateRead};
+use codec::Message;
+use codec::row::{self, Cf, Change, ReadError, StateRead};
 
 #[derive(Default)]
 pub struct Rows([BTreeMap<Vec<u8>, Vec<u8>>; Cf::ALL.len()]);
@@ -15,6 +16,10 @@ impl Rows {
                 None => self.0[cf as usize].remove(&key),
             };
         }
+    }
+
+    pub fn decoded<M: Message + Default>(&self, cf: Cf, key: &[u8]) -> Option<M> {
+        row::decode(self.0[cf as usize].get(key)?).ok()
     }
 
     pub fn family(&self, cf: Cf) -> impl Iterator<Item = (&[u8], &[u8])> {

@@ -31,6 +31,7 @@ impl Starts {
             Some(Body::Submit(submit)) => &submit.tasks[..],
             Some(Body::Expand(expand)) => &expand.tasks,
             Some(Body::Plan(plan)) => &plan.tasks,
+            Some(Body::CallTasks(call)) => &call.tasks,
             _ => &[],
         };
         self.rules.extend(new.iter().filter_map(|task| Some((TaskId::from_slice(&task.id).ok()?, task.start.clone()?))));

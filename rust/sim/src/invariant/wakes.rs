@@ -1,0 +1,72 @@
+//! A task that has suspended has what will wake it: a timer at the end of its sleep, a child that lives
+//! (invariants.md: suspended-task-wakes). That the end of a run finds it ended shows nothing, for the operator cancels it.
+
+use std::collections::BTreeMap;
+
+use codec::TaskId;
+use codec::command::Body;
+use codec::row::{EventKind, Status};
+use machine::Machine;
+
+use super::replay::Executed;
+use super::tasks::Tasks;
+use super::{Check, broken};
+
+const NAME: &str = "a suspended parent always wakes";
+
+#[derive(Default)]
+pub struct Wakes {
+    /// Awaited children, by parent.
+    children: BTreeMap<TaskId, Vec<TaskId>>,
+    suspended: BTreeMap<TaskId, Suspension>,
+    pub woken: u32,
+}
+
+struct Suspension {
+    calls_ended: u64,
+    /// 0 once its timer was seen.
+    until_cluster_us: u64,
+}
+
+impl Wakes {
+    /// One applied command, with the tasks as they are after it.
+    pub fn command(&mut self, executed: &Executed, tasks: &Tasks) -> Check {
+        match (executed.on_steps(), executed.accepted()) {
+            (Some((id, ..)), Some(Body::CallTasks(call))) => {
+                let children = call.tasks.iter().filter_map(|task| TaskId::from_slice(&task.id).ok());
+                self.children.entry(id).or_default().extend(children.filter(|child| tasks.get(*child).is_some()));
+            }
+            (Some((id, ..)), Some(Body::AwaitSteps(wait))) => {
+                self.suspended.insert(id, Suspension { calls_ended: wait.calls_ended, until_cluster_us: wait.until_cluster_us });
+            }
+            _ => {}
+        }
+        for event in &executed.events {
+            let goes_on = event.status == Status::Ready as i32;
+            let has_ended = Status::try_from(event.status).is_ok_and(Status::ended);
+            if (goes_on || has_ended || event.kind() == EventKind::TaskRescheduled) && event.kind().aggregate() == "task" {
+                let was_suspended = TaskId::from_slice(&event.id).is_ok_and(|id| self.suspended.remove(&id).is_some());
+                self.woken += u32::from(was_suspended && goes_on);
+            }
+        }
+        for (id, _) in self.suspended.iter().filter(|(_, suspension)| suspension.calls_ended > 0) {
+            let mut children = self.children.get(id).into_iter().flatten().filter_map(|child| tasks.get(*child));
+            if children.all(|child| child.status.ended()) {
+                return broken(NAME, format!("{id} waits at {}, and all its children have ended", executed.revision));
+            }
+        }
+        Ok(())
+    }
+
+    /// After an entry.
+    pub fn entry(&mut self, machine: &Machine) -> Check {
+        for (id, suspension) in &mut self.suspended {
+            let until_us = std::mem::take(&mut suspension.until_cluster_us);
+            let is_due = || machine.due(until_us, 0, usize::MAX).is_some_and(|due| due.tasks.iter().any(|t| t.task_id == id.0));
+            if until_us > 0 && !is_due() {
+                return broken(NAME, format!("{id} sleeps until {until_us} µs, and is not due then"));
+            }
+        }
+        Ok(())
+    }
+}
