@@ -329,7 +329,7 @@ impl Machine {
         for (count, change) in meta.tasks_by_status.iter_mut().zip(counters.by_status) {
             *count = count.saturating_add_signed(change);
         }
-        meta.cluster_us += counters.skipped_us;
+        meta.cluster_us = meta.cluster_us.saturating_add(counters.skipped_us);
         meta.tasks_submitted += counters.submitted;
         meta.tasks_forgotten += counters.forgotten;
         meta.idempotency_rows = meta.idempotency_rows.saturating_add_signed(counters.idempotency_rows);

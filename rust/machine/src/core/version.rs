@@ -19,7 +19,7 @@ pub(crate) const SCHEDULE_ERROR_VERSION: u32 = 5;
 /// reports are passed over.
 const ATTEMPTS_VERSION: u32 = 5;
 /// From this version on tasks have steps, a graph that has ended can be retried, and quotas count the use of a minute.
-const STEPS_VERSION: u32 = 6;
+pub(crate) const STEPS_VERSION: u32 = 6;
 
 impl ApplyContext<'_> {
     pub(crate) fn bounds_attempts(&self) -> bool {

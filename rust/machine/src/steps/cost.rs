@@ -20,6 +20,9 @@ pub(super) fn check_amounts(amounts: &[Amount], field: &str) -> Step {
     if amounts.len() > COST_UNITS_MAX || amounts.iter().any(|one| one.name.len() > NAME_BYTES_MAX || one.amount > AMOUNT_MAX) {
         return refuse(Refusal::Invalid, field, format!("at most {COST_UNITS_MAX} units, each up to {AMOUNT_MAX}"));
     }
+    if amounts.iter().enumerate().any(|(at, one)| amount_of(&amounts[..at], &one.name).is_some()) {
+        return refuse(Refusal::Invalid, field, "each unit is named once");
+    }
     Ok(())
 }
 

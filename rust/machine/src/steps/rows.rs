@@ -20,6 +20,16 @@ fn decoded<M: Message + Default>(value: &[u8]) -> Result<M, ReadError> {
     row::decode(value).map_err(|error| ReadError::Damaged(format!("the row of a step cannot be decoded: {error}")))
 }
 
+/// Reads a stored row, for apply or for the leader that chooses what to propose.
+pub(crate) type GetRow<'a> = dyn Fn(Cf, &[u8]) -> Result<Option<Vec<u8>>, ReadError> + 'a;
+
+/// The child that a task's step names, if the step is there and a call.
+pub(crate) fn child_of_step(get: &GetRow<'_>, id: TaskId, step: &StepId) -> Result<Option<TaskId>, ReadError> {
+    let Some(index) = get(Cf::Blob, &key::step_index(id, step))? else { return Ok(None) };
+    let Some(value) = get(Cf::Blob, &key::step(id, decoded::<StepIndexRow>(&index)?.number))? else { return Ok(None) };
+    Ok(TaskId::from_slice(&decoded::<StepRow>(&value)?.child_id).ok())
+}
+
 /// Whether so many more rows, with results of so many bytes, are within a task's limits.
 pub(super) fn has_room(steps: &Steps, rows: u32, bytes: usize) -> bool {
     let numbered = steps.last_number < u32::MAX - 4 * STEPS_MAX;

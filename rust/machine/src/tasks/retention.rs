@@ -1,6 +1,7 @@
 //! Retention: what is past its age or number is deleted, by commands only, so that every replica
 //! forgets the same rows at the same index.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use codec::command::Retention;
@@ -9,8 +10,10 @@ use codec::row::{AgentStatus, Cf, EventKind, EventRow, ReadError, StateRead, Tas
 use codec::{Outcome, TaskId};
 
 use crate::core::apply_context::{ApplyContext, Step};
-use crate::core::limits::{RETENTION_ITEMS_MAX, STEP_BYTES_MAX, STEPS_MAX};
+use crate::core::limits::{CALL_DEPTH_MAX, NESTING_MAX, RETENTION_ITEMS_MAX, STEP_BYTES_MAX, STEPS_MAX};
 use crate::core::machine::Machine;
+use crate::core::version::STEPS_VERSION;
+use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
 use crate::tasks::task::{decode_row, parent_of};
 
@@ -185,20 +188,39 @@ impl Machine {
             return Ok(None);
         }
         let Some(value) = rows.get(Cf::Task, &id.0)? else { return Ok(Some(TaskRow::default())) };
-        let row = decode_row(&value).map_err(|e| ReadError::Damaged(format!("the row of task {id} cannot be decoded: {e}")))?;
-        Ok((!self.is_part_of_result(&row)).then_some(row))
+        let row = task_row(id, &value)?;
+        Ok((!self.is_part_of_result(&|cf, key| rows.get(cf, key), id, &row)?).then_some(row))
     }
 
-    /// A live parent's result is composed of its children's. That of an awaited child is in the parent's steps, unless it is
-    /// composed itself.
-    fn is_part_of_result(&self, row: &TaskRow) -> bool {
-        (row.call.is_none() || row.join.is_some()) && parent_of(row).is_some_and(|parent| self.tasks.contains_key(&parent))
+    /// A live parent's result is composed of its children's, and theirs of their children's. That of an awaited child is in the
+    /// parent's step, unless it is composed itself: then it stays as long as the step does.
+    fn is_part_of_result(&self, get: &GetRow<'_>, id: TaskId, row: &TaskRow) -> Result<bool, ReadError> {
+        let (mut id, mut row) = (id, Cow::Borrowed(row));
+        for _ in 0..=CALL_DEPTH_MAX + NESTING_MAX {
+            let Some(parent) = parent_of(&row) else { break };
+            if let Some(step) = &row.call
+                && (row.join.is_none() || child_of_step(get, parent, step)? != Some(id))
+            {
+                break;
+            }
+            let is_live = self.tasks.contains_key(&parent);
+            if is_live || self.meta().machine_version < STEPS_VERSION {
+                return Ok(is_live);
+            }
+            let Some(value) = get(Cf::Task, &parent.0)? else { break };
+            (id, row) = (parent, Cow::Owned(task_row(parent, &value)?));
+        }
+        Ok(false)
     }
 
     /// A live task depends on it: its result is still an input.
     pub(super) fn is_needed(&self, id: TaskId) -> bool {
         self.dependents.range(pairs_of(id)).next().is_some()
     }
+}
+
+fn task_row(id: TaskId, value: &[u8]) -> Result<TaskRow, ReadError> {
+    decode_row(value).map_err(|e| ReadError::Damaged(format!("the row of task {id} cannot be decoded: {e}")))
 }
 
 fn us(ms: u64) -> u64 {
@@ -241,12 +263,12 @@ impl ApplyContext<'_> {
         if self.machine.tasks.contains_key(&id) || self.machine.is_needed(id) {
             return Ok(());
         }
-        let machine = self.machine;
-        let Some(edit) = self.find_task(id)? else { return Ok(()) };
-        let tenant = edit.row.tenant.clone();
-        if edit.forgotten || machine.is_part_of_result(&edit.row) {
+        self.find_task(id)?;
+        let Some(edit) = self.tasks.get(&id) else { return Ok(()) };
+        if edit.forgotten || self.machine.is_part_of_result(&|cf, key| self.state.view.get(cf, key), id, &edit.row)? {
             return Ok(());
         }
+        let tenant = edit.row.tenant.clone();
         if any_conflict {
             self.state.forget_conflicts_of(id, &tenant)?;
         }
