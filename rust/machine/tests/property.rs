@@ -15,7 +15,7 @@ use operations::{Op, durable_op, op};
 use proptest::prelude::*;
 
 /// Applies operations as one entry, and checks what holds after each.
-fn step(history: &mut History, ops: &[Op]) {
+fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
     let mut commands = Vec::new();
     for op in ops {
         match op {
@@ -56,6 +56,7 @@ fn step(history: &mut History, ops: &[Op]) {
         assert!(status != Status::Parked || row.losses > 0, "{task}");
         assert!(row.losses <= machine::limits::LOSSES_TOGETHER_MAX, "{task}");
     }
+    applied
 }
 
 fn check_history(ops: &[Vec<Op>]) {
@@ -111,8 +112,8 @@ fn random_histories_reach_every_event() {
         let tree = proptest::collection::vec(proptest::collection::vec(op(), 1..4), 80).new_tree(&mut runner).expect("a history");
         let mut history = History::new();
         for entry in tree.current() {
-            step(&mut history, &entry);
-            for (_, value) in history.cluster.rows.family(Cf::Event) {
+            let changes = step(&mut history, &entry).changes;
+            for value in changes.iter().filter(|change| change.cf == Cf::Event).flat_map(|change| &change.value) {
                 let row: codec::row::EventRow = codec::row::decode(value).expect("an event row");
                 seen.extend(row.events.iter().filter_map(|e| codec::row::EventKind::try_from(e.kind).ok()));
             }

@@ -305,6 +305,7 @@ pub fn op() -> impl Strategy<Value = Op> {
         2 => (any::<bool>(), proptest::option::weighted(0.8, (0..3u64, 0..9u64, 0..3u64)))
             .prop_map(|(second, bounds)| Op::Quota { second, bounds }),
         2 => (0..40u64, 0..9u64).prop_map(|(task, amount)| Op::Spend { task, amount }),
+        12 => steps::contention(),
         12 => steps::step(),
         6 => steps::intervention(),
         1 => Just(Op::Again),

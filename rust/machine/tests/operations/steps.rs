@@ -39,6 +39,16 @@ fn aimed(aim: Aim, op: impl Strategy<Value = Op>) -> impl Strategy<Value = Op> {
     op.prop_map(move |op| Op::Aimed(aim, op.into()))
 }
 
+/// Tasks get agents, and their attempts fight over one lock: by chance alone, an older one hardly ever takes it from a younger.
+pub(super) fn contention() -> impl Strategy<Value = Op> {
+    let lock = |owner| Op::Lock { verb: 3, name: 0, owner, wait_ms: 1_000, shared: false, wound: true };
+    prop_oneof![assignment(), aimed(Aim::Held, (3..9u8).prop_map(lock))]
+}
+
+fn assignment() -> impl Strategy<Value = Op> {
+    aimed(Aim::Ready, (0..12u64, 0..4u8).prop_map(|(task, agent)| Op::Assign { task, agent, stale: false }))
+}
+
 pub(super) fn step() -> impl Strategy<Value = Op> {
     use StepState::*;
     let state = proptest::sample::select(&[Completed, Completed, Failed, Begun, Sleeping, Abandoned][..]);
@@ -76,7 +86,7 @@ pub fn durable_op() -> impl Strategy<Value = Op> {
     prop_oneof![
         3 => (1..4usize, 0..3i32, any::<bool>(), any::<bool>())
             .prop_map(|(children, policy, optional, chain)| Op::Dag { children, policy, optional, chain }),
-        16 => aimed(Aim::Ready, (task(), 0..4u8).prop_map(|(task, agent)| Op::Assign { task, agent, stale: false })),
+        16 => assignment(),
         14 => step(),
         10 => aimed(Aim::Held, of_holder),
         3 => aimed(Aim::Live, (task(), any::<bool>()).prop_map(|(task, kill)| Op::Cancel { task, kill })),
