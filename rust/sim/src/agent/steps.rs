@@ -118,7 +118,10 @@ impl World {
         let execution = &mut held.execution;
         let mut pause_us = this.rng.skewed(2_000, 200_000);
         match outcome.map(|outcome| (outcome, outcome.step.as_deref())) {
-            Some((outcome, _)) if outcome.epoch > epoch => return drop(this.held.remove(&task)),
+            Some((outcome, _)) if outcome.epoch > epoch => {
+                this.held.remove(&task);
+                return;
+            }
             Some((outcome, _)) if !outcome.is_accepted() => {
                 held.fails |= outcome.refusal == Refusal::BudgetExhausted as i32;
                 execution.is_over = true;
