@@ -11,11 +11,11 @@ use codec::command::*;
 use codec::row::{Cf, Status};
 use common::{Cluster, id, spec, submit};
 use history::History;
-use operations::{Op, op};
+use operations::{Op, durable_op, op};
 use proptest::prelude::*;
 
 /// Applies operations as one entry, and checks what holds after each.
-fn step(history: &mut History, ops: &[Op]) {
+fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
     let mut commands = Vec::new();
     for op in ops {
         match op {
@@ -56,6 +56,20 @@ fn step(history: &mut History, ops: &[Op]) {
         assert!(status != Status::Parked || row.losses > 0, "{task}");
         assert!(row.losses <= machine::limits::LOSSES_TOGETHER_MAX, "{task}");
     }
+    applied
+}
+
+fn check_history(ops: &[Vec<Op>]) {
+    let mut history = History::new();
+    for (at, entry) in ops.iter().enumerate() {
+        step(&mut history, entry);
+        if at % 8 == 0 {
+            history.cluster.check();
+        }
+    }
+    history.cluster.check();
+    history.cluster.check_replay();
+    common::seeded(&history.cluster).check();
 }
 
 proptest! {
@@ -63,16 +77,12 @@ proptest! {
 
     #[test]
     fn every_history_keeps_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(op(), 1..4), 1..80)) {
-        let mut history = History::new();
-        for (at, entry) in ops.iter().enumerate() {
-            step(&mut history, entry);
-            if at % 8 == 0 {
-                history.cluster.check();
-            }
-        }
-        history.cluster.check();
-        history.cluster.check_replay();
-        common::seeded(&history.cluster).check();
+        check_history(&ops);
+    }
+
+    #[test]
+    fn steps_and_retries_keep_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(durable_op(), 1..3), 1..100)) {
+        check_history(&ops);
     }
 }
 
@@ -102,8 +112,8 @@ fn random_histories_reach_every_event() {
         let tree = proptest::collection::vec(proptest::collection::vec(op(), 1..4), 80).new_tree(&mut runner).expect("a history");
         let mut history = History::new();
         for entry in tree.current() {
-            step(&mut history, &entry);
-            for (_, value) in history.cluster.rows.family(Cf::Event) {
+            let changes = step(&mut history, &entry).changes;
+            for value in changes.iter().filter(|change| change.cf == Cf::Event).flat_map(|change| &change.value) {
                 let row: codec::row::EventRow = codec::row::decode(value).expect("an event row");
                 seen.extend(row.events.iter().filter_map(|e| codec::row::EventKind::try_from(e.kind).ok()));
             }
