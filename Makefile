@@ -270,6 +270,7 @@ sim-cut: sim-build
 	$(SIM) --profile all --voters 3,5,7 --first 1 --seeds 1500 --threads $$(nproc)
 	$(SIM) --profile ahead --voters 3,5 --first 1 --seeds 150 --threads $$(nproc)
 	$(SIM) --profile shared --voters 3,5 --first 1 --seeds 300 --threads $$(nproc)
+	$(SIM) --profile steps --voters 3,5 --first 1 --seeds 150 --threads $$(nproc)
 
 ##: mutants	every planted bug must be noticed by the simulator: [ONLY=name] [SEEDS_MAX=5000]
 .PHONY: mutants
