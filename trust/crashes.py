@@ -85,10 +85,11 @@ def actions(trigger: Trigger, choice: random.Random) -> str:
 
 def behind(cluster: FailpointCluster, load: Load, node: Node) -> None:
     """Kills a node and waits until the leader's log no longer holds what it needs: it will be sent a snapshot."""
-    view = status_of(node)
-    assert view is not None
     node.kill()
     leader = cluster.leader()
+    # The leader's, after the kill: the node itself goes on receiving entries after it has answered.
+    view = status_of(leader)
+    assert view is not None
 
     def cut() -> bool:
         seen = status_of(leader)

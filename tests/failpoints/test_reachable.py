@@ -41,6 +41,7 @@ def test_every_place_is_reached(fleet: FailpointCluster) -> None:
         behind(fleet, load, late)
         look()
         fleet.restart(late)
+        until(lambda: look() or "runtime::apply_thread::install_after" in seen, "the snapshot is installed")
         fleet.leader().call("POST", "/cluster/snapshot", {})
         look()
         leader = fleet.leader()
