@@ -259,6 +259,9 @@ fn direct(run: &mut Run, first: u64, tasks: u64, agents: &BTreeMap<String, u64>)
     }
     costs[0].print("direct");
     costs[1].print("complete");
+    // What is measured next assigns its tasks itself.
+    let direct = vec![DirectType { task_type: "summarize".into(), ..DirectType::default() }];
+    run.entry(vec![Body::Assign(Assign { direct, ..Assign::default() })]);
 }
 
 fn claiming(n: u64, reads: &[String], writes: &[String]) -> Body {
