@@ -165,6 +165,7 @@ test-rust: prepare
 test-python:
 	@$(MAKE) --no-print-directory -j2 earlier build-failpoints linear-check
 	$(BIN)/python -m pytest -m "not long and not install" --numprocesses 3 --dist loadfile --durations 15
+	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-disable
 
 ##: test-install	pip installs the last commit into empty environments: from git, from a folder, the client; then they are used
 .PHONY: test-install

@@ -25,4 +25,4 @@ def test_results_to_commands(benchmark) -> None:
     sent = report.Report(1, [], results, [], [])
     # Only what has begun is looked up in the node's state.
     commands = benchmark(report.Commands, None, "agent-1", sent)
-    assert len(commands.encoded) == COUNT
+    assert len(commands.proposed) == COUNT

@@ -57,4 +57,4 @@ def test_parse_and_answer(benchmark) -> None:
 @pytest.mark.parametrize("size", [500, 1 << 20])
 def test_scan_a_body(benchmark, size: int) -> None:
     text = b'{"a":"' + b"x" * size + b'"}'
-    assert benchmark(scan_json, text, 64) == 0
+    assert benchmark(scan_json, text, 64) is None
