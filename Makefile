@@ -225,7 +225,7 @@ bench-observers: build
 	cargo build --release --locked --quiet -p native -p observer
 	$(BIN)/python -m bench.observers --host-binary $(CARGO_TARGET_DIR)/release/observer-host
 
-##: bench-scheduling	the scheduler on public data sets and generated loads: bench/out/scheduling/index.html (about 30 minutes) [SETS=a,b SEEDS=1,2]
+##: bench-scheduling	the scheduler on public data sets and generated loads: bench/out/scheduling/index.html (an hour or more) [SETS=a,b SEEDS=1,2]
 .PHONY: bench-scheduling
 bench-scheduling: kernels
 	PYTHONPATH=pysrc $(BIN)/python -m bench.scheduling.everything $(if $(SETS),--sets $(SETS)) $(if $(SEEDS),--seeds $(SEEDS))
