@@ -77,7 +77,8 @@ class FailpointCluster(SuiteCluster):
             connection.sendall(command.encode() + b"\n")
             line = connection.makefile().readline().strip()
         kind, _, rest = line.partition(" ")
-        if kind != "ok":
+        # A place that ends the node can be reached before the answer is written.
+        if kind != "ok" and (line or not command.startswith("set ")):
             raise RuntimeError(f"{node.name}: {command}: {line or 'no answer'}")
         return rest
 

@@ -36,13 +36,13 @@ def test_a_copied_data_directory_does_not_run_twice(cluster: Cluster) -> None:
     copy.start()
     until(lambda: not copy.alive, "the copy ends")
     assert "this node runs already as another process" in copy.log.read_text()
-    leader = cluster.leader()
 
-    def told() -> bool:
-        return any(alert["name"] == "node_twin" for alert in leader.call("GET", "/cluster/status").body["alerts"])
+    def told(node: Node) -> bool:
+        return any(alert["name"] == "node_twin" for alert in node.call("GET", "/cluster/status").body["alerts"])
 
-    until(told, "the leader shows an alert")
-    assert "runs twice" in leader.log.read_text()
+    # The copy ends at the first refusal, perhaps before it has reached the leader.
+    until(lambda: any(map(told, cluster.alive)), "a node shows an alert")
+    assert any("runs twice" in node.log.read_text() for node in cluster.alive)
     original.kill(signal.SIGTERM)
     cluster.restart(original)
 
