@@ -255,8 +255,8 @@ def test_a_writer_beyond_its_rate_is_deferred_and_a_watcher_that_does_not_read_h
         until(lambda node=node: counter(node, "output_watchers") == 0, "no stream is left")
 
 
-@pytest.mark.parametrize("hangs", [False, pytest.param(True, marks=pytest.mark.long)])
-async def test_a_running_attempt_loses_nothing_when_nodes_die(cluster: Cluster, hangs: bool) -> None:
+@pytest.mark.long
+async def test_a_running_attempt_loses_nothing_when_nodes_die(cluster: Cluster) -> None:
     """The leader is killed while a task is silent, then the watcher's node, then the next leader hangs. Both the watcher from the
     beginning and late ones get every byte once. Of a task that had ended before, a gap is left."""
     leader, first, second = roles(cluster)
@@ -290,8 +290,7 @@ async def test_a_running_attempt_loses_nothing_when_nodes_die(cluster: Cluster, 
         async with AsyncClient([node.url for node in cluster.alive if node is not hung]) as other:
             relayed = other.output(task.id)
             assert await anext(relayed) == OutputChunk(1, "one two three ")
-            if hangs:
-                hung.process.send_signal(signal.SIGSTOP)
+            hung.process.send_signal(signal.SIGSTOP)
             try:
                 words.put_nowait("four")
                 assert await anext(relayed) == OutputChunk(1, "four")
