@@ -255,7 +255,6 @@ def test_a_writer_beyond_its_rate_is_deferred_and_a_watcher_that_does_not_read_h
         until(lambda node=node: counter(node, "output_watchers") == 0, "no stream is left")
 
 
-@pytest.mark.long
 async def test_a_running_attempt_loses_nothing_when_nodes_die(cluster: Cluster) -> None:
     """The leader is killed while a task is silent, then the watcher's node, then the next leader hangs. Both the watcher from the
     beginning and late ones get every byte once. Of a task that had ended before, a gap is left."""

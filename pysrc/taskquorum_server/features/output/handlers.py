@@ -3,6 +3,7 @@ pass both on."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -13,7 +14,7 @@ from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
 from taskquorum.errors import InvalidError, UnavailableError
 from taskquorum_server.features.output.cursor import CHUNK_BYTES_MAX, Cursor
 from taskquorum_server.features.output.schema import OutputAnswer, OutputBody
-from taskquorum_server.features.output.service import HELD, TaskFacts
+from taskquorum_server.features.output.service import HELD, STALE, TaskFacts
 from taskquorum_server.features.tasks.waits import unknown_task
 from taskquorum_server.http import leader_proxy
 from taskquorum_server.http.call import SSE, Call
@@ -32,15 +33,19 @@ def write(call: Call) -> None:
         if len(one.text.encode()) > WRITE_BYTES_MAX:
             raise InvalidError(f"at most {WRITE_BYTES_MAX} bytes", field=f"/writes/{position}/text")
     node, term = call.services.node, call.services.node.term
-    written = OutputAnswer([call.services.output.write(call.tenant, agent_id, one) for one in writes])
+    take = partial(call.services.output.write, call.tenant, agent_id)
+    written = [take(one) for one in writes]
 
     def answer() -> None:
         if not node.is_leader or node.term != term:
             raise UnavailableError("this node no longer leads", code="no_leader", retry_after_s=1)
-        call.object(written)
+        items = [take(one) if first is STALE else first for one, first in zip(writes, written, strict=True)]
+        call.services.output.writes_refused += items.count(STALE)
+        call.object(OutputAnswer(items))
 
-    if any(one.last for one in writes):
-        # Nothing is sent again after this answer, and a deposed leader may not know yet that it is.
+    if STALE in written or any(one.last for one in writes):
+        # Nothing is sent again after either answer. A deposed leader may not know yet that it is; and one that leads may not
+        # have applied the task yet, which the agent has from a follower.
         node.await_read_index(answer, call.fail)
     else:
         answer()

@@ -29,7 +29,7 @@ TENANT_WATCHERS_MAX: Final = 1_000
 NODE_WATCHERS_MAX: Final = 4_000
 """Streams at one node, which at the leader includes those that others relay; beyond either 429."""
 TERM_CHECK_S: Final = 0.5
-_STALE: Final = OutputWritten("stale_epoch")
+STALE: Final = OutputWritten("stale_epoch")
 
 
 class TaskFacts(msgspec.Struct):
@@ -72,14 +72,14 @@ class OutputService:
         """With their tenant, and the leader and term in which they began."""
         self._tenant_streams: Counter[str] = Counter()
         self._timer: TimerHandle | None = None
-        self._refused = self._deferred = 0
+        self.writes_refused = self._deferred = 0
 
     def counters(self) -> dict[str, int]:
         return {
             "output_bytes": self.store.bytes,
             "output_bytes_received": self.store.bytes_received,
             "output_bytes_evicted": self.store.bytes_evicted,
-            "output_writes_refused": self._refused,
+            "output_writes_refused": self.writes_refused,
             "output_writes_deferred": self._deferred,
             "output_watchers": len(self._streams),
         }
@@ -118,8 +118,7 @@ class OutputService:
             return self._defer(EARLY_MS)
         task = self._held(task_id, owner, agent_id, write, revision) if is_visible and status in HELD else None
         if task is None or write.epoch != epoch:
-            self._refused += 1
-            return _STALE
+            return STALE
         attempt, now = next(reversed(task.attempts.values())), self._loop.time()
         if write.size > attempt.size or write.last:  # A request that was overtaken takes nothing back.
             attempt.size, attempt.is_final = max(attempt.size, write.size), write.last
