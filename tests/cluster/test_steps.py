@@ -1,6 +1,7 @@
 """Steps, effects, sleeps and awaited children through the SDK, on three real nodes."""
 
 import asyncio
+import contextlib
 import threading
 import uuid
 from collections import Counter
@@ -184,6 +185,31 @@ async def test_steps_that_rest_on_a_changed_key_run_again(shared: Cluster) -> No
         await fleet.client.kv_put(key, 2)
         await fleet.client.give_input(task.id, True)
         assert (await fleet.client.wait(task.id, timeout_s=30)).result == 2 and ran == {"before": 1, "quote": 2}
+
+
+@pytest.mark.parametrize("failure", [TaskFailed("refused", retryable=False), ConnectionError()], ids=["recorded", "abandoned"])
+async def test_a_read_outlasts_the_failed_step_that_first_reported_it(shared: Cluster, failure: Exception) -> None:
+    key = uuid.uuid4().hex
+
+    def attempt_quote(ctx):
+        if ctx.attempt == 1:
+            ctx.read(key)
+            raise failure
+
+    async def work(ctx, data):
+        with contextlib.suppress(StepFailed, ConnectionError):
+            await ctx.step("attempt", attempt_quote, ctx, estimate={"tokens": 1})
+        price = await ctx.step("quote", lambda: ctx.read(key).value)
+        if ctx.attempt == 1:
+            raise TaskFailed("later", retryable=False)
+        return price
+
+    async with fleet_of(shared, work) as fleet:
+        await fleet.client.kv_put(key, 1)
+        task = await fleet.run("work")
+        await fleet.client.kv_put(key, 2)
+        await fleet.client.retry(task.id)
+        assert (await fleet.client.wait(task.id, timeout_s=30)).result == 2
 
 
 # ---- effects -------------------------------------------------------------------------------------

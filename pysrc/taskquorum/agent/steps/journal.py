@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import orjson
 
@@ -32,6 +32,13 @@ Request = Callable[[str, str, bytes | None, Mapping[str, str]], Awaitable[Any]]
 """Method, path, body and query of a request that may be repeated → its answer's body. Raises ProblemError."""
 
 
+class _Record(NamedTuple):
+    encoded: bytes
+    lasts: bool
+    """It becomes a row that a retry keeps."""
+    answer: Future[Any]
+
+
 class StepJournal:
     """The cluster's side of one attempt's steps."""
 
@@ -45,7 +52,7 @@ class StepJournal:
         """The keys that the attempt has read."""
         self._request, self._cache, self._task_id = request, cache, key[0]
         self._attempt = {"agent_id": agent_id, "epoch": key[1]}
-        self._unsent: deque[tuple[bytes, Future[Any]]] = deque()
+        self._unsent: deque[_Record] = deque()
         self._is_sending = False
         self._reads_sent: set[str] = set()
         self._reading = asyncio.Lock()
@@ -62,7 +69,7 @@ class StepJournal:
 
     def record(self, step: Mapping[str, Any]) -> Future[Mapping[str, Any]]:
         recorded = new_future()
-        self._unsent.append((encode(step, "step"), recorded))
+        self._unsent.append(_Record(encode(step, "step"), step.get("status") not in ("failed", "abandoned"), recorded))
         self._start(self._send())
         return recorded
 
@@ -132,11 +139,13 @@ class StepJournal:
         self._hear(answer)
         return answer
 
-    async def _post_items(self, path: str, name: str, items: Sequence[bytes]) -> Mapping[str, Any]:
+    async def _post_items(self, path: str, name: str, items: Sequence[bytes], first_lasts: bool = True) -> Mapping[str, Any]:
+        """The cluster keeps new reads with the first row that it writes, so they are sent until that is one which lasts."""
         fields: dict[str, Any] = {name: orjson.Fragment(b"[%b]" % b",".join(items))}
         reads = {key: revision for key, revision in self.reads().items() if key not in self._reads_sent}
         answer = await self._post(path, {**fields, "read_revisions": reads} if reads else fields)
-        self._reads_sent.update(reads)
+        if first_lasts and not answer["replayed"]:
+            self._reads_sent.update(reads)
         return answer
 
     async def _send(self) -> None:
@@ -145,24 +154,25 @@ class StepJournal:
         self._is_sending = True
         try:
             while self._unsent:
-                count = _fitting([self._unsent[at][0] for at in range(min(len(self._unsent), BATCH_ITEMS_MAX))])
+                count = _fitting([self._unsent[at].encoded for at in range(min(len(self._unsent), BATCH_ITEMS_MAX))])
                 await self._send_batch([self._unsent.popleft() for _ in range(count)])
         finally:
             self._is_sending = False
 
-    async def _send_batch(self, batch: Sequence[tuple[bytes, Future[Any]]]) -> None:
+    async def _send_batch(self, batch: Sequence[_Record]) -> None:
+        batch = sorted(batch, key=lambda record: not record.lasts)
         try:
-            answer = await self._post_items("", "steps", [step for step, _ in batch])
+            answer = await self._post_items("", "steps", [record.encoded for record in batch], batch[0].lasts)
         except Exception as error:  # noqa: BLE001 — each waiter gets it.
             if len(batch) > 1 and isinstance(error, ProblemError) and not isinstance(error, StaleEpochError):
                 for one in batch:
                     await self._send_batch([one])
                 return
-            for _, recorded in batch:
-                recorded.set_exception(_for_function(error))
+            for record in batch:
+                record.answer.set_exception(_for_function(error))
         else:
-            for _, recorded in batch:
-                recorded.set_result(answer)
+            for record in batch:
+                record.answer.set_result(answer)
 
     async def _call(self, calls: Sequence[bytes]) -> bool:
         replayed = False
