@@ -62,6 +62,13 @@ impl ApplyContext<'_> {
         if graph.is_none() && !matches!(status, Status::Parked | Status::Failed) {
             return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
         }
+        // A task that has ended is weighed whole when it opens again; a parked one is live, and counts already.
+        let row = self.task(id)?;
+        let more_bytes = command.payload.as_ref().map_or(0, |new| (new.len() as u64).saturating_sub(row.payload_bytes));
+        if status == Status::Parked && more_bytes > 0 {
+            let tenant = row.tenant.clone();
+            self.check_room(&tenant, 0, more_bytes)?;
+        }
         self.change_terms(id, command)?;
         if let Some(graph) = graph {
             self.rejoin_parent(graph)?;
