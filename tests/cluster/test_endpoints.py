@@ -2,6 +2,7 @@
 
 import socket
 import uuid
+from collections.abc import Iterator
 
 import pytest
 
@@ -28,6 +29,13 @@ COLUMNS = {
 @pytest.fixture(params=["leader", "follower"])
 def node(request: pytest.FixtureRequest, shared: Cluster) -> Node:
     return shared.leader() if request.param == "leader" else shared.follower()
+
+
+@pytest.fixture(scope="module")
+def untouched() -> Iterator[Cluster]:
+    """Without tasks and agents, whose timers and leases would move its revision."""
+    with Cluster(3) as cluster:
+        yield cluster
 
 
 def test_a_submit_is_seen_at_once_on_every_node(shared: Cluster, node: Node) -> None:
@@ -121,21 +129,19 @@ def test_drain_survives_in_the_log_until_it_is_deleted(shared: Cluster, node: No
         ("PUT", "/tasks/distributed", {}, 405, None),
     ],
 )
+@pytest.mark.parametrize("role", ["leader", "follower"])
 def test_bad_input_is_named_and_changes_nothing(
-    node: Node, method: str, path: str, body: object, status: int, field: str | None
+    untouched: Cluster, role: str, method: str, path: str, body: object, status: int, field: str | None
 ) -> None:
-    def tasks() -> set[str]:
-        """Not the revision: leases and timers of earlier tests move that."""
-        return {task["id"] for task in node.call("GET", "/tasks/distributed?limit=1000").body["items"]}
-
-    before = tasks()
+    node = getattr(untouched, role)()
+    revision = node.call("GET", "/tasks/distributed?limit=1").body["revision"]
     answer = node.call(method, path, body)
     assert answer.status == status, answer.raw
     assert answer.headers["content-type"] == "application/problem+json"
     assert {"type", "title", "status", "detail", "code"} <= answer.body.keys()
     if field:
         assert field.rsplit(".", 1)[-1] in (answer.body.get("field") or "")
-    assert tasks() == before
+    assert node.call("GET", "/tasks/distributed?limit=1").body["revision"] == revision
 
 
 def test_what_only_the_state_can_refuse_is_a_problem_too(node: Node) -> None:
