@@ -24,8 +24,8 @@ def replaced(command: list[str], **options: str) -> list[str]:
 
 
 def test_a_copied_data_directory_does_not_run_twice(cluster: Cluster) -> None:
-    """A machine is cloned with its disk → the copy says where the first process is, and ends; the others show an alert; the first
-    goes on, and can be restarted."""
+    """A machine is cloned with its disk → the copy says where the first process is, and ends; who refused it shows an alert;
+    the first goes on, and can be restarted."""
     original = cluster.follower()
     original.kill(signal.SIGTERM)
     shutil.copytree(cluster.data[original.name], cluster.directory / "copy")
@@ -40,9 +40,10 @@ def test_a_copied_data_directory_does_not_run_twice(cluster: Cluster) -> None:
     def told(node: Node) -> bool:
         return any(alert["name"] == "node_twin" for alert in node.call("GET", "/cluster/status").body["alerts"])
 
-    # The copy ends at the first refusal, perhaps before it has reached the leader.
-    until(lambda: any(map(told, cluster.alive)), "a node shows an alert")
-    assert any("runs twice" in node.log.read_text() for node in cluster.alive)
+    # The alert is of the node that refused the copy, and the copy ends at the first refusal.
+    others = [node for node in cluster.alive if node is not original]
+    witness = until(lambda: next(filter(told, others), None), "another node shows an alert")
+    assert f"{original.name} runs twice" in witness.log.read_text()
     original.kill(signal.SIGTERM)
     cluster.restart(original)
 
