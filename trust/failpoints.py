@@ -77,8 +77,9 @@ class FailpointCluster(SuiteCluster):
             connection.sendall(command.encode() + b"\n")
             line = connection.makefile().readline().strip()
         kind, _, rest = line.partition(" ")
-        # A place that ends the node can be reached before the answer is written.
-        if kind != "ok" and (line or not command.startswith("set ")):
+        if not line and command.startswith("set "):
+            node.wait_ended()  # A place that ends the node was reached before the answer was written.
+        elif kind != "ok":
             raise RuntimeError(f"{node.name}: {command}: {line or 'no answer'}")
         return rest
 
