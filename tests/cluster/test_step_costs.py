@@ -63,7 +63,7 @@ async def test_calls_at_once_are_bounded_also_if_the_task_has_the_quota(shared: 
     async def call():
         running["now"] += 1
         most.append(running["now"])
-        await asyncio.sleep(0.002)
+        await fleet.client.quota(quota)  # A request of its own, during which other calls can begin.
         running["now"] -= 1
         return call_model(3)
 
@@ -74,7 +74,7 @@ async def test_calls_at_once_are_bounded_also_if_the_task_has_the_quota(shared: 
         await fleet.client.put_quota(quota, concurrency=2)
         tasks = await asyncio.gather(fleet.run("work", quotas=[quota]), fleet.run("work", quotas=[quota]))
         shown = await fleet.client.quota(quota)
-    assert [task.result for task in tasks] == [210, 210] and max(most) <= 2 and shown["running"] == 0
+    assert [task.result for task in tasks] == [210, 210] and max(most) == 2 and shown["running"] == 0
     assert shown["this_minute"]["tokens"] == 3 * shown["this_minute"]["requests"] <= 420
 
 
