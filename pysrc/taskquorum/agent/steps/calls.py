@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from operator import index
@@ -17,12 +18,12 @@ if TYPE_CHECKING:
     from taskquorum.common.typed_values import Converter
 
 
-class DurableCalls:
+class DurableCalls(ABC):
     """`Context` has all of it."""
 
     @property
-    def _steps(self) -> StepRunner:
-        raise NotImplementedError
+    @abstractmethod
+    def _steps(self) -> StepRunner: ...
 
     def step(
         self,
