@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use codec::TaskId;
-use codec::row::{BlobKind, Cf, Change, Status, index, key};
+use codec::row::{Cf, Change, Status, ValueKind, index, key};
 use store::StateStore;
 use store::rocks::{RocksOptions, RocksState};
 
@@ -33,7 +33,7 @@ fn life(n: u64) -> [Vec<Change>; 2] {
     let listed = |key, there: bool| Change { cf: Cf::Index, key, value: there.then(Vec::new) };
     let begun = vec![
         set(Cf::Task, key::task(id), 190),
-        set(Cf::Blob, key::blob(id, BlobKind::Payload, 0), 20),
+        set(Cf::Value, key::value(id, ValueKind::Payload, 0), 20),
         set(Cf::Event, key::event(2 * n), 150),
         listed(index::by_time("default", at, id), true),
         listed(index::by_type("default", "summarize", at, id), true),
@@ -42,7 +42,7 @@ fn life(n: u64) -> [Vec<Change>; 2] {
     ];
     let ended = vec![
         set(Cf::Task, key::task(id), 230),
-        set(Cf::Blob, key::blob(id, BlobKind::Result, 0), 20),
+        set(Cf::Value, key::value(id, ValueKind::Result, 0), 20),
         set(Cf::Event, key::event(2 * n + 1), 90),
         set(Cf::Agent, b"agent-1".to_vec(), 60),
         listed(index::by_status("default", Status::Assigned, at, id), false),

@@ -298,8 +298,8 @@ fn rows_are_read_in_key_order<D: Disk>() {
 fn rows_of_tasks_are_read_together<D: Disk>() {
     let disk = D::new();
     let id = |number: u32| TaskId(u128::from(number).to_be_bytes());
-    let row = |number: u32, at: u8| put(Cf::Blob, &[&id(number).0[..], &[at]].concat(), &[at]);
-    let gone = |change: Change| delete(Cf::Blob, &change.key);
+    let row = |number: u32, at: u8| put(Cf::Value, &[&id(number).0[..], &[at]].concat(), &[at]);
+    let gone = |change: Change| delete(Cf::Value, &change.key);
     let all: Vec<_> = (0..500).flat_map(|number| [row(number, 1), row(number, 2)]).collect();
     disk.state().write(&all).unwrap();
     disk.state().write(&(10..400).map(|number| gone(row(number, 1))).collect::<Vec<_>>()).unwrap();
@@ -310,7 +310,7 @@ fn rows_of_tasks_are_read_together<D: Disk>() {
     let view = disk.state().view();
     for rows in [disk.state() as &dyn StateRead, view.as_ref()] {
         let mut found = Vec::new();
-        rows.scan_each(Cf::Blob, &ids, &mut |key, value| found.push((key.to_vec(), value.to_vec()))).unwrap();
+        rows.scan_each(Cf::Value, &ids, &mut |key, value| found.push((key.to_vec(), value.to_vec()))).unwrap();
         let of = |number: u32, ats: &[u8]| ats.iter().map(|at| row(number, *at)).collect::<Vec<_>>();
         let two = [0, 1, 2, 8, 9].into_iter().flat_map(|number| of(number, &[1, 2]));
         let expected =
@@ -366,7 +366,7 @@ fn a_checkpoint_is_a_copy_of_one_moment<D: Disk>() {
     let disk = D::new();
     disk.state().write(&[put(Cf::Key, b"k", b"1"), meta(1)]).unwrap();
     disk.state().flush().unwrap();
-    disk.state().write(&[put(Cf::Blob, b"b", b"2"), meta(2)]).unwrap();
+    disk.state().write(&[put(Cf::Value, b"b", b"2"), meta(2)]).unwrap();
     let path = disk.checkpoint_path();
     disk.state().checkpoint(&path).unwrap();
     let hash = state_hash(disk.state()).unwrap();

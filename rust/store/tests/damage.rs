@@ -284,7 +284,7 @@ fn a_flipped_byte_in_the_state_is_found_on_read() {
         seed as u8
     });
     let noise: Vec<u8> = noise.take(20_000).collect();
-    opened.state.write(&[put(Cf::Blob, b"noise", &noise)]).unwrap();
+    opened.state.write(&[put(Cf::Value, b"noise", &noise)]).unwrap();
     opened.state.flush().unwrap();
     drop(opened);
     let state = folder.path().join("state-1");
@@ -295,7 +295,7 @@ fn a_flipped_byte_in_the_state_is_found_on_read() {
     let at = std::fs::read(&table).unwrap().windows(64).position(|w| w == &noise[1000..1064]).unwrap();
     flip(&table, at as u64);
     let opened = open(folder.path()).unwrap();
-    let error = codec::row::StateRead::get(opened.state.as_ref(), Cf::Blob, b"noise").unwrap_err();
+    let error = codec::row::StateRead::get(opened.state.as_ref(), Cf::Value, b"noise").unwrap_err();
     assert!(error.to_string().contains("orruption"), "{error}");
     assert!(store::state_hash(opened.state.as_ref()).is_err());
 }

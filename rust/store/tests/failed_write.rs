@@ -62,7 +62,7 @@ fn a_failed_write_poisons_the_store() {
         (noise >> 24) as u8
     });
     let bytes: Vec<u8> = bytes.take(100_000).collect();
-    opened.state.write(&[put(Cf::Blob, b"lost", &bytes), meta(2)]).unwrap();
+    opened.state.write(&[put(Cf::Value, b"lost", &bytes), meta(2)]).unwrap();
     limit_file_size(50_000);
     assert_failed_then_poisoned(&mut opened.log, opened.state.as_ref());
     drop(opened);
@@ -72,5 +72,5 @@ fn a_failed_write_poisons_the_store() {
     assert_eq!(opened.log.last_index(), 3);
     assert_eq!(opened.state.flushed_index(), 1);
     assert_eq!(opened.state.get(Cf::Key, b"kept").unwrap().unwrap(), b"1");
-    assert_eq!(opened.state.get(Cf::Blob, b"lost").unwrap(), None);
+    assert_eq!(opened.state.get(Cf::Value, b"lost").unwrap(), None);
 }

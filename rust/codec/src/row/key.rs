@@ -1,6 +1,6 @@
 //! Keys of the rows: made here and nowhere else, big-endian, so that byte order is the order of the domain.
 
-use super::{BlobKind, SharedKind};
+use super::{SharedKind, ValueKind};
 use crate::command::StepId;
 use crate::document::DocumentKind;
 use crate::id::TaskId;
@@ -17,24 +17,24 @@ pub fn task(id: TaskId) -> Vec<u8> {
     id.to_vec()
 }
 
-pub fn blob(id: TaskId, kind: BlobKind, attempt: u32) -> Vec<u8> {
+pub fn value(id: TaskId, kind: ValueKind, attempt: u32) -> Vec<u8> {
     let mut key = Vec::with_capacity(16 + 1 + 4);
     key.extend_from_slice(&id.0);
     key.push(kind as u8);
-    if kind == BlobKind::Log {
+    if kind == ValueKind::Log {
         key.extend_from_slice(&attempt.to_be_bytes());
     }
     key
 }
 
-/// Below [`blob`] of [`BlobKind::Step`].
+/// Below [`value`] of [`ValueKind::Step`].
 pub fn step(id: TaskId, number: u32) -> Vec<u8> {
-    [&id.0[..], &[BlobKind::Step as u8], &number.to_be_bytes()].concat()
+    [&id.0[..], &[ValueKind::Step as u8], &number.to_be_bytes()].concat()
 }
 
-/// Below [`blob`] of [`BlobKind::StepIndex`]. Names and keys of steps are at most 255 bytes long.
+/// Below [`value`] of [`ValueKind::StepIndex`]. Names and keys of steps are at most 255 bytes long.
 pub fn step_index(id: TaskId, step: &StepId) -> Vec<u8> {
-    let mut key = blob(id, BlobKind::StepIndex, 0);
+    let mut key = value(id, ValueKind::StepIndex, 0);
     tenant(&step.name, &mut key);
     tenant(&step.key, &mut key);
     key.extend_from_slice(&step.n.to_be_bytes());

@@ -51,8 +51,8 @@ pub enum Cf {
     Meta = 0,
     /// task key → [`TaskRow`].
     Task = 1,
-    /// task id + [`BlobKind`] (+ attempt) → raw bytes (no version byte): payload, result, checkpoint, logs, answers, steps.
-    Blob = 2,
+    /// task id + [`ValueKind`] (+ attempt) → raw bytes (no version byte): payload, result, checkpoint, logs, answers, steps.
+    Value = 2,
     /// agent id → [`AgentRow`].
     Agent = 3,
     /// node id → [`MemberRow`].
@@ -72,13 +72,13 @@ pub enum Cf {
 
 impl Cf {
     pub const ALL: [Cf; 10] =
-        [Cf::Meta, Cf::Task, Cf::Blob, Cf::Agent, Cf::Member, Cf::Session, Cf::Key, Cf::Idempotency, Cf::Event, Cf::Index];
+        [Cf::Meta, Cf::Task, Cf::Value, Cf::Agent, Cf::Member, Cf::Session, Cf::Key, Cf::Idempotency, Cf::Event, Cf::Index];
 
     pub fn name(self) -> &'static str {
         match self {
             Cf::Meta => "meta",
             Cf::Task => "task",
-            Cf::Blob => "blob",
+            Cf::Value => "blob",
             Cf::Agent => "agent",
             Cf::Member => "member",
             Cf::Session => "session",
@@ -329,10 +329,10 @@ pub struct MetaRow {
     pub audits: u64,
 }
 
-/// What a blob row of a task holds.
+/// What a row of [`Cf::Value`] holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum BlobKind {
+pub enum ValueKind {
     Payload = 1,
     Result = 2,
     Checkpoint = 3,

@@ -11,7 +11,7 @@ pub struct Dialogue {
     /// Epoch of the attempt that asked last: the same question again is answered 200.
     #[prost(uint32, tag = "2")]
     pub asked_epoch: u32,
-    /// Answers so far, in [`super::BlobKind::Answers`].
+    /// Answers so far, in [`super::ValueKind::Answers`].
     #[prost(uint32, tag = "3")]
     pub answers: u32,
     /// The newest signal of each name that it was told.
@@ -19,7 +19,7 @@ pub struct Dialogue {
     pub heard: Vec<Heard>,
 }
 
-/// Its schema and the answer of last resort are blobs.
+/// Its schema and the answer of last resort are rows of their own.
 #[derive(Clone, PartialEq, Message)]
 pub struct Question {
     #[prost(string, tag = "1")]

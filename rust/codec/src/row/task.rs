@@ -74,7 +74,7 @@ impl Status {
     }
 }
 
-/// A task but for its payload, result, checkpoint and logs (which are blobs). What few tasks have is boxed: each command copies
+/// A task but for its payload, result, checkpoint and logs (rows of their own). What few tasks have is boxed: each command copies
 /// the rows that it touches.
 #[derive(Clone, PartialEq, Message)]
 pub struct TaskRow {
@@ -206,7 +206,7 @@ pub struct TaskRow {
     pub cost_estimate: Vec<Amount>,
     #[prost(message, repeated, tag = "55")]
     pub cost: Vec<Amount>,
-    /// Whether a checkpoint blob exists.
+    /// Whether a checkpoint exists.
     #[prost(bool, tag = "56")]
     pub has_checkpoint: bool,
     /// The agent and epoch whose result was accepted: the same result again is answered 200.

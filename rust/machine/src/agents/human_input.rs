@@ -5,7 +5,7 @@
 //! waits for it when it comes or within [`SIGNAL_KEPT_US`] after.
 
 use codec::command::{GiveInput, SendSignal, Suspend};
-use codec::row::{BlobKind, Cf, EventKind, Heard, Question, SharedKind, SignalRow, Status, TaskError, key};
+use codec::row::{Cf, EventKind, Heard, Question, SharedKind, SignalRow, Status, TaskError, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::queue::signal_key;
@@ -83,8 +83,8 @@ impl ApplyContext<'_> {
             self.resume(id, &value, From::Signal)?;
         } else {
             let schema = Some(&command.schema).filter(|schema| !schema.is_empty());
-            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Schema, 0), schema.cloned())?;
-            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Otherwise, 0), command.otherwise.clone())?;
+            self.state.replace(Cf::Value, key::value(id, ValueKind::Schema, 0), schema.cloned())?;
+            self.state.replace(Cf::Value, key::value(id, ValueKind::Otherwise, 0), command.otherwise.clone())?;
         }
         self.answer(id)
     }
@@ -138,7 +138,7 @@ impl ApplyContext<'_> {
 
     /// The question's deadline has passed without an answer.
     pub(crate) fn expire_question(&mut self, id: TaskId) -> Step {
-        if let Some(otherwise) = self.state.view.get(Cf::Blob, &key::blob(id, BlobKind::Otherwise, 0))? {
+        if let Some(otherwise) = self.state.view.get(Cf::Value, &key::value(id, ValueKind::Otherwise, 0))? {
             return self.resume(id, &otherwise, From::Otherwise);
         }
         let row = self.task(id)?;
@@ -158,12 +158,12 @@ impl ApplyContext<'_> {
             dialogue.heard.retain(|heard| heard.signal != question.signal);
             dialogue.heard.push(Heard { signal: question.signal, revision });
         }
-        let answers_key = key::blob(id, BlobKind::Answers, 0);
-        let answers = with_answer(self.state.view.get(Cf::Blob, &answers_key)?, &question.name, from, value);
+        let answers_key = key::value(id, ValueKind::Answers, 0);
+        let answers = with_answer(self.state.view.get(Cf::Value, &answers_key)?, &question.name, from, value);
         self.answered_bytes += answers.len();
-        self.state.replace(Cf::Blob, answers_key, Some(answers))?;
-        for kind in [BlobKind::Schema, BlobKind::Otherwise] {
-            self.state.replace(Cf::Blob, key::blob(id, kind, 0), None)?;
+        self.state.replace(Cf::Value, answers_key, Some(answers))?;
+        for kind in [ValueKind::Schema, ValueKind::Otherwise] {
+            self.state.replace(Cf::Value, key::value(id, kind, 0), None)?;
         }
         self.make_ready(id, from.name())
     }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use codec::command::{Assignment, Bid, ConflictPolicy, ConflictRule, Matter, Negotiate, OfferDeadline, PlaceBids, Unwanted};
 use codec::row::{
-    self, BidRow, BlobKind, Cf, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, NegotiationRow, Status, TaskError,
-    TaskRow, index, key,
+    self, BidRow, Cf, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, NegotiationRow, Status, TaskError, TaskRow,
+    ValueKind, index, key,
 };
 use codec::{Outcome, Refusal, TaskId};
 
@@ -460,7 +460,7 @@ impl ApplyContext<'_> {
     fn end_negotiation(&mut self, id: TaskId, row: NegotiationRow) -> Step {
         let (ended_wall_us, revision) = (self.state.wall_us.max(1), self.state.revision);
         let row = NegotiationRow { ended_wall_us, revision, until_cluster_us: 0, ..row };
-        self.state.replace(Cf::Blob, key::blob(id, BlobKind::Negotiation, 0), Some(row::encode(&row)))?;
+        self.state.replace(Cf::Value, key::value(id, ValueKind::Negotiation, 0), Some(row::encode(&row)))?;
         self.save_negotiation(id, None)?;
         let task = self.task(id)?;
         (task.negotiated, task.revision) = (true, revision);

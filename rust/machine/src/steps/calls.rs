@@ -4,7 +4,7 @@
 //! The command that ends a child records its outcome as the parent's step, and wakes the parent if that was waiting for it.
 
 use codec::command::{CallTasks, KeyRead, StepId, StepState, TaskSpec};
-use codec::row::{BlobKind, Cf, Status, StepIndexRow, StepRow, TaskError, TaskRow, key};
+use codec::row::{Cf, Status, StepIndexRow, StepRow, TaskError, TaskRow, ValueKind, key};
 use codec::{Message, Outcome, Refusal, StepOutcome, TaskId};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -149,7 +149,7 @@ impl ApplyContext<'_> {
         }
         let mut outcome = StepRow { id: Some(*step), error, child_id: child.to_vec(), ..StepRow::default() };
         if outcome.error.is_none() {
-            let result = self.state.written_or_stored(Cf::Blob, &key::blob(child, BlobKind::Result, 0))?;
+            let result = self.state.written_or_stored(Cf::Value, &key::value(child, ValueKind::Result, 0))?;
             let result = result.unwrap_or_else(|| b"null".to_vec());
             if !has_room(self.steps_of(parent)?, 0, result.len()) {
                 outcome.error = Some(TaskError { code: "too_many_steps".into(), message: too_many_steps(), retryable: false });

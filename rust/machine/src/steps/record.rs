@@ -4,7 +4,7 @@
 //! result or its error is never written again, and what it cost is settled by the command that records it.
 
 use codec::command::{ForgetSteps, KeyRead, RecordSteps, StepId, StepRecord, StepState};
-use codec::row::{BlobKind, Cf, EventKind, STEPS_LABEL, Status, StepRow, TaskError, key};
+use codec::row::{Cf, EventKind, STEPS_LABEL, Status, StepRow, TaskError, ValueKind, key};
 use codec::{Outcome, Refusal, StepOutcome, TaskId};
 
 use crate::core::apply_context::{ApplyContext, Step, refuse};
@@ -145,7 +145,7 @@ impl ApplyContext<'_> {
         self.save_checkpoint(id, &command.checkpoint)?;
         if let Some(dialogue) = &mut self.task(id)?.dialogue {
             dialogue.answers = 0;
-            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Answers, 0), None)?;
+            self.state.replace(Cf::Value, key::value(id, ValueKind::Answers, 0), None)?;
         }
         self.answer_steps(id, false, StepOutcome::default())
     }

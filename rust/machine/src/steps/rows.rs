@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use codec::command::{Label, StepId, StepState};
-use codec::row::{self, BlobKind, Cf, ReadError, STEPS_LABEL, StepIndexRow, StepRow, Steps, key, row_hash};
+use codec::row::{self, Cf, ReadError, STEPS_LABEL, StepIndexRow, StepRow, Steps, ValueKind, key, row_hash};
 use codec::{Message, TaskId};
 
 use crate::core::apply_context::{ApplyContext, Step, broken};
@@ -25,8 +25,8 @@ pub(crate) type GetRow<'a> = dyn Fn(Cf, &[u8]) -> Result<Option<Vec<u8>>, ReadEr
 
 /// The child that a task's step names, if the step is there and a call.
 pub(crate) fn child_of_step(get: &GetRow<'_>, id: TaskId, step: &StepId) -> Result<Option<TaskId>, ReadError> {
-    let Some(index) = get(Cf::Blob, &key::step_index(id, step))? else { return Ok(None) };
-    let Some(value) = get(Cf::Blob, &key::step(id, decoded::<StepIndexRow>(&index)?.number))? else { return Ok(None) };
+    let Some(index) = get(Cf::Value, &key::step_index(id, step))? else { return Ok(None) };
+    let Some(value) = get(Cf::Value, &key::step(id, decoded::<StepIndexRow>(&index)?.number))? else { return Ok(None) };
     Ok(TaskId::from_slice(&decoded::<StepRow>(&value)?.child_id).ok())
 }
 
@@ -51,24 +51,24 @@ impl ApplyContext<'_> {
         Ok(row.steps.get_or_insert_default())
     }
 
-    fn read_blob(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.steps.get(key).map_or_else(|| self.state.view.get(Cf::Blob, key), |value| Ok(value.clone()))
+    fn read_value(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        self.steps.get(key).map_or_else(|| self.state.view.get(Cf::Value, key), |value| Ok(value.clone()))
     }
 
     /// `before` is what the row is at this point of the command.
-    fn write_blob(&mut self, key: Vec<u8>, before: Option<&[u8]>, value: Option<Vec<u8>>) {
-        let old = before.map(|before| row_hash(Cf::Blob, &key, before));
+    fn write_value(&mut self, key: Vec<u8>, before: Option<&[u8]>, value: Option<Vec<u8>>) {
+        let old = before.map(|before| row_hash(Cf::Value, &key, before));
         self.steps.insert(key.clone(), value.clone());
-        self.state.write(Cf::Blob, key, value, old);
+        self.state.write(Cf::Value, key, value, old);
     }
 
     /// Number and state of a step, if it has a row.
     pub(super) fn find_step(&self, id: TaskId, step: &StepId) -> Step<Option<StepIndexRow>> {
-        Ok(self.read_blob(&key::step_index(id, step))?.map(|value| decoded(&value)).transpose()?)
+        Ok(self.read_value(&key::step_index(id, step))?.map(|value| decoded(&value)).transpose()?)
     }
 
     pub(super) fn step_row(&self, id: TaskId, number: u32) -> Step<StepRow> {
-        match self.read_blob(&key::step(id, number))? {
+        match self.read_value(&key::step(id, number))? {
             Some(value) => Ok(decoded(&value)?),
             None => broken(format!("step {number} of task {id} is named by its index and missing")),
         }
@@ -91,16 +91,16 @@ impl ApplyContext<'_> {
         }
         let index_key = key::step_index(id, &step.id.unwrap_or_default());
         let index = row::encode(&StepIndexRow { number, state: step.state });
-        self.write_blob(index_key, before.as_ref().map(row::encode).as_deref(), Some(index));
-        self.write_blob(key::step(id, number), None, Some(value));
+        self.write_value(index_key, before.as_ref().map(row::encode).as_deref(), Some(index));
+        self.write_value(key::step(id, number), None, Some(value));
         Ok(())
     }
 
     /// Deletes a step's row, and not its index.
     fn delete_row(&mut self, id: TaskId, number: u32) -> Step<StepRow> {
         let key = key::step(id, number);
-        let Some(value) = self.read_blob(&key)? else { return broken(format!("step {number} of task {id} is deleted twice")) };
-        self.write_blob(key, Some(&value), None);
+        let Some(value) = self.read_value(&key)? else { return broken(format!("step {number} of task {id} is deleted twice")) };
+        self.write_value(key, Some(&value), None);
         let steps = self.steps_of(id)?;
         steps.count -= 1;
         steps.bytes -= value.len() as u64;
@@ -109,7 +109,7 @@ impl ApplyContext<'_> {
 
     fn delete_step(&mut self, id: TaskId, index: StepIndexRow) -> Step<StepRow> {
         let step = self.delete_row(id, index.number)?;
-        self.write_blob(key::step_index(id, &step.id.clone().unwrap_or_default()), Some(&row::encode(&index)), None);
+        self.write_value(key::step_index(id, &step.id.clone().unwrap_or_default()), Some(&row::encode(&index)), None);
         Ok(step)
     }
 
@@ -117,9 +117,9 @@ impl ApplyContext<'_> {
     fn next_generation(&mut self, id: TaskId) -> Step<Vec<StepIndexRow>> {
         let steps = self.steps_of(id)?;
         steps.generation = steps.generation.wrapping_add(1);
-        let prefix = key::blob(id, BlobKind::StepIndex, 0);
+        let prefix = key::value(id, ValueKind::StepIndex, 0);
         let mut found = Vec::new();
-        for (key, stored) in self.state.view.scan(Cf::Blob, &prefix, &prefix, usize::MAX)? {
+        for (key, stored) in self.state.view.scan(Cf::Value, &prefix, &prefix, usize::MAX)? {
             let value = self.steps.get(&key).map_or(Some(&stored), Option::as_ref);
             found.extend(value.map(|value| decoded::<StepIndexRow>(value)).transpose()?);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use codec::command::{AcquireLock, Assign, Assignment, Complete, LockOwner, Progress, Spend, Start};
-use codec::row::{BlobKind, Cf, EventKind, HeldBack, Status, TaskRow, key};
+use codec::row::{Cf, EventKind, HeldBack, Status, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
@@ -226,7 +226,7 @@ impl ApplyContext<'_> {
     pub(crate) fn save_checkpoint(&mut self, id: TaskId, checkpoint: &[u8]) -> Step {
         self.task(id)?.has_checkpoint = true;
         self.forget_losses(id)?;
-        self.state.replace(Cf::Blob, key::blob(id, BlobKind::Checkpoint, 0), Some(checkpoint.to_vec()))
+        self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), Some(checkpoint.to_vec()))
     }
 
     pub(crate) fn mark_started(&mut self, id: TaskId) -> Step {
@@ -259,9 +259,9 @@ impl ApplyContext<'_> {
             self.save_checkpoint(id, checkpoint)?;
         }
         if !command.log.is_empty() {
-            let key = key::blob(id, BlobKind::Log, attempt);
-            let lines = attempt_log::append(self.state.view.get(Cf::Blob, &key)?.unwrap_or_default(), &command.log);
-            self.state.replace(Cf::Blob, key, Some(lines))?;
+            let key = key::value(id, ValueKind::Log, attempt);
+            let lines = attempt_log::append(self.state.view.get(Cf::Value, &key)?.unwrap_or_default(), &command.log);
+            self.state.replace(Cf::Value, key, Some(lines))?;
         }
         self.emit_event(id, EventKind::TaskProgressed)?;
         self.answer(id)
@@ -312,7 +312,7 @@ impl ApplyContext<'_> {
         row.progress_bp = 10_000;
         row.error = None;
         if !command.result.is_empty() {
-            self.state.write(Cf::Blob, key::blob(id, BlobKind::Result, 0), Some(command.result.clone()), None);
+            self.state.write(Cf::Value, key::value(id, ValueKind::Result, 0), Some(command.result.clone()), None);
         }
         self.attempt_completed(id, cancelled)?;
         match original {

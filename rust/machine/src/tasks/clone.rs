@@ -6,7 +6,7 @@
 
 use codec::TaskId;
 use codec::command::{Assignment, Complete, RetryPolicy, StartRules};
-use codec::row::{BlobKind, Cf, EventKind, Status, TaskRow, key};
+use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, key};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::core::apply_context::{ApplyContext, Step, TaskEdit};
@@ -105,7 +105,7 @@ impl ApplyContext<'_> {
         row.progress_bp = 10_000;
         row.error = None;
         if !command.result.is_empty() {
-            self.state.write(Cf::Blob, key::blob(id, BlobKind::Result, 0), Some(command.result.clone()), None);
+            self.state.write(Cf::Value, key::value(id, ValueKind::Result, 0), Some(command.result.clone()), None);
         }
         self.end_task(id, Status::Completed, EventKind::TaskCompleted, "clone")
     }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use codec::row::{BlobKind, Cf, DependentsRow, EventKind, Status, TaskRow, index, key};
+use codec::row::{Cf, DependentsRow, EventKind, Status, TaskRow, ValueKind, index, key};
 use codec::{Refusal, TaskId};
 
 use crate::Signal;
@@ -177,11 +177,11 @@ impl ApplyContext<'_> {
         if opens == Opens::Anew {
             self.roll_back_steps(id, 0)?;
             self.task(id)?.has_checkpoint = false;
-            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Checkpoint, 0), None)?;
+            self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), None)?;
         }
         if opens != Opens::AsGraph {
             self.delete_failed_steps(id)?;
-            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Result, 0), None)?;
+            self.state.replace(Cf::Value, key::value(id, ValueKind::Result, 0), None)?;
             let row = self.task(id)?;
             // Children that it had added belong to an attempt that no longer counts.
             (row.join, row.children, row.result_bytes, row.progress_bp, row.finished_epoch) = (None, 0, 0, 0, 0);

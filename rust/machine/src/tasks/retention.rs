@@ -242,7 +242,7 @@ impl ApplyContext<'_> {
         for id in ids {
             self.forget_task(id, any_conflict)?;
         }
-        self.forget_blobs()?;
+        self.forget_values()?;
         for row_key in command.idempotency_keys.iter().take(RETENTION_ITEMS_MAX) {
             self.forget_key(row_key)?;
         }
@@ -280,15 +280,15 @@ impl ApplyContext<'_> {
     }
 
     /// Those of the forgotten tasks.
-    fn forget_blobs(&mut self) -> Step {
+    fn forget_values(&mut self) -> Step {
         let forgotten = self.tasks.iter().filter(|(_, edit)| edit.forgotten);
         let ids: Vec<TaskId> = forgotten.map(|(id, _)| *id).collect();
-        let mut blobs = Vec::with_capacity(2 * ids.len());
+        let mut values = Vec::with_capacity(2 * ids.len());
         self.state
             .view
-            .scan_each(Cf::Blob, &ids, &mut |key, value| blobs.push((key.to_vec(), row_hash(Cf::Blob, key, value))))?;
-        for (key, hash) in blobs {
-            self.state.write(Cf::Blob, key, None, Some(hash));
+            .scan_each(Cf::Value, &ids, &mut |key, value| values.push((key.to_vec(), row_hash(Cf::Value, key, value))))?;
+        for (key, hash) in values {
+            self.state.write(Cf::Value, key, None, Some(hash));
         }
         Ok(())
     }

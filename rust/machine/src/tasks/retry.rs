@@ -1,7 +1,7 @@
 //! Putting tasks back by hand: into the queue with other terms, or from the dead with all their attempts.
 
 use codec::command::{Reschedule, Retry};
-use codec::row::{BlobKind, Cf, EventKind, Status, TaskRow, key};
+use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::budget::budget_of;
@@ -133,7 +133,7 @@ impl ApplyContext<'_> {
             }
             // It stays as it ended if a task above it begins anew.
             (row.payload_bytes, row.revision) = (payload.len() as u64, revision);
-            self.state.replace(Cf::Blob, key::blob(id, BlobKind::Payload, 0), Some(payload.clone()))?;
+            self.state.replace(Cf::Value, key::value(id, ValueKind::Payload, 0), Some(payload.clone()))?;
         }
         if command.limits.is_empty() {
             return Ok(());

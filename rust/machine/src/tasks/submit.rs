@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::command::{Amount, JoinPolicy, Requirements, Sharing, Submit, TaskSpec};
-use codec::row::{BlobKind, Cf, EventKind, Status, TaskRow, index, key};
+use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, index, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::budget::inherit_budget;
@@ -175,7 +175,7 @@ impl ApplyContext<'_> {
         self.graph.new_children.extend(parent_of(&row).map(|parent| (parent, id)));
         self.tasks.insert(id, Box::new(TaskEdit { before: None, row, forgotten: false }));
         if !payload.is_empty() {
-            self.state.write(Cf::Blob, key::blob(id, BlobKind::Payload, 0), Some(payload.to_vec()), None);
+            self.state.write(Cf::Value, key::value(id, ValueKind::Payload, 0), Some(payload.to_vec()), None);
         }
     }
 

@@ -50,7 +50,7 @@ impl LiveTask {
         }
     }
 
-    /// The row, decoded: everything that is known of the task but its blobs.
+    /// The row, decoded: everything that is known of the task but its values.
     pub fn row(&self) -> TaskRow {
         row::decode(&self.value).expect("this crate encoded the row")
     }

@@ -2,7 +2,7 @@
 
 use codec::TaskId;
 use codec::command::StepState;
-use codec::row::{self, BlobKind, Cf, StateRead, Status, StepIndexRow, StepRow, TaskRow, key};
+use codec::row::{self, Cf, StateRead, Status, StepIndexRow, StepRow, TaskRow, ValueKind, key};
 
 use super::Cluster;
 
@@ -11,12 +11,12 @@ pub fn rows_of(cluster: &Cluster, task: TaskId) -> Vec<(u32, StepRow)> {
     let step = |(key, value): (Vec<u8>, Vec<u8>)| {
         (u32::from_be_bytes(*key.last_chunk().expect("a number")), row::decode(&value).expect("a row"))
     };
-    blobs_of(cluster, task, BlobKind::Step).into_iter().map(step).collect()
+    values_of(cluster, task, ValueKind::Step).into_iter().map(step).collect()
 }
 
-fn blobs_of(cluster: &Cluster, task: TaskId, kind: BlobKind) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (prefix, mut found) = (key::blob(task, kind, 0), Vec::new());
-    let scanned = cluster.rows.scan(Cf::Blob, &prefix, &prefix, &mut |key, value| {
+fn values_of(cluster: &Cluster, task: TaskId, kind: ValueKind) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let (prefix, mut found) = (key::value(task, kind, 0), Vec::new());
+    let scanned = cluster.rows.scan(Cf::Value, &prefix, &prefix, &mut |key, value| {
         found.push((key.to_vec(), value.to_vec()));
         true
     });
@@ -27,26 +27,26 @@ fn blobs_of(cluster: &Cluster, task: TaskId, kind: BlobKind) -> Vec<(Vec<u8>, Ve
 pub fn check(cluster: &Cluster) {
     let mut ended_bytes = 0;
     for (id, row) in cluster.rows.tasks() {
-        let bytes_of = |kind| blobs_of(cluster, id, kind).iter().map(|(_, value)| value.len() as u64).sum::<u64>();
-        let bytes = [BlobKind::Payload, BlobKind::Result, BlobKind::Step].map(bytes_of);
+        let bytes_of = |kind| values_of(cluster, id, kind).iter().map(|(_, value)| value.len() as u64).sum::<u64>();
+        let bytes = [ValueKind::Payload, ValueKind::Result, ValueKind::Step].map(bytes_of);
         assert_eq!([row.payload_bytes, row.result_bytes, row.steps.as_ref().map_or(0, |steps| steps.bytes)], bytes, "{id}");
         ended_bytes += if row.status().ended() { bytes.iter().sum() } else { 0 };
         check_rows(cluster, id, &row);
         check_child(cluster, id, &row);
     }
     assert_eq!(cluster.machine.meta().ended_bytes, ended_bytes);
-    for (key, _) in cluster.rows.family(Cf::Blob) {
-        assert!(cluster.rows.0.contains_key(&(Cf::Task, key[..16].to_vec())), "a blob has outlived its task");
+    for (key, _) in cluster.rows.family(Cf::Value) {
+        assert!(cluster.rows.0.contains_key(&(Cf::Task, key[..16].to_vec())), "a value has outlived its task");
     }
 }
 
 /// Each step is found by its identity and counted in its task's row; a task that waits has something to wait for.
 fn check_rows(cluster: &Cluster, id: TaskId, row: &TaskRow) {
     let (steps, rows) = (row.steps.as_deref().cloned().unwrap_or_default(), rows_of(cluster, id));
-    assert_eq!([rows.len(), blobs_of(cluster, id, BlobKind::StepIndex).len()], [steps.count as usize; 2], "steps of {id}");
+    assert_eq!([rows.len(), values_of(cluster, id, ValueKind::StepIndex).len()], [steps.count as usize; 2], "steps of {id}");
     let mut calls_open = 0;
     for (number, step) in rows {
-        let index = cluster.rows.get(Cf::Blob, &key::step_index(id, step.id.as_ref().expect("an identity")));
+        let index = cluster.rows.get(Cf::Value, &key::step_index(id, step.id.as_ref().expect("an identity")));
         assert_eq!(index.expect("readable"), Some(row::encode(&StepIndexRow { number, state: step.state })));
         assert!(number <= steps.last_number);
         assert!(step.reads.is_empty() || (1..=number).contains(&steps.reads_from_number), "a rollback of {id} misses {step:?}");

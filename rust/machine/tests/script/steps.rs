@@ -2,7 +2,7 @@
 
 use codec::TaskId;
 use codec::command::*;
-use codec::row::{BlobKind, Cf, StateRead, StepRow, key};
+use codec::row::{Cf, StateRead, StepRow, ValueKind, key};
 
 use super::tasks::cost;
 use super::{Scenario, Words};
@@ -96,7 +96,7 @@ impl Scenario {
     pub(crate) fn show_steps(&mut self, words: &Words<'_>) -> Option<String> {
         let task = matches!(words.at(0), "steps" | "data").then(|| self.task(words.at(1)))?;
         if words.at(0) == "data" {
-            let data = self.cluster.rows.get(Cf::Blob, &key::blob(task, BlobKind::Payload, 0)).expect("memory can be read");
+            let data = self.cluster.rows.get(Cf::Value, &key::value(task, ValueKind::Payload, 0)).expect("memory can be read");
             return Some(String::from_utf8(data.unwrap_or_default()).expect("text"));
         }
         let rows: Vec<String> = steps::rows_of(&self.cluster, task).iter().map(|(_, step)| self.step_row(step)).collect();

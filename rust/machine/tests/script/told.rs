@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use codec::document::DocumentKind;
 use codec::row::{
-    self, AgentStatus, BlobKind, BudgetRow, Cf, DocumentRow, DrainState, Event, EventKind, QuotaRow, SharedKind, StateRead,
-    Status,
+    self, AgentStatus, BudgetRow, Cf, DocumentRow, DrainState, Event, EventKind, QuotaRow, SharedKind, StateRead, Status,
+    ValueKind,
 };
 use codec::{Outcome, Refusal, TaskId};
 
@@ -22,8 +22,8 @@ impl Scenario {
             }
             // answers TASK: what its next attempt gets
             "answers" => {
-                let key = row::key::blob(self.task(words.at(1)), BlobKind::Answers, 0);
-                let answers = self.cluster.rows.get(Cf::Blob, &key).expect("memory can be read").unwrap_or_default();
+                let key = row::key::value(self.task(words.at(1)), ValueKind::Answers, 0);
+                let answers = self.cluster.rows.get(Cf::Value, &key).expect("memory can be read").unwrap_or_default();
                 Some(String::from_utf8(answers).expect("text"))
             }
             // trust AGENT: what its bids have cost it, in basis points

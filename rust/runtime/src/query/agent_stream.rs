@@ -227,7 +227,7 @@ fn line(out: &mut Vec<u8>, name: &str, value: impl FnOnce(&mut Vec<u8>)) {
 mod tests {
     use super::super::testing::{Rows, parsed, task_id};
     use super::*;
-    use codec::row::{AgentRow, BlobKind};
+    use codec::row::{AgentRow, ValueKind};
     use serde_json::Value;
 
     const EVERYTHING: usize = 1 << 20;
@@ -241,7 +241,7 @@ mod tests {
     fn put(rows: &mut Rows, number: u8, status: Status, epoch: u32) {
         let task = TaskRow { assigned_agent_id: "a".into(), epoch, ..rows.plain_task(number, status) };
         rows.put_task(task_id(number), &task);
-        rows.put_blob(task_id(number), BlobKind::Payload, b"{\n}");
+        rows.put_value(task_id(number), ValueKind::Payload, b"{\n}");
     }
 
     fn stream(held: &[(u8, u32)]) -> AgentStream {

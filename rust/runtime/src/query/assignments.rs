@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use codec::TaskId;
-use codec::row::{AgentRow, AgentStatus, BlobKind, StateRead, Status, TaskRow, index};
+use codec::row::{AgentRow, AgentStatus, StateRead, Status, TaskRow, ValueKind, index};
 
 use super::agent::node_drains;
 use super::budget::overdrawn;
 use super::json::{self, Object};
 use super::result::inputs;
-use super::{QueryError, Result, agent_row, blob, indexed, limits, source, task_row};
+use super::{QueryError, Result, agent_row, indexed, limits, source, task_row, task_value};
 
 /// What the agent says it holds: task → epoch.
 pub type Held = BTreeMap<TaskId, u32>;
@@ -100,12 +100,12 @@ pub(super) fn assignment(out: &mut Vec<u8>, rows: &dyn StateRead, id: TaskId, ta
     }
     object.text("task_type", &task.task_type);
     object.text("tenant", &task.tenant);
-    object.raw_or_null("task_data", blob(rows, source(id, task), BlobKind::Payload)?.as_deref());
+    object.raw_or_null("task_data", task_value(rows, source(id, task), ValueKind::Payload)?.as_deref());
     inputs(object.value("inputs"), rows, task)?;
-    let checkpoint = if task.has_checkpoint { blob(rows, source(id, task), BlobKind::Checkpoint)? } else { None };
+    let checkpoint = if task.has_checkpoint { task_value(rows, source(id, task), ValueKind::Checkpoint)? } else { None };
     object.raw_or_null("checkpoint", checkpoint.as_deref());
     if task.dialogue.as_ref().is_some_and(|dialogue| dialogue.answers > 0) {
-        object.raw_or_null("answers", blob(rows, id, BlobKind::Answers)?.as_deref());
+        object.raw_or_null("answers", task_value(rows, id, ValueKind::Answers)?.as_deref());
     }
     object.time("deadline", task.deadline_wall_us);
     object.number("run_ms", task.run_ms);
@@ -198,7 +198,7 @@ mod tests {
         let mut task = rows.plain_task(number, status);
         (task.assigned_agent_id, task.epoch, task.attempts) = ("a".to_owned(), epoch, 1);
         rows.put_task(task_id(number), &task);
-        rows.put_blob(task_id(number), BlobKind::Payload, format!("{{\"n\": {number}}}").as_bytes());
+        rows.put_value(task_id(number), ValueKind::Payload, format!("{{\"n\": {number}}}").as_bytes());
     }
 
     fn poll(rows: &Rows, held: &[(u8, u32)]) -> (serde_json::Value, serde_json::Value) {

@@ -34,7 +34,7 @@ mod testing;
 mod txn;
 
 use codec::frame::DecodeError;
-use codec::row::{self, AgentRow, BlobKind, Cf, MetaRow, ReadError, StateRead, TaskRow};
+use codec::row::{self, AgentRow, Cf, MetaRow, ReadError, StateRead, TaskRow, ValueKind};
 use codec::{Message, TaskId};
 use store::StoreError;
 
@@ -133,8 +133,8 @@ fn source(id: TaskId, task: &TaskRow) -> TaskId {
     TaskId::from_slice(&task.clone_of).unwrap_or(id)
 }
 
-fn blob(rows: &dyn StateRead, id: TaskId, kind: BlobKind) -> Result<Option<Vec<u8>>> {
-    Ok(rows.get(Cf::Blob, &row::key::blob(id, kind, 0))?)
+fn task_value(rows: &dyn StateRead, id: TaskId, kind: ValueKind) -> Result<Option<Vec<u8>>> {
+    Ok(rows.get(Cf::Value, &row::key::value(id, kind, 0))?)
 }
 
 /// Ids at the end of the index keys under `prefix`, at most `limit`.

@@ -3,11 +3,11 @@
 //! Bids are sealed: while a round goes on its bids are counted, not shown.
 
 use codec::TaskId;
-use codec::row::{self, BidRow, BlobKind, Cf, NegotiationRow, SharedKind, StateRead, TaskRow, index, key};
+use codec::row::{self, BidRow, Cf, NegotiationRow, SharedKind, StateRead, TaskRow, ValueKind, index, key};
 
 use super::json::{self, Object};
 use super::task::requirements;
-use super::{Result, blob, get, indexed, limits, task_row};
+use super::{Result, get, indexed, limits, task_row, task_value};
 
 /// Calls of one answer; the others follow when these are answered.
 const CALLS_MAX: usize = 100;
@@ -19,7 +19,7 @@ fn negotiation_row(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<O
     if let Some(row) = get(rows, Cf::Key, &key::shared(SharedKind::Negotiation, &name))? {
         return Ok(Some(row));
     }
-    Ok(blob(rows, id, BlobKind::Negotiation)?.map(|value| row::decode(&value)).transpose()?)
+    Ok(task_value(rows, id, ValueKind::Negotiation)?.map(|value| row::decode(&value)).transpose()?)
 }
 
 /// The newest negotiation over a task, with its calls, bids and award; `None` if there was none.
@@ -113,7 +113,7 @@ pub(super) fn open_calls(rows: &dyn StateRead, agent_id: &str, tenant: &str) -> 
 
 fn write_call(out: &mut Vec<u8>, rows: &dyn StateRead, id: TaskId, task: &TaskRow, row: &NegotiationRow) -> Result<()> {
     let small = task.payload_bytes <= PAYLOAD_BYTES_MAX;
-    let payload = if small { blob(rows, id, BlobKind::Payload)? } else { None };
+    let payload = if small { task_value(rows, id, ValueKind::Payload)? } else { None };
     let mut object = Object::new(out);
     object.id("task_id", &id.0);
     object.number("round", row.round.into());
@@ -139,7 +139,7 @@ mod tests {
     fn put(rows: &mut Rows, row: &NegotiationRow) {
         let task = TaskRow { payload_bytes: 2, ..rows.plain_task(1, Status::Ready) };
         rows.put_task(task_id(1), &task);
-        rows.put_blob(task_id(1), BlobKind::Payload, b"{}");
+        rows.put_value(task_id(1), ValueKind::Payload, b"{}");
         let name = [key::tenant_scoped("default", ""), task_id(1).to_vec()].concat();
         rows.put(Cf::Key, key::shared(SharedKind::Negotiation, &name), row::encode(row));
     }

@@ -1,10 +1,10 @@
 //! What a task waits for, as people and the edge read it.
 
 use codec::TaskId;
-use codec::row::{BlobKind, StateRead, Status, TaskRow};
+use codec::row::{StateRead, Status, TaskRow, ValueKind};
 
 use super::json::Object;
-use super::{Result, blob, task_row};
+use super::{Result, task_row, task_value};
 
 /// Writes the question of a task that waits for an answer; nothing for any other.
 pub(super) fn question(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<()> {
@@ -12,7 +12,7 @@ pub(super) fn question(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId
         return Ok(());
     }
     let Some(question) = task.dialogue.as_ref().and_then(|dialogue| dialogue.question.as_ref()) else { return Ok(()) };
-    let (schema, otherwise) = (blob(rows, id, BlobKind::Schema)?, blob(rows, id, BlobKind::Otherwise)?);
+    let (schema, otherwise) = (task_value(rows, id, ValueKind::Schema)?, task_value(rows, id, ValueKind::Otherwise)?);
     let mut out = Object::new(object.value("waits_for"));
     out.text("name", &question.name);
     out.text_or_null("prompt", &question.prompt);
@@ -54,7 +54,7 @@ mod tests {
             let task = TaskRow { epoch: 3, dialogue: dialogue.clone().map(Box::new), ..rows.plain_task(number, status) };
             rows.put_task(task_id(number), &task);
         }
-        rows.put_blob(task_id(1), BlobKind::Schema, b"{\"type\":\"boolean\"}");
+        rows.put_value(task_id(1), ValueKind::Schema, b"{\"type\":\"boolean\"}");
         let shown = parsed(&task_question(&rows, task_id(1)).expect("read").expect("known"));
         let waits_for = json!({
             "name": "pay", "prompt": "Pay?", "signal": null, "schema": {"type": "boolean"},

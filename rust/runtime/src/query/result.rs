@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use codec::TaskId;
-use codec::row::{BlobKind, StateRead, Status, TaskRow};
+use codec::row::{StateRead, Status, TaskRow, ValueKind};
 
 use super::json::Object;
-use super::{Result, blob, children, limits, task_row};
+use super::{Result, children, limits, task_row, task_value};
 
 /// What is known of a task's result.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,12 +47,12 @@ pub fn completed(rows: &dyn StateRead, ids: &[TaskId], passed: &[bool], bytes_ma
         if at > 0 && out.len() >= bytes_max {
             return Ok((out, at));
         }
-        let mut result = if passed.get(at) == Some(&true) { blob(rows, id, BlobKind::Result)? } else { None };
+        let mut result = if passed.get(at) == Some(&true) { task_value(rows, id, ValueKind::Result)? } else { None };
         if result.is_none() {
             if !task_row(rows, id)?.is_some_and(|task| has_own(&task)) {
                 return Ok((out, at));
             }
-            result = blob(rows, id, BlobKind::Result)?;
+            result = task_value(rows, id, ValueKind::Result)?;
         }
         if at > 0 {
             out.push(b',');
@@ -77,7 +77,7 @@ pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Resul
         // A task that waits for its children may have a result of its own already.
         return Ok(None);
     }
-    let own = blob(rows, id, BlobKind::Result)?;
+    let own = task_value(rows, id, ValueKind::Result)?;
     if task.join.is_none() || own.as_ref().is_some_and(|json| json != b"null") {
         return Ok(own);
     }
@@ -190,8 +190,8 @@ mod tests {
         rows.child(1, 2, "root", Status::Completed, &[]);
         rows.child(1, 3, "left", Status::Completed, &[2]);
         rows.child(1, 4, "", Status::Skipped, &[2]);
-        rows.put_blob(task_id(2), BlobKind::Result, b"\"hidden\"");
-        rows.put_blob(task_id(3), BlobKind::Result, b"[1]");
+        rows.put_value(task_id(2), ValueKind::Result, b"\"hidden\"");
+        rows.put_value(task_id(3), ValueKind::Result, b"[1]");
     }
 
     /// Scenario: root → (left, right); the DAG completed → its result holds the two leaves only.
@@ -216,9 +216,9 @@ mod tests {
             let child = task_row(&rows, task_id(number)).expect("read").expect("known");
             rows.put_task(task_id(number), &TaskRow { parent_epoch: epoch, ..child });
         }
-        rows.put_blob(task_id(3), BlobKind::Result, b"7");
+        rows.put_value(task_id(3), ValueKind::Result, b"7");
         let mut result = |status, own: &[u8]| {
-            rows.put_blob(task_id(1), BlobKind::Result, own);
+            rows.put_value(task_id(1), ValueKind::Result, own);
             rows.put_task(task_id(1), &TaskRow { status: status as i32, ..parent.clone() });
             task_result(&rows, task_id(1)).expect("read").json.map(|json| parsed(&json))
         };
@@ -235,7 +235,7 @@ mod tests {
             let task = rows.plain_task(number, status);
             rows.put_task(task_id(number), &task);
         }
-        rows.put_blob(task_id(2), BlobKind::Result, b"[1]");
+        rows.put_value(task_id(2), ValueKind::Result, b"[1]");
         let ids = [1, 2, 3, 4, 5].map(task_id);
         assert_eq!(unsettled(&rows, &ids).expect("read"), (3, vec![false, false]));
         assert_eq!(unsettled(&rows, &ids[..2]).expect("read"), (0, vec![true, true]));
@@ -266,7 +266,7 @@ mod tests {
         let large = format!("\"{}\"", "x".repeat(600 << 10));
         for (number, name) in [(2, "a"), (3, "b")] {
             rows.child(1, number, name, Status::Completed, &[]);
-            rows.put_blob(task_id(number), BlobKind::Result, large.as_bytes());
+            rows.put_value(task_id(number), ValueKind::Result, large.as_bytes());
         }
         let mut task = rows.plain_task(4, Status::Assigned);
         task.dependencies = [2, 3, 9].map(|n| task_id(n).to_vec()).to_vec();

@@ -2,7 +2,7 @@
 
 use codec::TaskId;
 use codec::command::{self, StepId, StepState};
-use codec::row::{self, BlobKind, Cf, StateRead, Status, StepRow, TaskRow, key};
+use codec::row::{self, Cf, StateRead, Status, StepRow, TaskRow, ValueKind, key};
 
 use super::commands::attempt;
 use super::json::{self, Object};
@@ -15,7 +15,7 @@ use super::{Result, limits, meta, task_row};
 pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let (mut found, mut bytes, mut has_more) = (Vec::new(), 0, false);
-    rows.scan(Cf::Blob, &key::blob(id, BlobKind::Step, 0), &key::step(id, after.saturating_add(1)), &mut |key, value| {
+    rows.scan(Cf::Value, &key::value(id, ValueKind::Step, 0), &key::step(id, after.saturating_add(1)), &mut |key, value| {
         has_more = bytes >= limits::PAGE_BYTES_MAX;
         if !has_more {
             bytes += value.len();

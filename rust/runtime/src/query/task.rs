@@ -2,14 +2,14 @@
 
 use codec::TaskId;
 use codec::command::{Amount, DependencyFailure, JoinPolicy, Label, Negotiate, Requirements, Sharing, StartRules};
-use codec::row::{self, BlobKind, Cf, EventKind, StateRead, Status, TaskRow, TimelineEvent};
+use codec::row::{self, Cf, EventKind, StateRead, Status, TaskRow, TimelineEvent, ValueKind};
 use codec::rule::Rule;
 
 use super::json::{self, Object};
 use super::people::question;
-use super::{Result, blob, children, result, source, task_row};
+use super::{Result, children, result, source, task_row, task_value};
 
-/// What of a task's blobs an object shows.
+/// What of a task's values an object shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detail {
     /// Payload, result (a DAG's is gathered from its leaves) and checkpoint.
@@ -52,7 +52,7 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
     object.id("parent_task_id", &task.parent_id);
     object.text_or_null("name", &task.name);
     object.text("task_type", &task.task_type);
-    object.raw_or_null("task_data", blob(rows, source(id, task), BlobKind::Payload)?.as_deref());
+    object.raw_or_null("task_data", task_value(rows, source(id, task), ValueKind::Payload)?.as_deref());
     object.text("status", task.status().name());
     object.text_or_null("assigned_agent_id", &task.assigned_agent_id);
     object.time("created_at", task.created_wall_us);
@@ -179,7 +179,7 @@ fn join_fields(object: &mut Object<'_>, join: &codec::command::Join, task: &Task
 fn result_fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &TaskRow, detail: Detail) -> Result<()> {
     let result = match detail {
         Detail::Full => result::of_task(rows, id, task)?,
-        Detail::Item if task.status() == Status::Completed => blob(rows, id, BlobKind::Result)?,
+        Detail::Item if task.status() == Status::Completed => task_value(rows, id, ValueKind::Result)?,
         Detail::Item => None,
     };
     object.raw_or_null("result", result.as_deref());
@@ -197,7 +197,7 @@ fn result_fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task
     object.text_or_null("progress_message", &task.progress_message);
     amounts(object.value("cost"), &task.cost);
     if detail == Detail::Full {
-        let checkpoint = if task.has_checkpoint { blob(rows, id, BlobKind::Checkpoint)? } else { None };
+        let checkpoint = if task.has_checkpoint { task_value(rows, id, ValueKind::Checkpoint)? } else { None };
         object.raw_or_null("checkpoint", checkpoint.as_deref());
         object.texts("excluded_agents", task.excluded_agents.iter().map(String::as_str));
     }
@@ -243,7 +243,7 @@ fn timeline_event(out: &mut Vec<u8>, event: TimelineEvent) {
 pub fn task_logs(rows: &dyn StateRead, id: TaskId, attempt: u32) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let attempt = if attempt == 0 { task.attempts } else { attempt };
-    Ok(Some(rows.get(Cf::Blob, &row::key::blob(id, BlobKind::Log, attempt))?.unwrap_or_default()))
+    Ok(Some(rows.get(Cf::Value, &row::key::value(id, ValueKind::Log, attempt))?.unwrap_or_default()))
 }
 
 pub(super) fn labels(out: &mut Vec<u8>, labels: &[Label]) {
@@ -334,7 +334,7 @@ mod tests {
             labels: vec![Label { key: "region".into(), value: "eu".into() }],
         });
         rows.put_task(task_id(1), &row);
-        rows.put_blob(task_id(1), BlobKind::Payload, b"{\"kept\" : 1.0}");
+        rows.put_value(task_id(1), ValueKind::Payload, b"{\"kept\" : 1.0}");
         let text = task(&rows, task_id(1), false, false).expect("read").expect("known");
         assert!(String::from_utf8_lossy(&text).contains(r#""task_data":{"kept" : 1.0}"#), "the payload is verbatim");
         let object = parsed(&text);
@@ -369,8 +369,8 @@ mod tests {
         let mut row = rows.plain_task(1, Status::Running);
         row.attempts = 2;
         rows.put_task(task_id(1), &row);
-        rows.put(Cf::Blob, row::key::blob(task_id(1), BlobKind::Log, 1), b"one\n".to_vec());
-        rows.put(Cf::Blob, row::key::blob(task_id(1), BlobKind::Log, 2), b"two\n".to_vec());
+        rows.put(Cf::Value, row::key::value(task_id(1), ValueKind::Log, 1), b"one\n".to_vec());
+        rows.put(Cf::Value, row::key::value(task_id(1), ValueKind::Log, 2), b"two\n".to_vec());
         assert_eq!(task_logs(&rows, task_id(1), 0).expect("read").as_deref(), Some(&b"two\n"[..]));
         assert_eq!(task_logs(&rows, task_id(1), 1).expect("read").as_deref(), Some(&b"one\n"[..]));
         assert_eq!(task_logs(&rows, task_id(1), 3).expect("read").as_deref(), Some(&b""[..]));

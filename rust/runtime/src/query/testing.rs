@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use codec::TaskId;
-use codec::row::{self, AgentRow, BlobKind, Cf, ReadError, StateRead, Status, TaskRow, index};
+use codec::row::{self, AgentRow, Cf, ReadError, StateRead, Status, TaskRow, ValueKind, index};
 
 /// Wall time at which the tests' tasks are created, plus their number, in µs.
 pub const CREATED_US: u64 = 1_795_000_000_000_000;
@@ -55,8 +55,8 @@ impl Rows {
         }
     }
 
-    pub fn put_blob(&mut self, id: TaskId, kind: BlobKind, json: &[u8]) {
-        self.put(Cf::Blob, row::key::blob(id, kind, 0), json.to_vec());
+    pub fn put_value(&mut self, id: TaskId, kind: ValueKind, json: &[u8]) {
+        self.put(Cf::Value, row::key::value(id, kind, 0), json.to_vec());
     }
 
     pub fn put_agent(&mut self, agent_id: &str, agent: &AgentRow) {

@@ -252,7 +252,7 @@ impl Attempt<'_> {
     }
 
     fn step_row(&self, id: &StepId) -> Option<StepRow> {
-        let get = |key: Vec<u8>| self.state.get(Cf::Blob, &key).expect("a state that works");
+        let get = |key: Vec<u8>| self.state.get(Cf::Value, &key).expect("a state that works");
         let index: StepIndexRow = row::decode(&get(key::step_index(self.task, id))?).ok()?;
         row::decode(&get(key::step(self.task, index.number))?).ok()
     }

@@ -57,8 +57,8 @@ impl Steps {
             let (id, generation, index_key) = &identity;
             let steps = rows.decoded::<TaskRow>(Cf::Task, &id.0).and_then(|row| row.steps).unwrap_or_default();
             let Some(first) = self.recorded.get(&identity).filter(|_| steps.generation == *generation) else { continue };
-            let index = rows.decoded::<StepIndexRow>(Cf::Blob, index_key);
-            let step = index.and_then(|index| rows.decoded::<StepRow>(Cf::Blob, &key::step(*id, index.number)));
+            let index = rows.decoded::<StepIndexRow>(Cf::Value, index_key);
+            let step = index.and_then(|index| rows.decoded::<StepRow>(Cf::Value, &key::step(*id, index.number)));
             if step.as_ref().is_none_or(|step| step.revision != *first) {
                 return broken(NAME, format!("a step of {id} was recorded at {first}, and is {step:?}"));
             }
