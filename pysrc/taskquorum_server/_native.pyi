@@ -6,6 +6,10 @@ from typing import Final, final
 __all__ = [
     "AGENTS_MAX",
     "ANSWER_BYTES_MAX",
+    "BLOBS_DIR",
+    "BLOB_BYTES_MAX",
+    "BLOB_CHUNK_BYTES_MAX",
+    "BLOB_REFERENCE",
     "BUDGET_UNITS_MAX",
     "CHILDREN_MAX",
     "CLAIMS_MAX",
@@ -32,6 +36,7 @@ __all__ = [
     "AgentStatus",
     "AgentStream",
     "Backup",
+    "Blobs",
     "Busy",
     "NativeError",
     "Node",
@@ -49,10 +54,16 @@ __all__ = [
 ]
 
 __version__: Final[str]
+BLOBS_DIR: Final[str]
+"""The folder of blobs' files in a data directory."""
+BLOB_REFERENCE: Final[str]
+"""What precedes the SHA-256 of a reference in stored JSON."""
 
 # Bounds of `machine::limits` and `runtime::query::limits`, where each is described.
 AGENTS_MAX: Final[int]
 ANSWER_BYTES_MAX: Final[int]
+BLOB_BYTES_MAX: Final[int]
+BLOB_CHUNK_BYTES_MAX: Final[int]
 BUDGET_UNITS_MAX: Final[int]
 CHILDREN_MAX: Final[int]
 CLAIMS_MAX: Final[int]
@@ -117,6 +128,7 @@ class Refusal(IntEnum):
     AGENT_ID_IN_USE = 75
     TOO_MANY_STEPS = 76
     PART_FORGOTTEN = 77
+    UNKNOWN_BLOB = 78
 
 class TaskStatus(IntEnum):
     """`codec::row::Status`."""
@@ -157,6 +169,8 @@ class Notice(IntEnum):
     STOPPED = 8
     SCHEDULES = 9
     LOCK = 10
+    BLOB = 11
+    BLOBS = 12
 
 class ProposalEnd(IntEnum):
     """How a proposal ended. `OUTCOME_UNKNOWN`: it may or may not take effect. `NO_LEADER`: nothing was applied. `REFUSED`: the node takes
@@ -180,9 +194,25 @@ class Backup:
     def manifest(self) -> bytes:
         """JSON, see `runtime::backup::Manifest`. Raises NativeError when it is closed."""
     def read(self) -> bytes:
-        """The next bytes, about 1 MiB; none at the end. Raises NativeError when the copy cannot be read."""
+        """The next bytes, about 1 MiB; none where the blobs belong, and at the end. Raises NativeError when the copy cannot be read."""
+    def add_blob_bytes(self, bytes: bytes) -> None:
+        """The caller sends these next, of the manifest's blobs in order. Raises NativeError where none belong."""
     def close(self) -> None:
         """Calling it again does nothing."""
+
+@final
+class Blobs:
+    """Blobs in the applied state, as `features.blobs.schema.BlobShown`, and their bytes on other nodes."""
+
+    def identity(self) -> tuple[int, int, bool]:
+        """(cluster id, this node's raft id, whether it is an observer)"""
+    def get(self, tenant: str, sha256: str) -> tuple[int, bytes | None]: ...
+    def page(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """As `Node.locks`; without a tenant, of all."""
+    def usage(self) -> tuple[int, int]:
+        """(blobs, their bytes) of all tenants."""
+    def read_from(self, raft_id: int, blob: tuple[str, str, int], offset: int, length: int) -> bytes:
+        """A part of (tenant, SHA-256, first revision) from a member; for worker threads. Raises NativeError."""
 
 def log_as_node(level: str, json_of: str | None = None) -> None:
     """From now the extension writes its lines of a level and above as `logs` does: as JSON if the node's id is given, else as text."""
@@ -277,6 +307,7 @@ class Node:
     @property
     def is_fenced(self) -> bool:
         """The node has fenced itself: nothing of its state may be served."""
+    def blobs(self) -> Blobs: ...
     def backup(self) -> Backup:
         """A copy of the state as it is now, added up: takes as long as reading all of it. Raises NativeError."""
     def reload_tls(self, ca: str, certificate: str, key: str) -> None:

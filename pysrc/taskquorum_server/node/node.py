@@ -120,6 +120,8 @@ class Node:
         self.on_elected: Callable[[], None] = lambda: None
         self.on_schedules_changed: Callable[[], None] = lambda: None
         """A schedule changed or fired."""
+        self.on_blob: Callable[[str, str, int], None] = lambda tenant, sha256, create_revision: None
+        self.on_blobs: Callable[[bool], None] = lambda verify: None
         self._loop = loop
         self._now = clock or loop.time
         self._leaderless_since: float | None = self._now()
@@ -365,6 +367,8 @@ class Node:
         Notice.STOPPED: _on_stop,
         Notice.SCHEDULES: _on_schedules,
         Notice.LOCK: _on_lock,
+        Notice.BLOB: lambda self, *blob: self.on_blob(*blob),
+        Notice.BLOBS: lambda self, verify: self.on_blobs(verify),
     }
 
     @property

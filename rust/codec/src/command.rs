@@ -13,6 +13,7 @@ use crate::document::DocumentKind;
 
 mod agent;
 mod audit;
+mod blob;
 mod budget;
 mod conflict;
 mod document;
@@ -35,6 +36,7 @@ pub use agent::{
     Complete, DrainAgent, DrainNode, Fail, KeyRead, LeaveAgent, LogLine, Progress, RegisterAgent, ResetAgent, Start,
 };
 pub use audit::Audit;
+pub use blob::{BeginBlob, BlobCopy, BlobId, ReportBlob};
 pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, Spend};
 pub use conflict::ResolveConflict;
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
@@ -88,7 +90,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108"
     )]
     pub body: Option<Body>,
 }
@@ -240,6 +242,10 @@ pub enum Body {
     AnswerBudget(AnswerBudget),
     #[prost(message, tag = "106")]
     SkipTime(SkipTime),
+    #[prost(message, tag = "107")]
+    BeginBlob(BeginBlob),
+    #[prost(message, tag = "108")]
+    ReportBlob(ReportBlob),
 }
 
 impl Body {
@@ -281,7 +287,7 @@ impl Body {
     fn is_of_version_6(&self) -> bool {
         match self {
             Self::RecordSteps(_) | Self::BeginStep(_) | Self::CallTasks(_) | Self::AwaitSteps(_) | Self::ForgetSteps(_) => true,
-            Self::AnswerBudget(_) | Self::SkipTime(_) => true,
+            Self::AnswerBudget(_) | Self::SkipTime(_) | Self::BeginBlob(_) | Self::ReportBlob(_) => true,
             Self::PutBudget(put) => put.asks,
             Self::Retry(retry) => retry.payload.is_some() || !retry.limits.is_empty(),
             _ => false,
@@ -381,6 +387,8 @@ impl Body {
             Self::ForgetSteps(_) => "forget_steps",
             Self::AnswerBudget(_) => "answer_budget",
             Self::SkipTime(_) => "skip_time",
+            Self::BeginBlob(_) => "begin_blob",
+            Self::ReportBlob(_) => "report_blob",
         }
     }
 }

@@ -166,11 +166,13 @@ pub struct Tenant {
     pub max_live: Option<u64>,
     /// Payload bytes of tasks that have not ended; `None` for no limit.
     pub max_bytes: Option<u64>,
+    /// Bytes of blobs; `None` for no limit.
+    pub max_blob_bytes: Option<u64>,
 }
 
 impl Default for Tenant {
     fn default() -> Self {
-        Self { weight: 1, max_live: None, max_bytes: None }
+        Self { weight: 1, max_live: None, max_bytes: None, max_blob_bytes: None }
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! The crate knows no clock, thread, file or socket.
 
+pub mod blob;
 pub mod command;
 pub mod document;
 pub mod frame;

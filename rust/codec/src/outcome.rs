@@ -83,6 +83,8 @@ pub enum Refusal {
     TooManySteps = 76,
     /// 410 `forgotten`: retention has deleted a task that the command needs.
     PartForgotten = 77,
+    /// 422 `unknown_blob`: a value refers to a blob that its tenant has not stored.
+    UnknownBlob = 78,
 }
 
 /// The outcome of one command. Fields without a meaning for a command stay at their default.

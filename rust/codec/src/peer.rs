@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::command::Command;
+use crate::command::{BlobId, Command};
 use crate::integrity::{Acknowledged, StateHash, VerifyRequest, VerifyResult};
 use crate::log::{Bootstrap, BootstrapMember, ConfState};
 use crate::tail::{ObserverRegister, ObserverReports, Placement, TailAck, TailBatch, TailEnd, TailSubscribe};
@@ -18,7 +18,7 @@ pub enum Lane {
     Append = 1,
     /// Commands on their way to the leader.
     Forward = 2,
-    /// Snapshot chunks.
+    /// Chunks of snapshots and blobs.
     Snapshot = 3,
 }
 
@@ -83,7 +83,7 @@ pub struct Hello {
 pub struct PeerMessage {
     #[prost(
         oneof = "PeerBody",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 50, 51"
     )]
     pub body: Option<PeerBody>,
 }
@@ -145,6 +145,36 @@ pub enum PeerBody {
     VerifyResult(VerifyResult),
     #[prost(message, tag = "43")]
     Acknowledged(Acknowledged),
+    // From 50: blobs, from machine version 6 on.
+    #[prost(message, tag = "50")]
+    BlobRead(BlobRead),
+    #[prost(message, tag = "51")]
+    BlobChunk(BlobChunk),
+}
+
+/// Asks for a part of a blob's file.
+#[derive(Clone, PartialEq, Message)]
+pub struct BlobRead {
+    /// Named by the answer.
+    #[prost(fixed64, tag = "1")]
+    pub request: u64,
+    #[prost(message, optional, tag = "2")]
+    pub id: Option<BlobId>,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(uint32, tag = "4")]
+    pub bytes: u32,
+}
+
+/// All the bytes that were asked for, or why none come.
+#[derive(Clone, PartialEq, Message)]
+pub struct BlobChunk {
+    #[prost(fixed64, tag = "1")]
+    pub request: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: Bytes,
+    #[prost(string, tag = "3")]
+    pub error: String,
 }
 
 /// Commands for the leader. They are sent again until their outcome is known, so nothing answers.

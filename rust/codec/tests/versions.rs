@@ -29,8 +29,9 @@ fn an_older_version_gets_the_command_without_what_it_does_not_know() {
 
 /// Left out, any of this would change what the command means: a cluster that is being upgraded refuses it whole.
 #[test]
-fn steps_budget_questions_and_new_terms_need_version_6() {
-    for mut body in common::steps::bodies().into_iter().chain(common::steps::grown_bodies().map(|(_, body)| body)) {
+fn steps_blobs_budget_questions_and_new_terms_need_version_6() {
+    let grown = common::steps::grown_bodies().map(|(_, body)| body);
+    for mut body in common::steps::bodies().into_iter().chain(grown).chain(common::blobs::bodies()) {
         body.adapt_to(5);
         assert_eq!(body.machine_version(), 6, "{}", body.name());
     }

@@ -12,6 +12,7 @@
 
 mod admission;
 mod agents;
+mod blobs;
 mod cluster;
 mod core;
 mod state;

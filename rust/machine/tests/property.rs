@@ -59,8 +59,7 @@ fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
     applied
 }
 
-fn check_history(ops: &[Vec<Op>]) {
-    let mut history = History::new();
+fn check_history(mut history: History, ops: &[Vec<Op>]) {
     for (at, entry) in ops.iter().enumerate() {
         step(&mut history, entry);
         if at % 8 == 0 {
@@ -77,12 +76,17 @@ proptest! {
 
     #[test]
     fn every_history_keeps_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(op(), 1..4), 1..80)) {
-        check_history(&ops);
+        check_history(History::new(), &ops);
     }
 
     #[test]
     fn steps_and_retries_keep_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(durable_op(), 1..3), 1..100)) {
-        check_history(&ops);
+        check_history(History::new(), &ops);
+    }
+
+    #[test]
+    fn every_command_keeps_the_counts_of_blobs(ops in proptest::collection::vec(proptest::collection::vec(prop_oneof![op(), durable_op()], 1..4), 1..80)) {
+        check_history(History::with_blobs(), &ops);
     }
 }
 

@@ -70,6 +70,8 @@ pub const ALL: &[Mutant] = &[
     mutant("step-unfenced", "machine", "an attempt that lost the task writes its steps"),
     mutant("step-settled-twice", "machine", "a call that is settled is paid for again when its attempt ends"),
     mutant("wake-missed", "machine", "a task suspends for children that have ended already"),
+    mutant("blob-stored-on-one", "machine", "a blob counts as stored when one voter has it"),
+    mutant("blob-past-uncounted", "machine", "the past value of a key does not keep its blob"),
     mutant("lease-by-followers-clock", "node", "a new leader expires leases by what its own clock saw as a follower"),
     mutant("election-timeout-once", "consensus", "the election timeout is drawn once per process"),
     mutant(

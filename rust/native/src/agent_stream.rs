@@ -8,7 +8,7 @@ use runtime::{AgentNews, Handle};
 use store::StateStore;
 
 use crate::convert::{bytes, query_error, released, task_ids};
-use crate::node::report_damage;
+use crate::reads::report_damage;
 
 /// (lines, whether there is more to read at once, tasks of other tenants, why the stream is over or "")
 type Read<'py> = (Bound<'py, PyBytes>, bool, Vec<Bound<'py, PyBytes>>, &'static str);

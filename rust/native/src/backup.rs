@@ -39,6 +39,14 @@ impl Backup {
         Ok(bytes(py, &piece.map_err(failed)?))
     }
 
+    fn add_blob_bytes(&self, py: Python<'_>, bytes: &[u8]) -> PyResult<()> {
+        let added = released(py, || match &mut *self.inner.lock() {
+            Some(backup) => backup.add_blob_bytes(bytes).map_err(|e| e.to_string()),
+            None => Err("the backup is closed".to_owned()),
+        });
+        added.map_err(failed)
+    }
+
     fn close(&self, py: Python<'_>) {
         released(py, || drop(self.inner.lock().take()));
     }

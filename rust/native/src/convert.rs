@@ -95,6 +95,8 @@ pub fn notice(py: Python<'_>, notice: Notice) -> PyResult<Bound<'_, PyAny>> {
         Notice::Leader { node_id, term, is_self } => (kind(names::Notice::Leader), node_id, term, is_self).into_bound_py_any(py),
         Notice::Stopped { detail } => (kind(names::Notice::Stopped), detail).into_bound_py_any(py),
         Notice::Schedules => (kind(names::Notice::Schedules),).into_bound_py_any(py),
+        Notice::Blob(id) => (kind(names::Notice::Blob), id.tenant, id.sha256, id.create_revision).into_bound_py_any(py),
+        Notice::Blobs { verify } => (kind(names::Notice::Blobs), verify).into_bound_py_any(py),
         Notice::Lock { asked, token } => (kind(names::Notice::Lock), asked, token).into_bound_py_any(py),
     }
 }

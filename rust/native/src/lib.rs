@@ -8,12 +8,14 @@
 
 mod agent_stream;
 mod backup;
+mod blobs;
 mod convert;
 mod inspect;
 mod limits;
 mod names;
 mod node;
 mod policy;
+mod reads;
 
 use pyo3::prelude::*;
 
@@ -51,6 +53,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     names::add(module)?;
     limits::add(module)?;
     module.add_class::<agent_stream::AgentStream>()?;
+    module.add_class::<blobs::Blobs>()?;
+    module.add("BLOBS_DIR", store::rocks::BLOBS_DIR)?;
+    module.add("BLOB_REFERENCE", codec::blob::REFERENCE)?;
     module.add_class::<node::Node>()?;
     module.add_class::<policy::PolicyBatch>()
 }

@@ -10,10 +10,11 @@ pub fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         ($from:ident: $($name:ident)*) => { $(module.add(stringify!($name), $from::$name)?;)* };
     }
     bounds!(machine_limits:
-        AGENTS_MAX ANSWER_BYTES_MAX BUDGET_UNITS_MAX CHILDREN_MAX CLAIMS_MAX GANG_SIZE_MAX KEY_BYTES_MAX
+        AGENTS_MAX ANSWER_BYTES_MAX BLOB_BYTES_MAX BUDGET_UNITS_MAX CHILDREN_MAX CLAIMS_MAX GANG_SIZE_MAX KEY_BYTES_MAX
         KEY_VALUE_BYTES_MAX LIVE_TASKS_MAX NAME_BYTES_MAX NESTING_MAX QUOTA_RATE_MAX READS_MAX RESOURCE_BYTES_MAX
         SKIP_MS_MAX TASK_QUOTAS_MAX TXN_OPERATIONS_MAX);
     bounds!(query_limits: HELD_MAX PAGE_ITEMS_MAX);
+    bounds!(runtime: BLOB_CHUNK_BYTES_MAX);
     let ranges = [
         ("LEASE_TTL_MS", machine_limits::LEASE_TTL_MS),
         ("LOCK_TTL_MS", machine_limits::LOCK_TTL_MS),

@@ -20,9 +20,11 @@ pub enum Notice {
     Stopped,
     Schedules,
     Lock,
+    Blob,
+    Blobs,
 }
 
-const NOTICES: [Notice; 11] = [
+const NOTICES: [Notice; 13] = [
     Notice::Proposed,
     Notice::Readable,
     Notice::Beaten,
@@ -34,6 +36,8 @@ const NOTICES: [Notice; 11] = [
     Notice::Stopped,
     Notice::Schedules,
     Notice::Lock,
+    Notice::Blob,
+    Notice::Blobs,
 ];
 
 /// How a proposal ended.

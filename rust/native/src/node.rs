@@ -9,22 +9,17 @@ use codec::json;
 use codec::row::StateRead;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
-use runtime::query::{
-    self, AgentQuery, AuditQuery, ConflictQuery, KeyQuery, LockWaitStatus, NameQuery, Page, QueryError, TaskQuery,
-};
+use runtime::query::{self, AgentQuery, AuditQuery, ConflictQuery, KeyQuery, LockWaitStatus, NameQuery, Page, TaskQuery};
 use runtime::{Config, Handle, OpenError, Service, TlsFiles};
-use store::{StateStore, StoreError};
 
 use crate::agent_stream::AgentStream;
 use crate::backup::Backup;
+use crate::blobs::Blobs;
 use crate::convert::{busy, bytes, bytes_or_none, failed, invalid, notice, query_error, released, task_id, task_ids};
 use crate::policy::{Others, PolicyBatch, assignments, direct_types, late_tasks, revocations};
+use crate::reads::{Found, Listed, read, report_damage};
 
-/// (revision, JSON or `None`)
-type Found<'py> = (u64, Option<Bound<'py, PyBytes>>);
-/// (revision, JSON array, next cursor, count)
-type Listed<'py> = (u64, Bound<'py, PyBytes>, Option<String>, Option<u64>);
-/// The same with the oldest revision that can be read in second place.
+/// [`Listed`] with the oldest revision that can be read in second place.
 type KeysListed<'py> = (u64, u64, Bound<'py, PyBytes>, Option<String>, Option<u64>);
 
 /// One node: consensus, log, state machine and transport, on threads of their own.
@@ -42,16 +37,8 @@ impl Node {
         self.running.get().map(|(handle, _)| handle).ok_or_else(|| failed("the node was not started"))
     }
 
-    /// Reads from a view of one moment, without the GIL; the revision is the view's.
-    fn read<T: Send>(&self, py: Python<'_>, read: impl FnOnce(&dyn StateRead) -> query::Result<T> + Send) -> PyResult<(u64, T)> {
-        let handle = self.handle()?;
-        released(py, || {
-            let state = handle.state();
-            let rows = state.view();
-            let found = query::revision(&*rows).and_then(|revision| Ok((revision, read(&*rows)?)));
-            report_damage(handle, found)
-        })
-        .map_err(query_error)
+    fn read<T: Send>(&self, py: Python<'_>, query: impl FnOnce(&dyn StateRead) -> query::Result<T> + Send) -> PyResult<(u64, T)> {
+        read(py, self.handle()?, query)
     }
 
     fn found<'py>(
@@ -79,16 +66,6 @@ impl Node {
         let (revision, page) = self.read(py, read)?;
         Ok((revision, bytes(py, &page.items), page.next_cursor, page.count))
     }
-}
-
-/// A read that met damage is told to the node, which stops serving the bytes.
-pub fn report_damage<T>(handle: &Handle, found: query::Result<T>) -> query::Result<T> {
-    match &found {
-        Err(QueryError::Read(error)) if error.is_damage() => handle.state_damaged(error.to_string()),
-        Err(QueryError::Log(error @ StoreError::Damaged(_))) => handle.log_damaged(error.to_string()),
-        _ => {}
-    }
-    found
 }
 
 #[pymethods]
@@ -194,6 +171,10 @@ impl Node {
     fn backup(&self, py: Python<'_>) -> PyResult<Backup> {
         let handle = self.handle()?;
         released(py, || handle.backup()).map(Backup::from).map_err(failed)
+    }
+
+    fn blobs(&self) -> PyResult<Blobs> {
+        self.handle().cloned().map(Blobs)
     }
 
     // ---- subscriptions -------------------------------------------------------------------------

@@ -3,12 +3,13 @@
 //! A batch of committed entries becomes one set of changes for the store, and one report for the
 //! raft side. Entries of a batch see each other's changes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use codec::command::Body;
 use codec::frame::{DecodeError, Frame};
 use codec::log::{ConfState, EntryKind, LogEntry};
-use codec::row::{AgentStatus, ReadError, StateRead};
+use codec::row::{AgentStatus, MemberRole, MemberRow, MemberState, ReadError, StateRead};
 use codec::{EntryPayload, FrameKind, Outcome};
 use machine::{AgentState, Batch, LoadError, MACHINE_VERSION, Machine, RetentionCursor, SessionLookup, Signal};
 use thiserror::Error;
@@ -47,6 +48,8 @@ pub struct ApplyDriver {
     session: u64,
     leader_term: Option<u64>,
     forgotten: RetentionCursor,
+    /// Of each joining member that has blobs to fetch, by raft id: the name of one.
+    missing_blobs: BTreeMap<u64, Vec<u8>>,
 }
 
 fn is_live(agent: &AgentState) -> bool {
@@ -56,7 +59,10 @@ fn is_live(agent: &AgentState) -> bool {
 impl ApplyDriver {
     /// Rebuilds the machine from stored rows.
     pub fn load(rows: &dyn StateRead, session: u64) -> Result<Self, ApplyError> {
-        Ok(Self { machine: Machine::load(rows)?, session, leader_term: None, forgotten: RetentionCursor::default() })
+        let (machine, forgotten) = (Machine::load(rows)?, RetentionCursor::default());
+        let mut driver = Self { machine, session, leader_term: None, forgotten, missing_blobs: BTreeMap::new() };
+        driver.find_missing_blobs();
+        Ok(driver)
     }
 
     pub fn machine(&self) -> &Machine {
@@ -179,8 +185,8 @@ impl ApplyDriver {
         Ok(())
     }
 
-    fn report_signals(&self, signals: &[Signal], report: &mut AppliedReport) {
-        let mut members_changed = false;
+    fn report_signals(&mut self, signals: &[Signal], report: &mut AppliedReport) {
+        let (mut members_changed, mut blobs_changed) = (false, false);
         for signal in signals {
             match signal {
                 Signal::AgentChanged { agent } => {
@@ -189,13 +195,28 @@ impl ApplyDriver {
                 }
                 Signal::SessionOpened { session, .. } if *session == self.session => report.session_opened = true,
                 Signal::Members => members_changed = true,
+                Signal::Blob(_) => blobs_changed = true,
                 Signal::HashMismatch { index, .. } => report.hash_mismatch = Some(*index),
                 _ => {}
             }
         }
+        if members_changed || blobs_changed {
+            members_changed |= self.find_missing_blobs();
+        }
         if members_changed {
             report.members = Some(self.members());
         }
+    }
+
+    /// True when other members lack blobs than before.
+    fn find_missing_blobs(&mut self) -> bool {
+        let before = std::mem::take(&mut self.missing_blobs);
+        let joins = |row: &&MemberRow| row.state() == MemberState::Joining && row.role() == MemberRole::Voter;
+        for row in self.machine.members().map(|(_, row)| row).filter(joins) {
+            let missing = self.machine.blob_missing_on(row, before.get(&row.raft_id).map_or(&[], Vec::as_slice));
+            self.missing_blobs.extend(missing.map(|name| (row.raft_id, name.to_vec())));
+        }
+        !before.keys().eq(self.missing_blobs.keys())
     }
 
     fn members(&self) -> Vec<Member> {
@@ -210,6 +231,7 @@ impl ApplyDriver {
                 state: row.state(),
                 replaces: row.replaces.clone(),
                 fenced: row.fenced,
+                lacks_blobs: self.missing_blobs.contains_key(&row.raft_id),
             })
             .collect()
     }

@@ -193,6 +193,8 @@ pub struct Member {
     pub replaces: Vec<u64>,
     /// The log says that it has fenced itself.
     pub fenced: bool,
+    /// It is joining, and has blobs still to fetch.
+    pub lacks_blobs: bool,
 }
 
 /// What a rebuilt machine knows after an install or at start: everything, not only what changed.

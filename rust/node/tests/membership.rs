@@ -8,6 +8,7 @@ mod support;
 use std::collections::BTreeSet;
 
 use codec::Refusal;
+use codec::command::{BeginBlob, BlobId, Body, ReportBlob};
 use codec::row::{MemberRole, MemberState};
 use node::Event;
 use support::Cluster;
@@ -32,6 +33,30 @@ fn three_grow_to_five_and_shrink_to_three_while_they_write() {
     cluster.until(5, "the removed stop", |c| c.hosts[&1].halted.is_some() && c.hosts[&2].halted.is_some());
     accept(&mut cluster, 5, put("still there"));
     converged(&mut cluster);
+}
+
+#[test]
+fn a_new_node_votes_only_when_it_has_the_blobs_that_were_stored_before_it_came() {
+    let (mut cluster, leader) = begun(3);
+    let stored = |cluster: &mut Cluster, digit: &str| {
+        let (tenant, sha256) = ("default".to_owned(), digit.repeat(64));
+        let begin = BeginBlob { tenant: tenant.clone(), sha256: sha256.clone(), bytes: 1 };
+        let id = Some(BlobId { tenant, sha256, create_revision: ask(cluster, leader, Body::BeginBlob(begin)).revision });
+        let report = move |raft_id| Body::ReportBlob(ReportBlob { id: id.clone(), raft_id, ..ReportBlob::default() });
+        (1..=2).for_each(|raft_id| accept(cluster, leader, report(raft_id)));
+        report(4)
+    };
+    let fetched = [stored(&mut cluster, "b"), stored(&mut cluster, "a")];
+    grown(&mut cluster, 4, MemberRole::Learner);
+    accept(&mut cluster, leader, add("n4", MemberRole::Voter));
+    stored(&mut cluster, "c");
+    for report in fetched {
+        let until_us = cluster.now_us + 3_000_000;
+        cluster.until(5, "it has had time", |c| c.now_us >= until_us);
+        assert_eq!(voters(&cluster, leader), [1, 2, 3]);
+        accept(&mut cluster, 4, report);
+    }
+    cluster.until(5, "it votes", |c| active(c, leader, "n4", MemberRole::Voter));
 }
 
 #[test]

@@ -27,8 +27,8 @@ mod snapshot;
 mod telemetry;
 
 pub use host::{
-    AgentNews, Busy, ClusterNode, Config, ConfigError, Handle, HostConfig, NodeRole, Notice, ObserverHost, OpenError, Service,
-    TlsFiles,
+    AgentNews, BLOB_CHUNK_BYTES_MAX, Busy, ClusterNode, Config, ConfigError, Handle, HostConfig, NodeRole, Notice, ObserverHost,
+    OpenError, Service, TlsFiles,
 };
 pub use snapshot::{Direction, TransferView, Transfers};
 pub use telemetry::{Counters, Histogram, HistogramView, NetTraffic, QueueDepths, log_as_node, log_as_text};

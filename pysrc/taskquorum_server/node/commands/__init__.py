@@ -26,6 +26,7 @@ from taskquorum_server.node.commands.shared_state import *
 from taskquorum_server.node.commands.transactions import *
 from taskquorum_server.node.commands.cluster import *
 from taskquorum_server.node.commands.steps import *
+from taskquorum_server.node.commands.blobs import *
 # isort: on
 
 _encode: Final = msgspec.json.Encoder().encode

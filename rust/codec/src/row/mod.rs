@@ -13,6 +13,7 @@ use crate::frame::{DecodeError, VERSION};
 
 mod access;
 mod audit;
+mod blob;
 mod budget;
 mod conflict;
 mod document;
@@ -30,6 +31,7 @@ mod task;
 
 pub use access::{Change, ReadError, StateRead, row_hash};
 pub use audit::AuditRow;
+pub use blob::{BlobRow, BlobUsageRow};
 pub use budget::{BudgetQuestion, BudgetRow, BudgetUnit, QuotaRow, Reservation};
 pub use conflict::{ConflictKind, ConflictParty, ConflictRow};
 pub use document::DocumentRow;

@@ -32,10 +32,14 @@ pub enum SharedKind {
     Dependents = 75,
     /// task type → [`DirectRow`].
     Direct = 76,
+    /// tenant, SHA-256 in hexadecimal → [`super::BlobRow`].
+    Blob = 77,
+    /// tenant → [`super::BlobUsageRow`].
+    BlobUsage = 78,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 13] = [
+    pub const ALL: [SharedKind; 15] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -49,6 +53,8 @@ impl SharedKind {
         Self::AdmissionBacklog,
         Self::Dependents,
         Self::Direct,
+        Self::Blob,
+        Self::BlobUsage,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -85,6 +85,7 @@ pub fn bodies() -> Vec<Body> {
         locks(),
         budgets(),
         super::steps::bodies(),
+        super::blobs::bodies(),
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,

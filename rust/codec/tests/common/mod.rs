@@ -2,6 +2,7 @@
 //! that is added must be given a value here, and so gets its bytes into a golden file.
 #![allow(dead_code)]
 
+pub mod blobs;
 pub mod commands;
 mod logs;
 mod peers;
@@ -15,8 +16,16 @@ pub use peers::peer_samples;
 pub use sample::Sample;
 
 pub fn samples() -> Vec<Sample> {
-    [command_samples(), commands::grown_commands(), rows::row_samples(), steps::samples(), log_samples(), peer_samples()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        command_samples(),
+        commands::grown_commands(),
+        rows::row_samples(),
+        steps::samples(),
+        blobs::samples(),
+        log_samples(),
+        peer_samples(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }

@@ -83,6 +83,7 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
     bodies.push(("snapshot_offer_resumable", PeerBody::SnapshotOffer(resumable)));
     bodies.push(("snapshot_chunk_checked", PeerBody::SnapshotChunk(checked)));
     bodies.push(("snapshot_resume", PeerBody::SnapshotResume(resume)));
+    bodies.extend(super::blobs::messages());
     bodies.extend(vec![
         ("hello", PeerBody::Hello(hello)),
         ("hello_removed", PeerBody::Hello(removed)),

@@ -193,6 +193,9 @@ impl StateContext<'_> {
         if row.role() == MemberRole::Voter {
             self.check_quorum(node_id, &row, &command.alive)?;
         }
+        if command.alive.contains(&row.raft_id) {
+            self.check_other_copies(node_id, row.raft_id)?;
+        }
         // A voter whose place it was about to take keeps it.
         for (id, mut other) in self.member_rows() {
             if id != node_id && row.replaces.contains(&other.raft_id) && other.role() == MemberRole::Learner {

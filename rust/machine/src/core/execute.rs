@@ -68,6 +68,8 @@ pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outco
         Body::ForgetSteps(c) => context.forget_steps(c),
         Body::AnswerBudget(c) => context.state.answer_budget(c),
         Body::SkipTime(c) => Ok(context.state.skip_time(c)),
+        Body::BeginBlob(c) => context.state.begin_blob(c),
+        Body::ReportBlob(c) => context.state.report_blob(c),
         Body::RaiseVersion(c) => context.state.raise_version(c),
         Body::OpenSession(_) | Body::HashCheck(_) | Body::ClockAdvance(_) => Ok(Outcome::accepted(context.state.revision)),
     }?;
@@ -78,5 +80,6 @@ pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outco
     context.assign_isolated()?;
     context.assign_directly()?;
     context.finish_drains();
+    context.count_references(Some(body))?;
     Ok((outcome, context.finish()?))
 }

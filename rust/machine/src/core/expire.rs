@@ -2,8 +2,8 @@
 
 use codec::command::{Expire, ExpireReason, ExpiredShared, ExpiredTask};
 use codec::row::{
-    AdmissionBacklogRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, QuotaRow, SharedKind, SignalRow, Status,
-    TaskError,
+    AdmissionBacklogRow, BlobRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, QuotaRow, SharedKind, SignalRow,
+    Status, TaskError,
 };
 use codec::{Outcome, TaskId};
 
@@ -40,6 +40,7 @@ impl ApplyContext<'_> {
             SharedKind::Lease if state.is_due::<LeaseRow>(name) => state.end_lease(name.clone())?,
             SharedKind::Lock if state.is_due::<LockRow>(name) => state.expire_lock(name.clone()),
             SharedKind::Quota if state.is_due::<QuotaRow>(name) => state.reopen_quota(name),
+            SharedKind::Blob if state.is_due::<BlobRow>(name) => state.delete_blob(name),
             SharedKind::Signal if state.is_due::<SignalRow>(name) => self.expire_signal(name)?,
             SharedKind::Negotiation if state.is_due::<NegotiationRow>(name) => {
                 if let Some(id) = name.last_chunk::<16>() {

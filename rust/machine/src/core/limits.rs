@@ -152,6 +152,15 @@ pub const NEGOTIATIONS_MAX: usize = 10_000;
 pub const BID_GAP_BP_MAX: u32 = 9_000;
 /// How long a schedule's last task may take to stop when the next one takes its place.
 pub const OVERLAP_GRACE_MS: u64 = 30_000;
+/// Bytes of one blob.
+pub const BLOB_BYTES_MAX: u64 = 16 << 30;
+/// Blobs of all tenants together, and of one: their rows are in memory, and a backup's manifest lists them.
+pub const BLOBS_MAX: usize = 500_000;
+pub const TENANT_BLOBS_MAX: u64 = 200_000;
+/// So long after its upload began, in µs of cluster time, a blob is deleted if nothing refers to it: a day.
+pub const BLOB_UPLOAD_KEPT_US: u64 = 86_400_000_000;
+/// So long a blob outlives its last reference, for those who have just read that: an hour.
+pub const BLOB_UNUSED_KEPT_US: u64 = 3_600_000_000;
 /// Bytes of one operator's document.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// The operator's documents, all kinds together.

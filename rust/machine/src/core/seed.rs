@@ -29,7 +29,7 @@ impl Machine {
     ///
     /// The attempts of all agents are revoked (epoch + 1, ready again, counted toward nothing), a
     /// cancellation under way ends, the agents are lost until they register again, members are those
-    /// of `bootstrap`, sessions are gone. Cluster time goes on where it was.
+    /// of `bootstrap`, and have all blobs, sessions are gone. Cluster time goes on where it was.
     ///
     /// # Errors
     /// If the rows cannot be read or contradict each other.
@@ -38,8 +38,10 @@ impl Machine {
         let mut batch = Batch::default();
         machine.meta.revision += SEED_REVISION_GAP;
         machine.meta.wall_us = machine.meta.wall_us.max(bootstrap.wall_us);
+        let mut voters: Vec<u64> = bootstrap.members.iter().map(|m| m.raft_id).collect();
+        voters.sort_unstable();
         let state = StateContext::new(&machine, View::new(rows, &batch.pending), Default::default());
-        let effects = drop_agents(ApplyContext::new(state, 0)).map_err(|stop| match stop {
+        let effects = begin_anew(ApplyContext::new(state, 0), &voters).map_err(|stop| match stop {
             Stop::Read(error) => LoadError::Read(error),
             Stop::Refused(outcome) => LoadError::Contradiction(outcome.detail),
             Stop::Invariant(reason) => LoadError::Contradiction(reason),
@@ -58,8 +60,6 @@ impl Machine {
             machine.hash.add(row_hash(Cf::Member, &key, &value));
             batch.set(Cf::Member, key, Some(value));
         }
-        let mut voters: Vec<u64> = bootstrap.members.iter().map(|m| m.raft_id).collect();
-        voters.sort_unstable();
         machine.meta.configuration = Some(ConfState { voters, ..ConfState::default() });
         machine.meta.cluster_id = bootstrap.cluster_id;
         machine.applied(SEED_INDEX, SEED_TERM);
@@ -67,8 +67,9 @@ impl Machine {
     }
 }
 
-fn drop_agents(mut context: ApplyContext<'_>) -> Step<Effects> {
+fn begin_anew(mut context: ApplyContext<'_>, voters: &[u64]) -> Step<Effects> {
     let machine = context.machine;
+    context.state.restore_blobs(voters);
     for (id, agent) in machine.agents() {
         context.revoke_all_attempts(id, "restored")?;
         if matches!(agent.status(), AgentStatus::Up | AgentStatus::Draining) {
@@ -77,5 +78,6 @@ fn drop_agents(mut context: ApplyContext<'_>) -> Step<Effects> {
     }
     context.cascade()?;
     context.admit()?;
+    context.count_references(None)?;
     context.finish()
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use codec::TaskId;
+use codec::command::BlobId;
 use codec::document::Pause;
 use codec::row::Status;
 
@@ -103,6 +104,8 @@ pub enum Signal {
     },
     /// A schedule changed: the next firing may be another.
     Schedules,
+    /// A blob has other copies than before, or was deleted.
+    Blob(BlobId),
     ConfigurationChanged,
     /// This replica's hash at `index` differs from the leader's.
     HashMismatch {

@@ -11,6 +11,7 @@ use codec::row::{Cf, Change, Event, EventKind, EventRowBuilder, MemberRow, Statu
 
 use crate::Signal;
 use crate::admission::conflict_record::ConflictEdits;
+use crate::blobs::references::ReferringRows;
 use crate::cluster::document::Documents;
 use crate::core::apply_context::Step;
 use crate::core::hash::HashSum;
@@ -61,6 +62,7 @@ pub(crate) struct StateContext<'a> {
     /// What tasks may wait for and the command has freed, see [`crate::admission::queue`].
     pub(crate) freed: BTreeSet<Vec<u8>>,
     pub(crate) deleted_keys: DeletedKeys,
+    pub(crate) referring: ReferringRows,
 }
 
 impl<'a> StateContext<'a> {
@@ -85,11 +87,13 @@ impl<'a> StateContext<'a> {
             forgotten_audits: BTreeSet::new(),
             freed: BTreeSet::new(),
             deleted_keys: DeletedKeys::default(),
+            referring: ReferringRows::new(),
         }
     }
 
     /// Sets or deletes a row. `old` is the hash of the one that it replaces, if there is one; the new one's is returned.
     pub(crate) fn write(&mut self, cf: Cf, key: Vec<u8>, value: Option<Vec<u8>>, old: Option<u128>) -> u128 {
+        self.note_references(cf, &key, value.as_deref(), old.is_some());
         old.into_iter().for_each(|hash| self.hash.remove(hash));
         let hash = value.as_ref().filter(|_| cf.hashed()).map_or(0, |value| row_hash(cf, &key, value));
         self.hash.add(hash);
@@ -109,6 +113,11 @@ impl<'a> StateContext<'a> {
         let hash = self.write(cf, name.1.clone(), value, old);
         self.replaced.insert(name, is_there.then_some(hash));
         Ok(())
+    }
+
+    /// What the command has written so far, in order.
+    pub(crate) fn changes(&self) -> &[Change] {
+        &self.changes
     }
 
     /// A row that this command may have written a moment ago.

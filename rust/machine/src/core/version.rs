@@ -18,7 +18,7 @@ pub(crate) const SCHEDULE_ERROR_VERSION: u32 = 5;
 /// From this version on, lost attempts count in a row, whichever agents were lost; a process has its agent id alone; and late
 /// reports are passed over.
 const ATTEMPTS_VERSION: u32 = 5;
-/// From this version on tasks have steps, a graph that has ended can be retried, and quotas count the use of a minute.
+/// From this version on tasks have steps, values have blobs, a graph that has ended can be retried, and quotas count the use of a minute.
 pub(crate) const STEPS_VERSION: u32 = 6;
 
 impl ApplyContext<'_> {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use codec::command::ExpiredShared;
 use codec::row::{
-    self, AdmissionBacklogRow, BudgetRow, Cf, DependentsRow, DirectRow, LeaseRow, LockRow, NegotiationRow, QuotaRow, ReadError,
-    SharedKind, SignalRow, StateRead, key, row_hash,
+    self, AdmissionBacklogRow, BlobRow, BlobUsageRow, BudgetRow, Cf, DependentsRow, DirectRow, LeaseRow, LockRow, NegotiationRow,
+    QuotaRow, ReadError, SharedKind, SignalRow, StateRead, key, row_hash,
 };
 use codec::{Message, Refusal};
 
@@ -126,6 +126,8 @@ entity_tables! {
     backlogs: AdmissionBacklogRow = AdmissionBacklog,
     dependents: DependentsRow = Dependents,
     direct: DirectRow = Direct,
+    blobs: BlobRow = Blob,
+    blob_usage: BlobUsageRow = BlobUsage,
 }
 
 /// How rows are found other than by name.

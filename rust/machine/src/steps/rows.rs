@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use codec::command::{Label, StepId, StepState};
-use codec::row::{self, Cf, ReadError, STEPS_LABEL, StepIndexRow, StepRow, Steps, ValueKind, key, row_hash};
+use codec::row::{self, Cf, ReadError, STEPS_LABEL, StepIndexRow, StepRow, Steps, TaskRow, ValueKind, key, row_hash};
 use codec::{Message, TaskId};
 
 use crate::core::apply_context::{ApplyContext, Step, broken};
@@ -36,6 +36,14 @@ pub(super) fn has_room(steps: &Steps, rows: u32, bytes: usize) -> bool {
     numbered && steps.count + rows <= STEPS_MAX && steps.bytes + bytes as u64 + ROW_OVERHEAD_BYTES <= STEP_BYTES_MAX
 }
 
+/// Agents of older releases do not get the task.
+pub(crate) fn require_steps_label(row: &mut TaskRow) {
+    let labels = &mut row.requirements.get_or_insert_default().labels;
+    if let Err(at) = labels.binary_search_by(|label| label.key.as_str().cmp(STEPS_LABEL)) {
+        labels.insert(at, Label { key: STEPS_LABEL.into(), value: "true".into() });
+    }
+}
+
 impl ApplyContext<'_> {
     /// What the task's row knows of its steps, to be changed. From the first time on, only agents that know steps get the task.
     pub(super) fn steps_of(&mut self, id: TaskId) -> Step<&mut Steps> {
@@ -43,10 +51,7 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         row.revision = revision;
         if row.steps.is_none() {
-            let labels = &mut row.requirements.get_or_insert_default().labels;
-            if let Err(at) = labels.binary_search_by(|label| label.key.as_str().cmp(STEPS_LABEL)) {
-                labels.insert(at, Label { key: STEPS_LABEL.into(), value: "true".into() });
-            }
+            require_steps_label(row);
         }
         Ok(row.steps.get_or_insert_default())
     }

@@ -163,7 +163,7 @@ impl ApplyContext<'_> {
 
     /// A new task; [`ApplyContext::place`] then gives it its first state.
     pub(crate) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) {
-        let row = TaskRow {
+        let mut row = TaskRow {
             created_wall_us: self.state.wall_us,
             created_cluster_us: self.state.cluster_us,
             ready_cluster_us: self.state.cluster_us,
@@ -171,6 +171,10 @@ impl ApplyContext<'_> {
             submit_revision: self.state.revision,
             ..row
         };
+        if codec::blob::may_refer(payload) && self.state.knows_steps() {
+            // An agent that knows no blobs would take the reference for the data.
+            crate::steps::rows::require_steps_label(&mut row);
+        }
         self.graph.new_links.extend(crate::tasks::task::dependencies_of(&row).map(|dependency| (dependency, id)));
         self.graph.new_children.extend(parent_of(&row).map(|parent| (parent, id)));
         self.tasks.insert(id, Box::new(TaskEdit { before: None, row, forgotten: false }));

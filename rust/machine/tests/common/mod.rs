@@ -1,6 +1,7 @@
 //! Rows in memory, and a machine over them that is checked after every entry.
 #![allow(dead_code)]
 
+pub mod blobs;
 pub mod budgets;
 pub mod steps;
 
@@ -183,6 +184,7 @@ impl Cluster {
         let audits = row::key::all_shared(SharedKind::Audit);
         assert_eq!(meta.audits as usize, self.rows.family(Cf::Key).filter(|(key, _)| key.starts_with(&audits)).count());
         steps::check(self);
+        blobs::check(self);
         self.check_documents();
         self.check_locks();
     }

@@ -1,6 +1,7 @@
 //! From made-up operations to commands that mean something: on tasks and agents that there are.
 
 mod attempts;
+mod blobs;
 mod cluster;
 mod leader;
 mod state;
@@ -19,6 +20,8 @@ pub struct History {
     next_id: u64,
     /// Of the operation at hand.
     aim: Option<Aim>,
+    /// Values are references to blobs.
+    refers: bool,
 }
 
 impl History {
@@ -26,11 +29,19 @@ impl History {
         let mut cluster = Cluster::new();
         cluster.run((0..4).map(|a| register(&format!("a{a}"), &format!("n{}", a % 3 + 1), 2)).collect());
         cluster.run(budgets::first());
-        Self { cluster, next_id: 0, aim: None }
+        Self { cluster, next_id: 0, aim: None, refers: false }
     }
 
     /// What an operation comes to, on the cluster as it is now.
     pub fn bodies(&mut self, op: &Op) -> Vec<Body> {
+        let mut bodies = self.plain_bodies(op);
+        if self.refers {
+            bodies.iter_mut().for_each(|body| self.refer(body));
+        }
+        bodies
+    }
+
+    fn plain_bodies(&mut self, op: &Op) -> Vec<Body> {
         vec![match op.clone() {
             Op::Submit { .. } => self.submit_body(op),
             Op::Dag { children, policy, optional, chain } => self.dag_body(children, policy, optional, chain),

@@ -223,6 +223,7 @@ impl Driver {
                 state: MemberState::Active,
                 replaces: Vec::new(),
                 fenced: false,
+                lacks_blobs: false,
             })
             .collect();
         self.node.identity.cluster_id = bootstrap.cluster_id;

@@ -225,8 +225,10 @@ impl Driver {
             | PeerBody::VerifyRequest(_)
             | PeerBody::VerifyResult(_)
             | PeerBody::Acknowledged(_)) => self.integrity_handler().received(from, body),
-            // The runtime moves snapshot files and answers by itself; Hello never reaches the driver.
+            // The runtime moves the files of snapshots and blobs, and answers by itself; Hello never reaches the driver.
             PeerBody::Hello(_)
+            | PeerBody::BlobRead(_)
+            | PeerBody::BlobChunk(_)
             | PeerBody::SnapshotOffer(_)
             | PeerBody::SnapshotResume(_)
             | PeerBody::SnapshotChunk(_)

@@ -102,6 +102,7 @@ impl Node {
             MemberState::Replacing => format!("waits for an empty directory of this name at {}", member.address),
             MemberState::Joining if member.raft_id == 0 => format!("waits for the node to answer at {}", member.address),
             MemberState::Joining if !has_member(&configuration, member.raft_id) => "waits to enter the configuration".to_owned(),
+            MemberState::Joining if member.lacks_blobs => format!("fetches blobs before it is a {name}"),
             MemberState::Joining if configuration.learners.contains(&member.raft_id) => format!("catches up to be a {name}"),
             MemberState::Joining => format!("becomes a {name}"),
         }

@@ -101,10 +101,10 @@ fn newcomer(members: &[Member], configuration: &ConfState) -> Option<u64> {
     members.iter().find(new).map(|m| m.raft_id)
 }
 
-/// Wanted voters that are learners, caught up and alive.
+/// Wanted voters that are learners, caught up and alive, and have the blobs (invariants.md: voter-has-blobs).
 fn promotions<'m>(members: &'m [Member], configuration: &ConfState, known: &MemberProgress) -> Vec<&'m Member> {
     let ready = |id: u64| configuration.learners.contains(&id) && known.caught_up.contains(&id) && known.alive.contains(&id);
-    members.iter().filter(|m| takes_part(m) && m.role == MemberRole::Voter && ready(m.raft_id)).collect()
+    members.iter().filter(|m| takes_part(m) && m.role == MemberRole::Voter && ready(m.raft_id) && !m.lacks_blobs).collect()
 }
 
 fn promote(members: &[Member], configuration: &ConfState, promoted: &[&Member]) -> Vec<MemberChange> {
@@ -164,7 +164,17 @@ mod tests {
 
     fn row(raft_id: u64, role: MemberRole, state: MemberState) -> Member {
         let (node_id, address) = (format!("n{raft_id}"), format!("n{raft_id}:1"));
-        Member { node_id, raft_id, address, drain: DrainState::None, role, state, replaces: Vec::new(), fenced: false }
+        Member {
+            node_id,
+            raft_id,
+            address,
+            drain: DrainState::None,
+            role,
+            state,
+            replaces: Vec::new(),
+            fenced: false,
+            lacks_blobs: false,
+        }
     }
 
     fn voter(raft_id: u64) -> Member {
@@ -194,6 +204,12 @@ mod tests {
         assert_eq!(next_step(&rows, &learning, &known(&all, &[4]), 1), NextStep::Change(vec![AddVoter(4)]));
         assert!(!is_settled(&rows[3], &learning));
         assert!(is_settled(&rows[3], &configuration(&[1, 2, 3, 4], &[])));
+    }
+
+    #[test]
+    fn a_new_voter_is_a_learner_until_it_has_the_blobs() {
+        let rows = [voter(1), voter(2), voter(3), Member { lacks_blobs: true, ..joining(4, &[]) }];
+        assert_eq!(next_step(&rows, &configuration(&[1, 2, 3], &[4]), &known(&[1, 2, 3, 4], &[4]), 1), NextStep::Nothing);
     }
 
     #[test]

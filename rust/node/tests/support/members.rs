@@ -54,6 +54,7 @@ pub fn row(cluster: &Cluster, at: u64, name: &str) -> Option<Member> {
         state: row.state(),
         replaces: row.replaces.clone(),
         fenced: false,
+        lacks_blobs: false,
     })
 }
 

@@ -3,28 +3,32 @@
 //! ```text
 //! offset      size  field
 //!      0         8  "TQBACKUP"
-//!      8         4  format version, little-endian: 1
+//!      8         4  format version, little-endian: 1, or 2 with blobs
 //!     12         4  length m of the manifest, little-endian
 //!     16         4  CRC32C of bytes 0..16 and of the manifest, little-endian
 //!     20         m  manifest, JSON
 //! 20 + m         …  the files, one after the other, in the manifest's order
+//!      …         …  the blobs likewise
 //!      …        16  XXH3-128 of everything before, big-endian
 //!      …         8  "TQBKEND1"
 //! ```
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::query::BlobFile;
+
 pub(super) const MAGIC: &[u8; 8] = b"TQBACKUP";
 pub(super) const END: &[u8; 8] = b"TQBKEND1";
-pub(super) const FORMAT: u32 = 1;
+/// The newest format: it has blobs. A backup without any is written in format 1.
+const FORMAT: u32 = 2;
 const HEAD_BYTES: usize = 20;
-const MANIFEST_BYTES_MAX: usize = 64 << 20;
+const MANIFEST_BYTES_MAX: usize = 256 << 20;
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Why a file is not taken. Nothing was written.
@@ -32,7 +36,9 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub enum BackupError {
     #[error("it is no backup of taskquorum: it does not begin with {:?}", "TQBACKUP")]
     NotABackup,
-    #[error("its format is version {found}, this release reads version {FORMAT}: use the release that made it, or a newer one")]
+    #[error(
+        "its format is version {found}, this release reads up to version {FORMAT}: use the release that made it, or a newer one"
+    )]
     Version { found: u32 },
     #[error("it is cut off after {at} bytes, in {what}: the backup was not finished, or its end is lost")]
     Truncated { at: u64, what: String },
@@ -69,8 +75,12 @@ pub struct Manifest {
     pub state_hash: String,
     pub cluster_us: u64,
     pub wall_us: u64,
+    /// Of files and blobs together.
     pub bytes: u64,
     pub files: Vec<BackupFile>,
+    /// Each was compared with its SHA-256 while it was written.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blobs: Vec<BlobFile>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +95,7 @@ pub(super) fn header(manifest: &Manifest) -> Result<Vec<u8>, BackupError> {
     let json = serde_json::to_vec(manifest).map_err(|e| BackupError::Refused(e.to_string()))?;
     let mut out = Vec::with_capacity(HEAD_BYTES + json.len());
     out.extend_from_slice(MAGIC);
-    out.extend_from_slice(&FORMAT.to_le_bytes());
+    out.extend_from_slice(&if manifest.blobs.is_empty() { 1 } else { FORMAT }.to_le_bytes());
     out.extend_from_slice(&(json.len() as u32).to_le_bytes());
     let crc32c = crc32c::crc32c_append(crc32c::crc32c(&out), &json);
     out.extend_from_slice(&crc32c.to_le_bytes());
@@ -117,6 +127,7 @@ impl Reading {
             wall_us: 0,
             bytes: 0,
             files: Vec::new(),
+            blobs: Vec::new(),
         };
         let reader = BufReader::with_capacity(BUFFER_BYTES, file);
         let mut reading = Self { reader, digest: Xxh3::new(), at: 0, manifest: empty };
@@ -152,7 +163,7 @@ impl Reading {
         }
         self.take(&mut head[8..], "the beginning")?;
         let number = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-        if number(8) != FORMAT {
+        if !(1..=FORMAT).contains(&number(8)) {
             return Err(BackupError::Version { found: number(8) });
         }
         let length = number(12) as usize;
@@ -168,12 +179,8 @@ impl Reading {
         Ok(())
     }
 
-    /// Reads all files, giving their bytes to `sink` (position in the manifest, bytes), then the end;
-    /// returns the digest of the whole.
-    pub(super) fn files(
-        &mut self,
-        mut sink: impl FnMut(usize, &[u8]) -> Result<(), BackupError>,
-    ) -> Result<[u8; 16], BackupError> {
+    /// Reads all files, giving their bytes to `sink` (position in the manifest, bytes).
+    pub(super) fn files(&mut self, mut sink: impl FnMut(usize, &[u8]) -> Result<(), BackupError>) -> Result<(), BackupError> {
         let mut buffer = vec![0; BUFFER_BYTES];
         for (at, file) in self.manifest.files.clone().iter().enumerate() {
             let (mut left, mut crc32c) = (file.bytes, 0);
@@ -188,6 +195,23 @@ impl Reading {
                 return Err(BackupError::Damaged(format!("{} does not add up to its checksum", file.name)));
             }
         }
+        Ok(())
+    }
+
+    /// Reads the next blob, which follows the files, into `sink`.
+    pub(super) fn blob(&mut self, blob: &BlobFile, sink: &mut impl Write) -> Result<(), BackupError> {
+        let what = format!("the blob {}", blob.sha256);
+        let mut buffer = vec![0; blob.bytes.min(BUFFER_BYTES as u64) as usize];
+        for offset in (0..blob.bytes).step_by(BUFFER_BYTES) {
+            let part = &mut buffer[..(blob.bytes - offset).min(BUFFER_BYTES as u64) as usize];
+            self.take(part, &what)?;
+            sink.write_all(part).map_err(BackupError::io(&what))?;
+        }
+        Ok(())
+    }
+
+    /// Reads the end, which follows the blobs; returns the digest of the whole.
+    pub(super) fn end(&mut self) -> Result<[u8; 16], BackupError> {
         let digest = self.digest.digest128().to_be_bytes();
         let mut end = [0; 24];
         self.take_uncounted(&mut end, "the final checksum")?;
@@ -210,6 +234,10 @@ impl Reading {
 pub fn verify(path: &Path) -> Result<Manifest, BackupError> {
     let mut reading = Reading::open(path)?;
     reading.files(|_, _| Ok(()))?;
+    for blob in &reading.manifest.blobs.clone() {
+        reading.blob(blob, &mut io::sink())?;
+    }
+    reading.end()?;
     Ok(reading.manifest)
 }
 

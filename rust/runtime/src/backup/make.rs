@@ -59,6 +59,8 @@ pub struct Backup {
     /// Position in the files of the one being read.
     file: usize,
     open: Option<(File, u64, u32)>,
+    /// Bytes of blobs that are still to be added.
+    blob_bytes_left: u64,
     ended: bool,
 }
 
@@ -86,14 +88,16 @@ impl Backup {
         let ready = header(&manifest)?;
         let mut digest = Xxh3::new();
         digest.update(&ready);
-        Ok(Self { manifest, copy, digest, ready, file: 0, open: None, ended: false })
+        let blob_bytes_left = manifest.blobs.iter().map(|blob| blob.bytes).sum();
+        Ok(Self { manifest, copy, digest, ready, file: 0, open: None, blob_bytes_left, ended: false })
     }
 
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// The next bytes, at most about 1 MiB; none at the end. For a thread that may wait for the disk.
+    /// The next bytes, at most about 1 MiB; none where the blobs belong ([`Backup::add_blob_bytes`]), and at the end. For a thread
+    /// that may wait for the disk.
     ///
     /// # Errors
     /// A file cannot be read, or is not what it was: the backup cannot be finished.
@@ -123,10 +127,24 @@ impl Backup {
             self.digest.update(&bytes);
             return Ok(bytes);
         }
+        if self.blob_bytes_left > 0 {
+            return Ok(Vec::new());
+        }
         self.ended = true;
         let mut end = self.digest.digest128().to_be_bytes().to_vec();
         end.extend_from_slice(END);
         Ok(end)
+    }
+
+    /// The caller sends these bytes next: the manifest's blobs in order, from wherever they are kept.
+    ///
+    /// # Errors
+    /// The files have not been read, or the manifest has fewer bytes.
+    pub fn add_blob_bytes(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
+        let left = self.blob_bytes_left.checked_sub(bytes.len() as u64).filter(|_| self.file == self.manifest.files.len());
+        self.blob_bytes_left = left.ok_or_else(|| BackupError::Refused("no blob belongs here".to_owned()))?;
+        self.digest.update(bytes);
+        Ok(())
     }
 }
 
@@ -141,6 +159,7 @@ fn manifest(path: &Path, options: &RocksOptions, node_id: &str) -> Result<Manife
         let problem = "this node's rows do not add up to their state hash: they are damaged; back up another node";
         return Err(BackupError::Refused(problem.to_owned()));
     }
+    let blobs = crate::query::referenced_blobs(rows).map_err(|e| refused(e.to_string()))?;
     drop(state);
     let mut files = Vec::new();
     let mut bucket = TokenBucket::new(HASH_BYTES_PER_S, Instant::now());
@@ -175,7 +194,8 @@ fn manifest(path: &Path, options: &RocksOptions, node_id: &str) -> Result<Manife
         state_hash: hex(&meta.hash),
         cluster_us: meta.cluster_us,
         wall_us: meta.wall_us,
-        bytes: files.iter().map(|f| f.bytes).sum(),
+        bytes: files.iter().map(|f| f.bytes).chain(blobs.iter().map(|blob| blob.bytes)).sum(),
         files,
+        blobs,
     })
 }

@@ -93,7 +93,7 @@ fn extract(backup: &Path, draft: &Path, node_id: &str, cluster: &[String]) -> Re
         let made = OpenOptions::new().write(true).create_new(true).open(&path).map_err(BackupError::io(path.display()))?;
         files.push((made, path));
     }
-    let digest = reading.files(|at, bytes| {
+    reading.files(|at, bytes| {
         let (file, path) = &mut files[at];
         file.write_all(bytes).map_err(BackupError::io(path.display()))
     })?;
@@ -101,6 +101,8 @@ fn extract(backup: &Path, draft: &Path, node_id: &str, cluster: &[String]) -> Re
         file.sync_all().map_err(BackupError::io(path.display()))?;
     }
     drop(files);
+    extract_blobs(&mut reading, &draft.join(store::rocks::BLOBS_DIR))?;
+    let digest = reading.end()?;
     check_rows(&folder, &manifest)?;
     let mut cluster = cluster.to_vec();
     cluster.sort();
@@ -119,6 +121,18 @@ fn extract(backup: &Path, draft: &Path, node_id: &str, cluster: &[String]) -> Re
     sync(&folder)?;
     sync(draft)?;
     Ok(manifest)
+}
+
+fn extract_blobs(reading: &mut Reading, folder: &Path) -> Result<(), BackupError> {
+    fs::create_dir(folder).map_err(BackupError::io(folder.display()))?;
+    for blob in &reading.manifest.blobs.clone() {
+        let name = blob.id().file_name().ok_or_else(|| BackupError::Damaged(format!("{:?} is no SHA-256", blob.sha256)))?;
+        let path = folder.join(name);
+        let mut file = File::create_new(&path).map_err(BackupError::io(path.display()))?;
+        reading.blob(blob, &mut file)?;
+        file.sync_all().map_err(BackupError::io(path.display()))?;
+    }
+    sync(folder)
 }
 
 /// The rows are those of the manifest, and add up.

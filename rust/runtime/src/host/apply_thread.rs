@@ -147,6 +147,9 @@ impl ApplyHost for Host {
     }
 
     fn verify(&mut self, checks: Vec<CheckApplied>) {
+        if checks.iter().any(|check| check.verify != 0) {
+            self.completions.all_blobs(true);
+        }
         verify_now(&self.verifier, self.state.clone(), checks);
     }
 
@@ -180,6 +183,7 @@ impl ApplyHost for Host {
         self.feed.replaced();
         // No signals led here.
         self.completions.hint(&mut Hints::of_all(self.subscriptions.agents()));
+        self.completions.all_blobs(false);
         self.notify(Event::SnapshotInstalled(report));
     }
 
@@ -223,6 +227,7 @@ impl Host {
                     hints.locks.insert(*asked, *token);
                 }
                 Signal::Schedules => hints.schedules = true,
+                Signal::Blob(id) => hints.blobs.push(id.clone()),
                 _ => {}
             }
         }

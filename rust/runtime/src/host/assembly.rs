@@ -14,6 +14,7 @@ use store::{LogReader, LogStore, StateStore, meta_of};
 use transport::{Net, NetConfig, NetHandle, PeerAddress};
 
 use super::apply_thread::ApplyThread;
+use super::blob_transfer::BlobServer;
 use super::clock::Clock;
 use super::completion_queue::CompletionQueue;
 use super::config::{Config, NodeRole, TlsFiles};
@@ -41,6 +42,7 @@ pub(super) struct Parts {
     pub reader: (Arc<dyn LogReader>, Receiver<Fetch>),
     pub sender: SnapshotSender,
     pub receiver: SnapshotReceiver,
+    pub blob_server: BlobServer,
     pub router: Router,
     pub net: Net,
     pub raft: RaftThread,
@@ -177,6 +179,7 @@ impl Parts {
             shared: Arc::default(),
             checkpoints: Arc::default(),
             transfers: Arc::default(),
+            blob_reads: Arc::default(),
             trace: Arc::new(Trace::open(&config.apply_trace).map_err(other)?),
             net: net_handle.clone(),
             base_index: Arc::new(AtomicU64::new(ready.base.index)),
@@ -216,6 +219,7 @@ impl Parts {
             reader: (reader, common.wires.fetch.1.clone()),
             sender: common.snapshot_sender(&config),
             receiver: common.snapshot_receiver(),
+            blob_server: common.blob_server(),
             router: common.router(),
             net,
             raft: common.raft_thread(&config, driver),

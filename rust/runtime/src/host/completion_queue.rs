@@ -7,11 +7,12 @@
 //! * the descriptor is readable exactly while something is inside, and written only when the queue
 //!   turns from empty to not: a thousand completions cost one wake-up.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
+use codec::command::BlobId;
 use codec::row::Status;
 use codec::{Outcome, TaskId};
 use node::{ProposalEnd, Token};
@@ -67,6 +68,12 @@ pub enum Notice {
     },
     /// A schedule changed or fired: the next due time may be another.
     Schedules,
+    /// A blob has other copies than before, or was deleted.
+    Blob(BlobId),
+    /// Any blob may have changed; with `verify`, an operator asks for all files to be read.
+    Blobs {
+        verify: bool,
+    },
     Leader {
         node_id: Option<String>,
         term: u64,
@@ -92,6 +99,8 @@ struct Inside {
     locks: BTreeMap<u64, u64>,
     events: Option<u64>,
     schedules: bool,
+    blobs: BTreeSet<BlobId>,
+    all_blobs: Option<bool>,
     leader: Option<Notice>,
     stopped: Option<Notice>,
     /// The descriptor has been written and not read since.
@@ -104,6 +113,8 @@ impl Inside {
         hints
             && self.events.is_none()
             && !self.schedules
+            && self.blobs.is_empty()
+            && self.all_blobs.is_none()
             && self.completions.is_empty()
             && self.leader.is_none()
             && self.stopped.is_none()
@@ -129,6 +140,12 @@ impl Inside {
         }
         if std::mem::take(&mut self.schedules) {
             return Some(Notice::Schedules);
+        }
+        if let Some(verify) = self.all_blobs.take() {
+            return Some(Notice::Blobs { verify });
+        }
+        if let Some(id) = self.blobs.pop_first() {
+            return Some(Notice::Blob(id));
         }
         self.events.take().map(|revision| Notice::Events { revision })
     }
@@ -199,7 +216,13 @@ impl CompletionQueue {
             inside.locks.append(&mut hints.locks);
             inside.events = hints.events.take().or(inside.events);
             inside.schedules |= hints.schedules;
+            inside.blobs.extend(std::mem::take(&mut hints.blobs));
         });
+    }
+
+    /// See [`Notice::Blobs`].
+    pub fn all_blobs(&self, verify: bool) {
+        self.put(|inside| inside.all_blobs = inside.all_blobs.max(Some(verify)));
     }
 
     /// Replaces what was last told of the leader.
@@ -249,6 +272,7 @@ pub struct Hints {
     pub locks: BTreeMap<u64, u64>,
     pub events: Option<u64>,
     pub schedules: bool,
+    pub blobs: Vec<BlobId>,
 }
 
 impl Hints {
@@ -264,7 +288,7 @@ impl Hints {
 
     pub fn is_empty(&self) -> bool {
         let none = self.tasks.is_empty() && self.agents.is_empty() && self.locks.is_empty();
-        none && self.events.is_none() && !self.schedules
+        none && self.events.is_none() && !self.schedules && self.blobs.is_empty()
     }
 }
 

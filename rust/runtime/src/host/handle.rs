@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use codec::command::{Assign, Assignment, Body, DirectType, Forecast, LateTask, Revocation, Revoke};
-use codec::peer::Beat;
+use codec::command::{Assign, Assignment, BlobId, Body, DirectType, Forecast, LateTask, Revocation, Revoke};
+use codec::peer::{Beat, BlobChunk};
 use crossbeam_channel::{Sender, TrySendError};
 use node::{Event, NodeView, Token};
 use store::LogReader;
@@ -14,6 +14,7 @@ use store::rocks::{RocksOptions, RocksState};
 use thiserror::Error;
 use transport::NetHandle;
 
+use super::blob_transfer::BlobReads;
 use super::clock::Clock;
 use super::completion_queue::CompletionQueue;
 use super::config::{ConfigError, TlsFiles};
@@ -47,6 +48,7 @@ pub(super) struct Inside {
     pub metrics: Arc<Metrics>,
     pub checkpoints: Arc<Checkpoints>,
     pub transfers: Arc<Transfers>,
+    pub blob_reads: Arc<BlobReads>,
     pub backups_path: PathBuf,
     pub rocks: RocksOptions,
     /// Backups that are under way.
@@ -119,6 +121,14 @@ impl Handle {
     pub fn backup(&self) -> Result<Backup, BackupError> {
         let inside = &self.inside;
         Backup::make(&inside.state.get(), &inside.backups_path, &inside.rocks, &inside.node_id, &inside.backups)
+    }
+
+    /// A part of a blob's file from a peer. Waits for the network.
+    ///
+    /// # Errors
+    /// Why the bytes did not come.
+    pub fn read_blob(&self, peer: u64, id: BlobId, offset: u64, bytes: u32) -> Result<BlobChunk, String> {
+        self.inside.blob_reads.read(&self.inside.net, peer, id, offset, bytes)
     }
 
     /// Snapshots on their way from and to this node.

@@ -3,6 +3,7 @@
 mod agent_news;
 mod apply_thread;
 mod assembly;
+mod blob_transfer;
 mod clock;
 mod completion_queue;
 mod config;
@@ -21,6 +22,7 @@ mod verifier;
 mod wiring;
 
 pub use agent_news::AgentNews;
+pub use blob_transfer::BLOB_CHUNK_BYTES_MAX;
 pub use completion_queue::Notice;
 pub use config::{ClusterNode, Config, ConfigError, NodeRole, TlsFiles};
 pub use handle::{Busy, Handle};

@@ -1,14 +1,17 @@
 //! Where messages from peers go, and who hears that a peer came or went.
 
-use codec::peer::PeerBody;
+use std::sync::Arc;
+
+use codec::peer::{BlobRead, PeerBody};
 use crossbeam_channel::{Sender, TrySendError};
 use loops::SnapshotNews;
 use node::Event;
 use transport::{NetEvent, Sink};
 
+use super::blob_transfer::BlobReads;
 use super::raft_thread::ToRaft;
 
-/// Sorts what the net thread hears. Files of snapshots never pass through the raft thread.
+/// Sorts what the net thread hears. Files of snapshots and blobs never pass through the raft thread.
 pub(super) struct Router {
     /// Bounded: a full one blocks the net thread, and so pushes back to the peers. The raft thread
     /// never waits for the net thread.
@@ -17,6 +20,9 @@ pub(super) struct Router {
     pub raft_inner: Sender<ToRaft>,
     pub snapshots_in: Sender<(u64, PeerBody)>,
     pub snapshots_out: Sender<SnapshotNews>,
+    /// Bounded: what finds no room is dropped, and the peer asks again.
+    pub blob_server: Sender<(u64, BlobRead)>,
+    pub blob_reads: Arc<BlobReads>,
 }
 
 impl Sink for Router {
@@ -25,6 +31,7 @@ impl Sink for Router {
         match event {
             NetEvent::PeerUp { hello } => drop(self.raft_inner.send(ToRaft::event(Event::PeerUp { hello }))),
             NetEvent::PeerDown { raft_id } => {
+                self.blob_reads.peer_down(raft_id);
                 drop(self.snapshots_out.send(SnapshotNews::Broken { to: raft_id }));
                 drop(self.raft_inner.send(ToRaft::event(Event::PeerDown { raft_id })));
             }
@@ -44,6 +51,8 @@ impl Sink for Router {
                 },
                 PeerBody::SnapshotAnswer(answer) => drop(self.snapshots_out.send(SnapshotNews::Answer { from, answer })),
                 PeerBody::SnapshotResume(resume) => drop(self.snapshots_out.send(SnapshotNews::Resume { from, resume })),
+                PeerBody::BlobRead(read) => drop(self.blob_server.try_send((from, read))),
+                PeerBody::BlobChunk(chunk) => self.blob_reads.answered(from, chunk),
                 body => drop(self.raft.send(Event::Received { from, body })),
             },
         }

@@ -155,7 +155,7 @@ impl Service {
 }
 
 fn spawn(parts: Parts) -> io::Result<Running> {
-    let Parts { log, apply, disk, reader, sender, receiver, router, net, raft, verifier, inner, .. } = parts;
+    let Parts { log, apply, disk, reader, sender, receiver, blob_server, router, net, raft, verifier, inner, .. } = parts;
     let (read_in, net_halt) = (inner.clone(), inner);
     let (entries, fetches) = reader;
     let (behind_in, behind_ended) = bounded::<()>(0);
@@ -167,6 +167,7 @@ fn spawn(parts: Parts) -> io::Result<Running> {
         spawn_told("read", &behind_in, move || read_entries(entries, fetches, read_in))?,
         spawn_told("snapshot-out", &behind_in, move || sender.run())?,
         spawn_told("snapshot-in", &behind_in, move || receiver.run())?,
+        spawn_told("blobs-out", &behind_in, move || blob_server.run())?,
     ];
     let net = spawn_vital("net", move || {
         if let Err(error) = net.run(router) {

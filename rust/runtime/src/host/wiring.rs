@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
-use codec::peer::PeerBody;
+use codec::peer::{BlobRead, PeerBody};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use loops::{ApplyLoop, ApplyRequest, DiskRequest, Fetch, LogRequest, LogWriter, RaftLoop, SnapshotNews, SnapshotQueue};
 use node::{Event, NodeDriver};
-use store::rocks::DataDirectory;
+use store::rocks::{BLOBS_DIR, DataDirectory};
 use store::{LogReader, LogStore};
 use transport::NetHandle;
 
 use super::apply_thread::{self, ApplyThread};
+use super::blob_transfer::{BlobReads, BlobServer};
 use super::clock::Clock;
 use super::completion_queue::CompletionQueue;
 use super::config::Config;
@@ -32,6 +33,8 @@ use crate::telemetry::{Attempts, Metrics, Trace};
 const REQUESTS_MAX: usize = 4_096;
 /// Messages of a snapshot that wait for the disk; beyond it their stream is not read.
 const SNAPSHOT_MESSAGES_MAX: usize = 8;
+/// Reads of blobs that wait for the disk: more than all members together ask at once.
+const BLOB_READS_MAX: usize = 256;
 
 type Wire<T> = (Sender<T>, Receiver<T>);
 
@@ -50,6 +53,7 @@ pub(super) struct Wires {
     pub fetch: Wire<Fetch>,
     pub snapshots_out: Wire<SnapshotNews>,
     pub snapshots_in: Wire<(u64, PeerBody)>,
+    pub blob_server: Wire<(u64, BlobRead)>,
 }
 
 impl Wires {
@@ -70,6 +74,7 @@ impl Wires {
             fetch: unbounded(),
             snapshots_out: unbounded(),
             snapshots_in: bounded(SNAPSHOT_MESSAGES_MAX),
+            blob_server: bounded(BLOB_READS_MAX),
         }
     }
 }
@@ -86,6 +91,7 @@ pub(super) struct Common {
     pub shared: Arc<Shared>,
     pub checkpoints: Arc<Checkpoints>,
     pub transfers: Arc<Transfers>,
+    pub blob_reads: Arc<BlobReads>,
     pub trace: Arc<Trace>,
     pub net: NetHandle,
     pub base_index: Arc<AtomicU64>,
@@ -180,12 +186,19 @@ impl Common {
         }
     }
 
+    pub(super) fn blob_server(&self) -> BlobServer {
+        let folder = self.directory.path().join(BLOBS_DIR);
+        BlobServer { folder, net: self.net.clone(), reads: self.wires.blob_server.1.clone() }
+    }
+
     pub(super) fn router(&self) -> Router {
         Router {
             raft: self.wires.inbox.0.clone(),
             raft_inner: self.wires.inner.0.clone(),
             snapshots_in: self.wires.snapshots_in.0.clone(),
             snapshots_out: self.wires.snapshots_out.0.clone(),
+            blob_server: self.wires.blob_server.0.clone(),
+            blob_reads: self.blob_reads.clone(),
         }
     }
 
@@ -231,6 +244,7 @@ impl Common {
             metrics: self.metrics.clone(),
             checkpoints: self.checkpoints.clone(),
             transfers: self.transfers.clone(),
+            blob_reads: self.blob_reads.clone(),
             backups_path: self.directory.backups_path(),
             rocks: config.rocks(),
             backups: Arc::default(),

@@ -76,6 +76,8 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::ForgetSteps(c) => attempt(&mut object, &c.task_id, c.epoch, &c.agent_id),
         Body::AnswerBudget(c) => answer_budget(&mut object, c),
         Body::SkipTime(c) => object.number("skip_ms", c.skip_ms),
+        Body::BeginBlob(c) => super::blob::begin_blob(&mut object, c),
+        Body::ReportBlob(c) => super::blob::report_blob(&mut object, c),
         Body::RaiseVersion(c) => object.number("machine_version", c.machine_version.into()),
     }
     object.end();

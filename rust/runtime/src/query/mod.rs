@@ -9,6 +9,7 @@ mod agent;
 mod agent_stream;
 mod assignments;
 mod audit;
+mod blob;
 mod budget;
 mod commands;
 mod conflict;
@@ -42,6 +43,7 @@ pub use agent::{AgentQuery, agent, agent_epoch, agents, status_name as agent_sta
 pub use agent_stream::{AgentStream, Over, Told};
 pub use assignments::{Assignments, Held, assignments, held};
 pub use audit::{AuditQuery, audits};
+pub use blob::{BlobFile, blob, blob_usage, blobs, referenced_blobs};
 pub use budget::{budget_or_quota, budgets_or_quotas, task_budget};
 pub use conflict::{ConflictQuery, conflict, conflicts};
 pub use document::{Due, document, documents, due_schedules, pause_of};

@@ -44,6 +44,16 @@ pub(super) fn by_name(
     prefix: &[u8],
     mut write: impl FnMut(&mut Vec<u8>, &str, &[u8]) -> Result<()>,
 ) -> Result<Page> {
+    by_key(rows, query, prefix, |out, key, value| write(out, &String::from_utf8_lossy(&key[prefix.len()..]), value))
+}
+
+/// As [`by_name`]; `write` gets the whole key.
+pub(super) fn by_key(
+    rows: &dyn StateRead,
+    query: &NameQuery,
+    prefix: &[u8],
+    mut write: impl FnMut(&mut Vec<u8>, &[u8], &[u8]) -> Result<()>,
+) -> Result<Page> {
     let start = query.cursor.as_ref().map_or_else(|| Ok(prefix.to_vec()), |cursor| after_cursor(cursor, prefix))?;
     let limit = query.limit.clamp(1, limits::PAGE_ITEMS_MAX);
     let (mut found, mut bytes, mut more) = (Vec::new(), 0, false);
@@ -60,7 +70,7 @@ pub(super) fn by_name(
         if position > 0 {
             items.push(b',');
         }
-        write(&mut items, &String::from_utf8_lossy(&key[prefix.len()..]), value)?;
+        write(&mut items, key, value)?;
     }
     items.push(b']');
     let next_cursor = found.last().filter(|_| more).map(|(key, _)| cursor_at(key));

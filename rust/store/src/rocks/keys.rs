@@ -10,6 +10,8 @@ pub const SNAPSHOTS_DIR: &str = "snapshots";
 pub const INCOMING_DIR: &str = "incoming";
 /// Copies of the state that are being streamed to somebody as a backup; they end with the process.
 pub const BACKUPS_DIR: &str = "backups";
+/// Files of blobs, which the server keeps; they outlive every state directory.
+pub const BLOBS_DIR: &str = "blobs";
 /// A restored backup that waits to become the first state of a new cluster.
 pub const SEED_DIR: &str = "seed";
 /// Held by the process that uses the directory; its text is that process's id.

@@ -35,7 +35,7 @@ mod witness;
 
 pub use directory::{DataDirectory, OpenReport, Opened};
 pub use inspect::{Inspection, inspect};
-pub use keys::SEED_DIR;
+pub use keys::{BLOBS_DIR, SEED_DIR};
 pub use log::RocksLog;
 pub use observer::{ObserverRecord, OpenedObserver};
 pub use options::RocksOptions;
