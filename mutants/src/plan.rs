@@ -1,6 +1,6 @@
 //! Where each mutant is hunted: the profiles and cluster sizes most likely to notice it, taken in turn seed by seed.
 
-use sim::Profile::{self, Agents, Bridge, Crash, Disk, Everything, Membership, Partition, Snapshot, Steps};
+use sim::Profile::{self, Agents, Blobs, Bridge, Crash, Disk, Everything, Membership, Partition, Snapshot, Steps};
 
 /// A profile with so many voters.
 pub type Ground = (Profile, usize);
@@ -29,6 +29,7 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "epoch-unchecked-at-completion" | "renew-old-epoch" | "lease-by-followers-clock" => &[(Agents, 3)],
         "lost-attempt-uncounted" | "neighbours-blamed" | "agent-id-taken-over" | "late-progress-counts" => &[(Agents, 3)],
         "step-recorded-twice" | "step-unfenced" | "step-settled-twice" | "wake-missed" => &[(Steps, 3)],
+        "blob-stored-on-one" | "blob-past-uncounted" => &[(Blobs, 3)],
         "capacity-freed-twice" => &[(Agents, 3), (Crash, 3)],
         "election-timeout-once" => &[(Partition, 3), (Crash, 5)],
         "append-joined-blindly" => &[(Partition, 3), (Partition, 5)],

@@ -6,10 +6,10 @@ mod common;
 mod support;
 
 use codec::TaskId;
-use codec::command::{Assign, Assignment, Body, Complete, Expire, ExpiredAgent, PutKey};
+use codec::command::{Assign, Assignment, BlobCopy, Body, Complete, Expire, ExpiredAgent, PutKey};
 use codec::command::{AwaitSteps, BeginStep, CallTasks, Cancel, RecordSteps, StepId, StepRecord};
 use codec::row::Status;
-use common::{Cluster, SESSION, budgets, id, register, spec, submit};
+use common::{Cluster, SESSION, blobs, budgets, id, register, spec, submit};
 use machine::{Machine, SessionLookup};
 use support::only_with;
 
@@ -133,5 +133,30 @@ fn wake_missed_waits_for_a_child_that_has_ended() {
         let cancel = Cancel { task_id: id(2).to_vec(), ..Cancel::default() };
         cluster.run(vec![Body::CallTasks(call), Body::Cancel(cancel), Body::AwaitSteps(wait)]);
         cluster.row(id(1)).unwrap().status() == Status::Waiting
+    });
+}
+
+fn put_reference() -> Body {
+    Body::PutKey(PutKey { tenant: "default".into(), key: "k".into(), value: blobs::reference(1), ..PutKey::default() })
+}
+
+#[test]
+fn blob_stored_on_one_accepts_a_reference_to_a_single_copy() {
+    only_with("blob-stored-on-one", || {
+        let mut cluster = Cluster::new();
+        cluster.run(vec![blobs::begin(1, 10)]);
+        let report = blobs::report(&cluster, 1, 1, BlobCopy::OnNode);
+        cluster.run(vec![report, put_reference()]).outcomes[1].is_accepted()
+    });
+}
+
+#[test]
+fn blob_past_uncounted_lets_go_of_a_blob_that_an_earlier_revision_has() {
+    only_with("blob-past-uncounted", || {
+        let mut cluster = Cluster::new();
+        blobs::store(&mut cluster, 1);
+        cluster.run(vec![put_reference()]);
+        cluster.run(vec![put("0")]);
+        blobs::blob(&cluster, 1).unwrap().references == 0
     });
 }

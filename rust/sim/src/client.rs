@@ -15,6 +15,7 @@ use codec::row::{Cf, Status, key};
 use codec::{Outcome, Refusal, TaskId};
 use node::{Event, ProposalEnd};
 
+use crate::blobs;
 use crate::clock::WALL_US;
 use crate::host::Waiter;
 use crate::intervention::intervention;
@@ -224,9 +225,22 @@ impl World {
             }
             self.report.operations += 1;
             self.choose(client);
+            if self.budget.blobs && self.invariants.replay.begun() {
+                self.add_blobs(client);
+            }
         }
         self.attempt(client);
         Ok(())
+    }
+
+    /// Some operations give way to uploads; the others refer to what is stored.
+    fn add_blobs(&mut self, client: usize) {
+        let (Client { rng, operation, .. }, replay) = (&mut self.clients[client], &self.invariants.replay);
+        if rng.chance(2_500) {
+            *operation = Some(Operation::Write { body: blobs::upload_step(rng, replay) });
+        } else if let Some(operation) = operation {
+            blobs::refer(rng, replay, operation);
+        }
     }
 
     fn choose(&mut self, client: usize) {

@@ -10,6 +10,7 @@
 
 mod agent;
 mod apply_side;
+mod blobs;
 mod client;
 mod clock;
 mod crash;

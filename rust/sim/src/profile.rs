@@ -32,6 +32,8 @@ pub enum Profile {
     Shared,
     /// `Shared`, while tasks record steps, sleep and await children, and clients retry graphs and answer budgets.
     Steps,
+    /// Partitions or crashes, while nodes report blobs, and keys and tasks with steps refer to them.
+    Blobs,
 }
 
 /// One kind of fault.
@@ -110,6 +112,8 @@ pub struct Budget {
     pub shares: bool,
     /// See [`Profile::Steps`].
     pub steps: bool,
+    /// See [`Profile::Blobs`].
+    pub blobs: bool,
     /// Some tasks end every process that runs them, and attempts save checkpoints.
     pub crashes: bool,
     /// Most agents fetch a task ahead.
@@ -246,7 +250,7 @@ const EVERYTHING: &[(Kind, u32)] = &[
 ];
 
 impl Profile {
-    /// What seeds go round. `Ahead`, `Shared` and `Steps` stand apart: one profile more would turn every seed on record into another run.
+    /// What seeds go round. The others stand apart: one profile more would turn every seed on record into another run.
     pub const ALL: [Profile; 9] = [
         Profile::Calm,
         Profile::Partition,
@@ -273,11 +277,12 @@ impl Profile {
             Profile::Shared => "shared",
             Profile::Ahead => "ahead",
             Profile::Steps => "steps",
+            Profile::Blobs => "blobs",
         }
     }
 
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().chain([Self::Ahead, Self::Shared, Self::Steps]).find(|p| p.name() == name)
+        Self::ALL.into_iter().chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs]).find(|p| p.name() == name)
     }
 
     /// The budget of one seed.
@@ -291,14 +296,16 @@ impl Profile {
             Profile::Membership => MEMBERSHIP,
             Profile::Snapshot => SNAPSHOT,
             Profile::Agents => AGENTS,
+            Profile::Blobs => [PARTITION, CRASH][rng.below(2) as usize],
             Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps => EVERYTHING,
         };
         let mut budget = Budget {
             kinds,
             faults: rng.range(21, 27),
             fault_us: rng.range(6_000_000, 8_500_000),
-            shares: matches!(self, Profile::Shared | Profile::Steps),
-            steps: self == Profile::Steps,
+            shares: matches!(self, Profile::Shared | Profile::Steps | Profile::Blobs),
+            steps: matches!(self, Profile::Steps | Profile::Blobs),
+            blobs: self == Profile::Blobs,
             crashes: self == Profile::Agents,
             fetches_ahead: self == Profile::Ahead,
             operations: 304,

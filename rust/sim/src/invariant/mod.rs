@@ -10,6 +10,7 @@ pub mod acknowledged;
 pub mod append_only;
 pub mod arrows;
 pub mod attempts;
+pub mod blobs;
 pub mod budgets;
 pub mod capacity;
 pub mod claims;
@@ -110,6 +111,7 @@ pub struct Invariants {
     pub synced: synced_log::SyncedLog,
     pub timeout: timeout_drawn::TimeoutDrawn,
     pub starts: starts::Starts,
+    pub blobs: blobs::Blobs,
     pub budgets: budgets::Budgets,
     pub claims: claims::Claims,
     pub steps: steps::Steps,
@@ -230,6 +232,7 @@ impl Invariants {
                 self.step_costs.command(command);
                 self.capacity.command(command);
                 self.budgets.command(command);
+                self.blobs.command(command);
                 for event in &command.events {
                     self.tasks.event(command.revision, event)?;
                     self.keys.event(command.revision, event, &self.acknowledged)?;
@@ -243,6 +246,7 @@ impl Invariants {
             self.wakes.entry(self.replay.machine())?;
             self.capacity.entry(&self.tasks, self.replay.machine())?;
             self.budgets.entry(&self.replay.rows, self.replay.machine())?;
+            self.blobs.entry(&self.replay)?;
             status_sum::entry(&self.tasks, self.replay.machine())?;
         }
         Ok(())
