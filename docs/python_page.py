@@ -44,6 +44,7 @@ CALLS: Final = {
     "AsyncClient": "Tasks, agents and events",
     "BatchCalls": "Many tasks at once",
     "StateCalls": "Keys, leases and transactions",
+    "BlobCalls": "Files and large values",
     "LockCalls": "Locks",
     "HumanInputCalls": "Questions, signals and bids",
     "BudgetCalls": "Budgets and quotas",
@@ -51,7 +52,7 @@ CALLS: Final = {
 }
 """Headings for the calls of a client, by the class of `AsyncClient` that has them."""
 SECTIONS: Final = {
-    "Tasks": (taskquorum.Task, taskquorum.Dag, taskquorum.TaskState, Submitted, OutputChunk),
+    "Tasks": (taskquorum.Task, taskquorum.Dag, taskquorum.TaskState, Submitted, OutputChunk, taskquorum.Blob),
     "Agents": (taskquorum.Agent, taskquorum.Context, taskquorum.Bid, Call, Counts),
     "Locks and keys": (Lock, taskquorum.Fence, SyncTransaction, Value, Page, WatchEvent),
 }

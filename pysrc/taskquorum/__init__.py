@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from taskquorum.client.task import Dag as Dag
     from taskquorum.client.task import Task as Task
     from taskquorum.client.task import TaskState as TaskState
+    from taskquorum.common.blob import Blob as Blob
     from taskquorum.common.json_values import NotJsonError as NotJsonError
     from taskquorum.errors import BusyError as BusyError
     from taskquorum.errors import ConflictError as ConflictError
@@ -53,6 +54,7 @@ _HOMES = {
     "Agent": "agent.agent",
     "AsyncClient": "client.async_client",
     "Bid": "agent.bidding",
+    "Blob": "common.blob",
     "BudgetExhausted": "agent.exceptions",
     "BusyError": "errors",
     "Cancelled": "agent.exceptions",
@@ -92,6 +94,7 @@ __all__ = [
     "Agent",
     "AsyncClient",
     "Bid",
+    "Blob",
     "BudgetExhausted",
     "BusyError",
     "Cancelled",

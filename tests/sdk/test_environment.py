@@ -5,10 +5,11 @@ import subprocess
 import sys
 from datetime import timedelta
 
+import pydantic
 import pytest
 
 import taskquorum
-from taskquorum import Agent, BudgetExhausted, ConflictError, NotJsonError, StepFailed, Task, TaskFailed
+from taskquorum import Agent, Blob, BudgetExhausted, ConflictError, NotFoundError, NotJsonError, StepFailed, Task, TaskFailed
 from taskquorum.agent.exceptions import Suspended
 from taskquorum.testing import Crashed, InputRequired, TaskEnvironment, environment
 
@@ -244,3 +245,17 @@ def test_the_plugin_imports_nothing_heavy():
     program = "import sys, taskquorum.testing.pytest_plugin; print(*sorted(m for m in sys.modules if 'taskquorum' in m))"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
     assert done.stdout.split() == ["taskquorum", "taskquorum.testing", "taskquorum.testing.pytest_plugin"], done.stderr
+
+
+class Scan(pydantic.BaseModel):
+    page: Blob
+
+
+def test_blobs_go_in_and_out_of_a_typed_function():
+    def mirrored(ctx, scan: Scan) -> Scan:
+        return Scan(page=ctx.step("mirror", lambda: ctx.upload_blob(ctx.read_blob(scan.page)[::-1])))
+
+    task = TaskEnvironment(typed=True)
+    assert task.blobs[task.run(mirrored, Scan(page=task.blobs.add(b"abc"))).page] == b"cba"
+    with pytest.raises(NotFoundError, match="no blob 000"):
+        TaskEnvironment().context().read_blob(Blob("0" * 64))

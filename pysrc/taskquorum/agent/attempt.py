@@ -23,6 +23,7 @@ from taskquorum.common.json_values import (
     printable,
     text_of,
 )
+from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
 from taskquorum.errors import StaleEpochError
 
 ERROR_TEXT_MAX = 2_000
@@ -65,8 +66,10 @@ class Ended:
 
 
 def completed(result: Any) -> Ended:
-    """Raises NotJsonError or TooLargeError."""
-    return Ended({"status": "completed"}, encode_bounded(result.to_wire() if isinstance(result, Dag) else result, "result"))
+    """Raises NotJsonError or TooLargeError. A plan cannot be offloaded: the cluster reads it."""
+    if isinstance(result, Dag):
+        return Ended({"status": "completed"}, encode_bounded(result.to_wire(), "result"))
+    return Ended({"status": "completed"}, encode_bounded(result, "result", OFFLOADED_BYTES_MAX))
 
 
 def failure(code: str, message: str, retryable: bool = True, retry_after_ms: int | None = None) -> dict[str, Any]:

@@ -11,11 +11,15 @@ from typing import Any, TypeVar
 from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
 from taskquorum.agent.steps.history import HistoryCache
 from taskquorum.agent.steps.journal import StepJournal
+from taskquorum.client.blob_transfer import BlobTransfer
 from taskquorum.client.locks import Hold, Lock
 from taskquorum.client.task import Submitted
 from taskquorum.client.transport import Link
 from taskquorum.common.ids import uuid7
+from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key
+from taskquorum.common.offloading import BlobAccess, load, offload_tasks
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum.common.urls import state_path
 from taskquorum.errors import NotFoundError, ProblemError, StaleEpochError
 
@@ -43,17 +47,25 @@ class Calls:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
 
-    def expand(self, key: Key, body: dict[str, Any]) -> Future[Submitted]:
+    def expand(self, key: Key, body: dict[str, Any], blobs: BlobAccess) -> Future[Submitted]:
         """Adds children to the attempt's task."""
-        return asyncio.run_coroutine_threadsafe(self._expand(key, body), self._loop)
+        return self.start(self._expand(key, body, blobs))
+
+    def blobs(self, tenant: str) -> BlobAccess:
+        """Those of a task's tenant; for the agent's loop."""
+        return BlobTransfer(self._link, tenant)
+
+    def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        """Runs it on the agent's loop."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def read(self, tenant: str, key: str) -> Future[tuple[Any, int]]:
         """A key's value and revision, None and 0 where there is none."""
-        return asyncio.run_coroutine_threadsafe(self._read(tenant, key), self._loop)
+        return self.start(self._read(tenant, key))
 
     def spend(self, key: Key, cost: dict[str, int]) -> Future[None]:
         """Reserves more for the attempt. Raises BudgetExhausted."""
-        return asyncio.run_coroutine_threadsafe(self._spend(key, cost), self._loop)
+        return self.start(self._spend(key, cost))
 
     def emit(self, key: Key, text: str) -> None:
         """Adds to the attempt's output. It neither waits nor raises: text of an attempt that is over is dropped."""
@@ -77,24 +89,27 @@ class Calls:
         if threading.get_ident() == self._thread:
             work.close()
             raise RuntimeError("use `async with` in an async function")
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+        return self.start(work).result()
 
-    async def _expand(self, key: Key, body: dict[str, Any]) -> Submitted:
+    async def _expand(self, key: Key, body: dict[str, Any], blobs: BlobAccess) -> Submitted:
         """Under an idempotency key, so that a server that dies before it answers costs no second set of children."""
         body = {**body, "agent_id": self._agent_id}
+        if len(raw := encode(body, "the request")) > PAYLOAD_BYTES_MAX:
+            raw = encode(await offload_tasks(blobs, body), "the request")
         headers = {"Idempotency-Key": uuid7()}
         try:
-            answer = await self._link.call("POST", f"/tasks/{key[0]}/expand", json=body, headers=headers, safe=True)
+            answer = await self._link.call("POST", f"/tasks/{key[0]}/expand", body=raw, headers=headers, safe=True)
         except StaleEpochError as error:
             raise LeaseLost(str(error)) from error
         return Submitted.from_wire(answer.body, answer.revision)
 
     async def _read(self, tenant: str, key: str) -> tuple[Any, int]:
         try:
-            found = (await self._link.call("GET", state_path(key), params={"tenant": tenant})).body
+            answer = await self._link.call("GET", state_path(key), params={"tenant": tenant})
         except NotFoundError:
             return None, 0
-        return found["value"], int(found["revision"])
+        value = await load(self.blobs(tenant), answer.body["value"]) if answer.has_blobs else answer.body["value"]
+        return value, int(answer.body["revision"])
 
     async def _spend(self, key: Key, cost: dict[str, int]) -> None:
         """Under an idempotency key: a repeated request reserves once."""

@@ -30,6 +30,7 @@ from taskquorum.client.transport import (
     backoff_s,
     parse_problem,
 )
+from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.json_values import decode
 from taskquorum.common.lease import Key
 from taskquorum.common.urls import segment, url_of
@@ -194,7 +195,7 @@ class StreamChannel:
         except ValueError as error:
             item = _salvaged(line, error)
         if "assign" in item:
-            self._handler.on_assignment(item["assign"])
+            self._handler.on_assignment(_marked(item["assign"], line))
         elif "command" in item:
             self._handler.on_command(item["command"])
         elif "call" in item:
@@ -228,6 +229,13 @@ class StreamChannel:
                 raise ServerUnreachableError(f"{server} is of an older release") from error
             raise
         return Answers(answer.body.get("begun"), answer.body.get("progress"), answer.body.get("results"))
+
+
+def _marked(assignment: dict[str, Any], raw: bytes) -> dict[str, Any]:
+    """So that only values which may refer to blobs are searched for those."""
+    if MEMBER_BYTES in raw:
+        assignment["has_blobs"] = True
+    return assignment
 
 
 def _salvaged(line: bytes, error: ValueError) -> dict[str, Any]:
@@ -355,7 +363,10 @@ class PollChannel:
             self._link.next_server(server)
             raise
         self._on_starts_reported(held)
-        return self._take(decode(answer.body))
+        taken = decode(answer.body)
+        for assignment in taken.get("assignments") or ():
+            _marked(assignment, answer.body)
+        return self._take(taken)
 
     def _take(self, answer: Mapping[str, Any]) -> Answers:
         commands, assignments = answer.get("commands") or (), answer.get("assignments") or ()

@@ -37,6 +37,7 @@ async def _serve(connection: socket.socket) -> None:
     import pickle
 
     from taskquorum.agent.process_isolation import FRAME
+    from taskquorum.common.blob import MEMBER_BYTES
 
     reader, writer = await asyncio.open_connection(sock=connection)
     child: _Child | None = None
@@ -46,7 +47,7 @@ async def _serve(connection: socket.socket) -> None:
             kind, more = pickle.loads(await reader.readexactly(size))
             if child is None:
                 child = _Child(writer, **more)
-                writer.write(b"\n")
+                writer.write(MEMBER_BYTES)
             else:
                 getattr(child, kind)(**more)
     except (asyncio.IncompleteReadError, ConnectionError):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections import Counter
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from datetime import datetime
@@ -20,6 +21,7 @@ from taskquorum.agent.steps.calls import DurableCalls
 from taskquorum.agent.steps.runner import StepRunner
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Submitted, Task, rfc3339
+from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import decode, encode, encode_bounded
 from taskquorum.common.lease import (
     Key,
@@ -27,6 +29,7 @@ from taskquorum.common.lease import (
     LeaseState,
     lease_clock,
 )
+from taskquorum.common.offloading import BlobAccess, Source
 from taskquorum.common.protocol import DEFAULT_TENANT, READS_MAX
 
 T = TypeVar("T")
@@ -117,6 +120,11 @@ class Context(DurableCalls):
             if self.step_runner is None:
                 self.step_runner = StepRunner(self, self._cluster.step_journal(self.key), self._assignment)
             return self.step_runner
+
+    @property
+    def blobs(self) -> BlobAccess:
+        """Those of the task's tenant (the agent reads this)."""
+        return self._cluster.blobs(str(self._assignment.get("tenant") or DEFAULT_TENANT))
 
     @property
     def task_id(self) -> str:
@@ -319,7 +327,7 @@ class Context(DurableCalls):
         body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in tasks]}
         if join is not None:
             body["join"] = {"policy": join} | ({} if count is None else {"count": count})
-        return Expansion(self._cluster.expand(self.key, body), _same)
+        return Expansion(self._cluster.expand(self.key, body, self.blobs), _same)
 
     def lock(self, name: str, *, timeout_s: float | None = None, mode: str = "exclusive", order: str = "fifo") -> Lock:
         """A lock for a block: `with ctx.lock("door") as lock:`, in async functions `async with`.
@@ -348,6 +356,23 @@ class Context(DurableCalls):
             return value
 
         return Reply(self._cluster.read(str(self._assignment.get("tenant") or DEFAULT_TENANT), key), remember)
+
+    def upload_blob(self, source: Source) -> Any:
+        """Stores bytes, or the file at a path; returns a `Blob` for a result, a step or a child's data (docs/blobs.md). Async
+        functions `await` it."""
+        return self._waited_for(self.blobs.upload(source))
+
+    def read_blob(self, blob: Blob) -> Any:
+        """The bytes of a blob of the task's tenant. Async functions `await` it."""
+        return self._waited_for(self.blobs.read(blob))
+
+    def download_blob(self, blob: Blob, path: str | os.PathLike[str]) -> Any:
+        """Writes a blob to a file, which appears when it is whole. Async functions `await` it."""
+        return self._waited_for(self.blobs.download(blob, path))
+
+    def _waited_for(self, work: Coroutine[Any, Any, Any]) -> Any:
+        done = self._cluster.start(work)
+        return asyncio.wrap_future(done) if _in_event_loop() else done.result()
 
     def charge(self, cost: Mapping[str, int], reads: Mapping[str, int]) -> None:
         """Takes over what the function's own process has counted (the agent calls this)."""

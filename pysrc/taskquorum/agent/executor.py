@@ -32,7 +32,8 @@ from taskquorum.agent.threads import Threads
 from taskquorum.agent.tracing import running
 from taskquorum.client.transport import Link
 from taskquorum.common.lease import Key
-from taskquorum.common.protocol import API_BASE
+from taskquorum.common.offloading import load, offload
+from taskquorum.common.protocol import API_BASE, PAYLOAD_BYTES_MAX
 
 CLEANUP_S = 10.0
 """So long a function that was interrupted may clean up before it is interrupted again."""
@@ -122,7 +123,7 @@ class Executor:
             attempt.timer = self._loop.call_later(run_ms / 1000, self.interrupt, attempt, Stop.TIMEOUT)
         inputs = attempt.assignment.get("inputs")
         large = {name: str(entry["href"]) for name, entry in inputs.items() if "href" in entry} if inputs else None
-        if large or attempt.assignment.get("confirm_start"):
+        if large or attempt.assignment.get("confirm_start") or "has_blobs" in attempt.assignment:
             self._spawn(attempt, self._prepare(attempt, large or {}))
         else:
             self._begin(attempt)
@@ -175,8 +176,8 @@ class Executor:
     # ---- how functions are called ---------------------------------------------------------------
 
     async def _prepare(self, attempt: Attempt, large: Mapping[str, str]) -> None:
-        """What the function needs before it starts: inputs over the inline limit, which came as links; and, where an earlier
-        attempt ended without a result, that the cluster has recorded the start."""
+        """What the function needs before it starts: inputs over the inline limit, which came as links; values that were
+        offloaded; and, where an earlier attempt ended without a result, that the cluster has recorded the start."""
         try:
             if attempt.assignment.get("confirm_start"):
                 recorded: asyncio.Future[bool] = self._loop.create_future()
@@ -186,12 +187,22 @@ class Executor:
                 found = await asyncio.gather(*(self._link.call("GET", href.removeprefix(API_BASE)) for href in large.values()))
                 more = {name: one.body for name, one in zip(large, found, strict=True)}
                 attempt.context.inputs = {**attempt.context.inputs, **more}
+            if large or "has_blobs" in attempt.assignment:
+                await self._load_values(attempt)
             if attempt.stop is not None:
                 raise asyncio.CancelledError
         except BaseException as error:  # noqa: BLE001 — as for a function: this attempt fails, and no other.
             self._end(attempt, ended_by(error, attempt.stop))
             return
         self._begin(attempt)
+
+    async def _load_values(self, attempt: Attempt) -> None:
+        try:
+            given = [attempt.assignment.get("task_data"), dict(attempt.context.inputs)]
+            data, attempt.context.inputs = await load(attempt.context.blobs, given)
+        except ValueError as error:
+            raise TaskFailed("data_not_readable", str(error), retryable=False) from error
+        attempt.assignment = {name: one for name, one in attempt.assignment.items() if name != "has_blobs"} | {"task_data": data}
 
     def _begin(self, attempt: Attempt) -> None:
         context = attempt.context
@@ -280,6 +291,13 @@ class Executor:
             ended = ended_by(error, attempt.stop)
         self._end(attempt, ended)
 
+    async def _offload_result(self, attempt: Attempt, result: bytes) -> None:
+        try:
+            ended = Ended({"status": "completed"}, await offload(attempt.context.blobs, result, "result"))
+        except BaseException as error:  # noqa: BLE001 — as for a function.
+            ended = ended_by(error, attempt.stop)
+        self._end(attempt, ended)
+
     def _end(self, attempt: Attempt, ended: Ended) -> None:
         steps = attempt.context.step_runner
         if steps is not None and not steps.is_closed:
@@ -291,6 +309,9 @@ class Executor:
                     self._spawn(attempt, self._await_steps(attempt, ended, steps, settled))
                     return
                 steps.cancel()
+        if ended.result is not None and len(ended.result) > PAYLOAD_BYTES_MAX and attempt.stop is not Stop.LOST:
+            self._spawn(attempt, self._offload_result(attempt, ended.result))
+            return
         self.working.discard(attempt.key)
         attempt.ended = True
         if attempt.timer is not None:

@@ -31,6 +31,7 @@ from taskquorum.agent.config import AgentConfig
 from taskquorum.agent.executor import Attempt, TaskType
 from taskquorum.agent.journal import Saving
 from taskquorum.agent.output import OutputSender
+from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.lease import Lease
 
 KILL_AFTER_S = 5.0
@@ -105,6 +106,8 @@ class Child:
         self._clock: mmap.mmap | None = None
         """Shared memory that holds the time until which the attempt may go on: the child reads it even while this process is
         busy."""
+        self._blob_member = MEMBER_BYTES
+        """What marks references to blobs in its JSON."""
         self._killing: asyncio.TimerHandle | None = None
 
     @property
@@ -134,7 +137,8 @@ class Child:
             preparation.pop("authkey", None)
             log_level = logging.getLogger().getEffectiveLevel()
             self._send("start", config=config, preparation=preparation, clock=shared.fileno(), log_level=log_level)
-            await self._reader.readexactly(1)  # It has opened the descriptors that it was passed.
+            # It has opened the descriptors that it was passed.
+            self._blob_member = await self._reader.readexactly(len(MEMBER_BYTES))
 
     def _send(self, kind: str, **more: Any) -> None:
         if self._writer is not None and not self._writer.is_closing():
@@ -154,7 +158,7 @@ class Child:
                 self._interrupt(attempt.stop)
             while True:
                 (size,) = FRAME.unpack(await self._reader.readexactly(FRAME.size))
-                head, _, value = (await self._reader.readexactly(size)).partition(b"\n")
+                head, _, value = (await self._reader.readexactly(size)).replace(self._blob_member, MEMBER_BYTES).partition(b"\n")
                 if (ended := self._take(attempt, orjson.loads(head), value)) is not None:
                     return ended
         except (asyncio.IncompleteReadError, ConnectionError):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.steps.plans import is_async
 from taskquorum.client.task import Dag
-from taskquorum.common.json_values import decode, encode_bounded
+from taskquorum.common.json_values import decode, encode
 from taskquorum.common.typed_values import Converter, WrongTypeError, converter
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class TypedFunction:
     def _checked(self, result: Any) -> Any:
         """Its JSON is checked, which is what readers get: a dataclass does not check its own fields."""
         if self._result is not None and not isinstance(result, Dag):
-            _converted(self._result, decode(encode_bounded(result, "result")), "result")
+            _converted(self._result, decode(encode(result, "result")), "result")
         return result
 
 

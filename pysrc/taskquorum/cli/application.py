@@ -12,6 +12,7 @@ import typer
 from taskquorum.cli import (
     agent,
     agents,
+    blobs,
     budgets,
     cluster,
     conflicts,
@@ -45,6 +46,7 @@ human_input.register(app)
 app.add_typer(cluster.app, name="cluster")
 app.add_typer(agents.app, name="agents")
 kv.register(app)
+app.add_typer(blobs.app, name="blob")
 app.add_typer(lock.app, name="lock")
 app.add_typer(conflicts.app, name="conflicts")
 app.add_typer(documents.settings, name="settings")

@@ -112,7 +112,7 @@ def commands(
     return app
 
 
-tenants = commands("tenants", "Weights and limits of tenants.", ("id", "weight", "max_live", "max_bytes"))
+tenants = commands("tenants", "Weights and limits of tenants.", ("id", "weight", "max_live", "max_bytes", "max_blob_bytes"))
 pauses = commands("pauses", "Tasks that are taken and not assigned.", ("id", "all", "task_type", "tenant", "label", "reason"))
 templates = commands("templates", "Stored graphs with parameters.", ("name", "version", "task_type"))
 schedules = commands(

@@ -10,6 +10,7 @@ import typer
 
 from taskquorum.cli.files import read_json, read_text, read_value
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json
+from taskquorum.cli.plain_output import as_shown
 from taskquorum.client.sync_client import Client
 
 app = typer.Typer(help="Keys of the replicated store.", no_args_is_help=True)
@@ -20,7 +21,7 @@ RevisionOption = Annotated[int | None, typer.Option("--revision", help="As it wa
 
 
 def _text(value: Any) -> str:
-    return value if isinstance(value, str) else orjson.dumps(value).decode()
+    return value if isinstance(value, str) else orjson.dumps(value, default=as_shown).decode()
 
 
 @app.command()

@@ -16,10 +16,12 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from taskquorum.cli.plain_output import as_shown as as_shown
 from taskquorum.cli.plain_output import on_terminal as on_terminal
 from taskquorum.cli.plain_output import print_json as print_json
 from taskquorum.cli.plain_output import say as say
 from taskquorum.client.transport import DEFAULT_SERVER
+from taskquorum.common.blob import Blob
 
 ServerOption = Annotated[
     str,
@@ -83,8 +85,8 @@ def text(value: Any) -> str:
         return "yes" if value else "no"
     if isinstance(value, float):
         return f"{value:.3f}".rstrip("0").rstrip(".")
-    if isinstance(value, Mapping | list | tuple):
-        return orjson.dumps(value, default=dict).decode()
+    if isinstance(value, Mapping | list | tuple | Blob):
+        return orjson.dumps(value, default=as_shown).decode()
     return str(value)
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import orjson
 
+from taskquorum.common.blob import Blob, to_wire
 from taskquorum.errors import ProblemError
 
 
@@ -14,10 +15,15 @@ def on_terminal() -> bool:
     return sys.stdout.isatty()
 
 
+def as_shown(value: Any) -> dict[str, Any]:
+    """What orjson does not write itself: a mapping, or a blob as HTTP answers show it."""
+    return to_wire(value, "$blob") if isinstance(value, Blob) else dict(value)
+
+
 def print_json(value: Any) -> None:
     """One JSON document, indented on a terminal and one line elsewhere."""
     option = orjson.OPT_INDENT_2 if on_terminal() else 0
-    sys.stdout.write(orjson.dumps(value, option=option, default=dict).decode() + "\n")
+    sys.stdout.write(orjson.dumps(value, option=option, default=as_shown).decode() + "\n")
     sys.stdout.flush()
 
 

@@ -9,6 +9,7 @@ import orjson
 import typer
 
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, amounts_text, on_terminal, print_json, print_rows, say
+from taskquorum.cli.plain_output import as_shown
 from taskquorum.cli.tasks import TaskArgument, whole_id
 from taskquorum.client.sync_client import Client
 
@@ -44,7 +45,7 @@ def _outcome(step: Mapping[str, Any]) -> str:
     if "error" in step:
         outcome = _one_line(f"{step['error']['code']}: {step['error']['message']}")
     elif "result" in step:
-        outcome = orjson.dumps(step["result"]).decode()
+        outcome = orjson.dumps(step["result"], default=as_shown).decode()
     else:
         outcome = f"task {step['child_id']}" if "child_id" in step else ""
     return outcome[:OUTCOME_MAX] + "…" if on_terminal() and len(outcome) > OUTCOME_MAX else outcome

@@ -41,7 +41,8 @@ from taskquorum.client.transport import (
 )
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode, encode
-from taskquorum.common.protocol import SETTLED_STATUSES, WAIT_MS_MAX
+from taskquorum.common.offloading import offload_member
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, SETTLED_STATUSES, WAIT_MS_MAX
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
@@ -114,7 +115,8 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         if isinstance(spec, Task) and idempotency_key is None:
             wire.setdefault("id", uuid7())
         headers = {"Idempotency-Key": idempotency_key or uuid7()} if "id" not in wire or idempotency_key else {}
-        answer = await self.link.call("POST", "/tasks/distributed", json=wire, headers=headers, safe=True)
+        body = await self._submit_body(wire, "the request")
+        answer = await self.link.call("POST", "/tasks/distributed", body=body, headers=headers, safe=True)
         submitted = Submitted.from_wire(answer.body, answer.revision)
         if not wait:
             return submitted
@@ -137,7 +139,7 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
     async def plan(self, spec: Task | Dag | bytes) -> Mapping[str, Any]:
         """What a submit would come to, taking nothing: its tasks with their expected durations, `critical_path`, `makespan_ms`,
         `cost` and `warnings`. Bytes are a JSON body as it is."""
-        body = spec if isinstance(spec, bytes) else encode(self._with_tenant(spec.to_wire()), "the task")
+        body = spec if isinstance(spec, bytes) else await self._submit_body(self._with_tenant(spec.to_wire()), "the task")
         answer = await self.link.call("POST", "/tasks/distributed", params={"dry_run": "true"}, body=body, safe=True)
         shown: Mapping[str, Any] = answer.body
         return shown
@@ -155,7 +157,7 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         if local:
             params["consistency"] = "local"
         answer = await self.link.call("GET", f"/tasks/distributed/{segment(task_id)}", params=params)
-        return TaskState(answer.body)
+        return TaskState(await self._loaded(answer, answer.body))
 
     async def wait(self, task_id: str, *, timeout_s: float | None = None, until: str | None = None) -> TaskState:
         """Waits until the task ended or is parked, or reached the status `until`.
@@ -170,23 +172,25 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
             params = {"wait_ms": str(wait_ms)} | ({} if until is None else {"until": until})
             path = f"/tasks/distributed/{segment(task_id)}"
             sent_at = time.monotonic()
-            state = TaskState((await self.link.call("GET", path, params=params, wait_ms=wait_ms)).body)
+            answer = await self.link.call("GET", path, params=params, wait_ms=wait_ms)
+            state = TaskState(answer.body)
             # An early answer says that the status was reached: the task may have gone on since.
             passed = until is not None and time.monotonic() - sent_at < wait_ms / 1000
             if state.status in SETTLED_STATUSES or state.status == until or passed:
-                return await self._with_result(state)
+                return await self._with_result(answer, state)
             if deadline is not None and time.monotonic() >= deadline:
                 raise TimeoutError(f"task {task_id} is still {state.status}")
 
-    async def _with_result(self, state: TaskState) -> TaskState:
+    async def _with_result(self, answer: Answer, state: TaskState) -> TaskState:
         """A result too large to be shown inline is fetched apart."""
         if not state.succeeded or "result" in state.raw:
-            return state
+            return await self._with_loaded_result(answer, state.raw)
         return TaskState({**state.raw, "result": await self.result(state.id)})
 
     async def result(self, task_id: str) -> Any:
         """The task's result. Raises NotFoundError for an unknown task, ConflictError while there is none."""
-        return (await self.link.call("GET", f"/tasks/{segment(task_id)}/result")).body
+        answer = await self.link.call("GET", f"/tasks/{segment(task_id)}/result")
+        return await self._loaded(answer, answer.body)
 
     async def events(self, task_id: str) -> list[Mapping[str, Any]]:
         """The task's timeline, oldest first."""
@@ -252,6 +256,9 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         such a task, runs what did not complete. `data` replaces the task's data, `budget` limits of its budget. Raises
         ConflictError in any other status, GoneError when retention has forgotten a part."""
         body = ({} if data is None else {"task_data": data}) | ({} if budget is None else {"budget": dict(budget)})
+        if len(encode(body, "the request")) > PAYLOAD_BYTES_MAX:
+            task = await self.link.call("GET", f"/tasks/distributed/{segment(task_id)}")
+            body = dict(await offload_member(self._blobs(task.body["tenant"]), body, "task_data", PAYLOAD_BYTES_MAX))
         return await self._post(f"/tasks/{segment(task_id)}/retry", body)
 
     async def steps(self, task_id: str) -> Sequence[Mapping[str, Any]]:

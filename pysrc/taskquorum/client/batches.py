@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 
 import orjson
 
+from taskquorum.client.blobs import BlobCalls
 from taskquorum.client.task import (
     Dag,
     Submitted,
@@ -17,10 +18,10 @@ from taskquorum.client.task import (
     TaskState,
     warned,
 )
-from taskquorum.client.transport import Link, parse_problem
+from taskquorum.client.transport import Answer, parse_problem
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX, WAIT_MS_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX, BODY_BYTES_MAX, WAIT_MS_MAX
 from taskquorum.errors import NotFoundError, ProblemError
 
 LOG = logging.getLogger("taskquorum.client")
@@ -36,10 +37,8 @@ def log_warnings(submitted: Iterable[tuple[Task | Dag, Submitted | ProblemError]
         LOG.warning("%s", line)
 
 
-class BatchCalls:
+class BatchCalls(BlobCalls):
     """Errors as `AsyncClient` raises them."""
-
-    link: Link
 
     if TYPE_CHECKING:
 
@@ -65,7 +64,11 @@ class BatchCalls:
         """
         began = time.monotonic()
         submitted: list[Submitted | ProblemError] = []
-        for body in _bodies([self._item(spec, at) for at, spec in enumerate(specs)]):
+        wires = [self._item(spec) for spec in specs]
+        items = [encode(wire, f"item {at}") for at, wire in enumerate(wires)]
+        for at in [at for at, item in enumerate(items) if len(item) > BODY_BYTES_MAX]:
+            items[at] = await self._submit_body(wires[at], f"item {at}")
+        for body in _bodies(items):
             answer = await self.link.call("POST", "/tasks/distributed", body=body, safe=True)
             submitted += [_submitted(item, answer.revision) for item in answer.body["items"]]
         if not wait:
@@ -75,14 +78,14 @@ class BatchCalls:
         ended = iter(await self.wait_many([item.id for item in submitted if isinstance(item, Submitted)], timeout_s=left_s))
         return [next(ended) if isinstance(item, Submitted) else item for item in submitted]
 
-    def _item(self, spec: Task | Dag, at: int) -> bytes:
+    def _item(self, spec: Task | Dag) -> dict[str, Any]:
         """With an id or a key of its own, so that a repeat of the request is the same tasks."""
         wire = self._with_tenant(spec.to_wire())
         if isinstance(spec, Task):
             wire.setdefault("id", uuid7())
         else:
             wire["idempotency_key"] = uuid7()
-        return encode(wire, f"item {at}")
+        return wire
 
     async def wait_many(self, task_ids: Sequence[str], *, timeout_s: float | None = None) -> list[TaskState]:
         """Waits until all tasks have ended or are parked, a thousand a request; returns them in the same order, each with its
@@ -108,14 +111,20 @@ class BatchCalls:
         """Those that have settled in that time."""
         try:
             body = {"ids": task_ids, "wait_ms": wait_ms}
-            answer = (await self.link.call("POST", "/tasks/wait", json=body, safe=True, wait_ms=wait_ms)).body
+            answer = await self.link.call("POST", "/tasks/wait", json=body, safe=True, wait_ms=wait_ms)
         except ProblemError as problem:
             if problem.status not in (404, 405):
                 raise
             return await self._settled_singly(task_ids[:WAITS_AT_ONCE], wait_ms)
-        if answer["unknown"]:
-            raise NotFoundError(f"there is no task {answer['unknown'][0]}", field="id")
-        return [TaskState(item) for item in answer["items"]]
+        if answer.body["unknown"]:
+            raise NotFoundError(f"there is no task {answer.body['unknown'][0]}", field="id")
+        if answer.has_blobs:
+            return [await self._with_loaded_result(answer, item) for item in answer.body["items"]]
+        return [TaskState(item) for item in answer.body["items"]]
+
+    async def _with_loaded_result(self, answer: Answer, task: Mapping[str, Any]) -> TaskState:
+        """Who waits has the task's data already."""
+        return TaskState({**task, "result": await self.load(task["result"])} if answer.has_blobs and "result" in task else task)
 
     async def _settled_singly(self, task_ids: list[str], wait_ms: int) -> list[TaskState]:
         waits = (self.wait(task_id, timeout_s=wait_ms / 1000) for task_id in task_ids)

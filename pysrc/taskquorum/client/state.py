@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 import orjson
 
+from taskquorum.client.blobs import BlobCalls
 from taskquorum.client.operations import page
 from taskquorum.client.task import Page, Value
 from taskquorum.client.transaction import (
@@ -16,21 +17,18 @@ from taskquorum.client.transaction import (
     pause_s,
     too_many_attempts,
 )
-from taskquorum.client.transport import Link
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
-from taskquorum.common.protocol import KEY_BYTES_MAX
+from taskquorum.common.offloading import offload_member, offload_tasks
+from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.common.urls import segment, state_path
 from taskquorum.errors import InvalidError, ProblemError, ServerUnreachableError
 
 T = TypeVar("T")
 
 
-class StateCalls:
+class StateCalls(BlobCalls):
     """Errors as `AsyncClient` raises them."""
-
-    link: Link
-    tenant: str | None
 
     def _of_tenant(self, **given: str | None) -> dict[str, str]:
         return {name: value for name, value in {"tenant": self.tenant, **given}.items() if value is not None}
@@ -57,7 +55,8 @@ class StateCalls:
         revision that is compacted."""
         at = None if revision is None else str(revision)
         params = self._of_tenant(consistency="local" if local else None, revision=at)
-        found = _value((await self.link.call("GET", state_path(key), params=params)).body)
+        answer = await self.link.call("GET", state_path(key), params=params)
+        found = _value(await self._loaded(answer, answer.body))
         if found.key != key:
             raise ServerUnreachableError(f"requested the key {key!r}, got {found.key!r}: a proxy on the way rewrites paths")
         return found
@@ -120,9 +119,21 @@ class StateCalls:
         """
         headers = {"Idempotency-Key": idempotency_key or uuid7()}
         tenant = {} if self.tenant is None else {"tenant": self.tenant}
-        answer = await self.link.call("POST", "/txn", json={**tenant, **body}, headers=headers, safe=True)
-        shown: Mapping[str, Any] = answer.body
+        wire: dict[str, Any] = {**tenant, **body}
+        if len(raw := encode(wire, "the request")) > PAYLOAD_BYTES_MAX:
+            for side in {"then", "else"} & set(wire):
+                wire[side] = [await self._offloaded(operation, wire.get("tenant")) for operation in wire[side]]
+            raw = encode(wire, "the request")
+        answer = await self.link.call("POST", "/txn", body=raw, headers=headers, safe=True)
+        shown: Mapping[str, Any] = await self._loaded(answer, answer.body)
         return shown
+
+    async def _offloaded(self, operation: Mapping[str, Any], tenant: str | None) -> Mapping[str, Any]:
+        if "put" in operation:
+            return {**operation, "put": await offload_member(self._blobs(tenant), operation["put"], "value", PAYLOAD_BYTES_MAX)}
+        if "submit" in operation:
+            return {**operation, "submit": await offload_tasks(self._blobs(tenant), operation["submit"])}
+        return operation
 
     async def transaction(self, body: Callable[[Transaction], Awaitable[T]], *, attempts: int = ATTEMPTS) -> T:
         """Runs `body(txn)` and then does, at once, all that it added to `txn`; returns what it returned.

@@ -71,7 +71,7 @@ class Transaction:
         if self._revision is None:
             self._revision = found.revision
         shown = next((item for item in found.items if item["key"] == key), None)
-        return (0, None) if shown is None else (int(shown["revision"]), shown["value"])
+        return (0, None) if shown is None else (int(shown["revision"]), await self._client.load(shown["value"]))
 
     def put(self, key: str, value: Any, *, lease: str | None = None) -> None:
         """Writes the key, as the value is now, when the transaction is done. Raises NotJsonError for what JSON cannot hold."""

@@ -21,6 +21,7 @@ import orjson
 from yarl import URL
 
 from taskquorum.client.connections import Connections, Unanswered
+from taskquorum.common.blob import MEMBER, MEMBER_BYTES, MEMBER_HEADER
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.sse import SseMessage, SseParser
 from taskquorum.common.tls import authorities
@@ -86,6 +87,7 @@ class Answer:
     revision: int
     headers: Mapping[str, str]
     server: str
+    has_blobs: bool = False
 
 
 def retry_after_s(value: str | None) -> int | None:
@@ -146,7 +148,8 @@ class Link:
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
         secure = any(server.startswith("https:") for server in self.servers)
         connector = aiohttp.TCPConnector(limit=256, ssl=self.credentials.tls() if secure else True)
-        session = aiohttp.ClientSession(timeout=timeout, connector=connector, headers=self.credentials.headers)
+        headers = {**self.credentials.headers, MEMBER_HEADER: MEMBER}
+        session = aiohttp.ClientSession(timeout=timeout, connector=connector, headers=headers)
         # It would send a PUT or DELETE again whose answer was lost: only `call` knows whether that is safe.
         session._retry_connection = False
         return session
@@ -224,6 +227,7 @@ class Link:
                 revision=int(response.headers.get("Taskquorum-Revision", "0")),
                 headers=response.headers,
                 server=server,
+                has_blobs=MEMBER_BYTES in text,
             )
 
     async def call(
@@ -309,6 +313,23 @@ class Link:
                     yield numbered
                 if len(numbered) < len(messages):
                     return  # What has no id is the problem that ended the stream: who comes back gets it as an answer.
+
+    async def read_bytes(self, path: str, params: Mapping[str, str], offset: int) -> AsyncGenerator[bytes, None]:
+        """One download from the current server, from `offset` on. Raises as `once` does, also when it breaks off."""
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=ATTEMPT_S)
+        headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes={offset}-"} if offset else {})
+        url = URL(url_of(self.server, path, params), encoded=True)
+        request = self.session().get(url, headers=headers, timeout=timeout, read_bufsize=STREAM_BYTES, allow_redirects=False)
+        async with request as response:
+            if response.status != (206 if offset else 200):
+                problem = await response.read() if response.status >= 400 else b""
+                raise parse_problem(response.status, problem, response.headers.get("Retry-After"))
+            while True:
+                async with self._wait(None):
+                    piece = await response.content.readany()
+                if not piece:
+                    return
+                yield piece
 
     def _pause(self, attempt: int) -> float:
         """After a dead connection the first round over the servers goes without delay."""

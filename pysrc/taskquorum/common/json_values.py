@@ -11,6 +11,7 @@ One rule for all of them:
 | dates, UUIDs, enums, paths | text (an enum's value) |
 | dataclasses, pydantic models, other mappings | objects |
 | msgspec structs | as msgspec writes them |
+| `Blob` | a reference (docs/blobs.md) |
 | sets (sorted), deques, ranges, other sequences, arrays and scalars of numpy | arrays and numbers |
 
 All else is refused with its place: bytes, half of a surrogate pair, more than 64 levels, two keys that are the same text. Nothing
@@ -32,6 +33,7 @@ from typing import Any
 
 import orjson
 
+from taskquorum.common.blob import MEMBER, MEMBER_BYTES, Blob, revived, to_wire
 from taskquorum.common.protocol import JSON_DEPTH_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.errors import TaskquorumError
 
@@ -83,9 +85,10 @@ def decode(raw: bytes | str) -> Any:
     """JSON of the cluster. Numbers that no double holds and halves of surrogate pairs, which were taken once, are still read,
     such numbers as Decimal. Raises ValueError for what is no JSON."""
     try:
-        return orjson.loads(raw)
+        value = orjson.loads(raw)
     except orjson.JSONDecodeError:
-        return json.loads(raw, parse_int=_integer, parse_float=_real, parse_constant=_no_json)
+        value = json.loads(raw, parse_int=_integer, parse_float=_real, parse_constant=_no_json)
+    return revived(value) if (MEMBER in raw if isinstance(raw, str) else MEMBER_BYTES in raw) else value
 
 
 def printable(text: str, characters_max: int) -> str:
@@ -141,7 +144,9 @@ def _may_nest_too_deep(raw: bytes) -> bool:
 def _substitute(value: Any) -> Any:
     """What stands for a value that is no JSON itself. Raises TypeError that says what to do."""
     if isinstance(value, bytes | bytearray | memoryview):
-        raise TypeError("bytes are no text: decode() them, or send base64")
+        raise TypeError("bytes are no text: decode() them, send base64, or use upload_blob")
+    if isinstance(value, Blob):
+        return to_wire(value)
     if isinstance(value, Decimal):
         return str(value)
     if isinstance(value, os.PathLike):

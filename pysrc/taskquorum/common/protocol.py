@@ -48,6 +48,9 @@ DEFAULT_TENANT: Final = "default"
 
 PAYLOAD_BYTES_MAX: Final = 1 << 20
 """One task's `task_data`, a result, a checkpoint or a key's value."""
+OFFLOADED_BYTES_MAX: Final = 256 << 20
+"""The JSON of a value that the SDK puts into a blob by itself: it is in memory, twice."""
+BLOB_PART_BYTES_MAX: Final = 4 << 20
 BODY_BYTES_MAX: Final = 1 << 20
 BATCH_BODY_BYTES_MAX: Final = 8 << 20
 BATCH_ITEMS_MAX: Final = 1_000

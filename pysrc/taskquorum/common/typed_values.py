@@ -24,6 +24,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 from uuid import UUID
 
 from taskquorum.common import model_libraries
+from taskquorum.common.blob import Blob, as_blob
 from taskquorum.common.json_values import decode, encode, text_of
 from taskquorum.common.model_libraries import Mismatch
 from taskquorum.errors import TaskquorumError
@@ -318,6 +319,8 @@ def _scalar(kind: Any) -> _Convert:
         raise TypeError(f"{kind!r:.100} is no type that JSON can become")
     if kind in _SCALARS:
         return _parsed(_SCALARS[kind], (kind,), lambda value: value)
+    if kind is Blob:
+        return _parsed("a Blob", (Blob, dict), as_blob)
     if kind is int:
         return _parsed("a whole number", (int, float, str), _whole)
     if kind is float:

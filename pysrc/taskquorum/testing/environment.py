@@ -25,8 +25,11 @@ from taskquorum.agent.typed_function import with_types
 from taskquorum.client.task import Dag
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode, encode_bounded
+from taskquorum.common.offloading import load
+from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
 from taskquorum.common.typed_values import convert
 from taskquorum.errors import TaskquorumError
+from taskquorum.testing.memory_blobs import MemoryBlobs
 from taskquorum.testing.memory_calls import MemoryCalls, as_json
 from taskquorum.testing.step_store import StepStore
 
@@ -100,6 +103,8 @@ class TaskEnvironment:
         self.expanded: list[Mapping[str, Any]] = []
         """The tasks that the last attempt has added with `expand`, as the API takes them. They are not run."""
         self.calls: list[Child] = []
+        self.blobs = MemoryBlobs()
+        """`blobs.add(content)` makes a `Blob` for the function; `blobs[blob]` are the bytes of one that it made."""
         self.root, self.store, self.histories = self, StepStore(), HistoryCache()
         self.settled_cost: Counter[str] = Counter()
         self._assignment = {"task_id": uuid7(), "task_type": task_type, "quota": quota}
@@ -155,7 +160,7 @@ class TaskEnvironment:
     ) -> Any:
         """`run`, for an async test."""
         typed = with_types(function) if self._typed else None
-        result = await self._run(typed or function, encode_bounded(data, "data"), crash_after, crash_during)
+        result = await self._run(typed or function, encode_bounded(data, "data", OFFLOADED_BYTES_MAX), crash_after, crash_during)
         return result if typed is None or _is_plan(result, typed.returns) else convert(result, typed.returns, "result")
 
     def answer(self, value: Any) -> None:
@@ -219,7 +224,7 @@ class TaskEnvironment:
         return [step.name for step, _ in calls]
 
     async def _run_child(self, task: Mapping[str, Any]) -> dict[str, Any]:
-        kind, data = task["task_type"], task.get("task_data")
+        kind, data = task["task_type"], await load(self.root.blobs, task.get("task_data"))
         if kind not in self.children:
             raise MissingChild(f"a child of the type {kind!r} is awaited: give its function or result in children=")
         child, given = TaskEnvironment(task_type=kind, quota=next(iter(task.get("quotas", ())), None)), self.children[kind]
@@ -231,7 +236,10 @@ class TaskEnvironment:
             return {"status": "completed", "result": as_json(given, "result")} if error is None else _failed(error)
         function = with_types(given) if self._has_typed_children else given
         try:
-            return {"status": "completed", "result": await child._run(function, encode_bounded(data, "data"), None, None)}
+            return {
+                "status": "completed",
+                "result": await child._run(function, encode_bounded(data, "data", OFFLOADED_BYTES_MAX), None, None),
+            }
         except InputRequired as asked:
             raise MissingChild(f"the child {kind!r} waits for {asked.question['name']!r}: give it in answers=") from asked
         except AssertionError:

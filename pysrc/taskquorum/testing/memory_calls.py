@@ -20,6 +20,7 @@ from taskquorum.client.task import Submitted
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.lease import Key, Lease, LeaseState
+from taskquorum.common.offloading import BlobAccess
 from taskquorum.errors import ConflictError
 
 if TYPE_CHECKING:
@@ -79,7 +80,13 @@ class MemoryCalls:
     def read(self, tenant: str, key: str) -> Future[tuple[Any, int]]:
         return _done((as_json(self.task.keys[key], "key"), 1) if key in self.task.keys else (None, 0))
 
-    def expand(self, key: Key, body: dict[str, Any]) -> Future[Submitted]:
+    def blobs(self, tenant: str) -> BlobAccess:
+        return self.task.root.blobs
+
+    def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        return asyncio.run_coroutine_threadsafe(work, self.loop)
+
+    def expand(self, key: Key, body: dict[str, Any], blobs: BlobAccess) -> Future[Submitted]:
         self.context.check_held()
         tasks = as_json(body["tasks"], "task")
         self.task.expanded += tasks
@@ -110,7 +117,7 @@ class MemoryCalls:
         if running_loop() is not None:
             work.close()
             raise RuntimeError("use `async with` in an async function")
-        return asyncio.run_coroutine_threadsafe(work, self.loop).result()
+        return self.start(work).result()
 
     def step_journal(self, key: Key) -> StepJournal:
         return _CrashingJournal(self, key, self.task.histories if self._suspends else HistoryCache())

@@ -65,30 +65,31 @@ class StepJournal:
 
     def load(self) -> Future[None]:
         """Reads the steps of earlier attempts, or those that are newer than what was read."""
-        return self._start(self._load())
+        return self.start(self._load())
 
     def record(self, step: Mapping[str, Any]) -> Future[Mapping[str, Any]]:
         recorded = new_future()
         self._unsent.append(_Record(encode(step, "step"), step.get("status") not in ("failed", "abandoned"), recorded))
-        self._start(self._send())
+        self.start(self._send())
         return recorded
 
     def begin(self, step: Mapping[str, Any]) -> Future[Mapping[str, Any]]:
-        return self._start(self._post("/begin", step, {"wait_ms": str(ROOM_WAIT_MS)}))
+        return self.start(self._post("/begin", step, {"wait_ms": str(ROOM_WAIT_MS)}))
 
     def call(self, calls: Sequence[bytes]) -> Future[bool]:
         """Adds children; whether one of them had been added before."""
-        return self._start(self._call(calls))
+        return self.start(self._call(calls))
 
     def forget(self, checkpoint: bytes) -> Future[None]:
-        return self._start(self._forget(checkpoint))
+        return self.start(self._forget(checkpoint))
 
     def keep_history(self) -> None:
         """The attempt is over, and another will follow. On the agent's loop."""
         if self.history.last_number and not self._reading.locked():
             self._cache.keep(self._task_id, self.history)
 
-    def _start(self, work: Coroutine[Any, Any, Any]) -> Future[Any]:
+    def start(self, work: Coroutine[Any, Any, Any]) -> Future[Any]:
+        """Runs it on the agent's loop; its errors are what a task's function gets."""
         done = new_future()
 
         async def run() -> None:

@@ -24,8 +24,10 @@ from taskquorum.agent.steps.history import Recorded, StepId
 from taskquorum.agent.steps.journal import StepJournal
 from taskquorum.agent.steps.plans import Invoke, Permits, Plan, run_async, run_blocking, running_loop
 from taskquorum.agent.steps.waits import Waits
+from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.json_values import decode, encode, encode_bounded
-from taskquorum.common.protocol import STEPS_MAX
+from taskquorum.common.offloading import load, offload, offload_member
+from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX, STEPS_MAX
 from taskquorum.errors import TaskquorumError
 
 if TYPE_CHECKING:
@@ -217,7 +219,17 @@ class StepRunner:
                         with self._lock:
                             drawn.name.unrecorded.append((step, failures.caught(error)))
                     raise
-        return _value(step, recorded)
+            return (yield from self._value(step, recorded))
+
+    def _value(self, step: StepId, recorded: Recorded) -> Plan[Any]:
+        value = _value(step, recorded)
+        return (yield self._journal.start(load(self._context.blobs, value))) if MEMBER_BYTES in recorded.result else value
+
+    def _encoded_call(self, call: Mapping[str, Any]) -> Plan[bytes]:
+        if len(raw := encode(call, "task")) <= PAYLOAD_BYTES_MAX:
+            return raw
+        task = yield self._journal.start(offload_member(self._context.blobs, call["task"], "task_data", PAYLOAD_BYTES_MAX))
+        return encode({**call, "task": task}, "task")
 
     def _resolve_doubt(self, step: StepId, work: Work, intention: Recorded | None) -> Plan[Recorded | None]:
         """The outcome of an effect that may have happened without a record; None if it is still to be done."""
@@ -232,7 +244,9 @@ class StepRunner:
             done = self._context.answer_now(name, {"prompt": prompt, "schema": {"type": "boolean"}})
         if done is False:
             return None
-        return (yield from self._record(step, Recorded("completed", result=encode_bounded(done, "step")), {}))
+        return (
+            yield from self._record(step, Recorded("completed", result=encode_bounded(done, "step", OFFLOADED_BYTES_MAX)), {})
+        )
 
     def _do(self, step: StepId, work: Work) -> Plan[Recorded]:
         if self._drawn > STEPS_MAX:
@@ -282,7 +296,7 @@ class StepRunner:
                     return recorded
             outer, is_called = running_step.set(running), True
             try:
-                outcome = Recorded("completed", result=encode_bounded((yield work.call), "step"))
+                outcome = Recorded("completed", result=encode_bounded((yield work.call), "step", OFFLOADED_BYTES_MAX))
             finally:
                 with contextlib.suppress(ValueError):  # A plan that was never finished is closed in another context.
                     running_step.reset(outer)
@@ -309,6 +323,8 @@ class StepRunner:
         wire: dict[str, Any] = {**step.to_wire(), "status": outcome.status, **settles}
         if outcome.status == "failed":
             wire["error"] = {"code": outcome.code, "message": outcome.message}
+        elif len(outcome.result) > PAYLOAD_BYTES_MAX:
+            wire["result"] = orjson.Fragment((yield self._journal.start(offload(self._context.blobs, outcome.result, "step"))))
         else:
             wire["result"] = orjson.Fragment(outcome.result)
         answer = yield self._journal.record(wire)
@@ -338,8 +354,11 @@ class StepRunner:
         with self._working():
             yield from self._prepare(drawn)
             known = self._journal.history.steps
-            new = [{**step.to_wire(), "task": task} for step, task in zip(steps, tasks, strict=True) if step not in known]
-            if new and (yield self._journal.call([encode(call, "task") for call in new])):
+            new = []
+            for step, task in zip(steps, tasks, strict=True):
+                if step not in known:
+                    new.append((yield from self._encoded_call({**step.to_wire(), "task": task})))
+            if new and (yield self._journal.call(new)):
                 yield self._journal.load()
         known = self._journal.history.steps
         if open_calls := [step for step in steps if step not in known or known[step].status == "called"]:
@@ -347,7 +366,7 @@ class StepRunner:
         values = []
         for step in steps:
             try:
-                values.append(_value(step, self._journal.history.steps[step]))
+                values.append((yield from self._value(step, self._journal.history.steps[step])))
             except TaskFailed as error:
                 if not return_exceptions:
                     raise

@@ -1,0 +1,56 @@
+"""`taskquorum blob`: files into the cluster and out of it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_json, print_rows
+from taskquorum.client.sync_client import Client
+from taskquorum.common.blob import Blob
+
+app = typer.Typer(help="Files and large values (docs/blobs.md).", no_args_is_help=True)
+TenantOption = Annotated[str | None, typer.Option("--tenant", help="Whose blobs; default: the token's.")]
+
+
+@app.command()
+def upload(
+    file: Path,
+    key: Annotated[str | None, typer.Option(help="A key that refers to it; else it is deleted after a day.")] = None,
+    tenant: TenantOption = None,
+    server: ServerOption = SERVER,
+) -> None:
+    """Store a file, and print its SHA-256."""
+    with Client(server, tenant=tenant) as client:
+        blob = client.upload_blob(file)
+        if key is not None:
+            client.kv_put(key, blob)
+    print(blob.sha256)
+
+
+@app.command()
+def download(sha256: str, file: Path, tenant: TenantOption = None, server: ServerOption = SERVER) -> None:
+    """Write a blob to a file."""
+    with Client(server, tenant=tenant) as client:
+        client.download_blob(Blob(sha256), file)
+
+
+@app.command("list")
+def listing(tenant: TenantOption = None, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """List blobs, with how many values refer to each and where its copies are."""
+    with Client(server, tenant=tenant) as client:
+        page = client.blobs(limit=1000)
+        items = list(page.items)
+        while page.next_cursor is not None:
+            page = client.blobs(limit=1000, cursor=page.next_cursor)
+            items += page.items
+    if json:
+        print_json({"items": items})
+        return
+    places = ["bucket" if blob["in_bucket"] else ",".join(copy["node_id"] for copy in blob["copies"]) for blob in items]
+    rows = [
+        [blob["sha256"], blob["bytes"], blob["status"], blob["references"], at] for blob, at in zip(items, places, strict=True)
+    ]
+    print_rows(("sha256", "bytes", "status", "references", "copies"), rows)

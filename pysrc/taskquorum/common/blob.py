@@ -1,0 +1,95 @@
+"""A reference to a blob, and how it stands in JSON.
+
+What always holds: in the JSON that this process sends and reads, a reference is an object with the member `MEMBER`, whose name
+is drawn at random and told to servers in a header. So no user's text can be taken for one (invariants.md: text-is-no-reference).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+MEMBER: Final = f"$blob-{os.urandom(8).hex()}"
+MEMBER_BYTES: Final = MEMBER.encode()
+MEMBER_HEADER: Final = "Taskquorum-Blob-Member"
+_SHA256: Final = re.compile(r"[0-9a-f]{64}")
+
+
+class Blob:
+    """Bytes that the cluster keeps for as long as a value refers to them (docs/blobs.md). It may stand anywhere in a task's data,
+    a result, a step, a checkpoint or a key's value."""
+
+    __slots__ = ("sha256", "size", "tenant")
+
+    def __init__(self, sha256: str, size: int | None = None, tenant: str | None = None) -> None:
+        """`upload_blob` makes one; by hand it names a blob that the tenant has stored. `size` in bytes."""
+        if not _SHA256.fullmatch(sha256.lower()):
+            raise ValueError(f"a SHA-256 has 64 hexadecimal digits, and {sha256!r:.100} is none")
+        self.sha256, self.size, self.tenant = sha256.lower(), size, tenant
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is type(self) and isinstance(other, Blob) and other.sha256 == self.sha256
+
+    def __hash__(self) -> int:
+        return hash(self.sha256)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.sha256!r}, {self.size!r}, {self.tenant!r})"
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
+        from pydantic_core import core_schema
+
+        written = core_schema.plain_serializer_function_ser_schema(to_wire, when_used="json")
+        return core_schema.no_info_plain_validator_function(as_blob, serialization=written)
+
+
+class OffloadedValue(Blob):
+    """Stands for a value whose JSON is the blob. References in that JSON have the member `member`, and count only if `holds` has
+    them: those are what the cluster sees, and keeps."""
+
+    __slots__ = ("holds", "member")
+
+    def __init__(self, blob: Blob, member: str = "", holds: tuple[Blob, ...] = ()) -> None:
+        super().__init__(blob.sha256, blob.size, blob.tenant)
+        self.member, self.holds = member, holds
+
+
+def to_wire(blob: Blob, member: str = MEMBER) -> dict[str, Any]:
+    wire: dict[str, Any] = {member: blob.sha256, "bytes": blob.size, "tenant": blob.tenant}
+    if isinstance(blob, OffloadedValue):
+        wire["json"] = True
+        if blob.holds:
+            wire |= {"member": blob.member, "holds": [to_wire(held, member) for held in blob.holds]}
+    return wire
+
+
+def as_blob(value: Any) -> Blob:
+    """A `Blob`, or its JSON as one. Raises ValueError."""
+    if isinstance(blob := revived(value), Blob):
+        return blob
+    raise ValueError("expected a Blob")
+
+
+def revived(value: Any, member: str = MEMBER, known: Mapping[str, Blob] | None = None) -> Any:
+    """Decoded JSON with a `Blob` for each reference; with `known`, only for those, by SHA-256."""
+    if type(value) is list:
+        return [revived(item, member, known) for item in value]
+    if type(value) is not dict:
+        return value
+    sha256 = value.get(member)
+    if not isinstance(sha256, str) or not (_SHA256.fullmatch(sha256) if known is None else sha256 in known):
+        return {name: revived(item, member, known) for name, item in value.items()}
+    return _from_wire(sha256, value) if known is None else known[sha256]
+
+
+def _from_wire(sha256: str, wire: Mapping[str, Any]) -> Blob:
+    """Other programs may have written anything beside the hash."""
+    size, tenant, member, holds = (wire.get(name) for name in ("bytes", "tenant", "member", "holds"))
+    blob = Blob(sha256, size if type(size) is int else None, tenant if isinstance(tenant, str) else None)
+    if wire.get("json") is not True:
+        return blob
+    held = tuple(one for one in revived(holds) if isinstance(one, Blob)) if isinstance(holds, list) else ()
+    return OffloadedValue(blob, member if isinstance(member, str) else "", held)
