@@ -2,12 +2,12 @@
 
 
 cdef class Request:
-    """One request. `route` and `params` are the caller's own; `on_gone` is called without arguments
-    when the client left before the answer (or the end of the stream)."""
+    """One request. `route` and `params` are the caller's own, who may replace `body`; `on_gone`
+    is called without arguments when the client left before the answer (or the end of the stream)."""
 
     cdef readonly str method, path, query
     cdef readonly dict headers
-    cdef readonly bytes body
+    cdef public bytes body
     cdef public object route, params, on_gone
     cdef readonly double started
     cdef Connection connection
@@ -83,3 +83,13 @@ cdef class Stream:
             if not self.request.old:
                 self.request.connection.write(b"0\r\n\r\n")
             self.request.connection.finish(self.request)
+
+    def abort(self):
+        """Closes the connection without the answer's end, so that no client takes what it has for the whole."""
+        if self.ended:
+            return
+        self.ended = True
+        self.on_drain = None
+        self.request.on_gone = None
+        if self.request.connection is not None:
+            self.request.connection.abandon()

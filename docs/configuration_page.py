@@ -58,6 +58,7 @@ MEANINGS: Final = {
     "alert_webhook": ("`http://` or `https://`", "URL that receives [alerts](alerts.md#webhook); needs `alert_secret`"),
     "alert_secret": ("", "Key that signs them. Not as a flag, which other users of the machine can read"),
     "allow_skip_time": ("`true`, `false`", "For [tests](unit-tests.md#skipping-time): an administrator may move cluster time"),
+    "blob_bucket": ("`s3://BUCKET[/PREFIX]`", "Where new [blobs](blob-storage.md#in-a-bucket) are kept instead of on the nodes"),
     "small": (
         "`true`, `false`",
         "For a few agents: saves about 60 MB by loading the scheduler in machine code only once its work asks for it",

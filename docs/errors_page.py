@@ -53,6 +53,7 @@ STATUSES: Final = {
     412: ("Precondition failed", "A conditional write found another revision; `current` says which."),
     413: ("Content too large", "A part of the request exceeds a [limit](tasks.md#limits)."),
     415: ("Unsupported media type", "The body has another format than JSON."),
+    416: ("Range not satisfiable", "The part of a blob that was asked for does not exist."),
     422: ("Not valid", "The body is JSON and its content is wrong: `field` says where."),
     429: ("Too many requests", "A limit is reached for the moment, and nothing was done."),
     431: ("Header fields too large", "The request's headers are too large or too many."),
@@ -64,6 +65,9 @@ STATUSES: Final = {
 """By HTTP status: a heading, and what all of its codes have in common."""
 MEANINGS: Final = {
     "agent_id_in_use": "Another process works under this agent id, and its lease has not expired",
+    "blob_lost": "No node has the [blob](blob-storage.md) any more: upload it again",
+    "blob_mismatch": "The parts of an upload have another SHA-256 than was announced",
+    "blob_unavailable": "A disk, the bucket or the other nodes did not take or give the blob's bytes",
     "body_too_large": "The body, or one task of a batch, exceeds the limit",
     "budget_exhausted": "The budget has less left than the request reserves",
     "busy": "The node has as many requests or commands in progress as it can hold",
@@ -138,6 +142,7 @@ MEANINGS: Final = {
     "too_many_live_tasks": "The cluster has as many unfinished tasks as it may have",
     "too_many_parameters": "The query string has too many parameters",
     "too_many_registrations": "The agent id registers too often: two processes probably use it",
+    "range_not_satisfiable": "The `Range` begins behind the blob's end",
     "too_many_steps": "The task has 10,000 [steps](steps.md), or 64 MiB of them",
     "transaction_conflict": "Raised by the client: what a transaction read changed in each of its runs",
     "transaction_too_large": "The transaction reads or compares too many bytes",
@@ -146,6 +151,7 @@ MEANINGS: Final = {
     "unexpected_body": "The call takes no body",
     "unknown_agent": "The agent is not registered, or retention has deleted it: register again",
     "unknown_argument": "The template has no such parameter",
+    "unknown_blob": "The tenant has no such [blob](blobs.md), or its upload is not finished",
     "unknown_budget": "The budget does not exist",
     "unknown_dependency": "The task or name that is depended on does not exist",
     "unknown_field": "The field does not exist: look for a typing error",
@@ -169,7 +175,7 @@ REPEAT: Final = {
 """Where the exception's `retryable` does not say all."""
 OF_TASKS: Final = {
     "*_not_json": ("no", "The function returned or saved a value that JSON cannot hold; `*` is `result`, `checkpoint` or `step`"),
-    "*_too_large": ("no", "The value exceeds 1 MiB"),
+    "*_too_large": ("no", "The value exceeds 256 MiB; a checkpoint or a plan 1 MiB"),
     "*_wrong_type": ("no", "The value does not fit its [annotation](types.md); `*` is `data`, `result` or `step`"),
     "budget_exhausted": ("no", "The [budget](budgets.md) has less left than the task needs"),
     "cancelled": ("no", "The function stopped after a cancel"),

@@ -40,7 +40,7 @@ class Request:
     query: Final[str]
     headers: Final[dict[str, str]]
     """Names in lower case."""
-    body: Final[bytes]
+    body: bytes
     started: Final[float]
     status: Final[int]
     route: Any
@@ -62,6 +62,7 @@ class Stream:
     def writable(self) -> bool: ...
     def send(self, piece: bytes) -> None: ...
     def end(self) -> None: ...
+    def abort(self) -> None: ...
 
 @final
 class Server:

@@ -10,7 +10,7 @@ from taskquorum.errors import MalformedError, ProblemError
 from taskquorum_server._http import Request
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.cluster import skip_time
-from taskquorum_server.http import damaged_node, query
+from taskquorum_server.http import blob_references, damaged_node, query
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.routing import Match, Route, Router
 from taskquorum_server.routes import ROUTES
@@ -100,13 +100,13 @@ class App:
         request = call.request
         if request.query:
             call.query = query.parse(request.query, route.query)
-        self._check_body(route, request)
+        self._take_body(route, request)
         if call.tenant is None:
             route.handler(call)
         else:
             tenancy.authorize_path(call, route, lambda: route.handler(call))
 
-    def _check_body(self, route: Route, request: Request) -> None:
+    def _take_body(self, route: Route, request: Request) -> None:
         if not request.body:
             if route.body_required:
                 raise MalformedError("the body is missing", code="malformed_json")
@@ -117,14 +117,17 @@ class App:
         media, _, parameters = content_type.partition(";")
         media = media.strip().lower()
         charset = parameters.strip().lower().replace('"', "")
-        is_supported = media == "application/json" or (route.ndjson and media == "application/x-ndjson")
+        wanted = "application/octet-stream" if route.body is bytes else "application/json"
+        is_supported = media == wanted or (route.ndjson and media == "application/x-ndjson")
         if not is_supported or charset not in ("", "charset=utf-8"):
-            supported = "application/json" + (" or application/x-ndjson" if route.ndjson else "")
+            supported = wanted + (" or application/x-ndjson" if route.ndjson else "")
             raise ProblemError(f"the body must be {supported}", status=415, code="unsupported_media_type", field="Content-Type")
         if request.headers.get("content-encoding", "identity").lower() != "identity":
             raise ProblemError(
                 "the body must not be encoded", status=415, code="unsupported_content_encoding", field="Content-Encoding"
             )
+        if route.body is not bytes:
+            request.body = blob_references.declared(request.body, request.headers)
 
 
 def _may_be_large(request: Request) -> bool:

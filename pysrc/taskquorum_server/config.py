@@ -13,6 +13,7 @@ import re
 import socket
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,11 +29,12 @@ SNAPSHOT_RATE_MIB: Final = 32
 _NODE_ID = re.compile(r"[A-Za-z0-9._-]{1,255}")
 _SECRET = re.compile(r"[!-~]+")
 _STATEFUL = re.compile(r"(.*)-(\d+)")
+_BUCKET = re.compile(r"s3://[A-Za-z0-9._-]{3,255}(/[!-~]*)?")
 _OPTION = re.compile(r"--([a-z-]+): ")
 SETTINGS: Final = (
     "node_id", "data_dir", "role", "http", "raft", "cluster", "insecure", "json", "node", "snapshot_rate_mib",
     "admin_token", "admin_token_file", "jwt_key", "tls_cert", "tls_key", "tls_ca",
-    "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small", "allow_skip_time",
+    "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small", "allow_skip_time", "blob_bucket",
 )  # fmt: skip
 _TABLES: Final = ("node", "alerts")
 """Settings that only the file has."""
@@ -107,6 +109,8 @@ class Config:
     """For a cluster of few agents: the scheduler is loaded in machine code only once its work asks for it."""
     allow_skip_time: bool = False
     """For tests: an administrator may move cluster time forward through this node."""
+    blob_bucket: str = ""
+    """`s3://bucket/prefix` in which new blobs are kept; empty: on the nodes."""
     otlp_endpoint: str = ""
     """URL of an OTLP/HTTP receiver that gets traces; empty: there are none."""
     node: Mapping[str, Any] = field(default_factory=dict)
@@ -162,6 +166,10 @@ class Config:
         for option, url in (("--alert-webhook", self.alert_webhook), ("--otlp-endpoint", self.otlp_endpoint)):
             if url and not re.match(r"https?://[^/]", url):
                 raise ConfigError(f"{option}: must be a URL that begins with http:// or https://")
+        if self.blob_bucket and not _BUCKET.fullmatch(self.blob_bucket):
+            raise ConfigError("--blob-bucket: must be s3://BUCKET or s3://BUCKET/PREFIX; AWS_ENDPOINT_URL_S3 names the server")
+        if self.blob_bucket and find_spec("boto3") is None:
+            raise ConfigError("--blob-bucket: needs boto3: pip install 'taskquorum[s3]'")
         if bool(self.alert_webhook) != bool(self.alert_secret):
             raise ConfigError("--alert-webhook and --alert-secret (better TASKQUORUM_ALERT_SECRET): set both or neither")
         check_admin_tokens(self.admin_token)
@@ -237,6 +245,7 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
         alerts=limits_from(settings.get("alerts", {}), config_file.error_at),
         small=_boolean(settings.get("small", False), "--small"),
         allow_skip_time=_boolean(settings.get("allow_skip_time", False), "--allow-skip-time"),
+        blob_bucket=str(settings.get("blob_bucket") or ""),
         otlp_endpoint=str(settings.get("otlp_endpoint") or ""),
         node=settings.get("node", {}),
         admin_token=_read_admin_tokens(settings),

@@ -41,6 +41,7 @@ from taskquorum_server.app import App
 from taskquorum_server.auth.authenticator import FRESH_S, configure_access
 from taskquorum_server.config import Address, Config
 from taskquorum_server.features.agents.heartbeats import CONNECTED_S
+from taskquorum_server.features.blobs.service import BlobService
 from taskquorum_server.http import damaged_node
 from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.problems import refuse
@@ -199,6 +200,7 @@ class _Process:
             "open_files": file_limits.open_files(),
             "open_files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "http_connections_max": self._limits.connections_max,
+            **{f"blobs_{name}": value for name, value in msgspec.structs.asdict(services.blob_totals()).items()},
         }
         delivery = self._start_webhook(services)
         services.tracing = self._tracing
@@ -211,6 +213,7 @@ class _Process:
         except _native.NativeError as error:
             CONSOLE.error("%s: %s", self._config.node_id, error)
             return 1
+        services.started_blobs = BlobService(node, self._native.blobs(), self._config.data_dir, self._config.blob_bucket)
         loop.add_reader(self._native.notify_fd(), node.on_notify)
         policy = PolicyThread(self._native, services, self._on_policy_failed, self._config.small)
         policy.start()
@@ -238,6 +241,7 @@ class _Process:
         services.stop()
         server.drain()
         code = await self._shut_down(server, policy)
+        services.blobs.stop()
         for stop in periodic:
             stop()
         if delivery is not None:

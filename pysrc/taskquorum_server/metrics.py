@@ -29,7 +29,7 @@ GAUGES: Final = frozenset(
     {"commit_index", "applied_index", "lag_entries", "revision", "live_tasks", "live_agents", "peers_up", "state_hash_differs",
      "fenced", "writes_stopped", "checkpoints_held", "kept_aside", "placement_oldest_seconds",
      "start_seconds", "open_files", "open_files_max", "http_connections_max", "log_write_stopped", "policy_machine_code",
-     "output_watchers"}
+     "output_watchers", "blobs_count", "blobs_bytes", "blobs_missing"}
 )  # fmt: skip
 """Of the node's plain numbers those that can fall; so can all with the beginnings and endings of `_is_gauge`."""
 STAGES: Final = {

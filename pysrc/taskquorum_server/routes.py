@@ -8,6 +8,7 @@ from typing import Any, Final
 from taskquorum.common.protocol import API_BASE
 from taskquorum_server.auth.permissions import OPEN, all_tenants
 from taskquorum_server.features.agents.routes import ROUTES as AGENTS
+from taskquorum_server.features.blobs.routes import ROUTES as BLOBS
 from taskquorum_server.features.budgets.routes import ROUTES as BUDGETS
 from taskquorum_server.features.cluster import probes
 from taskquorum_server.features.cluster.answers import Health
@@ -47,5 +48,5 @@ def _both(routes: tuple[Route, ...]) -> tuple[Route, ...]:
 
 ROUTES: Final = (
     *TASKS, *AGENTS, *STEPS, *HUMAN_INPUT, *STATE, *LOCKS, *CONFLICTS, *CLUSTER, *DASHBOARD, *DOCUMENTS, *BUDGETS, *TOKENS,
-    *OUTPUT, *_both(_PROCESS),
+    *OUTPUT, *BLOBS, *_both(_PROCESS),
 )  # fmt: skip

@@ -21,6 +21,8 @@ from taskquorum_server.features.agents.heartbeats import Heartbeats
 from taskquorum_server.features.agents.polls import Polls
 from taskquorum_server.features.agents.registration import RegistrationRate
 from taskquorum_server.features.agents.stream import AgentStreams
+from taskquorum_server.features.blobs.schema import BlobTotals
+from taskquorum_server.features.blobs.service import BlobService
 from taskquorum_server.features.cluster.leadership import transfer_if_drained
 from taskquorum_server.features.dashboard.feed import DashboardFeed
 from taskquorum_server.features.output.service import OutputService
@@ -98,6 +100,8 @@ class Services:
         self.quota_waits = QuotaWaits(node)
         self.output = OutputService(node, loop)
         metrics.output = self.output.counters
+        self.started_blobs: BlobService | None = None
+        """Set once the native node runs."""
         self.polls = Polls(self)
         self.heartbeats = Heartbeats(self)
         self.agent_streams = AgentStreams(self)
@@ -109,6 +113,16 @@ class Services:
         node.on_elected = self._on_elected
         node.on_schedules_changed = self.schedules.wake
 
+    @property
+    def blobs(self) -> BlobService:
+        """Raises UnavailableError before the native node runs."""
+        if self.started_blobs is None:
+            raise UnavailableError("this node is starting", code="starting", retry_after_s=1)
+        return self.started_blobs
+
+    def blob_totals(self) -> BlobTotals:
+        return BlobTotals(0, 0, 0) if self.started_blobs is None else self.started_blobs.totals()
+
     def _disconnect_agents(self) -> None:
         """No leader is known here: they may find one through another node."""
         self.polls.end_all()
@@ -118,12 +132,15 @@ class Services:
         transfer_if_drained(self)
         self.schedules.on_elected()
         self.output.on_elected()
+        if self.started_blobs is not None:
+            self.started_blobs.on_elected()
 
     def status(self) -> bytes:
-        """This node's view of the cluster as JSON, with the alerts that fire here and the mode of access control."""
+        """This node's view of the cluster as JSON, with the alerts that fire here, the mode of access control and its blobs."""
         status = self.state.status()
         shown = msgspec.json.decode(status, type=dict[str, msgspec.Raw])
-        return msgspec.json.encode({**shown, "alerts": self.alerts.shown(status), "access": self.access})
+        more = {"alerts": self.alerts.shown(status), "access": self.access, "blobs": self.blob_totals()}
+        return msgspec.json.encode({**shown, **more})
 
     def query_policy(self, query: Callable[[Policy, int], T], then: Callable[[T], None], failed: Failed) -> None:
         """Queries the placement policy, see `PolicyQueryQueue.submit`. Only the leader's has state: elsewhere it fails with 503

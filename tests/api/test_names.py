@@ -28,7 +28,7 @@ def test_a_name_in_a_path_arrives_as_it_is(path: str, name: str) -> None:
     found = ROUTER.match(re.sub(r"\{\w+(:path)?\}", lambda _: quote(name, safe=""), path))
     assert found is not None
     methods, params = found
-    assert list(params.values()) == [name]
+    assert list(params.values()) == [name] * path.count("{")
     assert path in {route.path for route in methods.values()}
 
 

@@ -72,7 +72,9 @@ async def test_every_call_with_a_tenant_takes_the_tokens_and_no_other(bound: Api
         if "tenant" not in route.query:
             continue
         path = route.path.replace("{id}", "17-0").replace("{name}", "n").replace("{key:path}", "k")
-        answer = await bound.call(route.method, f"{path}?tenant=b", {} if route.body is not None else None)
+        path = path.replace("{sha256}", "0" * 64).replace("{offset}", "0")
+        media = "application/octet-stream" if route.body is bytes else "application/json"
+        answer = await bound.call(route.method, f"{path}?tenant=b", {} if route.body is not None else None, content_type=media)
         if answer.json.get("code") != "missing_field":
             assert (answer.status, answer.json["code"]) == (403, "wrong_tenant"), f"{route.method} {route.path}: {answer}"
     assert bound.native.proposed == [] and bound.native.queries == []

@@ -18,7 +18,7 @@ from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._http import Request, Stream
 from taskquorum_server.auth import tenancy
 from taskquorum_server.auth.access import UNRESTRICTED, Permission
-from taskquorum_server.http import problems
+from taskquorum_server.http import blob_references, problems
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import (
@@ -38,6 +38,7 @@ T = TypeVar("T")
 JSON: Final = b"application/json"
 NDJSON: Final = b"application/x-ndjson"
 SSE: Final = b"text/event-stream"
+OCTETS: Final = b"application/octet-stream"
 
 
 class Call:
@@ -169,10 +170,12 @@ class Call:
     def answer(self, status: int, body: bytes, content_type: bytes, revision: int | None = None, extra: bytes = b"") -> None:
         if revision is not None:
             extra = b"Taskquorum-Revision: %d\r\n%b" % (revision, extra)
+        if content_type != OCTETS:
+            body = blob_references.shown(body, self.request.headers)
         self.request.answer(status, body, content_type, extra)
         self.services.metrics.record_response(self.request)
 
-    def stream(self, content_type: bytes, extra: bytes = b"") -> Stream:
+    def stream(self, content_type: bytes, extra: bytes = b"", status: int = 200) -> Stream:
         """Starts a response without an end: it ends at the latest when the caller's token expires. HEAD is refused, as the
         length is unknown."""
         if self.request.method == "HEAD":
@@ -181,7 +184,7 @@ class Call:
             )
         if self.token_entry is not None:
             self.token_entry.add_waiting(self)
-        stream = self.request.stream(200, content_type, b"Cache-Control: no-store\r\n" + extra)
+        stream = self.request.stream(status, content_type, b"Cache-Control: no-store\r\n" + extra)
         self.services.metrics.record_response(self.request)
         return stream
 

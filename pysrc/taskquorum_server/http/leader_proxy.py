@@ -127,16 +127,17 @@ def _answer(call: Call, status: int, headers: dict[str, str], body: bytes) -> No
 
 
 async def request_node(
-    call: Call, address: str, method: str, target: str, body: bytes = b"", idle: IdleConnections | None = None
+    call: Call, address: str, method: str, target: str, body: bytes = b"", idle: IdleConnections | None = None, extra: str = ""
 ) -> tuple[int, dict[str, str], bytes]:
-    """One request to another node for the caller of `call`: status, headers (names in lower case) and body.
+    """One request to another node for the caller of `call`: status, headers (names in lower case) and body. `extra`
+    holds further header lines.
 
     Raises UnavailableError when it does not answer in FORWARD_S."""
     connection, is_kept = None if idle is None else idle.take(address), False
     try:
         async with asyncio.timeout(FORWARD_S):
             connection = connection or await _connect(call, address)
-            more = "Connection: close\r\n" if idle is None else ""
+            more = extra + ("Connection: close\r\n" if idle is None else "")
             status, headers = await _send(call, connection, f"{method} {target} HTTP/1.1\r\nHost: {address}\r\n{more}", body)
             answer = await _read_body(connection[0], headers)
         is_kept = idle is not None and headers.get("connection") != "close" and idle.keep(address, connection)
@@ -230,7 +231,8 @@ async def _send(call: Call, connection: _Connection, head: str, body: bytes) -> 
     """Sends a request that begins with `head` in the caller's name; the status and headers of its answer."""
     reader, writer = connection
     if body:
-        head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
+        media = "octet-stream" if call.request.route.body is bytes else "json"
+        head += f"Content-Type: application/{media}\r\nContent-Length: {len(body)}\r\n"
     if (authorization := call.request.headers.get("authorization")) is not None:
         head += f"Authorization: {authorization}\r\n"
     writer.write(f"{head}{FORWARDED}: 1\r\n\r\n".encode("latin-1") + body)

@@ -20,7 +20,7 @@ _HEADERS: Final[Mapping[str, Mapping[str, Any]]] = {
     "Idempotency-Key": {"maxLength": 255},
 }
 """What a header's text may be."""
-_STATUS: Final = {200: "Done", 201: "Created", 202: "Accepted", 308: "Elsewhere"}
+_STATUS: Final = {200: "Done", 201: "Created", 202: "Accepted", 206: "A part", 308: "Elsewhere"}
 
 
 def document(routes: Sequence[Route], version: str) -> dict[str, Any]:
@@ -93,7 +93,7 @@ def _types(routes: Sequence[Route]) -> list[Any]:
         for shape in (*route.answers.values(), route.body):
             if isinstance(shape, Lines):
                 shape = shape.line
-            if shape is not None and not isinstance(shape, str):
+            if shape not in (None, bytes) and not isinstance(shape, str):
                 for kind in shape.types if isinstance(shape, OneOf) else (shape,):
                     found[_key(kind)] = kind
     return list(found.values())
@@ -134,7 +134,10 @@ def _operation(route: Route, schemas: Mapping[str, Any]) -> dict[str, Any]:
         parameters.append({**header, "description": description})
     if parameters:
         operation["parameters"] = parameters
-    if route.body is not None:
+    if route.body is bytes:
+        binary = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
+        operation["requestBody"] = {"required": route.body_required, "content": binary}
+    elif route.body is not None:
         content = {"application/json": {"schema": _schema(route.body, schemas)}}
         if route.ndjson:
             content["application/x-ndjson"] = {"schema": {"type": "string"}}

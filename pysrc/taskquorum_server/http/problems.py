@@ -36,7 +36,8 @@ CONTENT_TYPE: Final = b"application/problem+json"
 _TITLES: Final = {
     400: "Bad request", 401: "Unauthorized", 403: "Forbidden", 404: "Not found", 405: "Method not allowed",
     408: "Request timeout", 409: "Conflict", 410: "Gone",
-    412: "Precondition failed", 413: "Content too large", 415: "Unsupported media type", 422: "Not valid",
+    412: "Precondition failed", 413: "Content too large", 415: "Unsupported media type",
+    416: "Range not satisfiable", 422: "Not valid",
     429: "Too many requests", 431: "Header fields too large", 500: "Internal error", 501: "Not implemented",
     503: "Unavailable", 505: "HTTP version not supported", 507: "Disk nearly full",
 }  # fmt: skip
@@ -178,6 +179,8 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
             return PreconditionFailedError(detail or "the key has changed", field=where, current=current)
         case Refusal.UNKNOWN_DEPENDENCY:
             return InvalidError(detail or "a dependency is unknown", code="unknown_dependency", field=where)
+        case Refusal.UNKNOWN_BLOB:
+            return InvalidError(detail, code="unknown_blob", field=where)
         case Refusal.CYCLE:
             return InvalidError(detail or "the dependencies form a cycle", code="cycle", field=where)
         case Refusal.INVALID:

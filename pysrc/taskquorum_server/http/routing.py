@@ -58,7 +58,7 @@ class Route:
     headers: Mapping[str, str] = field(default_factory=dict)
     """Request headers with a meaning, described."""
     body: Any = None
-    """Struct, or `OneOf` such, that the body is decoded into; None: no body."""
+    """Struct, or `OneOf` such, that the body is decoded into; `bytes`: no JSON; None: no body."""
     body_required: bool = False
     body_bytes_max: int = BODY_BYTES_MAX
     ndjson: bool = False

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple, Protocol
 
 from taskquorum.errors import ProblemError
 from taskquorum_server._http import Stream
+from taskquorum_server.http import blob_references
 from taskquorum_server.http.call import Call
 from taskquorum_server.node.node import guarded
 
@@ -110,7 +111,7 @@ class EventStream:
             self._call.services.loop.call_soon(self.pump)  # Yields to the event loop between two chunks.
 
     def _send_piece(self, stream: Stream, piece: bytes) -> None:
-        stream.send(piece)
+        stream.send(blob_references.shown(piece, self._call.request.headers))
         self._sent_at = self._call.services.loop.time()
 
     def _failed(self, problem: ProblemError) -> None:

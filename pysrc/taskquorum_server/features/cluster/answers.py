@@ -9,6 +9,7 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from taskquorum_server.alerts.rules import Alert
+from taskquorum_server.features.blobs.schema import BlobTotals
 
 
 class Node(Struct):
@@ -125,6 +126,7 @@ class ClusterStatus(Struct):
     fenced: str | None
     writes_stopped: str | None
     kept_aside: list[str]
+    blobs: BlobTotals
     verification: Verification | None
     version: str
     machine_version: int

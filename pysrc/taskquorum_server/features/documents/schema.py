@@ -80,11 +80,12 @@ class Settings(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 class Tenant(Struct, forbid_unknown_fields=True):
     """`weight` is its share of the agents against other tenants' weights; `max_live` bounds its tasks that have not ended,
-    `max_bytes` their `task_data`; null is no bound."""
+    `max_bytes` their `task_data`, `max_blob_bytes` its blobs; null is no bound."""
 
     weight: Annotated[int, Meta(ge=1, le=1000)] = 1
     max_live: Amount | None = None
     max_bytes: Amount | None = None
+    max_blob_bytes: Amount | None = None
 
 
 class Pause(Struct, forbid_unknown_fields=True, omit_defaults=True):

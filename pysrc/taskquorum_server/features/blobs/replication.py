@@ -1,0 +1,287 @@
+"""Keeps a node's files what the state says: fetches those that it lacks, reports those that it has, deletes what is deleted.
+
+What always holds: every voter and learner ends up with every blob that is not in a bucket; a file is deleted only when this
+node has applied the revision in its name and finds no such blob (`machine::blobs::copies`). Nothing but state and folder says
+what is to be done, so a start or a snapshot needs one comparison of the two.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgspec
+
+from taskquorum.errors import NotFoundError, ProblemError
+from taskquorum_server._native import PAGE_ITEMS_MAX, NativeError
+from taskquorum_server.features.blobs.files import DamagedFileError, IncomingFile, create_revision
+from taskquorum_server.features.blobs.schema import BlobShown, file_name
+from taskquorum_server.features.blobs.store import BlobStore
+
+LOG = logging.getLogger("taskquorum.blobs")
+
+UPLOADS_AT_ONCE: Final = 32
+"""Fetches of blobs for which an upload waits."""
+BACKLOG_AT_ONCE: Final = 4
+RETRY_S: Final = 1.0
+SCAN_RETRY_S: Final = 60.0
+VERIFY_BYTES_PER_S: Final = 64 << 20
+_FAILURES: Final = (OSError, ProblemError, NativeError)
+_decode_page: Final = msgspec.json.Decoder(list[BlobShown]).decode
+
+Key = tuple[str, str]
+"""Tenant and SHA-256."""
+
+
+@dataclass(slots=True)
+class _Lane:
+    """Blobs that wait for one of a few workers, oldest first."""
+
+    workers_max: int
+    workers: int = 0
+    waiting: asyncio.Queue[Key] = field(default_factory=asyncio.Queue)
+    keys: set[Key] = field(default_factory=set)
+
+
+class Replicator:
+    """Belongs to the event loop."""
+
+    def __init__(self, store: BlobStore) -> None:
+        self.missing: set[Key] = set()
+        """Stored blobs whose files this node lacks."""
+        self._store = store
+        self._uploads, self._backlog = _Lane(UPLOADS_AT_ONCE), _Lane(BACKLOG_AT_ONCE)
+        self._active: dict[Key, bool] = {}
+        """What a worker has, and whether it has changed meanwhile."""
+        self._doubted: set[Key] = set()
+        self._failed: set[Key] = set()
+        self._backups = 0
+        self._deleted: set[str] = set()
+        self._scanning = asyncio.Lock()
+        self._scan_waits = self._verifies = self._is_closed = False
+        self._scans_again_at = 0.0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def close(self) -> None:
+        self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+
+    def on_blob(self, tenant: str, sha256: str, revision: int) -> None:
+        """It has other copies than before, or was deleted."""
+        blob = self._store.find(tenant, sha256)
+        if blob is not None and blob.create_revision == revision:
+            self._enqueue(blob)
+        else:
+            self.missing.discard((tenant, sha256))
+            self._failed.discard((tenant, sha256))
+            self._spawn(self._delete(file_name(sha256, revision)))
+
+    def scan(self, verify: bool = False) -> None:
+        """Compares all of the state with the folder, and on the leader with the bucket. `verify` reads every file too."""
+        if not self._scan_waits:
+            self._scan_waits = True
+            self._spawn(self._scan())
+        if verify and not self._verifies:
+            self._verifies = True
+            self._spawn(self._verify_all())
+
+    def doubt(self, blob: BlobShown) -> None:
+        """Reads this node's file, and replaces it if it is damaged."""
+        if self._store.is_holder(blob):
+            self._doubted.add((blob.tenant, blob.sha256))
+            self._enqueue(blob)
+
+    @contextlib.contextmanager
+    def keeping_files(self) -> Iterator[None]:
+        """No file is deleted meanwhile: a backup may still name it."""
+        self._backups += 1
+        try:
+            yield
+        finally:
+            self._backups -= 1
+            while self._deleted and not self._backups:
+                self._spawn(self._delete(self._deleted.pop()))
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        if self._is_closed:
+            work.close()
+            return
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    # ---- one blob -------------------------------------------------------------------------------
+
+    def _enqueue(self, blob: BlobShown) -> None:
+        key, lane = (blob.tenant, blob.sha256), self._uploads if blob.status == "copying" else self._backlog
+        if blob.status in ("stored", "lost") and not (blob.in_bucket or self._store.is_holder(blob)):
+            self.missing.add(key)
+        else:
+            self.missing.discard(key)
+        if key not in lane.keys:
+            lane.keys.add(key)
+            lane.waiting.put_nowait(key)
+        if lane.workers < lane.workers_max:
+            lane.workers += 1
+            self._spawn(self._work(lane))
+
+    async def _work(self, lane: _Lane) -> None:
+        try:
+            while not lane.waiting.empty():
+                lane.keys.discard(key := lane.waiting.get_nowait())
+                if key in self._active:
+                    self._active[key] = True
+                    continue
+                self._active[key] = False
+                try:
+                    is_done = await self._try(key)
+                finally:
+                    has_changed = self._active.pop(key)
+                if (has_changed or not is_done) and (blob := self._store.find(*key)) is not None:
+                    self._enqueue(blob)
+        finally:
+            lane.workers -= 1
+
+    async def _try(self, key: Key) -> bool:
+        """False, after a pause, if it is to be tried again."""
+        try:
+            await self._reconcile(key)
+        except _FAILURES as error:
+            LOG.log(logging.DEBUG if key in self._failed else logging.WARNING, "blob %s: %s; retrying", key[1], error)
+            self._failed.add(key)
+            await asyncio.sleep(RETRY_S)
+            return False
+        self._failed.discard(key)
+        return True
+
+    async def _reconcile(self, key: Key) -> None:
+        store = self._store
+        blob = None if store.node.native.is_fenced else store.find(*key)
+        if blob is None or blob.in_bucket:
+            return
+        if key in self._doubted:
+            self._doubted.discard(key)
+            await self._verify(blob)
+        has_file, is_holder = await store.on_disk(store.files.has, blob.file_name), store.is_holder(blob)
+        try:
+            if has_file and not is_holder:
+                await store.report(blob, "on_node")
+            elif is_holder and not has_file:
+                await store.report(blob, "missing")  # The change brings it here again.
+            elif not has_file and blob.copies:
+                await self._fetch(blob)
+                await store.report(blob, "on_node")
+        except NotFoundError:
+            await self._delete(blob.file_name)
+
+    async def _fetch(self, blob: BlobShown) -> None:
+        store, incoming = self._store, IncomingFile(self._store.files)
+        await store.on_disk(store.files.check_room, blob.bytes)
+        try:
+            await store.on_disk(incoming.append, b"")
+            async for chunk in store.read(blob, 0, blob.bytes):
+                await store.on_disk(incoming.append, chunk)
+            await store.on_disk(store.files.keep, incoming, blob.file_name)
+        except _FAILURES:
+            await store.on_disk(incoming.discard)
+            raise
+
+    async def _verify(self, blob: BlobShown) -> bool:
+        """Sets a damaged file aside; whether a sound one is there."""
+        store, digest = self._store, hashlib.sha256()
+        chunks = store.files.read(blob.file_name, 0, blob.bytes)
+
+        def hash_next() -> int:
+            digest.update(chunk := next(chunks, b""))
+            return len(chunk)
+
+        try:
+            while length := await store.on_disk(hash_next):
+                await asyncio.sleep(length / VERIFY_BYTES_PER_S)
+        except FileNotFoundError:
+            return False
+        except DamagedFileError:
+            pass
+        if digest.hexdigest() == blob.sha256:
+            return True
+        aside = await store.on_disk(store.files.set_aside, blob.file_name)
+        LOG.error("the file of the blob %s is damaged: it was moved to %s, and is fetched from another node", blob.sha256, aside)
+        return False
+
+    async def _delete(self, name: str) -> None:
+        store = self._store
+        if self._backups:
+            self._deleted.add(name)
+            return
+        try:
+            await store.on_disk(store.files.delete, name)
+            if store.bucket is not None and store.node.is_leader:
+                await store.in_bucket(store.bucket.delete, name)
+        except OSError as error:
+            self._scan_later(error)
+
+    # ---- all blobs ------------------------------------------------------------------------------
+
+    async def _blobs(self, seen: Callable[[int], None] = lambda revision: None) -> AsyncIterator[BlobShown]:
+        """All that the state has; `seen` gets the revision of each page."""
+        cursor = None
+        while True:
+            revision, items, cursor, _ = self._store.native.page(msgspec.json.encode({"limit": PAGE_ITEMS_MAX, "cursor": cursor}))
+            seen(revision)
+            for blob in _decode_page(items):
+                yield blob
+            if cursor is None:
+                return
+            await asyncio.sleep(0)
+
+    async def _scan(self) -> None:
+        store = self._store
+        async with self._scanning:
+            self._scan_waits = False
+            try:
+                files = await store.on_disk(store.files.names)
+                for name in await self._garbage(files, self._compare):
+                    await self._delete(name)
+                if store.bucket is not None and store.node.is_leader:
+                    for name in await self._garbage(await store.in_bucket(store.bucket.names), lambda blob, has_file: None):
+                        await self._delete(name)
+            except _FAILURES as error:
+                self._scan_later(error)
+
+    async def _garbage(self, names: set[str], visit: Callable[[BlobShown, bool], None]) -> list[str]:
+        """Those of the names whose blobs were deleted. `visit` gets each blob, and whether it is among them."""
+        revisions: list[int] = []
+        async for blob in self._blobs(revisions.append):
+            visit(blob, blob.file_name in names)
+            names.discard(blob.file_name)
+        if self._store.node.native.is_fenced:
+            return []
+        applied = min(revisions)
+        return [name for name in names if (revision := create_revision(name)) is not None and revision <= applied]
+
+    def _compare(self, blob: BlobShown, has_file: bool) -> None:
+        if not blob.in_bucket and not (has_file and self._store.is_holder(blob)):
+            self._enqueue(blob)
+
+    def _scan_later(self, error: Exception) -> None:
+        loop = asyncio.get_running_loop()
+        if loop.time() >= self._scans_again_at:
+            self._scans_again_at = loop.time() + SCAN_RETRY_S
+            LOG.warning("files of deleted blobs may be left: %s; retrying in %.0f s", error, SCAN_RETRY_S)
+            loop.call_at(self._scans_again_at + RETRY_S, self.scan)
+
+    async def _verify_all(self) -> None:
+        try:
+            async for blob in self._blobs():
+                if self._store.is_holder(blob) and not await self._verify(blob):
+                    self._enqueue(blob)
+        except _FAILURES as error:
+            LOG.error("the files of blobs could not all be verified: %s", error)
+        finally:
+            self._verifies = False

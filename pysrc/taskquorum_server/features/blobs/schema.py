@@ -1,0 +1,62 @@
+"""Bodies and answers of the calls on blobs."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from taskquorum_server._native import BLOB_BYTES_MAX
+
+Sha256 = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", min_length=64, max_length=64)]
+
+
+class BlobBegin(Struct, forbid_unknown_fields=True):
+    """What is about to be uploaded."""
+
+    sha256: Sha256
+    bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)]
+
+
+class BlobCopy(Struct):
+    node_id: str
+    raft_id: str
+
+
+class BlobShown(Struct):
+    tenant: str
+    sha256: str
+    bytes: int
+    status: Literal["uploading", "copying", "stored", "lost"]
+    """Values may refer to one that is `stored`. One that is `lost` has no copy any more, and can be uploaded again."""
+    references: int
+    """Stored values that refer to it."""
+    create_revision: int
+    in_bucket: bool
+    copies: list[BlobCopy]
+    """The nodes that have its file."""
+
+    @property
+    def file_name(self) -> str:
+        return file_name(self.sha256, self.create_revision)
+
+    @property
+    def has_copy(self) -> bool:
+        return self.in_bucket or bool(self.copies)
+
+
+class BlobUpload(BlobShown):
+    received: int
+    """The offset of the next part; `bytes` once none is needed."""
+
+
+class BlobTotals(Struct):
+    count: int
+    bytes: int
+    missing: int
+    """Stored blobs whose files this node lacks."""
+
+
+def file_name(sha256: str, create_revision: int) -> str:
+    """As `codec::command::BlobId::file_name`."""
+    return f"{sha256}-{create_revision}"
