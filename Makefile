@@ -137,6 +137,11 @@ earlier: build
 lossyfs: tools
 	@CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo build --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
 
+##: seaweedfs	the S3-compatible server for the test of blobs in a bucket, from conda-forge (needs micromamba)
+.PHONY: seaweedfs
+seaweedfs:
+	@test -x $(CACHE)/seaweedfs/bin/weed || micromamba create --yes --quiet --prefix $(CACHE)/seaweedfs --channel conda-forge seaweedfs
+
 # ---- checking ----------------------------------------------------------------------------------------------------
 
 ##: test	everything a change must pass: the Rust tests and the Python ones, real processes and SIGKILL included
@@ -272,6 +277,7 @@ sim-cut: sim-build
 	$(SIM) --profile ahead --voters 3,5 --first 1 --seeds 150 --threads $$(nproc)
 	$(SIM) --profile shared --voters 3,5 --first 1 --seeds 300 --threads $$(nproc)
 	$(SIM) --profile steps --voters 3,5 --first 1 --seeds 150 --threads $$(nproc)
+	$(SIM) --profile blobs --voters 3,5 --first 1 --seeds 60 --threads $$(nproc)
 
 ##: mutants	every planted bug must be noticed by the simulator: [ONLY=name] [SEEDS_MAX=5000]
 .PHONY: mutants

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from taskquorum import Agent, Client, Task
+from taskquorum import Agent, Blob, Client, Task
 from taskquorum.common.tls import trusting
-from taskquorum.errors import ForbiddenError, NotFoundError, UnauthorizedError
+from taskquorum.errors import ForbiddenError, InvalidError, NotFoundError, UnauthorizedError
 from taskquorum_server.tools.certificates import init
 from testkit.cluster import Cluster, Node, until
 
@@ -201,3 +201,34 @@ def test_tokens_and_certificates_are_changed_while_nodes_serve(tmp_path: Path) -
         first = cluster.nodes[names[0]]
         first.kill(signal.SIGTERM)
         cluster.restart(first)
+
+
+def test_a_blob_belongs_to_its_tenant_whoever_knows_its_hash(
+    guarded: Cluster, client: Callable[..., Client], serving: Callable[[Agent], AbstractContextManager[None]]
+) -> None:
+    """One agent works for all tenants, and may read the blobs of each: it reads for a task those of that task's tenant."""
+    urls, ca = [node.url for node in guarded.nodes.values()], guarded.leader().environment["TASKQUORUM_TLS_CA"]
+    agent = Agent(urls, token=make(client, "work", tenant="*"), ca=ca)
+    agent.add("peek", lambda ctx, data: ctx.read_blob(Blob(data, tenant="red")).decode() * (1 << 20))
+    once = {"max_attempts": 1}
+    tokens = {tenant: make(client, "submit", "read", tenant=tenant) for tenant in ("red", "blue")}
+    with serving(agent), client(tokens["red"]) as red, client(tokens["blue"]) as blue, client(ADMIN) as admin:
+        secret = red.upload_blob(b"secret")
+        done = red.submit(Task("peek", secret.sha256), wait=True)
+        assert done.result == admin.result(done.id) == "secret" * (1 << 20)
+        assert "has no blob" in blue.submit(Task("peek", secret.sha256, retry=once), wait=True).error["message"]
+        with pytest.raises(ForbiddenError):
+            blue.read_blob(secret)
+        with pytest.raises(NotFoundError):
+            blue.read_blob(Blob(secret.sha256))
+        with pytest.raises(InvalidError, match="unknown_blob"):
+            blue.kv_put("stolen", secret)
+        begun = guarded.leader().call("POST", "/blobs?tenant=blue", {"sha256": secret.sha256, "bytes": 6}).body
+        assert (begun["status"], begun["received"]) == ("uploading", 0), "nor does it learn that another has these bytes"
+        assert [blob["status"] for blob in blue.blobs().items] == ["uploading"]
+        admin.put_document("tenants", "blue", {"max_blob_bytes": 10})
+        full = guarded.leader().call("POST", "/blobs?tenant=blue", {"sha256": "0" * 64, "bytes": 5})
+        assert (full.status, full.body["code"]) == (429, "tenant_limit") and red.upload_blob(b"no limit for red").size == 16
+    with client(make(client, "read", tenant="red")) as reader, pytest.raises(ForbiddenError):
+        assert reader.read_blob(secret) == b"secret"
+        reader.upload_blob(b"more")

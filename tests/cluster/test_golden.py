@@ -82,6 +82,8 @@ def _shared_is_there(node: Node, expected: dict[str, Any]) -> None:
     assert node.call("GET", "/state/config/b").status == 404
     for task, steps in expected.get("steps", {}).items():
         assert node.call("GET", f"/tasks/{task}/steps").body["items"] == steps
+    for sha256, content in expected.get("blobs", {}).items():
+        assert node.call("GET", f"/blobs/{sha256}").raw == content.encode()
     for path, was in expected.get("shared", {}).items():
         if path not in ("/locks/door", "/state/leased"):
             now = node.call("GET", path).body

@@ -11,6 +11,7 @@ import pytest
 
 import taskquorum
 from taskquorum import Dag, StepFailed, TaskFailed
+from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
 from testkit.cluster import Cluster, until
 from testkit.fleet import double, fleet_of, sibling, supervise
 
@@ -147,7 +148,7 @@ async def test_a_result_that_cannot_be_kept_fails_once(shared: Cluster) -> None:
     ran = []
 
     async def work(ctx, kind):
-        await ctx.step("make", lambda: ran.append(kind) or (b"bytes" if kind == "bytes" else "x" * (1 << 20)))
+        await ctx.step("make", lambda: ran.append(kind) or (b"bytes" if kind == "bytes" else "x" * OFFLOADED_BYTES_MAX))
 
     async with fleet_of(shared, work) as fleet:
         codes = [(await fleet.run("work", kind)).error["code"] for kind in ("bytes", "large")]

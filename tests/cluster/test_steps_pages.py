@@ -41,3 +41,20 @@ def test_the_pages_on_steps(shared: Cluster, serving: Any) -> None:
             results = [client.wait(task.id, timeout_s=60).result for task in [*client.submit_many(tasks), answer]]
         assert results == ["A B", 7, ["on bees", "on dance"], 11, "Because."]
         assert client.budget("support")["units"]["tokens"]["spent"] == 12
+
+
+def test_the_page_on_blobs(shared: Cluster, serving: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its agent has the functions before the first task is submitted."""
+    monkeypatch.chdir(tmp_path)
+    Path("letter.txt").write_text("dear agent")
+    agent = Agent(shared.servers)
+    blocks = [
+        block.split("\n\n\n") for block in re.findall(r"^```python\n(.*?)^```", (DOCS / "blobs.md").read_text(), re.M | re.S)
+    ]
+    with Client(shared.servers) as client:
+        names = {"agent": agent, "client": client, "Task": Task}
+        exec("\n".join(function for function, _ in blocks), names)
+        with serving(agent):
+            exec("\n".join(calls for _, calls in blocks), names)
+            assert client.wait(names["counted"].id).result == {"a": 5_000_000, "b": 7_000_000}
+    assert Path("loud.txt").read_text() == "DEAR AGENT"

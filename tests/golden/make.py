@@ -4,6 +4,7 @@ It writes `{clean,killed}.tar.gz`, `backup.tqb` and `expected.json` into `tests/
 are made once, when it is released, and never again: what exists is not overwritten.
 """
 
+import hashlib
 import json
 import signal
 import subprocess
@@ -21,9 +22,11 @@ from testkit.cluster import Cluster, Node, until  # noqa: E402
 KINDS = ("clean", "killed")
 PADDING = {"text": "golden " * 16}
 LABELS = {"a": "b", "taskquorum.steps": "true"}
+BLOB = b"the bytes of a blob"
+BLOB_SHA256 = hashlib.sha256(BLOB).hexdigest()
 SHARED = (
     "/state/config/versions", "/state/leased", "/locks/door", "/budgets/spring", "/quotas/provider", "/tenants/research",
-    "/templates/pair", "/schedules/yearly", "/pauses/upgrade", "/budgets/asks",
+    "/templates/pair", "/schedules/yearly", "/pauses/upgrade", "/budgets/asks", "/state/file",
 )  # fmt: skip
 """What is read again in a later release."""
 
@@ -140,6 +143,7 @@ class Maker:
         self.end(parent, "expand", tasks=[{"name": "child", "task_type": "child"}])
         self.end(parent, "complete", result=None)
         self.steps()
+        self.blobs()
 
     def steps(self) -> None:
         """A step in every status, of a task that waits for its child; and a budget that asks its owner."""
@@ -155,6 +159,17 @@ class Maker:
         self.end(held, "steps/await", calls_ended=1)
         self.with_steps = held["task"]
         self.submit("asks-for-more", budget="asks", cost_estimate={"tokens": 50})
+
+    def blobs(self) -> None:
+        """One that a key refers to, and one whose upload has only begun."""
+        path = f"/blobs/{BLOB_SHA256}"
+        for sha256 in (BLOB_SHA256, "0" * 64):
+            self.call("POST", "/blobs", {"sha256": sha256, "bytes": len(BLOB)})
+        assert self.node.call("PUT", f"{path}/parts/0", BLOB, **{"Content-Type": "application/octet-stream"}).status == 200
+        assert self.call("POST", f"{path}/finish")["status"] == "stored"
+        assert (
+            self.node.call("PUT", "/state/file", {"value": {"$blob": BLOB_SHA256}}, Taskquorum_Blob_Member="$blob").status == 201
+        )
 
     def statuses(self) -> dict[str, int]:
         found = self.call("GET", "/cluster/status")["tasks"]
@@ -175,6 +190,7 @@ class Maker:
             "keys": {"config/a": self.call("GET", "/state/config/a")},
             "shared": {path: self.call("GET", path) for path in SHARED},
             "steps": {self.with_steps: self.call("GET", f"/tasks/{self.with_steps}/steps")["items"]},
+            "blobs": {BLOB_SHA256: BLOB.decode()},
         }
 
 

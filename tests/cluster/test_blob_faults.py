@@ -1,0 +1,224 @@
+"""Blobs while nodes die, lose their disks or damage a file; their deletion, backups, and observers."""
+
+import asyncio
+import contextlib
+import hashlib
+import http.client
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from bench.observers import observer_node
+from taskquorum import Blob, Client, GoneError, ServerUnreachableError, Task
+from taskquorum_server.tools.backup import BackupFailedError, restore_backup, save_backup, verify_backup
+from testkit.blobs import files, forget_the_past, listed, replace, skip_hours, wait_copied
+from testkit.cluster import Cluster, Node, until
+
+pytestmark = pytest.mark.cluster
+
+MIB = 1 << 20
+
+
+@pytest.fixture(autouse=True)
+def time_can_be_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TASKQUORUM_ALLOW_SKIP_TIME", "1")
+
+
+def stored(cluster: Cluster, *sizes: int) -> dict[Blob, bytes]:
+    """Blobs that a key each refers to."""
+    with Client(cluster.servers) as client:
+        blobs = {client.upload_blob(content): content for content in map(os.urandom, sizes)}
+        for blob in blobs:
+            client.kv_put(blob.sha256, blob)
+    return blobs
+
+
+def assert_served(node: Node, blobs: dict[Blob, bytes]) -> None:
+    with Client(node.url) as client:
+        assert all(client.read_blob(client.kv_get(blob.sha256).value) == content for blob, content in blobs.items())
+
+
+def has_sound_files(cluster: Cluster, node: Node, blobs: dict[Blob, bytes]) -> bool:
+    found = files(cluster, node)
+    return all(blob.sha256 in found and found[blob.sha256].read_bytes() == content for blob, content in blobs.items())
+
+
+def flip(path: Path) -> None:
+    with path.open("r+b") as file:
+        first = file.read(1)
+        file.seek(0)
+        file.write(bytes([first[0] ^ 1]))
+
+
+def test_all_nodes_are_replaced_one_after_the_other(cluster: Cluster) -> None:
+    blobs = stored(cluster, 0, 100, *[9 * MIB] * 4)
+    for node in cluster.nodes.values():
+        replace(cluster, node)
+        assert has_sound_files(cluster, node, blobs), "it votes only when it has them"
+    for node in cluster.nodes.values():
+        assert_served(node, blobs)
+        assert node.call("GET", "/cluster/status").body["blobs"] == {"count": 6, "bytes": 36 * MIB + 100, "missing": 0}
+
+
+def test_a_node_that_was_away_catches_up_by_a_snapshot() -> None:
+    cluster = Cluster(3)
+    cluster.configure("[node]\nkeep_entries = 10\nflush_log_bytes = 65536\nflush_dirty_ms = 100\n")
+    with cluster, Client(cluster.servers) as client:
+        wait_copied(cluster, unused := client.upload_blob(b"nothing refers to it"))
+        away = cluster.follower()
+        away.kill()
+        blobs, leader = stored(cluster, 5 * MIB, 7), cluster.leader()
+        skip_hours(leader, 25)
+        until(lambda: unused.sha256 not in listed(leader), "it is deleted")
+        behind = leader.call("GET", "/cluster/status").body["last_index"]
+        until(
+            lambda: client.kv_put("filler", "x" * 20_000) and leader.call("GET", "/cluster/status").body["base_index"] > behind,
+            "cut",
+        )
+        cluster.restart(away)
+        assert_served(away, blobs)
+        until(lambda: has_sound_files(cluster, away, blobs) and unused.sha256 not in files(cluster, away), "its files follow")
+
+
+def test_uploads_and_downloads_outlive_their_node(cluster: Cluster, tmp_path: Path) -> None:
+    content, leader = os.urandom(64 * MIB), cluster.leader()
+    with (
+        Client([leader.url, *(node.url for node in cluster.alive if node is not leader)]) as client,
+        ThreadPoolExecutor() as pool,
+    ):
+        uploading = pool.submit(client.upload_blob, content)
+        until(lambda: uploading.done() or any((cluster.data[leader.name] / "blobs/incoming").glob("*")), "a part is there")
+        leader.kill()
+        blob = uploading.result(60)
+        cluster.restart(leader)
+        wait_copied(cluster, blob)
+        assert not any((cluster.data[leader.name] / "blobs/incoming").iterdir())
+        downloading = pool.submit(client.download_blob, blob, tmp_path / "out")
+        until(lambda: any(path.stat().st_size for path in tmp_path.iterdir()), "the first bytes are there")
+        next(node for node in cluster.alive if node.url == client.aio.link.server).kill()
+        downloading.result(60)
+    assert (tmp_path / "out").read_bytes() == content
+
+
+def test_one_copy_is_not_stored(cluster: Cluster) -> None:
+    """The followers cannot write files → the upload is not acknowledged, and nothing may refer to it; then one can."""
+    leader = cluster.leader()
+    obstacles = [cluster.data[node.name] / "blobs" for node in cluster.alive if node is not leader]
+    for obstacle in obstacles:
+        obstacle.write_text("no folder")
+    with Client(leader.url, timeout_s=1) as client, pytest.raises(ServerUnreachableError):
+        client.upload_blob(b"alone")
+    (shown,) = listed(leader).values()
+    assert (shown["status"], [copy["node_id"] for copy in shown["copies"]]) == ("copying", [leader.name])
+    obstacles[0].unlink()
+    with Client(cluster.servers) as client:
+        blob = client.upload_blob(b"alone")
+        lacking = next(node for node in cluster.alive if cluster.data[node.name] == obstacles[1].parent)
+        assert lacking.call("GET", f"/blobs/{blob.sha256}").raw == b"alone", "it passes on what it lacks"
+        assert b"\ntaskquorum_blobs_missing 1.0" in lacking.call("GET", "/metrics").raw
+
+
+def test_damaged_files_are_never_served_and_are_replaced(cluster: Cluster) -> None:
+    blobs = stored(cluster, 100, 9 * MIB, 50, 60)
+    wait_copied(cluster, *blobs)
+    node = cluster.follower()
+    small, big, unread, gone = (files(cluster, node)[blob.sha256] for blob in blobs)
+    for path in (small, big, unread):
+        flip(path)
+    gone.unlink()
+    assert node.call("GET", f"/blobs/{small.name[:64]}").body["code"] == "blob_unavailable"
+    assert_served(node, {blob: content for blob, content in blobs.items() if blob.size == 9 * MIB})
+    assert cluster.leader().call("POST", "/cluster/verify", timeout_s=30).status == 200
+    until(lambda: has_sound_files(cluster, node, blobs), "it has fetched them again")
+    assert {path.name for path in (small.parent / "damaged").iterdir()} == {small.name, big.name, unread.name}
+
+
+def test_a_blob_without_a_copy_is_lost_until_it_is_uploaded_again(cluster: Cluster, tmp_path: Path) -> None:
+    ((blob, content),) = stored(cluster, 100).items()
+    wait_copied(cluster, blob)
+    for node in cluster.alive:
+        files(cluster, node)[blob.sha256].unlink()
+    assert cluster.leader().call("POST", "/cluster/verify", timeout_s=30).status == 200
+    until(lambda: listed(cluster.leader())[blob.sha256]["status"] == "lost", "every node has said so")
+    replace(cluster, cluster.follower())
+    assert "blobs" not in asyncio.run(save_backup(cluster.servers, tmp_path / "state.tqb")), "the rest can be backed up"
+    with Client(cluster.servers) as client:
+        with pytest.raises(GoneError, match="blob_lost"):
+            client.read_blob(blob)
+        assert client.upload_blob(content) == blob
+    assert_served(cluster.follower(), {blob: content})
+
+
+def test_a_blob_is_deleted_when_nothing_refers_to_it(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    with Client(cluster.servers) as client:
+        by_key, by_past, by_task, by_ended, never = blobs = [client.upload_blob(bytes([n])) for n in range(5)]
+        wait_copied(cluster, *blobs)
+        client.kv_put("kept", by_past)
+        client.kv_put("kept", by_key)
+        client.submit(Task("none", by_task))
+        client.cancel(client.submit(Task("none", by_ended)).id)
+        skip_hours(leader, 23)
+        client.kv_put("later", 1)
+        assert len(listed(leader)) == 5
+        skip_hours(leader, 2)
+        until(lambda: never.sha256 not in listed(leader), "what was never used is deleted after a day")
+        forget_the_past(leader)
+        unused = (by_past.sha256, by_ended.sha256)
+        until(lambda: not any(listed(leader)[sha256]["references"] for sha256 in unused), "retention has deleted their rows", 90)
+        assert client.read_blob(by_past) == bytes([1]), "who has just read the reference has an hour"
+        skip_hours(leader, 1)
+        left = {by_key.sha256, by_task.sha256}
+        until(lambda: all(set(files(cluster, node)) == left for node in cluster.alive), "the files are deleted")
+        assert set(listed(leader)) == left and client.read_blob(client.upload_blob(bytes([1]))) == bytes([1])
+
+
+def test_a_backup_has_the_blobs_that_its_node_lacks(cluster: Cluster, tmp_path: Path) -> None:
+    node, file = cluster.follower(), tmp_path / "state.tqb"
+    (cluster.data[node.name] / "blobs").write_text("no folder")
+    blobs = stored(cluster, 0, 3, 9 * MIB)
+    with Client(cluster.servers) as client:
+        client.upload_blob(b"nothing refers to it")
+    manifest = asyncio.run(save_backup(node.url, file))
+    assert {blob["sha256"] for blob in manifest["blobs"]} == {blob.sha256 for blob in blobs}
+    restored = Cluster(3)
+    for name in restored.nodes:
+        restore_backup(file, restored.data[name], name)
+    with restored:
+        assert set(listed(restored.leader())) == {blob.sha256 for blob in blobs}
+        replace(restored, restored.follower())
+        for one in restored.alive:
+            assert has_sound_files(restored, one, blobs)
+            assert_served(one, blobs)
+    raw = bytearray(file.read_bytes())
+    raw[-MIB] ^= 1
+    file.write_bytes(raw)
+    with pytest.raises(BackupFailedError, match="damaged"):
+        verify_backup(file)
+
+
+def test_an_observer_passes_blobs_on_and_keeps_none(cluster: Cluster) -> None:
+    with observer_node(cluster, "observer-1") as observer:
+        cluster.wait_ready(observer)
+        with Client(observer.url) as client:
+            blob = client.upload_blob(content := os.urandom(9 * MIB))
+            client.kv_put("file", blob)
+            assert hashlib.sha256(client.read_blob(blob)).digest() == hashlib.sha256(content).digest()
+        assert "back up a voter" in observer.call("GET", "/cluster/backup").body["detail"]
+        assert not list(cluster.directory.glob("observer-1/blobs"))
+
+
+def test_a_node_stops_in_the_middle_of_a_download(cluster: Cluster) -> None:
+    """A client that reads nothing holds no node up, and does not take the part that it gets for the whole."""
+    (blob,) = stored(cluster, 32 * MIB)
+    node = cluster.follower()
+    with contextlib.closing(http.client.HTTPConnection(node.host, node.http_port, timeout=30)) as connection:
+        connection.request("GET", f"/api/v1/blobs/{blob.sha256}")
+        answer = connection.getresponse()
+        node.kill(signal.SIGTERM)
+        assert node.wait_ended() == 0
+        with pytest.raises((http.client.IncompleteRead, ConnectionError)):
+            answer.read()
