@@ -21,6 +21,7 @@ pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 from taskquorum_server.mirror import loop
 from taskquorum_server.mirror.schema import MirrorError, migrate
 from taskquorum_server.mirror.source import ClusterView, TaskPage
+from taskquorum_server.mirror.steps import StepPage
 from taskquorum_server.mirror.writer import Place, Writer
 
 TIMES = {"created_at": "2026-11-24T12:00:00.000001Z", "started_at": None, "completed_at": None}
@@ -45,6 +46,11 @@ class Scripted:
         self.told: list[tuple[int, list[TaskRow], list[ForgottenTask]]] = []
         self.tasks: dict[str, list[TaskRow]] = {"default": []}
         self.revision = 0
+        self.recorded: dict[str, StepPage] = {}
+        """All steps, by the last digit of the task's id."""
+        self.steps_read: list[tuple[str, int]] = []
+        self.answers_steps = asyncio.Event()
+        self.answers_steps.set()
         self._moved = asyncio.Event()
 
     def go(self) -> None:
@@ -62,6 +68,15 @@ class Scripted:
         at = int(cursor or 0)
         items = self.tasks.get(tenant, [])
         return TaskPage(items[at : at + 1], str(at + 1) if at + 1 < len(items) else None, self.revision)
+
+    async def steps(self, task_id: str, after: int) -> StepPage | None:
+        """Two steps a page."""
+        self.steps_read.append((task_id[-1], after))
+        if (whole := self.recorded.get(task_id[-1])) is None:
+            return None
+        items = [step for step in whole.items if step.number > after]
+        await self.answers_steps.wait()
+        return msgspec.structs.replace(whole, items=items[:2], next_after=items[1].number if items[2:] else None)
 
     async def entries(self, start: int) -> AsyncGenerator[list[LogRow], None]:
         while True:
@@ -192,9 +207,9 @@ async def test_tables_of_somebody_else_are_left_alone(database: Database) -> Non
 
 
 async def test_the_questions_in_the_documents_can_be_asked(database: Database) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "mirror.md").read_text()
-    questions = re.findall(r"```sql\n(.*?)```", page, re.S)
-    assert len(questions) >= 5
+    pages = "".join(page.read_text() for page in (Path(__file__).parents[2] / "docs").glob("mirror*.md"))
+    questions = re.findall(r"```sql\n(.*?)```", pages, re.S)
+    assert len(questions) >= 8
     await migrate(database.session)
     for question in questions:
         await database.session.execute(question)

@@ -1,7 +1,7 @@
-"""The loop of the mirror: one writer for each of the three tables, and what ends or restarts them.
+"""The loop of the mirror: one writer for each of the four tables, and what ends or restarts them.
 
 What always holds: each batch is read after the one before it was written, so a task's row never goes back for good; after any
-failure all three resume from the position in the database.
+failure all four resume from the position in the database.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from contextlib import aclosing
 from typing import Final
+from uuid import UUID
 
 import asyncpg
 
@@ -19,6 +20,7 @@ from taskquorum.client.transport import Link
 from taskquorum.errors import GoneError
 from taskquorum_server.mirror.schema import MirrorError
 from taskquorum_server.mirror.source import Source
+from taskquorum_server.mirror.steps import DueTask, StepPage
 from taskquorum_server.mirror.writer import Place, Writer
 
 LOG = logging.getLogger("taskquorum.mirror")
@@ -28,6 +30,10 @@ RETRY_S: Final = 1.0
 """Pause before the database is tried again."""
 BATCH_INTERVAL_S: Final = 0.1
 """A batch begins so long after the one before: a transaction for each single change costs the machine more than its rows do."""
+STEPS_INTERVAL_S: Final = 1.0
+"""A task's steps are read at most once in this time: each read is a request to a node."""
+STEPS_TASKS_MAX: Final = 16
+"""Tasks whose steps are read at once and written in one transaction; a page of each, 8 MiB or so at most, is in memory."""
 DEFAULT_TENANT: Final = "default"
 
 TRANSIENT_ERRORS: Final = (
@@ -69,7 +75,7 @@ async def keep_current(dsn: str, servers: str | list[str], place: Place, tenants
 
 
 async def _write(writer: Writer, source: Source, tenants: Sequence[str]) -> None:
-    """Runs until one of the three fails, and raises what it failed with."""
+    """Runs until one of the four fails, and raises what it failed with."""
     cluster_id = await _cluster_id(source)
     await writer.resume(cluster_id)
     LOG.info(
@@ -82,6 +88,7 @@ async def _write(writer: Writer, source: Source, tenants: Sequence[str]) -> None
         async with asyncio.TaskGroup() as group:
             group.create_task(_write_log(writer, source))
             group.create_task(_write_tasks(writer, source, tenants))
+            group.create_task(_write_steps(writer, source))
             group.create_task(_write_nodes(writer, source, cluster_id))
     except BaseExceptionGroup as failed:
         # The first is the cause; the others met the same broken session.
@@ -149,6 +156,28 @@ async def _follow_tasks(writer: Writer, source: Source) -> None:
         next_changes.cancel()
         await asyncio.gather(next_changes, return_exceptions=True)
         await changes.aclose()
+
+
+async def _write_steps(writer: Writer, source: Source) -> None:
+    """Apart from the tasks, whose rows would otherwise wait for megabytes of results. Each pass takes every due task once."""
+    while True:
+        started_s = time.monotonic()
+        after_id: UUID | None = None
+        writer.steps_due.clear()
+        while tasks := await writer.due_tasks(after_id, STEPS_TASKS_MAX):
+            pages = await asyncio.gather(*(_read_steps(source, task) for task in tasks))
+            await writer.put_steps(list(zip(tasks, pages, strict=True)))
+            after_id = tasks[-1].id
+        await asyncio.sleep(started_s + STEPS_INTERVAL_S - time.monotonic())
+        await writer.steps_due.wait()
+
+
+async def _read_steps(source: Source, task: DueTask) -> StepPage | None:
+    """The page after the task's newest row, or the first one if steps were deleted since that was read."""
+    page = await source.steps(str(task.id), task.number)
+    if page is None or task.is_continued_by(page):
+        return page
+    return await source.steps(str(task.id), 0)
 
 
 async def _write_nodes(writer: Writer, source: Source, cluster_id: str) -> None:

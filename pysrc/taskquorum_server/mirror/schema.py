@@ -1,6 +1,6 @@
 """What the mirror makes in the database, as numbered migrations.
 
-What always holds: a migration that has been released is never changed, only followed by another; the three mirrored tables
+What always holds: a migration that has been released is never changed, only followed by another; the four mirrored tables
 have the documented columns and no others, what the mirror keeps for itself has tables of its own.
 """
 
@@ -105,7 +105,55 @@ CREATE VIEW mirror_status AS
     FROM mirror_cursor;
 """
 
-MIGRATIONS: Final = (_TABLES, _VIEWS)
+_STEPS: Final = """
+CREATE TABLE task_steps (
+    task_id         UUID,
+    number          BIGINT NOT NULL,
+    name            TEXT,
+    key             TEXT,
+    n               BIGINT,
+    status          VARCHAR(20) NOT NULL,
+    result          JSONB,
+    cost            JSONB,
+    error_code      TEXT,
+    error_message   TEXT,
+    child_task_id   UUID,
+    epoch           BIGINT NOT NULL,
+    recorded_at     TIMESTAMP NOT NULL,
+    generation      BIGINT NOT NULL,
+    submit_revision BIGINT NOT NULL,
+    PRIMARY KEY (task_id, name, key, n)
+);
+CREATE INDEX task_steps_number ON task_steps (task_id, number);
+
+-- Tasks whose steps may have changed since they were read. `marks` grows with each sign of that.
+CREATE TABLE mirror_steps_due (
+    task_id UUID PRIMARY KEY,
+    marks   BIGINT NOT NULL DEFAULT 1
+);
+
+-- A forgotten task's id is used again: the earlier task's steps must go, also if the new one never has any. A trigger costs
+-- nothing for all other tasks, where a statement would look each of them up.
+CREATE FUNCTION mirror_task_replaced() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    INSERT INTO mirror_steps_due (task_id) VALUES (NEW.id) ON CONFLICT (task_id) DO UPDATE SET marks = mirror_steps_due.marks + 1;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER mirror_task_replaced AFTER UPDATE ON tasks
+    FOR EACH ROW WHEN (OLD.created_at IS DISTINCT FROM NEW.created_at) EXECUTE FUNCTION mirror_task_replaced();
+
+CREATE OR REPLACE VIEW mirror_status AS
+    SELECT cluster_id, log_index, revision,
+           (SELECT count(*) FROM mirror_tenant WHERE NOT listed) AS tenants_to_list,
+           (SELECT count(*) FROM mirror_gap) AS gaps,
+           (SELECT count(*) FROM mirror_steps_due) AS tasks_with_steps_to_read
+    FROM mirror_cursor;
+
+-- The tasks that were mirrored before are listed again, for their steps.
+UPDATE mirror_tenant SET listed = false, next_page = NULL;
+"""
+
+MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS)
 """Migration n is the n-th, from 1."""
 
 

@@ -1,4 +1,4 @@
-"""The mirror's input from a cluster: two streams, lists, and the nodes, from any server that answers.
+"""The mirror's input from a cluster: two streams, lists, steps and the nodes, from any server that answers.
 
 Streams are pulled: while the database writes, they fill a buffer of fixed size, and then the server pauses. So a batch is what
 arrived while the previous one was written.
@@ -18,13 +18,14 @@ from msgspec import Raw, Struct
 
 from taskquorum.client.transport import Link, backoff_s, may_repeat
 from taskquorum.common.sse import SseMessage
-from taskquorum.errors import GoneError, ProblemError, ServerUnreachableError
+from taskquorum.errors import GoneError, NotFoundError, ProblemError, ServerUnreachableError
 from taskquorum_server.features.tasks.rows import (
     ForgottenTask,
     LogRow,
     TaskChanges,
     TaskRow,
 )
+from taskquorum_server.mirror.steps import StepPage
 
 LOG = logging.getLogger("taskquorum.mirror")
 
@@ -61,6 +62,7 @@ class ClusterView(Struct):
 _page: Final = msgspec.json.Decoder(TaskPage).decode
 _entry: Final = msgspec.json.Decoder(LogRow).decode
 _changes: Final = msgspec.json.Decoder(TaskChanges).decode
+_steps: Final = msgspec.json.Decoder(StepPage).decode
 _view: Final = msgspec.json.Decoder(ClusterView).decode
 
 
@@ -102,6 +104,14 @@ class Source:
         """A page of a tenant's tasks, newest first, at least as new as all that was read before."""
         params = {"tenant": tenant, "limit": str(PAGE_ITEMS)} | ({} if cursor is None else {"cursor": cursor})
         return _page(await self._get("/tasks/distributed", params))
+
+    async def steps(self, task_id: str, after: int) -> StepPage | None:
+        """A page of a task's steps with numbers above `after`, at least as new as all that was read before; None for a task that
+        the cluster does not have."""
+        try:
+            return _steps(await self._get(f"/tasks/{task_id}/steps", {"after": str(after)}))
+        except NotFoundError:
+            return None
 
     async def tenants(self) -> list[str]:
         """Tenants that an operator has written a document for."""

@@ -14,13 +14,16 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final, Self
+from uuid import UUID
 
 import asyncpg
 import msgspec
 
 from taskquorum_server.features.tasks.rows import ForgottenTask, LogRow, TaskRow
+from taskquorum_server.mirror import steps
 from taskquorum_server.mirror.numbers import quote_unstorable
 from taskquorum_server.mirror.schema import MirrorError, migrate
+from taskquorum_server.mirror.statements import Documents, Statement, document
 
 LOG = logging.getLogger("taskquorum.mirror")
 
@@ -90,9 +93,6 @@ _ADD_TENANTS: Final = "INSERT INTO mirror_tenant (tenant) SELECT unnest($1::text
 _SET_REVISION: Final = "UPDATE mirror_cursor SET revision = $1"
 _SET_INDEX: Final = "UPDATE mirror_cursor SET log_index = $1"
 
-Statement = tuple[Any, ...]
-"""SQL and its arguments."""
-
 
 @dataclass(slots=True)
 class Place:
@@ -101,10 +101,6 @@ class Place:
     log_index: int = 0
     revision: int | None = None
     """Of the tasks; None before they were first listed."""
-
-
-class Documents(list[str | None]):
-    """A column of JSON texts among a statement's arguments."""
 
 
 class Writer:
@@ -117,6 +113,8 @@ class Writer:
         self.unlisted: dict[str, str | None] = {}
         """Tenants whose tasks are still to be listed, with the page that comes next."""
         self._tenants: set[str] = set()
+        self.steps_due = asyncio.Event()
+        """Set after each transaction that may have made a task's steps due."""
 
     @classmethod
     async def open(cls, dsn: str, place: Place) -> Self:
@@ -175,7 +173,10 @@ class Writer:
     async def add_entries(self, rows: Sequence[LogRow]) -> None:
         """Adds the rows of the log that follow on the last one."""
         last = rows[-1].log_index
-        await self._commit((_ADD_ENTRIES, *_arrays(rows, LogRow.__struct_fields__)), (_SET_INDEX, last))
+        marks = steps.mark_commands(rows)
+        await self._commit((_ADD_ENTRIES, *_arrays(rows, LogRow.__struct_fields__)), *marks, (_SET_INDEX, last))
+        if marks:
+            self.steps_due.set()
         self.place.log_index = last
 
     async def skip_entries(self, oldest: int) -> None:
@@ -200,7 +201,9 @@ class Writer:
         new_tenants = {row.tenant for row in rows.values()} - self._tenants
         if new_tenants:
             statements.append((_ADD_TENANTS, sorted(new_tenants)))
-        await self._commit(*statements, (_SET_REVISION, revision))
+        await self._commit(*statements, *steps.mark_tasks(rows.values()), (_SET_REVISION, revision))
+        if rows:
+            self.steps_due.set()
         self.place.revision = revision
         self._tenants |= new_tenants
         self.unlisted |= dict.fromkeys(new_tenants)
@@ -238,11 +241,26 @@ class Writer:
             next_page is None,
             next_page,
         )
-        await self._commit((_PUT_TASKS, *_arrays(items, _TASK)), listed)
+        await self._commit((_PUT_TASKS, *_arrays(items, _TASK)), *steps.mark_tasks(items), listed)
+        self.steps_due.set()
         if next_page is None:
             del self.unlisted[tenant]
         else:
             self.unlisted[tenant] = next_page
+
+    # ---- task_steps ------------------------------------------------------------------------------
+
+    async def due_tasks(self, after_id: UUID | None, limit: int) -> list[steps.DueTask]:
+        """Tasks whose steps are to be read, in the order of their ids; from the first without `after_id`."""
+        async with self._transaction_lock:
+            found = await self._connection.fetch(steps.SELECT_DUE, after_id, limit, timeout=WRITE_S)
+        return [steps.DueTask(*row) for row in found]
+
+    async def put_steps(self, pages: Sequence[tuple[steps.DueTask, steps.StepPage | None]]) -> None:
+        """Writes a page of steps of each task; a task with further pages stays due."""
+        await self._commit(*steps.put_pages(pages))
+        if any(page is not None and page.next_after is not None for _, page in pages):
+            self.steps_due.set()
 
     # ---- cluster_state ---------------------------------------------------------------------------
 
@@ -267,8 +285,8 @@ class Writer:
                 await self._connection.execute(sql, *arguments, timeout=WRITE_S)
 
 
-_TASK: Final = TaskRow.__struct_fields__[:-1]
-"""The columns of `tasks`: all but the tenant."""
+_TASK: Final = TaskRow.__struct_fields__[:-2]
+"""The columns of `tasks`: all but the tenant and the steps."""
 
 
 def _arrays(rows: Collection[TaskRow] | Collection[LogRow], names: Sequence[str]) -> list[list[Any]]:
@@ -276,7 +294,7 @@ def _arrays(rows: Collection[TaskRow] | Collection[LogRow], names: Sequence[str]
     columns: list[list[Any]] = [list(map(attrgetter(name), rows)) for name in names]
     for at, name in enumerate(names):
         if name in ("task_data", "command_data"):
-            columns[at] = Documents(None if text == b"null" else text.decode() for text in map(bytes, columns[at]))
+            columns[at] = Documents(map(document, columns[at]))
         elif name == "dependencies":
             columns[at] = ["{" + ",".join(ids) + "}" for ids in columns[at]]
     return columns

@@ -5,8 +5,14 @@ from __future__ import annotations
 from msgspec import Raw, Struct
 
 
+class StepCount(Struct, frozen=True):
+    """How many steps a task keeps; 0 after it has forgotten them."""
+
+    count: int
+
+
 class TaskRow(Struct, frozen=True):
-    """A task's columns, and its tenant."""
+    """A task's columns, its tenant, and whether it ever had steps."""
 
     id: str
     parent_task_id: str | None
@@ -21,6 +27,7 @@ class TaskRow(Struct, frozen=True):
     priority: int
     retry_count: int
     tenant: str
+    steps: StepCount | None = None
 
 
 class LogRow(Struct, frozen=True):
