@@ -197,3 +197,19 @@ tests:
             exp_annotations:
               summary: "7 ready tasks wait, and no living agent can take them"
               runbook: docs/alerts.md#tasks_untaken
+
+  - name: a budget's question is one alert, however many nodes see it
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="budget_questions"}', values: "0x5 1x5 0x5"}
+      - {series: 'taskquorum_alert{job="t",instance="b",name="budget_questions"}', values: "0x5 1x5 0x5"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: budget_questions}
+      - eval_time: 40s
+        alertname: budget_questions
+        exp_alerts:
+          - exp_labels: {job: t, severity: warning}
+            exp_annotations:
+              summary: "exhausted budgets wait for an answer: `taskquorum budget list` shows their questions"
+              runbook: docs/alerts.md#budget_questions
+      - {eval_time: 1m10s, alertname: budget_questions}

@@ -120,6 +120,13 @@ groups:
           summary: "schedules submit nothing: `taskquorum schedule list` says why"
           runbook: docs/alerts.md#schedule_failures
 
+      - alert: budget_questions
+        expr: max by (job) (taskquorum_alert{name="budget_questions"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "exhausted budgets wait for an answer: `taskquorum budget list` shows their questions"
+          runbook: docs/alerts.md#budget_questions
+
       - alert: unknown_members
         expr: max by (job, instance) (taskquorum_alert{name="unknown_members"}) > 0
         labels: {severity: warning}

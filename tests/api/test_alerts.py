@@ -10,6 +10,7 @@ import pytest
 from aiohttp import web
 
 from taskquorum.errors import ConfigError
+from taskquorum_server._native import NativeError
 from taskquorum_server.alerts import monitor as alerts_monitor
 from taskquorum_server.alerts import webhook
 from taskquorum_server.alerts.rules import (
@@ -54,6 +55,7 @@ def placements(fast: int, slow: int) -> list[tuple[int | None, int]]:
         ("certificate_end", Sample(certificate="c", certificate_s=30 * DAY_S), Sample(certificate="c", certificate_s=29 * DAY_S)),
         ("unknown_members", Sample(), Sample(unknown=["node-9"])),
         ("schedule_failures", Sample(), Sample(schedules=["nightly: there is no template"])),
+        ("budget_questions", Sample(), Sample(budget_questions=1)),
     ],
 )
 def test_each_fires_above_its_threshold_and_not_at_it(name: str, below: Sample, above: Sample) -> None:
@@ -218,6 +220,15 @@ async def test_tasks_by_status_and_answers_that_were_never_given_are_exported(ap
     text = (await api.call("GET", "/metrics")).body.decode()
     assert 'taskquorum_tasks{status="ready"} 3.0' in text and 'taskquorum_tasks_ended_total{status="failed"} 2.0' in text
     assert 'method="POST",path="/api/v1/tasks/distributed",status="503"} 0.0' in text
+
+
+async def test_a_node_that_cannot_read_its_budgets_still_raises_alerts(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    def damaged(from_revision: int, limit: int) -> None:
+        raise NativeError("a block of the state is damaged")
+
+    monkeypatch.setattr(api.native, "events", damaged)
+    api.services.alerts.disk_free = lambda: 0.03
+    assert await judged(api) == ["disk_full"]
 
 
 async def test_one_node_speaks_for_the_cluster(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.cluster
 ROOT = Path(__file__).resolve().parents[2]
 MONITORING = ROOT / "docker" / "monitoring"
 SECRET = "of these tests"
-FIRED = {"assignment_latency", "node_failures", "availability", "election_failures", "state_inconsistent"}
+FIRED = {"assignment_latency", "node_failures", "availability", "election_failures", "state_inconsistent", "budget_questions"}
 WITH_TLS = {"taskquorum_certificate_end_seconds"}
 """Metrics that this cluster does not export."""
 SETTINGS = """
@@ -128,6 +128,35 @@ def test_slow_links_make_assignments_late(watched: Watched, serving: Serving) ->
             watched.fires("assignment_latency", lambda: client.submit(task, wait=True))
         finally:
             watched.links.delay_s = 0
+    watched.is_well()
+
+
+def test_a_budget_waits_for_an_answer(watched: Watched) -> None:
+    """Budgets of two tenants without a document ask → every node counts both, also after a restart, and names them in its log
+    alone; one is granted, the other refused → the alert is over."""
+    leader, follower = watched.cluster.leader(), watched.cluster.follower()
+
+    def count_everywhere(count: int) -> None:
+        for node in watched.cluster.nodes.values():
+            until(lambda node=node: alerts(node).get("budget_questions", {}).get("value") == count, f"{node.name} counts {count}")
+
+    for tenant in ("red", "blue"):
+        budget = {"limits": {"tokens": 10}, "when_exhausted": "ask"}
+        assert leader.call("PUT", f"/budgets/takeover?tenant={tenant}", budget).status == 201
+        task = {"task_type": "none", "tenant": tenant, "budget": "takeover", "cost_estimate": {"tokens": 25}}
+        assert leader.call("POST", "/tasks/distributed", task).status < 300
+    watched.fires("budget_questions")
+    count_everywhere(2)
+    follower.kill()
+    watched.cluster.restart(follower)
+    count_everywhere(2)
+    assert "takeover" not in leader.call("GET", "/cluster/status").raw.decode()
+    assert "budget 'takeover' of tenant 'red' asks for 15 more of 'tokens'" in leader.log.read_text()
+    assert leader.call("POST", "/budgets/takeover/answer?tenant=red", {"raise_by": {"tokens": 15}}).status == 200
+    count_everywhere(1)
+    assert leader.call("POST", "/budgets/takeover/answer?tenant=blue", {"raise_by": {}}).status == 200
+    [granted] = leader.call("GET", "/tasks/distributed?tenant=red").body["items"]
+    assert leader.call("POST", f"/tasks/{granted['id']}/cancel", {}).status == 200
     watched.is_well()
 
 

@@ -6,6 +6,7 @@ name of the nodes that are not down in this node's view. Each node notifies the 
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import time
 from collections import Counter
@@ -16,6 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from taskquorum.common.tls import Ends
+from taskquorum_server._native import NativeError
+from taskquorum_server.alerts.budget_questions import BudgetQuestions
 from taskquorum_server.alerts.rules import (
     NAMES,
     NODE_TWIN,
@@ -78,7 +81,7 @@ Notify = Callable[[str | None, Sequence[Alert]], None]
 
 
 class AlertMonitor:
-    """The alerts of one node. Everything happens on the loop's thread but the reading of the node's view."""
+    """The alerts of one node. Everything happens on the loop's thread but the reading of its view and its budgets."""
 
     def __init__(self, services: Services, limits: Limits | None = None) -> None:
         self.notify: Notify = lambda cluster_id, alerts: None
@@ -96,6 +99,8 @@ class AlertMonitor:
         self._node_alerts = NodeAlerts()
         self._checking = False
         self._files = (0, 1)
+        self._budgets = BudgetQuestions(services.state)
+        self._budget_questions = 0
         self._statuses: Counter[str] = Counter()
         self._tasks: dict[str, int] = {}
         self._members: _Membership | None = None
@@ -123,6 +128,9 @@ class AlertMonitor:
 
     def _read(self) -> bytes:
         self._files = self.files()
+        # A node whose state is damaged must still raise the alerts that say so.
+        with contextlib.suppress(NativeError):
+            self._budget_questions = self._budgets.read()
         return self._services.state.status()
 
     def evaluate(self, view: _View) -> None:
@@ -204,6 +212,7 @@ class AlertMonitor:
             untaken=self._unplaceable.tasks,
             untaken_types=self._unplaceable.types,
             schedules=self._services.schedules.failures(),
+            budget_questions=self._budget_questions,
         )
 
     def _unknown(self, view: _View) -> list[str]:

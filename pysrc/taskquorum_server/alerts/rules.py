@@ -33,14 +33,15 @@ CERTIFICATE_END: Final = "certificate_end"
 UNKNOWN_MEMBERS: Final = "unknown_members"
 TASKS_UNTAKEN: Final = "tasks_untaken"
 SCHEDULE_FAILURES: Final = "schedule_failures"
+BUDGET_QUESTIONS: Final = "budget_questions"
 NODE_TWIN: Final = "node_twin"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
-    DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, TASKS_UNTAKEN, SCHEDULE_FAILURES,
+    DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
 )  # fmt: skip
 PER_NODE: Final = frozenset({AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, NODE_TWIN})
 """Notified by each node about itself; all others are notified by one node for the cluster."""
-WARNINGS: Final = frozenset({ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, TASKS_UNTAKEN, SCHEDULE_FAILURES})
+WARNINGS: Final = frozenset({ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS})
 """All others are critical unless their rule sets a severity: some clients or agents cannot work."""
 REQUESTS_MIN: Final = 10
 """With fewer requests in a window the availability is not evaluated."""
@@ -147,6 +148,8 @@ class Sample(NamedTuple):
     untaken_types: Sequence[str] = ()
     schedules: Sequence[str] = ()
     """Schedules whose last due time submitted nothing, each with the reason."""
+    budget_questions: int = 0
+    """Budgets of all tenants that wait for an answer."""
 
 
 class _Window:
@@ -280,6 +283,10 @@ class Alerts:
 
         text = f"{len(sample.schedules)} schedules submit nothing: {'; '.join(sample.schedules[:3])}"
         yield SCHEDULE_FAILURES, _Finding(bool(sample.schedules), len(sample.schedules), 0, text)
+
+        asking = sample.budget_questions
+        text = f"{asking} exhausted {'budget waits' if asking == 1 else 'budgets wait'} for an answer: see the node's log"
+        yield BUDGET_QUESTIONS, _Finding(asking > 0, asking, 0, text)
 
 
 def quantile(share: float, buckets: Buckets) -> float:
