@@ -2,7 +2,7 @@
 
 import { enc, hasToken, keepToken, send } from "./api.js";
 import { h, show } from "./dom.js";
-import { plural } from "./format.js";
+import { exactly, plural, scaleOf } from "./format.js";
 import { live } from "./live.js";
 import { button } from "./parts.js";
 
@@ -154,6 +154,44 @@ export const decideConflict = (conflict, tenant) => {
     (answer) => `Decided: ${answer.why}`,
   );
 };
+
+// ---- budgets -------------------------------------------------------------------------------------
+
+/** With the question's id, so that a page that is behind cannot answer a later question. */
+const answerBudget = ({ id, tenant, question }, raiseBy) =>
+  send("POST", `/budgets/${enc(id)}/answer?tenant=${enc(tenant)}`, { raise_by: raiseBy, question: question.id });
+
+export function grantBudget(budget) {
+  const { unit, missing } = budget.question;
+  const scale = scaleOf(unit);
+  const input = { name: "amount", type: "number", value: missing / scale, required: true };
+  const bounds = { min: 1 / scale, step: 1 / scale, max: Math.floor(Number.MAX_SAFE_INTEGER / scale) };
+  return act(
+    {
+      title: `Grant ${budget.id} more?`,
+      text: [
+        `Its limit is ${exactly(budget.units[unit].limit, unit)}. The first task that waits lacks ${exactly(missing, unit)}.`,
+        "The tasks that wait get it by priority, then age. If it is too little for all, the budget asks again.",
+      ],
+      fields: [field(`Add ${unit}`, h("input", { ...input, ...bounds }))],
+      act: "Grant",
+    },
+    ({ amount }) => answerBudget(budget, { [unit]: Math.round(Number(amount) * scale) }),
+    ({ units, question }) => `The limit of ${budget.id} is ${exactly(units[unit].limit, unit)}.${question ? " It asks again." : ""}`,
+  );
+}
+
+export const refuseBudget = (budget) =>
+  act(
+    {
+      title: `Refuse ${budget.id} more?`,
+      text: ["The tasks that wait fail with budget_exhausted. So do later ones that do not fit, until its limits are set."],
+      act: "Refuse",
+      danger: true,
+    },
+    () => answerBudget(budget, {}),
+    () => `${budget.id} gets no more.`,
+  );
 
 // ---- agents and nodes ----------------------------------------------------------------------------
 

@@ -69,7 +69,8 @@ async function loadNow() {
 /** Whether what the stream said has to do with the open view. */
 function matters(changed) {
   if (changed === null || problem !== null) return true;
-  if (view.everyMs && performance.now() - loadedAt > view.everyMs) return true;
+  const everyMs = typeof view.everyMs === "function" ? view.everyMs(data) : view.everyMs;
+  if (everyMs && performance.now() - loadedAt > everyMs) return true;
   if (!changed.kinds.some((kind) => view.kinds.includes(kind))) return false;
   const tasksAlone = changed.kinds.every((kind) => kind === "task" || !view.kinds.includes(kind));
   return !(tasksAlone && view.concerns && changed.tasks !== null) || view.concerns(changed.tasks, place);

@@ -1,6 +1,7 @@
 // Numbers, times and names as people read them. Unknown is always a dash.
 
 const NUMBER = new Intl.NumberFormat("en-GB", { maximumFractionDigits: 1 });
+const EXACT = new Intl.NumberFormat("en-GB", { maximumFractionDigits: 6 });
 const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const MOMENT = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 export const NONE = "–";
@@ -8,6 +9,12 @@ export const NONE = "–";
 const known = (value) => value !== null && value !== undefined && !Number.isNaN(value);
 
 export const number = (value) => (known(value) ? NUMBER.format(value) : NONE);
+
+/** Amounts of a budget's unit that people read and type as 1: money is kept in millionths. */
+export const scaleOf = (unit) => (unit === "money" ? 1e6 : 1);
+
+/** An amount with all its digits, and its unit. */
+export const exactly = (amount, unit) => `${EXACT.format(amount / scaleOf(unit))} ${unit}`;
 
 export const percent = (share) => (known(share) ? `${NUMBER.format(Math.round(share * 1000) / 10)} %` : NONE);
 

@@ -1,24 +1,24 @@
-// Budgets, with what is spent and reserved of them, and the quotas of providers.
+// Budgets, with their open questions and what is spent and reserved of them, and the quotas of providers.
 
+import { grantBudget, refuseBudget } from "../actions.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { number } from "../format.js";
-import { ago, bar, part, state, table } from "../parts.js";
-import { tenant } from "../route.js";
+import { exactly, number, scaleOf } from "../format.js";
+import { ago, bar, button, part, state, table } from "../parts.js";
+import { href, tenant } from "../route.js";
 
 export const title = "Budgets and quotas";
 export const kinds = ["budget", "quota", "task"];
 
-export async function load(_, signal) {
+export async function load({ query: { cursor } }, signal) {
   const query = { tenant: tenant(), limit: 200, consistency: "local" };
-  const [budgets, quotas] = await Promise.all([get("/budgets", query, signal), get("/quotas", query, signal)]);
-  return { budgets: budgets.items, quotas: quotas.items };
+  const [budgets, quotas] = await Promise.all([get("/budgets", { ...query, cursor }, signal), get("/quotas", query, signal)]);
+  return { budgets: budgets.items, next: budgets.next_cursor, quotas: quotas.items };
 }
 
-/** Money is kept in millionths. */
-const amount = (unit, value) => number(unit === "money" ? value / 1e6 : value);
+const amount = (unit, value) => number(value / scaleOf(unit));
 
-export function draw({ budgets, quotas }) {
+export function draw({ budgets, next, quotas }, { query: { cursor } }) {
   const rows = budgets.flatMap(
     (budget) => Object.entries(budget.units).map(([unit, of], at) => ({ ...budget, unit, of, first: at === 0 })),
   );
@@ -55,6 +55,7 @@ export function draw({ budgets, quotas }) {
     { name: "Tokens a minute", num: true, from: "m", cell: (quota) => most(quota.tokens_per_minute) },
   ];
   return [
+    questions(budgets.filter((budget) => budget.question)),
     part(
       "Budgets",
       { note: "Reserved when a task starts, settled when it ends." },
@@ -66,6 +67,12 @@ export function draw({ budgets, quotas }) {
           key: (row) => `${row.id} ${row.unit}`,
           empty: `The tenant ${tenant()} has no budget.`,
         },
+      ),
+      (cursor || next) && h(
+        "nav.pages",
+        { key: "pages", "aria-label": "Pages of budgets" },
+        cursor && h("a", { href: href("budgets") }, "First"),
+        next && h("a", { href: href("budgets", { cursor: next }) }, "Next"),
       ),
     ),
     part(
@@ -80,4 +87,30 @@ export function draw({ budgets, quotas }) {
       }),
     ),
   ];
+}
+
+function questions(budgets) {
+  const card = (budget) => h(
+    "li",
+    { key: budget.id },
+    h(
+      "header",
+      null,
+      h("b", null, budget.id),
+      state("exhausted", "wait"),
+      h("span.muted", null, "for ", ago(budget.question.asked_at)),
+    ),
+    h("p", null, `The first task that waits lacks ${exactly(budget.question.missing, budget.question.unit)}.`),
+    h(
+      "p.tools",
+      null,
+      button("Grant…", () => grantBudget(budget)),
+      button("Refuse…", () => refuseBudget(budget), { class: "danger" }),
+    ),
+  );
+  return budgets.length > 0 && part(
+    "Questions",
+    { note: "Tasks that do not fit wait for the answer." },
+    h("ol.cards", null, budgets.map(card)),
+  );
 }

@@ -1,14 +1,19 @@
-// One task: where it is and why, which agent could take it, its timeline, logs, data and result.
+// One task: where it is and why, which agent could take it, its steps, timeline, logs, data and result.
 
 import { cancelTask, rescheduleTask, retryTask } from "../actions.js";
 import { find, get, request } from "../api.js";
 import { h } from "../dom.js";
 import { between, clock, duration, level, moment, number, plural } from "../format.js";
 import { ENDED, agentLink, ago, bar, button, facts, json, marks, part, state, table, taskLink } from "../parts.js";
+import { drawSteps, loadSteps } from "./steps.js";
 import { took } from "./tasks.js";
 
 export const kinds = ["task"];
 export const title = (data) => data?.task.task_type ?? "Task";
+
+const HELD = new Set(["assigned", "running", "cancelling"]);
+/** An attempt records steps without any event, and a load reads only one page of them. */
+export const everyMs = (data) => (data && (HELD.has(data.task.status) || data.steps?.complete === false) ? 1_000 : null);
 
 const TERMS = ["match", "success", "load", "fit", "data", "spread"];
 
@@ -24,13 +29,13 @@ export async function load({ id, query }, signal) {
       { query: { ...local, attempt: query.attempt }, signal },
     ).then((answer) => answer.text(), () => ""),
   ]);
-  return { task, why, logs };
+  return { task, why, logs, steps: await loadSteps(task, signal) };
 }
 
 /** Whether a change of these tasks matters here. */
 export const concerns = (tasks, { id }) => tasks.includes(id);
 
-export function draw({ task, why, logs }, { id, query }) {
+export function draw({ task, why, logs, steps }, { id, query }) {
   return [
     h("p.crumbs", { key: "crumbs" }, h("a", { href: "#/tasks" }, "Tasks"), " / ", h("code", null, task.id)),
     h(
@@ -49,6 +54,7 @@ export function draw({ task, why, logs }, { id, query }) {
     ),
     task.error && h("p.bad", { key: "error" }, h("b", null, task.error.code), ` ${task.error.message}`),
     about(task, why),
+    drawSteps(task, steps),
     candidates(why),
     timeline(task.events),
     logged(task, logs, query),
@@ -94,6 +100,7 @@ function about(task, why) {
     ["Labels", Object.keys(task.labels).length ? marks(task.labels) : null],
     ["Budget", task.budget],
     ["Cost", Object.keys(task.cost).length ? marks(task.cost, number) : null],
+    ["Cost of steps", Object.keys(task.steps?.cost ?? {}).length ? marks(task.steps.cost, number) : null],
     ["Writes", task.writes?.join(", ")],
     ["Reads", task.reads?.join(", ")],
   ]);
