@@ -6,6 +6,7 @@
 //! rules-clear
 //! freeze                                  no operation is answered from now on
 //! wait-frozen MS                          until a rule has frozen it
+//! wait-hits N MS                          until rules have acted N times since the mount
 //! kill                                    what was held, and all that follows, fails with EIO until `lose`
 //! stats                                   operations, syncs, unsynced, hits of rules
 //! save DIRECTORY                          writes the current content there
@@ -80,6 +81,11 @@ pub fn obey(disk: &Disk, line: &str) -> Result<String, String> {
         "wait-frozen" => {
             let ms = rest.parse().map_err(|_| format!("{rest:?} is no number of milliseconds"))?;
             Ok(format!("frozen={}", u8::from(disk.wait_frozen(Duration::from_millis(ms)))))
+        }
+        "wait-hits" => {
+            let numbers = rest.split_once(' ').and_then(|(hits, ms)| hits.parse().ok().zip(ms.parse().ok()));
+            let (hits, ms) = numbers.ok_or("wait-hits N MS")?;
+            Ok(format!("hits={}", disk.wait_hits(hits, Duration::from_millis(ms))))
         }
         "kill" => {
             disk.kill();

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fuser::Errno;
 use parking_lot::{Condvar, Mutex};
@@ -53,14 +53,16 @@ impl Disk {
 
     /// Waits until a rule has frozen the disk; false when the time ran out.
     pub fn wait_frozen(&self, timeout: Duration) -> bool {
-        let until = Instant::now() + timeout;
         let mut state = self.state.lock();
-        while !state.frozen {
-            if self.changed.wait_until(&mut state, until).timed_out() {
-                return state.frozen;
-            }
-        }
-        true
+        self.changed.wait_while_for(&mut state, |state| !state.frozen, timeout);
+        state.frozen
+    }
+
+    /// Waits until rules have acted so often since the mount; how often they have, which is less when the time ran out.
+    pub fn wait_hits(&self, hits: u64, timeout: Duration) -> u64 {
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| state.rules.hits < hits, timeout);
+        state.rules.hits
     }
 
     /// What was held gets EIO, so that killed processes can end, and so does all that follows until [`Disk::lose`].
@@ -105,6 +107,9 @@ impl Disk {
                 state.rules.decide(call.operation, &path)
             }
         };
+        if action.is_some() {
+            self.changed.notify_all();
+        }
         match action {
             None => self.carry_out(&mut state, call, false),
             Some(Action::Short) => self.carry_out(&mut state, call, true),
@@ -117,7 +122,6 @@ impl Disk {
             }
             Some(Action::Freeze) => {
                 state.frozen = true;
-                self.changed.notify_all();
                 self.carry_out(&mut state, call, false);
             }
             Some(Action::Delay(delay)) => {

@@ -1,4 +1,8 @@
 //! The FUSE edge: each call becomes an operation on the model, which passes the disk's gate, and its outcome a reply.
+//!
+//! What always holds: the process sees the error of every write that is refused. The kernel may divide one `write` into several
+//! requests, and reports a failure of any but the first as a short write; the process then writes the rest again, and knows of no
+//! error. [`DIRECT`] and [`WRITE_BYTES_MAX`] make every request the first of its `write`.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -18,6 +22,10 @@ use crate::rules::Operation;
 
 /// The kernel asks again each time: after a power loss nothing it remembers is true.
 const TTL: Duration = Duration::ZERO;
+/// No page cache, which divides a write at the end of a page that it has not read.
+const DIRECT: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
+/// A longer write is short. That ends its system call, which the kernel would go on with after a full request (about 1 MiB).
+const WRITE_BYTES_MAX: usize = 512 << 10;
 const BLOCK_BYTES: u32 = 4096;
 /// A disk of 64 GiB, half of it free.
 const BLOCKS: u64 = 16 << 20;
@@ -138,7 +146,7 @@ impl Filesystem for LossyFs {
         _: Option<fuser::BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let operation = if size.is_some() { Operation::Write } else { Operation::Look };
+        let operation = if size.is_some() { Operation::Resize } else { Operation::Look };
         self.call(operation, ino, None, reply, move |model, reply, _| {
             let changed_us = match mtime {
                 Some(TimeOrNow::SpecificTime(at)) => at.duration_since(UNIX_EPOCH).ok().map(|d| d.as_micros() as u64),
@@ -230,7 +238,7 @@ impl Filesystem for LossyFs {
                 attributes(model, ino)
             };
             match make() {
-                Ok(attr) => reply.created(&TTL, &attr, Generation(0), FileHandle(attr.ino.0), FopenFlags::empty()),
+                Ok(attr) => reply.created(&TTL, &attr, Generation(0), FileHandle(attr.ino.0), DIRECT),
                 Err(errno) => reply.error(Errno::from_i32(errno)),
             }
         });
@@ -238,7 +246,7 @@ impl Filesystem for LossyFs {
 
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         self.call(Operation::Open, ino, None, reply, move |model, reply, _| match model.opened(ino.0) {
-            Ok(()) => reply.opened(FileHandle(ino.0), FopenFlags::empty()),
+            Ok(()) => reply.opened(FileHandle(ino.0), DIRECT),
             Err(errno) => reply.error(Errno::from_i32(errno)),
         });
     }
@@ -276,7 +284,7 @@ impl Filesystem for LossyFs {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let mut data = data.to_vec();
+        let mut data = data[..data.len().min(WRITE_BYTES_MAX)].to_vec();
         self.call(Operation::Write, ino, None, reply, move |model, reply, short| {
             if short {
                 data.truncate((data.len() / 2).max(1));

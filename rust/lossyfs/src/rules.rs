@@ -8,6 +8,8 @@ use std::time::Duration;
 pub enum Operation {
     Read,
     Write,
+    /// No write: RocksDB trims a file that it closes, and rightly goes on if that fails.
+    Resize,
     Sync,
     Create,
     Rename,
@@ -95,12 +97,15 @@ impl FromStr for Rule {
             "any" => None,
             "read" => Some(Operation::Read),
             "write" => Some(Operation::Write),
+            "resize" => Some(Operation::Resize),
             "sync" => Some(Operation::Sync),
             "create" => Some(Operation::Create),
             "rename" => Some(Operation::Rename),
             "remove" => Some(Operation::Remove),
             "open" => Some(Operation::Open),
-            other => return Err(format!("{other:?} is no operation: any, read, write, sync, create, rename, remove, open")),
+            other => {
+                return Err(format!("{other:?} is no operation: any, read, write, resize, sync, create, rename, remove, open"));
+            }
         };
         let action = words.next().unwrap_or_default();
         let action = match action.split_once('=') {

@@ -133,6 +133,33 @@ fn writes_run_out_of_space_are_cut_short_and_slow() {
     assert!(mount.obey("stats").contains("hits=3"));
 }
 
+/// One request fails, of writes that cross pages or exceed a request → the process gets the error, wherever the request lies.
+#[test]
+fn a_single_write_error_reaches_the_process() {
+    let Some(mount) = Mount::new() else { return };
+    for bytes in [1_000, 3_000, 2 << 20] {
+        for skip in 0..6 {
+            let mut file = File::create(mount.root.join("wal")).unwrap();
+            mount.obey(&format!("rule write error=EIO path=wal skip={skip} count=1"));
+            let failure = (0..=skip).find_map(|_| file.write_all(&vec![1; bytes]).err());
+            assert_eq!(failure.and_then(|error| error.raw_os_error()), Some(libc::EIO), "{bytes} bytes, skip={skip}");
+        }
+    }
+}
+
+/// A rule for writes passes a resize and waits for a write; `wait-hits` ends with its time before that, and with the hit after.
+#[test]
+fn a_resize_does_not_spend_a_rule_for_writes() {
+    let Some(mount) = Mount::new() else { return };
+    let file = File::create(mount.root.join("wal")).unwrap();
+    mount.obey("rule write error=EIO path=wal count=1");
+    file.set_len(10).unwrap();
+    assert_eq!(mount.obey("wait-hits 1 1"), "ok hits=0\n");
+    let writing = std::thread::spawn(move || file.write_all_at(b"refused", 0));
+    assert_eq!(mount.obey("wait-hits 1 60000"), "ok hits=1\n");
+    assert!(writing.join().unwrap().is_err());
+}
+
 /// A disk frozen at its next sync answers nothing until the power has gone; the write before that sync is lost.
 #[test]
 fn a_frozen_disk_loses_what_was_not_synced() {
