@@ -78,6 +78,10 @@ class LossyDisk:
         words += [f"count={count}"] if count is not None else []
         self.obey(" ".join(words))
 
+    def wait_hits(self, hits: int, timeout_s: float) -> bool:
+        """Whether rules have acted so often since the mount, in time."""
+        return self.obey(f"wait-hits {hits} {round(timeout_s * 1000)}")["hits"] >= hits
+
     def wait_frozen(self, timeout_s: float) -> bool:
         """Whether a rule froze the disk in time."""
         return self.obey(f"wait-frozen {round(timeout_s * 1000)}")["frozen"] == 1

@@ -32,6 +32,9 @@ SHAPES = (
 PATHS = ("log/0", "log/0", "witness", ".sst", "/0")
 # Their syncs have one caller: a second failure would be a second try.
 ONE_CALLER = ("log/0", "witness")
+# Until the node does what a rule waits for. Beyond it the run has shown nothing: an error of the suite.
+HIT_S = 60.0
+# From the fault until the node has ended.
 STOP_S = 20.0
 # Acknowledged writes that a cluster with one slow disk must reach, and by when.
 GO_ON, GO_ON_S = 60, 20.0
@@ -59,6 +62,7 @@ def inject(disk: LossyDisk, shape: tuple[str, str, bool], path: str, choice: ran
 def run_one(cluster: SuiteCluster, disks: Mapping[str, LossyDisk], seed: int) -> Counts:
     """One fault on one node."""
     shape = SHAPES[seed % len(SHAPES)]
+    name = f"{shape[0]} {shape[1]}".strip()
     choice = random.Random(seed)
     path = choice.choice(PATHS)
     run = f"disk-{seed}"
@@ -71,9 +75,14 @@ def run_one(cluster: SuiteCluster, disks: Mapping[str, LossyDisk], seed: int) ->
         said = len(node.log.read_text(errors="replace"))
         before = disk.obey("stats")["hits"]
         inject(disk, shape, path, choice)
+        if not disk.wait_hits(before + 1, HIT_S):
+            raise TimeoutError(f"not within {HIT_S:g} s: {node.name} meets the fault `{name}` on {path}:\n{node.log_tail()}")
         began = time.monotonic()
         if shape[2]:
-            node.wait_ended(STOP_S)
+            try:
+                node.wait_ended(STOP_S)
+            except TimeoutError as error:
+                raise Violation(f"{node.name} went on after the fault `{name}` on {path}:\n{node.log_tail()}") from error
             counts["stop_s_max"] = round(time.monotonic() - began, 2)
             text = node.log.read_text(errors="replace")[said:]
             if not all(part in text for part in SAYS):
@@ -94,7 +103,6 @@ def run_one(cluster: SuiteCluster, disks: Mapping[str, LossyDisk], seed: int) ->
                 raise Violation(f"{node.name} stopped although nothing failed:\n{node.log_tail()}")
         cluster.wait_back()
         load.wait_for(20)
-    name = f"{shape[0]} {shape[1]}".strip()
     return verify(cluster, load.ledger, run) | counts | {"shape": name}
 
 
