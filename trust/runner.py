@@ -94,11 +94,13 @@ def _one(suite: Suite, run_one: RunOne, seed: int, workdir: Path, out: Path, tot
         result = "violation"
         line["why"] = str(violation)
         print(f"{suite.name}: VIOLATION with seed {seed}: {violation}", flush=True)
-        print(f"  again: python -m trust run {suite.name} --first {seed} --count 1 --again", flush=True)
     except Exception as error:  # noqa: BLE001 — the edge: an error of the suite is told apart from a violation
         result = "error"
         line["why"] = f"{type(error).__name__}: {error}"
         traceback.print_exc()
+        print(f"{suite.name}: ERROR with seed {seed}: {line['why'].splitlines()[0]}", flush=True)
+    if result != "ok":
+        print(f"  again: python -m trust run {suite.name} --first {seed} --count 1 --again", flush=True)
     seconds = round(time.monotonic() - began, 3)
     line |= {"result": result, "counts": counts, "seconds": seconds, "at": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"}
     results.append(out, suite.name, line)

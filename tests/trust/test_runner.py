@@ -53,13 +53,15 @@ def test_a_violation_is_counted_and_its_files_are_kept(tmp_path: Path, capsys: p
     assert [line["result"] for line in results.lines(tmp_path, "planted")] == ["ok", "violation", "ok"]
 
 
-def test_an_error_of_the_suite_is_no_run(tmp_path: Path) -> None:
+def test_an_error_of_the_suite_is_no_run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def run_one(seed: int, workdir: Path) -> Counts:
         raise OSError("no port is free")
 
     totals = run(suite_of(run_one), 10, out=tmp_path)
     assert (totals.runs, totals.violations, totals.errors) == (0, 0, ERRORS_MAX)
     assert results.done(tmp_path, "planted") == set()
+    again = "  again: python -m trust run planted --first 2 --count 1 --again"
+    assert f"planted: ERROR with seed 2: OSError: no port is free\n{again}\n" in capsys.readouterr().out
 
 
 def test_a_shared_session_is_opened_again_after_a_violation(tmp_path: Path) -> None:
