@@ -4,7 +4,10 @@ import itertools
 from collections.abc import Sequence
 from typing import Any
 
-from testkit.cluster import Answer, Node
+from testkit.cluster import Answer, Node, until
+
+# A time and no number of tries: refusals come at once, and any number of them fits into one election.
+ANSWER_S = 20.0
 
 Attempt = tuple[str, int]
 
@@ -17,19 +20,21 @@ class RawAgent:
         self.held: set[Attempt] = set()
         self.agent_epoch = 0
         self._nodes = itertools.cycle(nodes)
-        self._tries = 4 * len(nodes)
         self._node = next(self._nodes)
         self._registration = {"id": name, "task_types": [task_type], "resources": {"slots": slots}}
         self._poll_seq = 0
 
     def ask(self, method: str, path: str, body: object = None) -> Answer:
         """Asks one node after the other until one answers other than 503. Raises TimeoutError."""
-        for _ in range(self._tries):
+
+        def answered() -> Answer | None:
             answer = self._node.try_call(method, path, body, timeout_s=3.0)
             if answer is not None and answer.status not in (429, 503):
                 return answer
             self._node = next(self._nodes)
-        raise TimeoutError(f"no node answered {self.name}'s {method} {path}")
+            return None
+
+        return until(answered, f"a node answers {self.name}'s {method} {path}", ANSWER_S)
 
     def register(self) -> None:
         answer = self.ask("POST", "/agents", self._registration)

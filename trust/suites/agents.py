@@ -276,6 +276,8 @@ def clock(cluster: SuiteCluster, seed: int, workdir: Path) -> Counts:
         raise Violation(f"with a clock {hour} s off the agents that beat kept {len(kept)} and {len(given)} of {TASKS} tasks")
     # From now on only one of them beats. It finishes its own first, to have room for the other's.
     last_beat = time.monotonic()
+    # The lease counts from this beat, however long the threads above took to end.
+    silent.poll(wait_ms=0)
     accepted: dict[str, Any] = {}
     for attempt in kept.items():
         if faithful.complete(attempt, f"kept {attempt[0]}").status != 200:

@@ -151,7 +151,8 @@ class Faults:
             leader = self.cluster.leader_now()
             body = {"node_id": node.name, "replace": node.name}
             answer = leader.try_call("POST", "/cluster/members", body, timeout_s=30.0) if leader else None
-            return answer is not None and answer.status in (200, 201, 202)
+            # After a 202 it does not vote yet: the loss of another disk would be that of a majority.
+            return answer is not None and answer.status == 200
 
         until(replaced, f"{node.name} is replaced", REPLACE_S)
         self.cluster.wait_ready(node)

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from testkit.cluster import until
+from testkit.cluster import Answer, until
 from testkit.process import Process
 from trust.cluster import SuiteCluster
 from trust.suite import Counts, RunOne, Suite, Violation
@@ -101,7 +101,11 @@ class Lock:
         return any(wait["owner"] == name for wait in self._shown()["queue"])
 
     def _shown(self) -> dict[str, Any]:
-        answer = self._nodes[0].call("GET", f"/locks/{LOCK}")
+        def answered() -> Answer | None:
+            answer = self._nodes[0].try_call("GET", f"/locks/{LOCK}", timeout_s=10.0)
+            return None if answer is None or answer.status == 503 else answer
+
+        answer = until(answered, "a leader vouches for the lock's state", TURN_S)
         assert answer.status == 200, answer.raw
         shown: dict[str, Any] = answer.body
         return shown
@@ -113,6 +117,8 @@ def stop_one(lock: Lock, holders: Holders, resource: Resource) -> None:
     def stopped() -> Hold | None:
         name, token = until(lock.holder, "somebody has the lock", TURN_S)
         os.kill(holders[name].pid, signal.SIGSTOP)
+        # The signal returns before the process stands still: it could yet take the fence after the look below.
+        os.waitid(os.P_PID, holders[name].pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         # It may have handed the lock on just before, or not have begun; or it stands in an effect, and holds up all others.
         begun = tokens(resource.guarded.read())[-1:] == [token]
         if begun and lock.holder() == (name, token) and resource.is_free():
