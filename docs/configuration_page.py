@@ -109,6 +109,7 @@ ALERT_MEANINGS: Final = {
     "open_files": "Share of the allowed files or connections in use",
     "certificate_days": "Days until a certificate expires",
     "untaken_s": "Time for which ready tasks fit no agent",
+    "blobs_missing_s": "Time for which a node lacks blobs",
     "clear_s": "An alert ends after this time without its condition",
 }
 

@@ -213,3 +213,18 @@ tests:
               summary: "exhausted budgets wait for an answer: `taskquorum budget list` shows their questions"
               runbook: docs/alerts.md#budget_questions
       - {eval_time: 1m10s, alertname: budget_questions}
+
+  - name: a node that fetches its blobs in time is no alert
+    interval: 1m
+    input_series:
+      - {series: 'taskquorum_blobs_missing{job="t",instance="a"}', values: "9x8 0x8"}
+      - {series: 'taskquorum_blobs_missing{job="t",instance="b"}', values: "2x17"}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: blobs_missing}
+      - eval_time: 11m
+        alertname: blobs_missing
+        exp_alerts:
+          - exp_labels: {job: t, instance: b, severity: warning}
+            exp_annotations:
+              summary: "b lacks the files of 2 blobs"
+              runbook: docs/alerts.md#blobs_missing

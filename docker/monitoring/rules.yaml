@@ -87,6 +87,15 @@ groups:
         labels: {severity: critical}
         annotations: *disk
 
+      - alert: blobs_missing
+        expr: max by (job, instance) (taskquorum_blobs_missing) > 0
+        for: 10m
+        keep_firing_for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks the files of {{ $value }} blobs"
+          runbook: docs/alerts.md#blobs_missing
+
       - alert: open_files
         # Clients get what the node's own files leave, and are refused beyond it.
         expr: >-

@@ -65,6 +65,12 @@ def test_each_fires_above_its_threshold_and_not_at_it(name: str, below: Sample, 
     assert run([first, (1.0, above)]) == [[], [name]]
 
 
+def test_blobs_are_missed_when_a_node_has_lacked_some_for_ten_minutes_without_a_break() -> None:
+    lacking = Sample(blobs_missing=2)
+    samples = [(0.0, lacking), (500.0, CALM), (501.0, lacking), (1_101.0, lacking), (1_102.0, lacking)]
+    assert run(samples) == [[], [], [], [], ["blobs_missing"]]
+
+
 @pytest.mark.parametrize(
     ("mild", "severe", "told"),
     [

@@ -6,6 +6,7 @@ Tenant `a` asks; `b` has a task, an agent, and whatever a query may name. There 
 import inspect
 import json
 from collections.abc import Callable, Collection
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -15,6 +16,7 @@ from hypothesis import strategies as st
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import TENANT_LABEL
+from taskquorum_server.alerts.rules import Alerts, Limits, Sample
 from taskquorum_server.auth.tenancy import NO_TASK_ID, Tenancy
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.routes import ROUTES
@@ -179,6 +181,18 @@ async def test_what_all_agents_can_do_is_shown_to_nobody_of_one_tenant(bound: Ap
         assert (node["node_id"], node["capabilities"]) == ("node-1", {})
     bound.token = ADMIN_TOKEN
     assert (await bound.call("GET", "/cluster/status")).json["nodes"][0]["capabilities"] == {"secret": 0.5}
+
+
+async def test_alerts_name_no_task_type_or_schedule_to_a_tenant(bound: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    sample = Sample(untaken=1, untaken_types=["secret"], schedules=["secret: there is no template"])
+    alerts = Alerts(Limits())
+    firing = [alerts.observe(sample, at, datetime.now(UTC)) for at in (0, 100)][-1]
+    monkeypatch.setattr(bound.services.alerts, "shown", lambda status: firing)
+    shown = await bound.call("GET", "/cluster/status")
+    assert [alert["name"] for alert in shown.json["alerts"]] == ["tasks_untaken", "schedule_failures"]
+    assert b"secret" not in shown.body
+    bound.token = ADMIN_TOKEN
+    assert (await bound.call("GET", "/cluster/status")).body.count(b"secret") == 2
 
 
 async def test_an_agent_of_a_tenant_gets_only_its_tasks(bound: Api) -> None:

@@ -209,6 +209,7 @@ class AlertMonitor:
             certificate_s=ends_at - time.time(),
             unknown=unknown,
             alone=bool(unknown) and unknown == self._others(),
+            blobs_missing=self._services.blob_totals().missing,
             untaken=self._unplaceable.tasks,
             untaken_types=self._unplaceable.types,
             schedules=self._services.schedules.failures(),

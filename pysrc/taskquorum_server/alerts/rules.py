@@ -31,18 +31,23 @@ DISK_FULL: Final = "disk_full"
 OPEN_FILES: Final = "open_files"
 CERTIFICATE_END: Final = "certificate_end"
 UNKNOWN_MEMBERS: Final = "unknown_members"
+BLOBS_MISSING: Final = "blobs_missing"
 TASKS_UNTAKEN: Final = "tasks_untaken"
 SCHEDULE_FAILURES: Final = "schedule_failures"
 BUDGET_QUESTIONS: Final = "budget_questions"
 NODE_TWIN: Final = "node_twin"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
-    DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
+    DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
 )  # fmt: skip
-PER_NODE: Final = frozenset({AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, NODE_TWIN})
+PER_NODE: Final = frozenset({AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN})
 """Notified by each node about itself; all others are notified by one node for the cluster."""
-WARNINGS: Final = frozenset({ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS})
+WARNINGS: Final = frozenset(
+    {ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS}
+)
 """All others are critical unless their rule sets a severity: some clients or agents cannot work."""
+WITHOUT_NAMES: Final = {TASKS_UNTAKEN: "ready tasks fit no living agent", SCHEDULE_FAILURES: "schedules submit nothing"}
+"""For a reader of one tenant, in place of the summaries that name things of any tenant."""
 REQUESTS_MIN: Final = 10
 """With fewer requests in a window the availability is not evaluated."""
 POINTS_MAX: Final = 300
@@ -69,6 +74,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Share of the files that the process may have open, and of the connections that clients may have."""
     certificate_days: float = 30
     untaken_s: float = 60
+    blobs_missing_s: float = 600
     clear_s: float = 30
 
 
@@ -143,6 +149,8 @@ class Sample(NamedTuple):
     """Nodes that `--cluster` names and the cluster does not have."""
     alone: bool = False
     """None of the nodes that it names are members: this node is a cluster of its own."""
+    blobs_missing: int = 0
+    """Blobs that are stored, or lost, and whose files this node lacks."""
     untaken: int = 0
     """Ready tasks that no live agent can take, however long they wait."""
     untaken_types: Sequence[str] = ()
@@ -171,6 +179,21 @@ class _Window:
         return tuple(count - (before[at] if at < len(before) else 0) for at, count in enumerate(counts))
 
 
+class _Duration:
+    """For how long a condition has held without a break."""
+
+    def __init__(self) -> None:
+        self._since_s: float | None = None
+
+    def seconds(self, holds: bool, now_s: float) -> float:
+        if not holds:
+            self._since_s = None
+            return 0.0
+        if self._since_s is None:
+            self._since_s = now_s
+        return now_s - self._since_s
+
+
 class _Finding(NamedTuple):
     """The result of one rule for a sample."""
 
@@ -190,8 +213,9 @@ class Alerts:
         self._elections = _Window(limits.election_window_s)
         self._placements = _Window(limits.assignment_window_s)
         self._answers = _Window(limits.availability_window_s)
-        self._inconsistent_since: float | None = None
-        self._unplaceable_since: float | None = None
+        self._inconsistent = _Duration()
+        self._unplaceable = _Duration()
+        self._blobs_missing = _Duration()
         self._firing: dict[str, tuple[Alert, float]] = {}
         """By name: the alert, and when its condition was last met."""
 
@@ -202,7 +226,7 @@ class Alerts:
 
     def observe(self, sample: Sample, now_s: float, wall: datetime) -> list[Alert]:
         """Evaluates a sample taken at `now_s` (monotonic seconds) and `wall`; returns what fires after it."""
-        for name, found in (*self._judge(sample, now_s), *self._judge_node(sample), *self._judge_work(sample, now_s)):
+        for name, found in (*self._judge(sample, now_s), *self._judge_node(sample, now_s), *self._judge_work(sample, now_s)):
             previous = self._firing.get(name)
             if found.is_met:
                 since = wall if previous is None else previous[0].since
@@ -229,11 +253,7 @@ class Alerts:
         text = f"{len(sample.down)} of {sample.members} nodes down: {', '.join(sample.down[:10])}"
         yield NODE_FAILURES, _Finding(rate > limits.node_failure_rate, rate, limits.node_failure_rate, text)
 
-        if not sample.inconsistent:
-            self._inconsistent_since = None
-        elif self._inconsistent_since is None:
-            self._inconsistent_since = now_s
-        lasted_s = 0.0 if self._inconsistent_since is None else now_s - self._inconsistent_since
+        lasted_s = self._inconsistent.seconds(bool(sample.inconsistent), now_s)
         text = f"for {lasted_s:.0f} s {sample.inconsistent}"
         yield STATE_INCONSISTENT, _Finding(lasted_s > limits.inconsistent_s, lasted_s, limits.inconsistent_s, text)
 
@@ -242,7 +262,7 @@ class Alerts:
         text = f"{errors} of {requests} requests failed at this node in {limits.availability_window_s:g} s"
         yield AVAILABILITY, _Finding(share < limits.availability, share, limits.availability, text)
 
-    def _judge_node(self, sample: Sample) -> Iterator[tuple[str, _Finding]]:
+    def _judge_node(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         """What concerns this node's own machine and settings."""
         limits = self._limits
         full = sample.disk_free < sample.disk_free_min
@@ -270,13 +290,13 @@ class Alerts:
         severity = "critical" if sample.alone else "warning"
         yield UNKNOWN_MEMBERS, _Finding(bool(sample.unknown), len(sample.unknown), 0, text, severity)
 
+        lasted_s = self._blobs_missing.seconds(bool(sample.blobs_missing), now_s)
+        text = f"this node has lacked files of blobs for {lasted_s:.0f} s, now {sample.blobs_missing}: see its log"
+        yield BLOBS_MISSING, _Finding(lasted_s > limits.blobs_missing_s, sample.blobs_missing, 0, text)
+
     def _judge_work(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         """What was submitted and will not run, as things are."""
-        if not sample.untaken:
-            self._unplaceable_since = None
-        elif self._unplaceable_since is None:
-            self._unplaceable_since = now_s
-        lasted_s = 0.0 if self._unplaceable_since is None else now_s - self._unplaceable_since
+        lasted_s = self._unplaceable.seconds(bool(sample.untaken), now_s)
         types = ", ".join(sample.untaken_types[:5])
         text = f"{sample.untaken} ready tasks ({types}) wait, and no living agent can take them"
         yield TASKS_UNTAKEN, _Finding(lasted_s > self._limits.untaken_s, sample.untaken, 0, text)

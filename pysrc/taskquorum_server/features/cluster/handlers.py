@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from taskquorum.errors import ConflictError, GoneError, InvalidError, NotFoundError, UnavailableError
+from taskquorum_server.alerts.rules import WITHOUT_NAMES
 from taskquorum_server.features.cluster.leadership import transfer_leadership
 from taskquorum_server.features.cluster.schema import DrainBody, TransferBody, VerifyBody
 from taskquorum_server.features.state.watch import last_event
@@ -40,10 +41,13 @@ def status(call: Call) -> None:
 
 
 def _for_caller(call: Call, view: dict[str, Any]) -> dict[str, Any]:
-    """Capabilities of agents belong to their tenants: a caller of one tenant reads those of its own in `/agents`."""
+    """Capabilities of agents belong to their tenants: a caller of one tenant reads those of its own in `/agents`. So do the
+    task types and schedules that alerts name."""
     if call.tenant is not None:
         for node in view.get("nodes", ()):
             node["capabilities"] = {}
+        for alert in view.get("alerts", ()):
+            alert["summary"] = WITHOUT_NAMES.get(alert["name"], alert["summary"])
     return view
 
 
