@@ -11,6 +11,7 @@ import pytest
 
 import taskquorum
 from taskquorum import Dag, StepFailed, TaskFailed
+from taskquorum.agent.steps import waits
 from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
 from testkit.cluster import Cluster, until
 from testkit.fleet import double, fleet_of, sibling, supervise
@@ -302,7 +303,12 @@ async def test_a_supervisor_loops_beyond_any_nesting_on_one_slot(shared: Cluster
     assert (task.raw["attempts"], task.raw["retry_count"], task.raw["steps"]["count"]) == (13, 0, 6)
 
 
-async def test_a_branch_goes_on_with_its_child_while_another_works(shared: Cluster) -> None:
+@pytest.mark.parametrize("idle_s", [waits.IDLE_S, 0], ids=["usual", "as if the process stalled between any two steps"])
+async def test_a_branch_goes_on_with_its_child_while_another_works(
+    shared: Cluster, idle_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(waits, "IDLE_S", idle_s)
+
     async def work(ctx, data):
         child = asyncio.ensure_future(ctx.call(sibling(ctx, "double", 4)))
         for _ in range(5_000):

@@ -23,6 +23,8 @@ IN_MEMORY_S: Final = 1.0
 """A sleep that ends sooner keeps its slot: running the function again would cost more."""
 IDLE_S: Final = 0.005
 """So long no step must have run before the task is suspended: another branch may be between two of its steps."""
+IDLE_TURNS: Final = 5
+"""That time passes in so many turns of the loop: a branch needs three from step to step, however long the process stalls."""
 
 
 @dataclass(eq=False, slots=True)
@@ -44,6 +46,7 @@ class Waits:
         self._journal, self._loop = journal, journal.loop
         self._lock = threading.Lock()
         self._running = 0
+        self._ended_steps = 0
         self._settled: Future[None] | None = None
         self._waits: set[_Wait] = set()
         self._pauses: dict[Future[None], asyncio.TimerHandle] = {}
@@ -68,6 +71,7 @@ class Waits:
     def leave(self) -> None:
         with self._lock:
             self._running -= 1
+            self._ended_steps += 1
             is_idle, settled = not self._running, self._settled
         if is_idle and settled is not None:
             settled.set_result(None)
@@ -178,17 +182,25 @@ class Waits:
     def _look_later(self) -> None:
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        self._idle_timer = self._loop.call_later(IDLE_S, self._suspend_if_idle) if self._waits else None
+        self._count_down(IDLE_TURNS, self._ended_steps)
 
-    def _suspend_if_idle(self) -> None:
+    def _count_down(self, turns: int, ended_steps: int) -> None:
         self._idle_timer = None
+        if not turns:
+            self._suspend_if_idle(ended_steps)
+        elif self._waits:
+            self._idle_timer = self._loop.call_later(IDLE_S / IDLE_TURNS, self._count_down, turns - 1, ended_steps)
+
+    def _suspend_if_idle(self, ended_steps: int) -> None:
+        """`ended_steps`: as it was when the count began. A step that has ended since begins another."""
         self._end_calls()
         sleeps = [wait for wait in self._waits if not wait.calls]
         for wait in sleeps:
             if wait.timer is not None and self._left_s(wait) < IN_MEMORY_S:  # Time may have been skipped since it was set.
                 wait.timer.cancel()
                 wait.timer = self._loop.call_later(self._left_s(wait), self._end, wait)
-        if self._running or self._idle_timer or not self._waits or any(self._left_s(wait) < IN_MEMORY_S for wait in sleeps):
+        is_idle = not self._running and self._ended_steps == ended_steps and not self._idle_timer
+        if not is_idle or not self._waits or any(self._left_s(wait) < IN_MEMORY_S for wait in sleeps):
             return
         conditions = {}
         if sleeps:
