@@ -175,7 +175,7 @@ REPEAT: Final = {
 """Where the exception's `retryable` does not say all."""
 OF_TASKS: Final = {
     "*_not_json": ("no", "The function returned or saved a value that JSON cannot hold; `*` is `result`, `checkpoint` or `step`"),
-    "*_too_large": ("no", "The value exceeds 256 MiB; a checkpoint or a plan 1 MiB"),
+    "*_too_large": ("no", "The value exceeds 64 MiB; a checkpoint or a plan 1 MiB"),
     "*_wrong_type": ("no", "The value does not fit its [annotation](types.md); `*` is `data`, `result` or `step`"),
     "budget_exhausted": ("no", "The [budget](budgets.md) has less left than the task needs"),
     "cancelled": ("no", "The function stopped after a cancel"),

@@ -48,8 +48,9 @@ DEFAULT_TENANT: Final = "default"
 
 PAYLOAD_BYTES_MAX: Final = 1 << 20
 """One task's `task_data`, a result, a checkpoint or a key's value."""
-OFFLOADED_BYTES_MAX: Final = 256 << 20
-"""The JSON of a value that the SDK puts into a blob by itself: it is in memory, twice."""
+OFFLOADED_BYTES_MAX: Final = 64 << 20
+"""The JSON of a value that the SDK puts into a blob by itself. Decoding so much holds the GIL for about a second; several times
+as much would cost an agent its lease, and its other tasks their attempts."""
 BLOB_PART_BYTES_MAX: Final = 4 << 20
 BODY_BYTES_MAX: Final = 1 << 20
 BATCH_BODY_BYTES_MAX: Final = 8 << 20
