@@ -265,5 +265,6 @@ async def test_templates_and_schedules_keep_their_blobs(shared: Cluster) -> None
         await fleet.client.put_document("schedules", "with-file", {"cron": "0 0 1 1 *", "task": task})
         assert listed(shared.leader())[blob.sha256]["references"] == 2
         await fleet.run("echo")  # A template is refused while no agent can do its tasks.
-        made = await fleet.run("graph", extra={"decompose": {"strategy": "template", "args": {"template": "with-file"}}})
+        decompose = {"strategy": "template", "args": {"template": "with-file"}}
+        made = await fleet.run("graph", retry={}, extra={"decompose": decompose})
         assert made.result == {"a": blob}

@@ -4,6 +4,7 @@ Elsewhere run: what deploy.md does with containers (tests/docker), mirror.md (te
 what only calls `make`.
 """
 
+import hashlib
 import json
 import os
 import re
@@ -30,7 +31,7 @@ pytestmark = pytest.mark.cluster
 Serving = Callable[[Agent], AbstractContextManager[None]]
 
 DOCS = Path(__file__).parents[2] / "docs"
-ELSEWHERE = {"deploy.md", "mirror.md", "failpoints.md", "mutants.md"}
+ELSEWHERE = {"deploy.md", "mirror.md", "blob-storage.md", "failpoints.md", "mutants.md"}
 WORKFLOW = {
     "name": "small",
     "workflow": {
@@ -104,6 +105,13 @@ def test_quick_start(shared: Cluster, tmp_path: Path) -> None:
 def test_graphs(shared: Cluster, tmp_path: Path) -> None:
     (tmp_path / "montage.json").write_text(json.dumps(WORKFLOW))
     run_page("graphs.md", shared, tmp_path)
+
+
+def test_blobs(shared: Cluster, tmp_path: Path) -> None:
+    (tmp_path / "report.pdf").write_bytes(content := os.urandom(100))
+    sha256 = hashlib.sha256(content).hexdigest()
+    assert run_page("blobs.md", shared, tmp_path, {"SHA256": sha256}).count(sha256) >= 2
+    assert (tmp_path / "copy.pdf").read_bytes() == content
 
 
 def test_task_that_adds_tasks(shared: Cluster, serving: Serving) -> None:

@@ -11,8 +11,7 @@ import pytest
 
 import taskquorum
 from taskquorum import Dag, StepFailed, TaskFailed
-from taskquorum.agent.steps import waits
-from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
+from taskquorum.agent.steps import runner, waits
 from testkit.cluster import Cluster, until
 from testkit.fleet import double, fleet_of, sibling, supervise
 
@@ -145,11 +144,12 @@ async def test_an_error_that_the_function_went_on_after_keeps_the_count(shared: 
         assert (await fleet.run("work")).result == ["A", "B"] and calls == ["a", "a", "b"]
 
 
-async def test_a_result_that_cannot_be_kept_fails_once(shared: Cluster) -> None:
+async def test_a_result_that_cannot_be_kept_fails_once(shared: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runner, "OFFLOADED_BYTES_MAX", 1000)
     ran = []
 
     async def work(ctx, kind):
-        await ctx.step("make", lambda: ran.append(kind) or (b"bytes" if kind == "bytes" else "x" * OFFLOADED_BYTES_MAX))
+        await ctx.step("make", lambda: ran.append(kind) or (b"bytes" if kind == "bytes" else "x" * 999))
 
     async with fleet_of(shared, work) as fleet:
         codes = [(await fleet.run("work", kind)).error["code"] for kind in ("bytes", "large")]

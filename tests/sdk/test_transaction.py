@@ -29,6 +29,9 @@ class Store(StateCalls):
     def value(self, key: str) -> Any:
         return self.past[-1][key][1]
 
+    async def load(self, value: Any) -> Any:
+        return value
+
     async def kv_list(
         self, prefix: str = "", *, revision: int | None = None, limit: int = 100, cursor: str | None = None
     ) -> Page:
