@@ -26,7 +26,7 @@ def serve(
     alert_webhook: Annotated[str | None, typer.Option(help="URL that receives alerts when they start and stop firing.")] = None,
     alert_secret: Annotated[str | None, typer.Option(help="Key that signs them; better in the environment.")] = None,
     otlp_endpoint: Annotated[str | None, typer.Option(help="URL of an OTLP/HTTP receiver that gets traces.")] = None,
-    blob_bucket: Annotated[str | None, typer.Option(help="s3://BUCKET[/PREFIX] for blobs; default: the nodes' disks.")] = None,
+    blob_bucket: Annotated[str | None, typer.Option(help="s3://BUCKET/PREFIX for blobs; default: the nodes' disks.")] = None,
     config: Annotated[Path | None, typer.Option(help="A TOML file with the same names.")] = None,
     insecure: Annotated[bool | None, typer.Option("--insecure", help="Allow other than loopback without access control.")] = None,
     admin_token_file: Annotated[
