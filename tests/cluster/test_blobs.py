@@ -268,3 +268,18 @@ async def test_templates_and_schedules_keep_their_blobs(shared: Cluster) -> None
         decompose = {"strategy": "template", "args": {"template": "with-file"}}
         made = await fleet.run("graph", retry={}, extra={"decompose": decompose})
         assert made.result == {"a": blob}
+
+
+async def test_text_stays_text_in_a_template_and_its_arguments(shared: Cluster) -> None:
+    """The server decodes these and encodes them again."""
+    async with fleet_of(shared, echo) as fleet:
+        blob = await fleet.client.upload_blob(os.urandom(9))
+        name = BLOB_REFERENCE.split('"')[1]
+        text = [{member: blob.sha256} for member in (name, f"{name}~", f'a"{name}')]
+        task = {"name": "a", "task_type": fleet.prefix + "echo", "task_data": [text, {"$param": "given"}]}
+        await fleet.client.put_document("templates", "with-text", {"graph": {"tasks": [task]}, "parameters": {"given": {}}})
+        await fleet.run("echo")
+        decompose = {"strategy": "template", "args": {"template": "with-text", "args": {"given": text}}}
+        made = await fleet.run("graph", retry={}, extra={"decompose": decompose})
+        assert made.result == {"a": [text, text]}
+    assert listed(shared.leader())[blob.sha256]["references"] == 0

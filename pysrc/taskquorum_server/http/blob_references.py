@@ -20,7 +20,9 @@ _HEADER: Final = "taskquorum-blob-member"
 _NAME: Final = re.compile(r"\$[\w-]{1,63}", re.ASCII)
 _STORED: Final = BLOB_REFERENCE.encode()
 _STORED_NAME: Final = _STORED.split(b'"')[1]
-_SAME_AS_TEXT: Final = _STORED_NAME.replace(b"$", rb"\u0024")
+# A user's own member of that name is stored with one more `~`. An escape of JSON would not outlast a template, which is decoded.
+_USERS_MEMBER: Final = re.compile(rb'%b(?=~*"\s*:)' % re.escape(_STORED_NAME))
+_ESCAPED_MEMBER: Final = re.compile(rb'%b~(?=~*"\s*:)' % re.escape(_STORED_NAME))
 
 
 def declared(body: bytes, headers: Mapping[str, str]) -> bytes:
@@ -29,17 +31,22 @@ def declared(body: bytes, headers: Mapping[str, str]) -> bytes:
         return body
     member = _member(headers)
     if member is None:
-        return body.replace(_STORED_NAME, _SAME_AS_TEXT)
+        return _escaped(body)
     between = re.split(rb'(?<!\\)"%b"\s*:\s*"(?=[0-9a-f]{64}")' % re.escape(member), body) if member in body else [body]
-    return _STORED.join(part.replace(_STORED_NAME, _SAME_AS_TEXT) for part in between)
+    return _STORED.join(map(_escaped, between))
 
 
 def shown(body: bytes, headers: Mapping[str, str]) -> bytes:
     """Stored JSON as the client that sent these headers reads it."""
-    if b"$" not in body or _STORED not in body:
+    if b"$" not in body or _STORED_NAME not in body:
         return body
     name = headers.get(_HEADER, "")
-    return body.replace(_STORED, b'"%b":"' % (name if _NAME.fullmatch(name) else "$blob").encode())
+    body = body.replace(_STORED, b'"%b":"' % (name if _NAME.fullmatch(name) else "$blob").encode())
+    return _ESCAPED_MEMBER.sub(_STORED_NAME, body)
+
+
+def _escaped(text: bytes) -> bytes:
+    return _USERS_MEMBER.sub(_STORED_NAME + b"~", text)
 
 
 def _member(headers: Mapping[str, str]) -> bytes | None:
