@@ -22,6 +22,7 @@ from taskquorum.client.transport import (
 from taskquorum.common.protocol import API_BASE
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 from taskquorum_server import _native
+from taskquorum_server.fsync import fsync_path
 
 PIECE_BYTES: Final = 1 << 20
 SILENCE_S: Final = 600.0
@@ -42,7 +43,7 @@ async def save_backup(servers: str | list[str] | tuple[str, ...], path: Path) ->
         await _fetch(link, draft)
         manifest: Mapping[str, Any] = orjson.loads(_verify(draft, path))
         os.rename(draft, path)
-        _sync(path.parent)
+        fsync_path(path.parent)
         return manifest
     finally:
         draft.unlink(missing_ok=True)
@@ -103,11 +104,3 @@ def restore_backup(path: Path, data_dir: Path, node_id: str, cluster: Sequence[s
     except _native.NativeError as error:
         raise BackupFailedError(str(error)) from error
     return manifest
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

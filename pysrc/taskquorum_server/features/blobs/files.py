@@ -17,6 +17,7 @@ from typing import Final
 
 from taskquorum.errors import StorageFullError
 from taskquorum_server._native import BLOB_CHUNK_BYTES_MAX
+from taskquorum_server.fsync import fsync_path
 from taskquorum_server.http.disk import FREE_SHARE_MIN
 
 RESERVE_BYTES_MAX: Final = 1 << 30
@@ -48,7 +49,7 @@ class BlobFiles:
         if not self.folder.is_dir():
             return set()
         names = {name for name in os.listdir(self.folder) if create_revision(name) is not None}
-        _sync(self.folder)
+        fsync_path(self.folder)
         return names
 
     def has(self, name: str) -> bool:
@@ -76,10 +77,10 @@ class BlobFiles:
 
     def keep(self, incoming: IncomingFile, name: str) -> None:
         """Gives a whole file its name, durably."""
-        _sync(incoming.path)
+        fsync_path(incoming.path)
         incoming.path.replace(self.folder / name)
-        _sync(self.folder)
-        _sync(self.folder.parent)
+        fsync_path(self.folder)
+        fsync_path(self.folder.parent)
 
     def delete(self, name: str) -> None:
         (self.folder / name).unlink(missing_ok=True)
@@ -112,18 +113,10 @@ class IncomingFile:
         with self.path.open("ab") as file:
             file.write(data)
         if self.received + len(data) - self._synced >= SYNC_BYTES:
-            _sync(self.path)
+            fsync_path(self.path)
             self._synced = self.received + len(data)
         self._digest.update(data)
         self.received += len(data)
 
     def discard(self) -> None:
         self.path.unlink(missing_ok=True)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
