@@ -1,9 +1,10 @@
 """An agent and a client in the test's own event loop, and functions that an isolated process can import."""
 
 import asyncio
+import threading
 import uuid
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 from taskquorum import Agent, AsyncClient, Context, Task, TaskState
@@ -45,6 +46,19 @@ async def fleet_of(cluster: Cluster, *functions: Callable[..., Any], slots: int 
     finally:
         stop.set()
         await serving
+
+
+@contextmanager
+def agent_in_thread(agent: Agent) -> Iterator[None]:
+    loop, stop = asyncio.new_event_loop(), asyncio.Event()
+    thread = threading.Thread(target=lambda: loop.run_until_complete(agent.serve(stop)))
+    thread.start()
+    try:
+        yield
+    finally:
+        loop.call_soon_threadsafe(stop.set)
+        thread.join(30)
+        loop.close()
 
 
 def sibling(ctx: Context, kind: str, data: Any = None, **options: Any) -> Task:

@@ -1,10 +1,8 @@
 """Clusters of real processes for the tests in this folder."""
 
-import asyncio
 import sys
-import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
@@ -13,6 +11,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from taskquorum import Agent
 from testkit.cluster import Cluster
+from testkit.fleet import agent_in_thread
 
 
 @pytest.fixture(scope="module")
@@ -39,17 +38,4 @@ def cluster() -> Iterator[Cluster]:
 @pytest.fixture
 def serving() -> Callable[[Agent], AbstractContextManager[None]]:
     """Runs an agent in a thread of its own for the length of a block."""
-    return _serving
-
-
-@contextmanager
-def _serving(agent: Agent) -> Iterator[None]:
-    loop, stop = asyncio.new_event_loop(), asyncio.Event()
-    thread = threading.Thread(target=lambda: loop.run_until_complete(agent.serve(stop)))
-    thread.start()
-    try:
-        yield
-    finally:
-        loop.call_soon_threadsafe(stop.set)
-        thread.join(30)
-        loop.close()
+    return agent_in_thread

@@ -4,7 +4,7 @@ import asyncio
 import re
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from typing import Any
 
 import pytest
@@ -12,6 +12,7 @@ import pytest
 from taskquorum import Agent, Client, Context, Task, TaskFailed
 from testkit.browser import Watched, browser, missing
 from testkit.cluster import Cluster, Node, until
+from testkit.fleet import agent_in_thread
 
 pytestmark = pytest.mark.cluster
 
@@ -46,20 +47,12 @@ def page(chromium: Any, node: Node) -> Iterator[Watched]:
     watched.close()
 
 
-@contextmanager
-def serving(node: Node, *functions: Callable[..., Any]) -> Iterator[None]:
-    """An agent in a thread, with a task type for each function."""
-    agent, loop, stop = Agent(node.url, slots=4, drain_grace_s=0), asyncio.new_event_loop(), asyncio.Event()
+def serving(node: Node, *functions: Callable[..., Any]) -> AbstractContextManager[None]:
+    """An agent with a task type for each function."""
+    agent = Agent(node.url, slots=4, drain_grace_s=0)
     for function in functions:
         agent.add(function.__name__, function)
-    thread = threading.Thread(target=lambda: loop.run_until_complete(agent.serve(stop)))
-    thread.start()
-    try:
-        yield
-    finally:
-        loop.call_soon_threadsafe(stop.set)
-        thread.join(30)
-        loop.close()
+    return agent_in_thread(agent)
 
 
 def steps(page: Watched) -> list[list[str]]:
