@@ -2,7 +2,7 @@
 //!
 //! What always holds: a reference is the JSON member [`REFERENCE`] in exactly that spelling, with the blob's SHA-256 as its
 //! value. Only the API writes that spelling, for what a client has declared to be a reference; the same name in a user's own
-//! data is stored with an escape sequence, which means the same in JSON (invariants.md: text-is-no-reference). So references
+//! data is stored with a `~` behind it, which answers take away again (invariants.md: text-is-no-reference). So references
 //! travel with the bytes of a value wherever apply copies it, and no value is parsed to find them.
 
 use std::collections::BTreeSet;
