@@ -88,6 +88,7 @@ def test_a_tenants_task_waits_beside_another_tenants_agent(
     agent = Agent(urls, id="green-agent", token=make(client, "work", tenant="green"), ca=ca)
     agent.add("dig", lambda ctx, data: None)
     with serving(agent), client(make(client, "submit", "read", tenant="grey")) as grey:
+        until(lambda: guarded.leader().call("GET", "/agents/green-agent").status == 200, "the agent is registered")
         task = grey.submit(Task("dig"))
         told = grey.explain(task.id)
         assert "1 × works for another tenant" in told["why"]
