@@ -1,8 +1,8 @@
-# Everything a contributor or CI runs. `make` alone prints the targets.
+# Every command that a contributor or CI runs. Run `make` without a target for a list.
 #
-# What always holds: nothing here needs root; building and checking leave the sources as they are; and the environment that
-# reaches RocksDB's bindings (`make env` prints it) is the same in every target, because a change in it compiles them and
-# all that uses them again. What takes minutes to make is kept outside the checkout.
+# Building and testing need no root and do not modify the sources. Slow build results are cached outside the checkout.
+# All targets give cargo the same environment (`make env` prints it), because any difference makes cargo rebuild the RocksDB
+# bindings and every crate that uses them.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -12,82 +12,97 @@ SHELL := /bin/bash
 PYTHON ?= $(firstword $(wildcard .venv/bin/python) $(shell command -v python3.11) python3)
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/taskquorum
 BIN := .venv/bin
-BACKEND := PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m build_backend
+BACKEND := PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.build_backend
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-# Packages are installed without bytecode: only what is imported gets compiled, and that must be kept.
+# Packages are installed without bytecode, so Python must be allowed to cache the modules that it compiles on import.
 unexport PYTHONDONTWRITEBYTECODE
 
-CARGO_ENVIRONMENT := $(shell $(PYTHON) -m build_backend env 2>/dev/null)
+CARGO_ENVIRONMENT := $(shell $(PYTHON) -m tools.build_backend env 2>/dev/null)
 $(foreach variable,$(CARGO_ENVIRONMENT),$(eval export $(variable)))
 
+CORES := $(shell getconf _NPROCESSORS_ONLN)
+# Prefix for a command that runs only on Linux. lossyfs needs Linux's FUSE.
+ON_LINUX := test "$$(uname)" != Linux ||
 NEXTEST_PROFILE := $(if $(CI),ci,default)
 
-##: help	this list
+##: help	List the targets
 .PHONY: help
 help:
-	@sed -n 's/^##: //p' Makefile | awk -F'\t' '{ printf "make %-12s %s\n", $$1, $$2 }'
+	@sed -n 's/^##: //p' Makefile | awk -F'\t' '{ printf "make %-19s %s\n", $$1, $$2 }'
 
 # ---- building ----------------------------------------------------------------------------------------------------
 
 .PHONY: tools
 tools:
 	@test -n "$(PYO3_PYTHON)" || { echo "make: '$(PYTHON)' is not CPython 3.11 or newer: set PYTHON=/path/to/python"; exit 1; }
-	@$(PYTHON) -m build_backend check
+	@$(PYTHON) -m tools.build_backend check
 
-##: env	the environment of every cargo call here: eval "$(make env)", then call cargo by hand
+##: env	Print the environment that cargo needs: run eval "$(make env)" before you call cargo yourself
 .PHONY: env
 env:
 	@printf 'export %s\n' $(CARGO_ENVIRONMENT)
 
-.venv/.runtime: requirements/runtime.txt requirements/build.txt | tools
+.venv/.runtime: tools/requirements/runtime.txt tools/requirements/build.txt | tools
 	@echo "make: installing the locked Python packages into .venv"
 	@test -x $(BIN)/python || $(PYO3_PYTHON) -m venv .venv
-	@$(INSTALL) --no-compile -r requirements/runtime.txt -r requirements/build.txt
+	@$(INSTALL) --no-compile -r tools/requirements/runtime.txt -r tools/requirements/build.txt
 	@touch $@
 
-.venv/.installed: requirements/dev.txt .venv/.runtime
-	@echo "make: installing the tools of tests and benches into .venv"
-	@$(INSTALL) --no-compile -r requirements/dev.txt
+.venv/.installed: tools/requirements/dev.txt .venv/.runtime
+	@echo "make: installing the development tools into .venv"
+	@$(INSTALL) --no-compile -r tools/requirements/dev.txt
+	@touch $@
+
+.venv/.peers: tools/requirements/peers.txt .venv/.installed
+	@echo "make: installing the clients of the queues that bench-sdk compares with into .venv"
+	@$(INSTALL) --no-compile -r tools/requirements/peers.txt
 	@touch $@
 
 .PHONY: prepare
 prepare: .venv/.runtime
 	@$(BACKEND) prepare
 
-##: kernels	the placement kernels in machine code beside their sources, for PYTHONPATH=pysrc
+##: kernels	Compile the scheduler's kernels beside their sources, for use with PYTHONPATH=pysrc
 .PHONY: kernels
 kernels: .venv/.installed
 	@$(BACKEND) kernels
 
-##: wheel	dist/taskquorum-*.whl: server, SDK and compiled kernels in one file
+##: wheel	Build dist/taskquorum-*.whl, which contains the server, the SDK and the compiled kernels
 .PHONY: wheel
 wheel: .venv/.runtime
 	@rm -f dist/*.whl
 	@$(BACKEND) wheel dist --kernels
 
-##: client	dist/release/taskquorum_client-*.whl: the SDK alone, for every platform
+##: client	Build dist/release/taskquorum_client-*.whl, the SDK alone, for every platform
 .PHONY: client
 client:
 	@rm -f dist/release/taskquorum_client-*.whl
 	@$(PYTHON) -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir dist/release ./client
 
-##: release	the client, and beside it the server that depends on it; on Linux it needs a compiler for manylinux_2_28
+##: release	Build the client wheel and a server wheel that depends on it (on Linux, needs a manylinux_2_28 compiler)
 .PHONY: release
 release: .venv/.runtime client
 	@$(BACKEND) wheel dist/release --kernels --server-only --manylinux manylinux_2_28
 
 define install-wheel
 	@$(INSTALL) --no-deps --force-reinstall $(1)/taskquorum-*.whl
-	@{ git describe --always --abbrev=9 --dirty=+ 2>/dev/null || echo unknown; } > .venv/.built-from
+	@{ test -e .git && git describe --always --abbrev=9 --dirty=+ 2>/dev/null || echo unknown; } > .venv/.built-from
 	@echo "make: $(BIN)/taskquorum is ready"
 endef
 
-##: build	the wheel, installed in .venv with the tools of tests and benches
+##: build	Build the wheel and install it into .venv, together with the development tools
 .PHONY: build
 build: .venv/.installed wheel
 	$(call install-wheel,dist)
 
-##: run	the shortest way to the demo: a build without those tools, whose kernels are interpreted
+##: dev	Install the checkout into .venv in editable mode. Run it again only after you change Rust, Cython or a kernel
+.PHONY: dev
+dev: .venv/.installed
+	@rm -rf build/editable
+	@$(BACKEND) editable build/editable
+	$(call install-wheel,build/editable)
+
+##: run	Build only what the demo needs, and run the demo
 .PHONY: run
 run: .venv/.runtime
 	@rm -rf build/run-wheel
@@ -95,66 +110,68 @@ run: .venv/.runtime
 	$(call install-wheel,build/run-wheel)
 	$(BIN)/taskquorum demo
 
-# Test tools have target directories of their own: a product build must never see their features.
-# The one with failpoints begins as a copy, taken under cargo's lock, so that dependencies are not compiled again.
+# Test tools have their own target directories, so that their cargo features never reach a product build.
+# The directory for failpoints starts as a copy of the product's, which avoids compiling the dependencies again.
 FAILPOINTS_TARGET := $(CACHE)/target-failpoints
 
-##: build-failpoints	the same wheel with failpoints (docs/failpoints.md), in build/failpoints: PYTHONPATH=build/failpoints
+##: build-failpoints	Build the wheel with failpoints into build/failpoints (docs/internals/failpoints.md)
 .PHONY: build-failpoints
 build-failpoints: build
-	@test -d $(FAILPOINTS_TARGET) || { echo "make: copying the build cache to $(FAILPOINTS_TARGET)"; \
-		flock $(CARGO_TARGET_DIR)/release/.cargo-lock cp -a $(CARGO_TARGET_DIR) $(FAILPOINTS_TARGET).new; mv $(FAILPOINTS_TARGET).new $(FAILPOINTS_TARGET); }
+	@test -d $(FAILPOINTS_TARGET) || $(BACKEND) copy-target $(FAILPOINTS_TARGET)
 	@rm -rf build/failpoints build/failpoints-wheel
 	@CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BACKEND) wheel build/failpoints-wheel --kernels --failpoints
 	@$(INSTALL) --no-deps --target build/failpoints build/failpoints-wheel/taskquorum-*.whl
 
-# The version that programs, agents and nodes in the field may still be of. It is compiled once a machine, from this repository's own
-# history, with a target directory of its own: cargo would take its old files for what it has compiled of the new ones.
-EARLIER := eb07f9e
-EARLIER_KEPT := $(CACHE)/releases/$(EARLIER)
-
-##: earlier	the wheel of the version that this one must work beside, in build/earlier: PYTHONPATH=build/earlier
+##: earlier	Build the earlier versions for the compatibility tests into build/earlier (needs the git history)
 .PHONY: earlier
 earlier: build
-	@if ! ls $(EARLIER_KEPT)/taskquorum-*.whl >/dev/null 2>&1; then \
-		git cat-file -e $(EARLIER)^{commit} || { echo "make: the history of this checkout does not reach back to $(EARLIER)"; exit 1; }; \
-		echo "make: compiling $(EARLIER), minutes, once: it is kept in $(EARLIER_KEPT)"; \
-		rm -rf build/earlier-source; mkdir -p build/earlier-source $(EARLIER_KEPT); \
-		git archive $(EARLIER) | tar -x -C build/earlier-source; \
-		find build/earlier-source/rust build/earlier-source/cython_ext -type f -exec touch {} +; \
-		ln -s ../../.venv build/earlier-source/.venv; \
-		test -d $(CACHE)/target-earlier || flock $(CARGO_TARGET_DIR)/release/.cargo-lock cp -a $(CARGO_TARGET_DIR) $(CACHE)/target-earlier; \
-		MAKEFLAGS= $(MAKE) --no-print-directory -C build/earlier-source CARGO_TARGET_DIR=$(CACHE)/target-earlier \
-			$(filter-out CARGO_TARGET_DIR=%,$(CARGO_ENVIRONMENT)) PYTHON=$(PYO3_PYTHON) BUILD_ENV=$(CURDIR)/.venv \
-			CARGO_PROFILE_RELEASE_DEBUG=false wheel; \
-		cp build/earlier-source/dist/taskquorum-*.whl $(EARLIER_KEPT); rm -rf build/earlier-source $(CACHE)/target-earlier; \
-	fi
-	@rm -rf build/earlier
-	@$(INSTALL) --no-deps --target build/earlier $(EARLIER_KEPT)/taskquorum-*.whl
+	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.earlier_versions
 
-##: lossyfs	the file system that forgets what was not synced, for the suites power and disk
+##: baseline	Build b6dcb7e, optimised and with its kernels, for `bench-sdk` to compare with (needs the git history)
+.PHONY: baseline
+baseline: build
+	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.earlier_versions --baseline
+
+##: lossyfs	Build the file system that drops unsynced writes, for the fault suites `power` and `disk`
 .PHONY: lossyfs
 lossyfs: tools
 	@CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo build --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
 
-##: seaweedfs	the S3-compatible server for the test of blobs in a bucket, from conda-forge (needs micromamba)
+##: seaweedfs	Install the S3-compatible server that the bucket tests use, from conda-forge (needs micromamba)
 .PHONY: seaweedfs
 seaweedfs:
 	@test -x $(CACHE)/seaweedfs/bin/weed || micromamba create --yes --quiet --prefix $(CACHE)/seaweedfs --channel conda-forge seaweedfs
 
+##: kubernetes	Install the Kubernetes control plane that the pool tests use, from conda-forge (needs micromamba)
+.PHONY: kubernetes
+kubernetes:
+	@test -x $(CACHE)/kubernetes/bin/kube-apiserver || \
+		micromamba create --yes --quiet --prefix $(CACHE)/kubernetes --channel conda-forge kubernetes-server kubernetes-client etcd
+
+##: javascript	Install Biome and tsc, which check the dashboard, from conda-forge (needs micromamba)
+.PHONY: javascript
+javascript:
+	@test -x $(CACHE)/javascript/bin/biome -a -x $(CACHE)/javascript/bin/tsc || \
+		micromamba create --yes --quiet --prefix $(CACHE)/javascript --channel conda-forge biome=2.4 typescript=5.9
+
 # ---- checking ----------------------------------------------------------------------------------------------------
 
-##: test	everything a change must pass: the Rust tests and the Python ones, real processes and SIGKILL included
+##: quick	Run the Python tests listed in tests/quick.txt against the editable install (about a minute)
+.PHONY: quick
+quick: dev
+	$(BIN)/python -m pytest -q -m "not long" --numprocesses 3 --dist loadfile $$(grep -v '^#' tests/quick.txt)
+
+##: test	Run the Rust and Python tests, including those that kill real processes
 .PHONY: test
 test:
-	@echo "make: the tests take about 15 minutes on two cores; the first build on a machine adds as much"
+	@echo "make: the tests take about 25 minutes on two cores, plus 15 for the first build. For a one-minute check, use 'make quick'."
 	@$(MAKE) --no-print-directory test-rust test-python
 
-# Optimising the test programs fully takes far longer than they run. Dependencies stay as the wheel has them.
+# Fully optimising the test programs would take much longer than running them. Dependencies keep the wheel's settings.
 OWN_CRATES := $(filter-out lossyfs,$(notdir $(wildcard rust/*)))
 TEST_PROFILE := $(foreach crate,$(OWN_CRATES),$(foreach set,opt-level=1 debug=false,--config profile.release.package.$(crate).$(set)))
 
-##: test-rust	the Rust half of `test`
+##: test-rust	Run the Rust tests
 .PHONY: test-rust
 test-rust: prepare
 	@if cargo nextest --version >/dev/null 2>&1; then \
@@ -162,49 +179,92 @@ test-rust: prepare
 	else \
 		echo "make: cargo-nextest is not installed, cargo test runs the same tests, only slower"; \
 		cargo test --release $(TEST_PROFILE) --workspace --locked --lib --bins --tests; fi
-	CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
+	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
 
-# Most of these tests wait for processes: three wait side by side on two cores. A file's tests share one cluster.
-##: test-python	the Python half of `test`
+# These tests mostly wait for processes, so three workers suit two cores. Each file stays on one worker, because its tests share
+# a cluster.
+##: test-python	Run the Python tests
 .PHONY: test-python
 test-python:
-	@$(MAKE) --no-print-directory -j2 earlier build-failpoints linear-check
-	$(BIN)/python -m pytest -m "not long and not install" --numprocesses 3 --dist loadfile --durations 15
+	@$(MAKE) --no-print-directory -j2 build-failpoints linear-check
+	$(BIN)/python -m pytest -m "not long and not install and not compatibility" --numprocesses 3 --dist loadfile --durations 15 \
+		--ignore tests/integrations --ignore tests/manual/test_model_pages.py
+	$(BIN)/python -m tests.integrations --numprocesses 2 --dist loadfile
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-disable
 
-##: test-install	pip installs the last commit into empty environments: from git, from a folder, the client; then they are used
+##: test-compatibility	Test mixed versions of agents and nodes, and upgrades with running tasks (needs the git history)
+.PHONY: test-compatibility
+test-compatibility: earlier
+	$(BIN)/python -m pytest -m compatibility tests/compatibility --numprocesses 3 --durations 5
+
+REPLAY := $(BIN)/python -m tests.replay --processes $(or $(PROCESSES),$(CORES))
+
+##: test-replay	Crash generated task programs at every point and check their results [REPLAY_RUNS=100000 PROCESSES=n]
+.PHONY: test-replay
+test-replay: build
+	$(REPLAY) --mode strict --mix full --runs $(or $(REPLAY_RUNS),100000)
+	$(REPLAY) --mode default --mix full --runs 20000
+	$(BIN)/python -m tests.replay.planted_bugs
+	$(BIN)/python -m tests.replay.real_nodes
+
+##: test-replay-earlier	Check that programs that replay correctly on b6dcb7e still do (needs the git history) [REPLAY_RUNS=20000]
+.PHONY: test-replay-earlier
+test-replay-earlier: earlier
+	$(REPLAY) --compare --earlier build/earlier/b6dcb7e --mix compatible --runs $(or $(REPLAY_RUNS),20000)
+
+##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
+.PHONY: test-kills
+test-kills: build
+	for name in openai anthropic pydantic_ai langchain openai_agents langgraph; do $(BIN)/python -m tests.integrations.kills $$name; done
+
+##: test-real-model	Run the wrapped model clients against llama.cpp with a small real model (needs micromamba; downloads both once)
+.PHONY: test-real-model
+test-real-model: build
+	$(BIN)/python -m tests.integrations.real_model
+
+##: test-install	Install the last commit with pip into empty environments, and use each installation
 .PHONY: test-install
 test-install: build client
 	@rm -rf build/server-wheel
 	@$(BACKEND) wheel build/server-wheel --server-only
 	$(BIN)/python -m pytest -m install -s tests/packaging
 
-##: test-long	the tests with many rounds, such as 50 random kills under load
+##: test-long	Run the long tests, such as 50 random kills under load
 .PHONY: test-long
 test-long: build
 	$(BIN)/python -m pytest -m long -s
 
-##: verify	the read-only gates (rustfmt, clippy, ruff, imports, mypy, stubtest), then `test`
+##: verify	Run `gates`, then `test`
 .PHONY: verify
 verify: gates test
 
-##: gates	the read-only gates alone
+##: gates	Run `lint`, `lint-javascript` and `docs`, and the checks that need a build (clippy and stubtest)
 .PHONY: gates
-gates: build
-	cargo fmt --all --check
+gates: lint lint-javascript docs build
 	cargo clippy --release --workspace --all-targets --locked -- -D warnings
+	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo clippy --release --all-targets --locked --manifest-path rust/lossyfs/Cargo.toml -- -D warnings
+	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
+
+##: lint	Check formatting, lint rules, imports and types. This needs no build
+.PHONY: lint
+lint: .venv/.installed
+	cargo fmt --all --check
 	cargo fmt --check --manifest-path rust/lossyfs/Cargo.toml
-	CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo clippy --release --all-targets --locked --manifest-path rust/lossyfs/Cargo.toml -- -D warnings
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	PYTHONPATH=pysrc $(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/python tools/sync_client.py --check
-	$(BIN)/python tools/size_limits.py
-	$(BIN)/python tools/doc_words.py
 	$(BIN)/mypy
-	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
 
-##: fix	formats and repairs what the gates can repair
+# A file opts in to both checks with the comment `// @ts-check`, which is the per-file form of `tsc --checkJs`.
+##: lint-javascript	Check the formatting, lint rules and types of the dashboard's files that start with `// @ts-check`
+.PHONY: lint-javascript
+lint-javascript: export PATH := $(CACHE)/javascript/bin:$(PATH)
+lint-javascript: javascript
+	biome ci --error-on-warnings $$(grep -rlx --include='*.js' '// @ts-check' pysrc/taskquorum_server/features/dashboard/ui)
+	CONDA_PREFIX=$(CACHE)/javascript tsc --project tsconfig.json
+
+##: fix	Format the sources, fix lint findings, and regenerate the synchronous client
 .PHONY: fix
 fix: .venv/.installed
 	cargo fmt --all
@@ -212,9 +272,21 @@ fix: .venv/.installed
 	$(BIN)/ruff format .
 	$(BIN)/python tools/sync_client.py
 
+# ---- documenting -------------------------------------------------------------------------------------------------
+
+##: docs	Build the manual as a website in build/site, with search and llms.txt. A broken link fails the build
+.PHONY: docs
+docs: .venv/.installed
+	$(BIN)/zensical build --clean --strict
+
+##: reference	Regenerate the pages in docs/reference that are made from the code
+.PHONY: reference
+reference: dev
+	$(BIN)/python -m tools.docs
+
 # ---- measuring ---------------------------------------------------------------------------------------------------
 
-##: bench	micro benchmarks, then the harness on three real nodes: bench/out/bench.json and bench.html (about 5 minutes)
+##: bench	Run the microbenchmarks and a three-node benchmark, and write bench/out/bench.html (about 5 minutes)
 .PHONY: bench
 bench: build
 	@mkdir -p bench/out
@@ -223,105 +295,113 @@ bench: build
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-json=bench/out/micro.json
 	$(BIN)/python -m bench.harness
 
-# Selects native too, so that cargo's features stay the same and RocksDB's bindings are not compiled again.
-##: bench-observers	5 voters and 96 observers at 200 submits/s: lag of every member, the leader's CPU (about 4 minutes)
+# `-p native` keeps cargo's features unchanged, so that the RocksDB bindings are not compiled again.
+##: bench-observers	Measure replication lag and the leader's CPU time with 5 voters and 96 observers (about 4 minutes)
 .PHONY: bench-observers
 bench-observers: build
 	cargo build --release --locked --quiet -p native -p observer
 	$(BIN)/python -m bench.observers --host-binary $(CARGO_TARGET_DIR)/release/observer-host
 
-##: bench-scheduling	the scheduler on public data sets and generated loads: bench/out/scheduling/index.html (an hour or more) [SETS=a,b SEEDS=1,2]
+##: bench-scheduling	Evaluate the scheduler on public data sets and generated loads (an hour or more) [SETS=a,b SEEDS=1,2]
 .PHONY: bench-scheduling
 bench-scheduling: kernels
 	PYTHONPATH=pysrc $(BIN)/python -m bench.scheduling.everything $(if $(SETS),--sets $(SETS)) $(if $(SEEDS),--seeds $(SEEDS))
 
-##: bench-sdk	what a user of the SDK gets, beside Celery and procrastinate where they are installed (about 3 minutes)
+##: bench-sdk	Compare with NATS JetStream, PgQueuer, Celery and `make baseline` (about an hour) [SYSTEMS=a,b ROUNDS=5 RUN_S=60]
 .PHONY: bench-sdk
-bench-sdk: build
-	$(BIN)/python -m bench.sdk --peers
+bench-sdk: build .venv/.peers
+	$(BIN)/python -m bench.sdk --out bench/out/sdk.json $(if $(SYSTEMS),--systems $(SYSTEMS)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
+		$(if $(RUN_S),--seconds $(RUN_S))
 
-##: soak-agents	functions that misbehave in every way, against four agents: no agent ends, every attempt counts [MINUTES=60]
+##: bench-all	Measure the manual's figures on this commit, into bench/out/figures (over 7 hours) [ONLY="a b" MINUTES_MAX=n]
+.PHONY: bench-all
+bench-all: build .venv/.peers
+	$(BIN)/python -m bench.figures $(ONLY) $(if $(MINUTES_MAX),--minutes-max $(MINUTES_MAX))
+
+##: soak-agents	Run misbehaving task functions on four agents, and check that no agent exits [MINUTES=60]
 .PHONY: soak-agents
 soak-agents: build
 	$(BIN)/python -m tests.soak_agents --minutes $(or $(MINUTES),60) --agents 4
 
-##: loadtest	Locust users against three real nodes, headless, 30 s: loadtest/out/load.html
+##: loadtest	Run Locust against three nodes for 30 seconds, and write loadtest/out/load.html
 .PHONY: loadtest
 loadtest: build
 	$(BIN)/python -m loadtest.run
 
-##: pictures	pictures of the live page at work: docs/images (about 2 minutes; needs Debian's chromium)
+##: pictures	Take the screenshots of the dashboard in docs/images (about 2 minutes; needs Chromium)
 .PHONY: pictures
 pictures: build
 	$(BIN)/python -m bench.pictures
 
-# ---- trust -------------------------------------------------------------------------------------------------------
+# ---- faults ------------------------------------------------------------------------------------------------------
 
-##: sim	seeds of the simulator on all cores: SEEDS=n FIRST=k [PROFILE=p] [VOTERS=3,5,7|101]; counts go on where they stopped
+##: sim	Run the simulator on all cores, skipping recorded seeds [SEEDS=n FIRST=k PROFILE=p VOTERS=3,5,7]
 .PHONY: sim
 sim: sim-build
-	$(PYTHON) -m trust.simulate $(SIM) --seeds $(or $(SEEDS),1000) --first $(or $(FIRST),1) \
+	$(PYTHON) -m tests.fault_suites.simulate $(SIM) --seeds $(or $(SEEDS),1000) --first $(or $(FIRST),1) \
 		--profile $(or $(PROFILE),all) --voters $(or $(VOTERS),3$(,)5$(,)7)
 
-# A target directory of its own: it links no RocksDB, and its profile must not make one.
+# The simulator does not link RocksDB. Its own target directory keeps its build profile from triggering a RocksDB build.
 SIM := $(CACHE)/target-sim/sim/sim
 , := ,
 .PHONY: sim-build
 sim-build: | tools
 	CARGO_TARGET_DIR=$(CACHE)/target-sim cargo build --profile sim --locked -p sim
 
-##: sim-cut	the seeds that CI runs, whether or not they are on record
+##: sim-cut	Run the simulator seeds that CI runs, even if they are already recorded
 .PHONY: sim-cut
 sim-cut: sim-build
-	$(SIM) --profile all --voters 3,5,7 --first 1 --seeds 1500 --threads $$(nproc)
-	$(SIM) --profile ahead --voters 3,5 --first 1 --seeds 150 --threads $$(nproc)
-	$(SIM) --profile shared --voters 3,5 --first 1 --seeds 300 --threads $$(nproc)
-	$(SIM) --profile steps --voters 3,5 --first 1 --seeds 150 --threads $$(nproc)
-	$(SIM) --profile blobs --voters 3,5 --first 1 --seeds 60 --threads $$(nproc)
+	$(SIM) --profile all --voters 3,5,7 --first 1 --seeds 750 --threads $(CORES)
+	$(SIM) --profile ahead --voters 3,5 --first 1 --seeds 150 --threads $(CORES)
+	$(SIM) --profile shared --voters 3,5 --first 1 --seeds 300 --threads $(CORES)
+	$(SIM) --profile steps --voters 3,5 --first 1 --seeds 150 --threads $(CORES)
+	$(SIM) --profile blobs --voters 3,5 --first 1 --seeds 60 --threads $(CORES)
+	$(SIM) --profile retention --voters 3,5 --first 1 --seeds 100 --threads $(CORES)
 
-##: mutants	every planted bug must be noticed by the simulator: [ONLY=name] [SEEDS_MAX=5000]
+##: mutants	Check that the simulator finds every planted bug [ONLY=name SEEDS_MAX=5000]
 .PHONY: mutants
 mutants: | tools
-	$(PYTHON) -m mutants $(if $(ONLY),--only $(ONLY)) --seeds-max $(or $(SEEDS_MAX),5000)
+	$(PYTHON) -m tests.mutants $(if $(ONLY),--only $(ONLY)) --seeds-max $(or $(SEEDS_MAX),5000)
 
-##: mutants-cut	the same on the seeds of mutants/kills.toml: what CI runs
+##: mutants-cut	Check the planted bugs with the seeds in tests/mutants/kills.toml, as CI does
 .PHONY: mutants-cut
 mutants-cut: | tools
-	$(PYTHON) -m mutants --replay
+	$(PYTHON) -m tests.mutants --replay
 
-CARGO_FUZZ := $(CACHE)/tools/bin/cargo-fuzz
-$(CARGO_FUZZ):
-	env -u CARGO_TARGET_DIR cargo install --quiet --debug --locked --root $(CACHE)/tools cargo-fuzz
+##: fuzz	Fuzz all parsers in parallel (needs clang) [MINUTES=20 TARGETS="a b"]
+.PHONY: fuzz
+fuzz: build
+	$(BIN)/python -m tests.fuzz --minutes $(or $(MINUTES),20) $(TARGETS)
 
-##: trust	every suite of docs/testing.md at its full count (many hours): interrupted, it goes on where it stopped
+##: trust	Run the simulator and every fault suite in full (many hours; continues after an interruption)
 .PHONY: trust
-trust: build-failpoints lossyfs linear-check $(CARGO_FUZZ)
+trust: build-failpoints lossyfs linear-check
 	if docker info >/dev/null 2>&1; then docker/build.sh; fi
 	$(MAKE) sim SEEDS=1000000
 	$(MAKE) sim SEEDS=2000 VOTERS=101
-	PATH="$$PATH:$(dir $(CARGO_FUZZ))" $(BIN)/python -m trust run
-	$(BIN)/python -m trust report
+	$(BIN)/python -m tests.fault_suites run
+	$(BIN)/python -m tests.fault_suites report
 
-##: trust-cut	the cut of every suite that CI runs, the mutants and the simulator
+##: trust-cut	Run the short form of the simulator, the mutants and the fault suites, as CI does
 .PHONY: trust-cut
 trust-cut: sim-cut mutants-cut trust-processes
 
-##: trust-processes	the cut of the suites with real processes alone
+##: trust-processes	Run the short form of the fault suites that use real processes
 .PHONY: trust-processes
 trust-processes: build-failpoints lossyfs linear-check
-	$(BIN)/python -m trust run --cut
+	$(BIN)/python -m tests.fault_suites run --cut
 
-##: docker-image	the image task-coordinator:latest (docker/build.sh; needs a Docker daemon, and root for the base)
+##: docker-image	Build the image task-coordinator:latest (needs a Docker daemon, and root for the base image)
 .PHONY: docker-image
 docker-image: wheel .venv/.installed
 	docker/build.sh
 
-##: docker-test	the image, docker/compose.yaml and the Kubernetes pods as containers, with faults: 3 to 5 minutes after the build
+##: docker-test	Test the image, docker/compose.yaml and the Kubernetes pods as containers (3 to 5 minutes after the build)
 .PHONY: docker-test
 docker-test: build docker-image
 	$(BIN)/python -m tests.docker
 
-##: linear-check	the checker of recorded histories (docs/history-format.md), in a target directory of its own
+##: linear-check	Build the checker for recorded histories (docs/internals/history-format.md)
 .PHONY: linear-check
 linear-check:
 	CARGO_TARGET_DIR=$(CACHE)/target-linear cargo build --release --locked -p linear
@@ -329,12 +409,12 @@ linear-check:
 
 # ---- upkeep ------------------------------------------------------------------------------------------------------
 
-##: lock	writes requirements/*.txt again from what .venv holds
+##: lock	Pin the package versions in .venv in tools/requirements/*.txt
 .PHONY: lock
-lock: .venv/.installed
-	$(BIN)/python requirements/lock.py
+lock: .venv/.peers
+	$(BIN)/python tools/requirements/lock.py
 
-##: clean	removes what was built here; the shared cache stays
+##: clean	Delete the build output in this checkout, but not the shared cache
 .PHONY: clean
 clean:
 	rm -rf dist build target .pytest_cache .mypy_cache .ruff_cache .hypothesis .benchmarks

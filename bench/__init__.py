@@ -1,1 +1,1 @@
-"""Measurements of taskquorum on real processes; `make bench` runs them."""
+"""Benchmarks that measure real taskquorum processes. Run them with `make bench`."""

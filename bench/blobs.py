@@ -1,7 +1,8 @@
-"""Blobs through three real nodes and the SDK: `python -m bench.blobs [--gigabytes 10]`. It needs three times that on the disk.
+"""Measures blob transfers through three real nodes and the SDK: `python -m bench.blobs [--gigabytes 10]`.
 
-Files of 1 GB are uploaded while another client writes small keys; two nodes lose their disks and are replaced, one after the
-other; the third is killed, and all is downloaded and compared. Exits with 1 if a blob is missing or differs.
+Files of 1 GB are uploaded while another client writes small keys. Two nodes then lose their disks and are replaced in turn, the
+third is killed, and all files are downloaded and compared. The benchmark needs three times the uploaded size in disk space, and
+exits with 1 if a blob is missing or differs.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from typing import Any, Final
 import psutil
 
 from taskquorum import Blob, Client
-from testkit.blobs import replace, wait_copied
-from testkit.cluster import Cluster
+from tests.support.blobs import replace, wait_copied
+from tests.support.cluster import Cluster
 
 FILE_BYTES: Final = 1_000_000_000
 SAMPLE_S: Final = 0.05
@@ -32,7 +33,7 @@ WRITE_PAUSE_S: Final = 0.02
 
 @contextmanager
 def peak_memory(cluster: Cluster) -> Iterator[dict[str, int]]:
-    """The largest resident MB of any node, and of this process, during the block."""
+    """Measures the peak resident memory of any node and of this process during the block, in MB."""
     peaks, stop = {"node_mb": 0, "client_mb": 0}, threading.Event()
 
     def sample() -> None:
@@ -56,7 +57,7 @@ def peak_memory(cluster: Cluster) -> Iterator[dict[str, int]]:
 
 @contextmanager
 def small_writes(cluster: Cluster) -> Iterator[dict[str, float]]:
-    """What another user's writes take during the block."""
+    """Measures the latency of another client's small writes during the block."""
     figures: dict[str, float] = {}
     times, stop = [], threading.Event()
 
@@ -117,7 +118,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--gigabytes", type=int, default=10)
     count = parser.parse_args().gigabytes
-    # The scheduler's machine code would be loaded in the middle of the run, and count as growth.
+    # Without this, nodes would load the compiled kernels during the run, which would count as memory growth.
     os.environ["TASKQUORUM_SMALL"] = "1"
     with Cluster(3) as cluster:
         make_file(path := cluster.directory / "file")

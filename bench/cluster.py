@@ -1,12 +1,11 @@
-"""The cluster that benches measure."""
+"""Defines the cluster that benchmarks run against."""
 
-from testkit.cluster import Cluster, until
+from tests.support.cluster import Cluster, until
 
 
 class WarmCluster(Cluster):
-    """Has started once all nodes have their machine code: they are ready earlier, and a bench would time the loading."""
+    """A cluster whose `start` waits until the leader has loaded the compiled kernels, so that loading is not measured."""
 
     def start(self) -> None:
         super().start()
-        for node in self.alive:
-            until(node.has_machine_code, f"{node.name} has loaded the kernels that `make build` compiles", 120)
+        until(lambda: self.leader(60).has_machine_code(), "the leader has loaded the kernels that `make build` compiles", 120)

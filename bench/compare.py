@@ -1,8 +1,8 @@
-"""Two versions in turn, so that both see the same machine: what a cycle costs the nodes, and its ratio.
+"""Compares the CPU cost of a task cycle between two versions, running them alternately so that conditions are equal.
 
     python -m bench.compare OTHER_CHECKOUT [--pairs 10] [--only cycles_batched,cycles_single]
 
-Each checkout runs its own harness on its own sources, which must hold the built extension and kernels.
+Each checkout runs its own harness on its own sources, which must contain the built extension and kernels.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RUN_S = 300
 
 
 def measure(checkout: Path, names: list[str]) -> dict[str, float]:
-    """CPU seconds of all nodes for 1,000 cycles, by the name of the figure."""
+    """Returns the CPU seconds that all nodes spend per 1,000 cycles, by benchmark name."""
     with tempfile.TemporaryDirectory(prefix="taskquorum-compare-") as out:
         subprocess.run(
             [sys.executable, "-m", "bench.harness", "--quick", "--only", ",".join(names), "--out", out],

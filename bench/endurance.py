@@ -1,20 +1,22 @@
-"""What only shows over time: nodes and agents that fail again and again, pauses, hours of load.
+"""Runs long tests of repeated failures, pauses and sustained load.
 
     python -m bench.endurance NAME[,NAME] [--minutes M]
 
-| name | what happens | mark |
+| Name | Scenario | Target |
 |---|---|---|
-| `agents` | real agent processes are killed, 200 in all | their tasks elsewhere within 6 s at p99, none completed twice |
-| `chaos` | one of three nodes is always dead, paused or coming back (30 min) | 99.9 % of requests served, none lost or doubled |
-| `seven` | two of seven nodes are, the same way (5 min) | the same |
-| `pauses` | agents and nodes stand still for 2 s in turn (60 min) | no agent is taken for dead |
-| `restart` | a node with a million live tasks is killed and started (2 min) | it is ready again within 10 s |
-| `dependents` | a task ends that 100,000 others wait for (1 min) | no submit beside it takes 100 ms |
-| `steady` | 70 % of the highest rate (60 min) | p99, memory and disk of the last quarter within 10 % of the second's |
-| `idle` | nothing (1 min) | all three nodes together below 5 % of a core |
-| `loris` | 2,000 connections send their headers byte by byte (1 min) | p99 of submits below twice that before |
+| `agents` | 200 real agent processes are killed | tasks are reassigned within 6 s at p99, and none completes twice |
+| `chaos` | one of three nodes is always dead, paused or restarting (30 min) | 99.9 % of requests served, none lost or duplicated
+|
+| `seven` | like `chaos`, with two of seven nodes (5 min) | the same as for `chaos` |
+| `pauses` | agents and nodes are paused for 2 s in turn (60 min) | no agent is declared lost |
+| `restart` | a node with a million live tasks is killed and restarted (2 min) | the node is ready again within 10 s |
+| `dependents` | a task with 100,000 dependents finishes (1 min) | every concurrent submit takes less than 100 ms |
+| `steady` | 70 % of the maximum rate (60 min) | p99, memory and disk grow by at most 10 % from the second to the last quarter |
+| `idle` | no load (1 min) | all three nodes together use less than 5 % of a core |
+| `loris` | 2,000 connections send their headers byte by byte (1 min) | the p99 of submits less than doubles |
 
-Prints one line a scenario, marks missed as they are. A request is served if some node takes it within 5 s, as the SDK asks them.
+Prints one line per scenario, whether or not it met its target. A request counts as served if any node accepts it within 5 s, with
+the client failing over between nodes as the SDK does.
 """
 
 import argparse
@@ -33,7 +35,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 from statistics import fmean
 from typing import Any
 
@@ -42,39 +43,40 @@ import orjson
 import uvloop
 
 from bench import scenarios
+from bench.agent import at_work
 from bench.cluster import WarmCluster
 from bench.histogram import Histogram
-from bench.load import open_loop, submits
+from bench.load import TurnaroundAgent, open_loop, submits
+from bench.processes import cpu_seconds, memory
 from bench.system import END_S, Figures, doubled, ports_of, workers
-from bench.working import Ledger, at_work
-from testkit.cluster import (
+from bench.working import Ledger
+from tests.support.cluster import (
     Cluster,
     Node,
-    cpu_seconds,
     until,
 )
-from testkit.wire import Pool
+from tests.support.wire import Pool
 
 SERVED_S = 5.0
 RATE = 100.0
-"""Submits a second beside faults: the box has room for the restarts."""
+"""Submits per second during faults. The rate is low enough to leave CPU time for restarts."""
 KILLS, KILLED_AT_ONCE, HELD_S = 200, 5, 12
 PAUSE_S = 2.0
 LORIS = 2_000
 KEPT_S = 120.0
-"""For how long `steady` keeps what has ended: by then it is on disk, where forgetting it costs most."""
+"""Retention of finished tasks in `steady`. By then the tasks are on disk, where deleting them is most expensive."""
 WARM_S = KEPT_S + 60.0
-"""That cost is part of the highest rate, and a new leader forgets nothing for 30 s."""
+"""Warm-up time. The maximum rate must include the cost of deletion, which a new leader does not start for 30 s."""
 PEAK_S = 30.0
 CONNECTIONS = 128
-"""To each node, for the highest rate too: with few, requests would wait for one of them while tables are merged."""
+"""Connections per node. With fewer, requests would wait for a free connection while RocksDB compacts."""
 WATCH_S = 5.0
 MILLION = 1_000_000
 DEPENDENTS = 100_000
 
 
 class Agents:
-    """Processes of `taskquorum agent`, one slot each."""
+    """Manages `taskquorum agent` processes with one slot each."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._servers = cluster.servers
@@ -100,7 +102,7 @@ def _task(cluster: Cluster, task: str) -> dict[str, Any]:
 
 
 def agents(cluster: Cluster, minutes: float) -> Figures:
-    """Holders of tasks are killed, five at a time; the task's own timeline tells when another agent got it."""
+    """Kills agents that hold tasks, five at a time, and reads from each task's events how soon it was reassigned."""
     fleet, elsewhere, submitted = Agents(cluster), [], []
     node = cluster.leader()
 
@@ -118,7 +120,7 @@ def agents(cluster: Cluster, minutes: float) -> Figures:
             for name in holders:
                 fleet.processes[name].kill()
             for task, name in zip(tasks, holders, strict=True):
-                until(lambda task=task, name=name: held(task) not in (None, name), "the task is elsewhere", 60)
+                until(lambda task=task, name=name: held(task) not in (None, name), "the task is reassigned", 60)
                 assigned = [event["at"] for event in _task(cluster, task)["events"] if event["type"] == "assigned"]
                 elsewhere.append(np.datetime64(assigned[-1].rstrip("Z")).astype("datetime64[us]").astype(int) / 1e6 - killed)
                 fleet.processes.pop(name).wait(30)
@@ -126,7 +128,7 @@ def agents(cluster: Cluster, minutes: float) -> Figures:
             submitted += tasks
         twice = 0
         for task in submitted:
-            until(lambda task=task: _task(cluster, task)["status"] == "completed", "the task ends", 120)
+            until(lambda task=task: _task(cluster, task)["status"] == "completed", "the task completes", 120)
             twice += sum(event["type"] == "completed" for event in _task(cluster, task)["events"]) != 1
     finally:
         fleet.stop()
@@ -136,7 +138,7 @@ def agents(cluster: Cluster, minutes: float) -> Figures:
 
 
 async def _trouble(cluster: Cluster, down: int, seconds: float, counted: Counter[str]) -> None:
-    """`down` nodes at a time are killed or paused, for two seconds, and the next begin when they are back."""
+    """Repeatedly kills or pauses `down` nodes for two seconds, and waits for them to recover before the next round."""
     chance, end = random.Random(1), time.monotonic() + seconds
     while time.monotonic() < end:
         victims = chance.sample(list(cluster.nodes.values()), down)
@@ -162,7 +164,7 @@ def _not_run(acknowledged: Sequence[str], ledger: Ledger) -> set[str]:
 
 
 async def chaos(cluster: Cluster, minutes: float, down: int = 1) -> Figures:
-    """Submits with ids of their own go on to the next node until one takes them; agents do the work."""
+    """Submits tasks while nodes fail. Each submit has a client-chosen id and is retried on the next node until it is accepted."""
     ledger, counted, acknowledged, failed_at = Ledger(), Counter[str](), [], Counter[int]()
     pools = [Pool(node.http_port, 16) for node in cluster.nodes.values()]
 
@@ -187,7 +189,7 @@ async def chaos(cluster: Cluster, minutes: float, down: int = 1) -> Figures:
         trouble = asyncio.create_task(_trouble(cluster, down, minutes * 60, counted))
         outcome = await open_loop(RATE, minutes * 60, request)
         await trouble
-        # By id: tasks whose submit was not answered run too.
+        # Compare ids rather than counts, because tasks whose submit got no response may also have run.
         until_s = time.monotonic() + END_S
         while _not_run(acknowledged, ledger) and time.monotonic() < until_s:
             await asyncio.sleep(0.2)
@@ -204,7 +206,7 @@ async def chaos(cluster: Cluster, minutes: float, down: int = 1) -> Figures:
 
 
 def pauses(cluster: Cluster, minutes: float) -> Figures:
-    """Somebody stands still for two seconds, then another. Every agent holds a task, so that a death would show in its epoch."""
+    """Pauses random agents and nodes for two seconds each. Every agent holds a task, whose epoch shows if its lease expired."""
     fleet, chance, count = Agents(cluster), random.Random(1), Counter[str]()
     end = time.monotonic() + minutes * 60
     try:
@@ -233,7 +235,7 @@ def pauses(cluster: Cluster, minutes: float) -> Figures:
 
 
 async def _fill(cluster: Cluster, task: dict[str, Any], count: int) -> None:
-    """Submits the same task so many times, a thousand in a request."""
+    """Submits `count` copies of a task, in batches of 1,000."""
     pool, numbers = Pool(cluster.leader().http_port, 4), iter(range(count // 1_000))
     body = orjson.dumps([task] * 1_000)
 
@@ -250,12 +252,12 @@ async def _fill(cluster: Cluster, task: dict[str, Any], count: int) -> None:
 
 
 async def dependents(cluster: Cluster, minutes: float) -> Figures:
-    """A task ends that many others wait for, while single submits go on beside it."""
+    """Measures the latency of single submits while a task with many dependents finishes."""
     leader = cluster.leader()
     task = leader.call("POST", "/tasks/distributed", {"task_type": "first"}).body["id"]
     await _fill(cluster, {"task_type": "none", "dependencies": [task]}, DEPENDENTS)
     before = await submits(cluster, RATE, minutes * 10)
-    async with scenarios.running([scenarios.TurnaroundAgent("first", leader.http_port, 1, lambda _: None, "first")]):
+    async with at_work([TurnaroundAgent("first", leader.http_port, 1, lambda _: None, "first")]):
         during = await submits(cluster, RATE, minutes * 30)
     blocked = cluster.leader().call("GET", "/cluster/status").body["tasks"]["blocked"]
     longest_ms = [outcome.summary()["max_ms"] for outcome in (before, during)]
@@ -264,7 +266,7 @@ async def dependents(cluster: Cluster, minutes: float) -> Figures:
 
 
 async def restart(cluster: Cluster, minutes: float) -> Figures:
-    """As long as it takes: a million tasks that nobody takes, then `kill -9` of a follower and of the leader."""
+    """Queues a million tasks, and measures how soon a follower and the leader recover from `kill -9`. Ignores `minutes`."""
     await _fill(cluster, {"task_type": "none"}, MILLION)
     took = {}
     for role, node in (("follower", cluster.follower()), ("leader", cluster.leader())):
@@ -277,14 +279,13 @@ async def restart(cluster: Cluster, minutes: float) -> Figures:
 
 
 def _footprint(cluster: Cluster) -> tuple[float, float]:
-    """Resident memory and disk of all nodes, in MB."""
-    pages = sum(int(Path(f"/proc/{node.pid}/statm").read_text().split()[1]) for node in cluster.alive)
+    """Returns the total resident memory and disk usage of all nodes, in MB."""
     used = subprocess.run(["du", "-sm", *map(str, cluster.data.values())], capture_output=True, text=True, check=False).stdout
-    return pages * os.sysconf("SC_PAGE_SIZE") / 1e6, sum(float(line.split()[0]) for line in used.splitlines())
+    return memory([node.pid for node in cluster.alive]).rss_mb, sum(float(line.split()[0]) for line in used.splitlines())
 
 
 def _fixed_work() -> float:
-    """CPU seconds of a fixed piece of work: the nodes beside it hardly change them, other guests of the same host do."""
+    """Returns the CPU seconds of a fixed computation. This reveals interference from other virtual machines on the host."""
     began = time.thread_time()
     sum(number * number % 7 for number in range(100_000))
     return time.thread_time() - began
@@ -292,7 +293,7 @@ def _fixed_work() -> float:
 
 @dataclass
 class Minute:
-    """One measured stretch of `steady`: memory and disk are means, for both go up and down with each compaction."""
+    """One measurement interval of `steady`. Memory and disk are averaged, because both fluctuate with each compaction."""
 
     latency: Histogram
     failed: int
@@ -330,17 +331,17 @@ def _quarter(minutes: Sequence[Minute]) -> Figures:
 
 
 def _keep(cluster: Cluster, seconds: float) -> None:
-    """For how long what has ended is kept."""
+    """Sets the retention period for finished tasks, old key values and events."""
     kept = {name: int(1000 * seconds) for name in ("tasks_ms", "keys_ms", "events_ms")}
     told = cluster.leader().call("PUT", "/settings", {"retention": kept})
     assert told.status in (200, 201), told.body
 
 
 async def steady(cluster: Cluster, minutes: float) -> Figures:
-    """Single submits and their work at 70 % of what the box takes of both, while as much is forgotten as ends."""
+    """Submits and completes tasks at 70 % of the maximum rate, while retention deletes tasks as fast as they finish."""
     _keep(cluster, KEPT_S)
-    agents = [scenarios.TurnaroundAgent(f"steady-{at}", port, 500, lambda _: None) for at, port in enumerate(ports_of(cluster))]
-    async with scenarios.running(agents):
+    agents = [TurnaroundAgent(f"steady-{at}", port, 500, lambda _: None) for at, port in enumerate(ports_of(cluster))]
+    async with at_work(agents):
         await scenarios.highest_submits(cluster, WARM_S, CONNECTIONS)
         highest = (await scenarios.highest_submits(cluster, PEAK_S, CONNECTIONS))["done_per_s"]
         with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as aside:
@@ -363,7 +364,7 @@ async def steady(cluster: Cluster, minutes: float) -> Figures:
 
 
 async def idle(cluster: Cluster, minutes: float) -> Figures:
-    """What three nodes use of a core without any work."""
+    """Measures the CPU usage of three nodes without any load."""
     await asyncio.sleep(5)
     pids = [node.pid for node in cluster.alive]
     before = cpu_seconds(pids)
@@ -373,7 +374,7 @@ async def idle(cluster: Cluster, minutes: float) -> Figures:
 
 
 class _Slow(asyncio.Protocol):
-    """Tells when the other side has closed."""
+    """Resolves a future when the connection is closed."""
 
     def __init__(self, closed: asyncio.Future[None]) -> None:
         self._closed = closed
@@ -383,8 +384,10 @@ class _Slow(asyncio.Protocol):
 
 
 async def _slow_headers(port: int) -> None:
-    """Connections that never end their headers, spread over the five seconds that a node waits for them. One that it closes is
-    opened again."""
+    """Keeps connections open that never finish their headers, and reopens each one when the node closes it.
+
+    Their starts are spread over the node's header timeout of five seconds.
+    """
     loop = asyncio.get_running_loop()
 
     async def one(number: int) -> None:
@@ -402,13 +405,13 @@ async def _slow_headers(port: int) -> None:
 
 
 def _run_slow_headers(port: int) -> None:
-    """In a process that runs only where a core is idle: who does this elsewhere takes no time from the nodes."""
+    """Runs the slow clients at idle priority, because remote clients would not take CPU time from the nodes."""
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     uvloop.run(_slow_headers(port))
 
 
 async def loris(cluster: Cluster, minutes: float) -> Figures:
-    """All slow connections are at the leader, from a process of their own; the submits go to all nodes."""
+    """Measures submits to all nodes while a separate process holds slow connections to the leader."""
     leader = cluster.leader()
     await submits(cluster, RATE, 5)
     before = await submits(cluster, 3 * RATE, minutes * 20)
@@ -442,17 +445,17 @@ SCENARIOS: dict[str, tuple[Scenario, int, float]] = {
     "idle": (idle, 3, 1),
     "loris": (loris, 3, 1),
 }
-"""Name → what it does, the number of nodes, and how long it takes unless told."""
+"""Maps each scenario's name to its function, its number of nodes and its default duration in minutes."""
 
 
 def main(told: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("names", help="which, with commas between")
-    parser.add_argument("--minutes", type=float, help="instead of the scenario's own time")
+    parser.add_argument("names", help="comma-separated names of the scenarios to run")
+    parser.add_argument("--minutes", type=float, help="duration of each scenario, overriding its default")
     given = parser.parse_args(told)
     names = given.names.split(",")
     if unknown := set(names) - set(SCENARIOS):
-        parser.error(f"unknown: {', '.join(sorted(unknown))}; there are {', '.join(SCENARIOS)}")
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}. Choose from {', '.join(SCENARIOS)}.")
     met = True
     for name in names:
         scenario, nodes, minutes = SCENARIOS[name]

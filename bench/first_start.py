@@ -1,7 +1,8 @@
-"""How soon `taskquorum dev` is of use: `python -m bench.first_start [--runs N]`.
+"""Measures how soon `taskquorum dev` can complete a task: `python -m bench.first_start [--runs N]`.
 
-Starts it with its defaults and with `--nodes 1`, on free ports and an empty directory, and submits one task through the SDK as
-soon as it prints its address. Times count from the command's start. Exits 1 when a median misses its target.
+The command is started with its defaults and with `--nodes 1`, on free ports and in an empty directory. One task is submitted
+through the SDK as soon as the address is printed. All times are measured from the start of the command. The exit code is 1 if a
+median misses its target.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ import psutil
 
 from taskquorum import AsyncClient, Task
 from taskquorum.common.process import child_environment
-from testkit.ports import held_ports
+from tests.support.ports import held_ports
 
 FIRST_TASK_S_MAX: Final = 3.0
 NODE_MB_MAX: Final = 120.0
 RUN_S: Final = 90.0
-"""A start or a stop that takes longer raises TimeoutError."""
+"""Timeout for starting or stopping the command."""
 
 
 class Start(NamedTuple):
@@ -35,9 +36,9 @@ class Start(NamedTuple):
     ready_s: float
     first_task_s: float
     cpu_s: float
-    """Of all its processes, up to the first task's end: comparable on a busy machine too."""
+    """CPU time of all processes until the first task finishes. Unlike wall time, it is comparable on a busy machine."""
     node_mb: float
-    """Resident memory of the largest node after that task, in 10^6 bytes."""
+    """Resident memory of the largest node after the first task, in MB (10^6 bytes)."""
 
 
 async def measure(arguments: Sequence[str]) -> Start:
@@ -62,14 +63,14 @@ async def _first_task(dev: asyncio.subprocess.Process, started: float) -> Start:
     first_line_s = time.monotonic() - started
     while not (server := re.search(rb"--server (http://\S+)", printed)):
         if dev.stdout.at_eof():
-            raise RuntimeError(f"taskquorum dev ended:\n{printed.decode()}")
+            raise RuntimeError(f"taskquorum dev exited before it printed its address:\n{printed.decode()}")
         printed += await dev.stdout.readline()
     ready_s = time.monotonic() - started
     async with AsyncClient(server[1].decode()) as client:
         state = await client.submit(Task("echo", {"hello": "world"}), wait=True)
         first_task_s = time.monotonic() - started
     if state.result != {"hello": "world"}:
-        raise RuntimeError(f"the task ended as {state}")
+        raise RuntimeError(f"the echo task did not return its input: {state}")
     parent = psutil.Process(dev.pid)
     processes = [parent, *parent.children(recursive=True)]
     cpu_s = sum(sum(process.cpu_times()[:2]) for process in processes)
@@ -79,10 +80,10 @@ async def _first_task(dev: asyncio.subprocess.Process, started: float) -> Start:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=5, help="starts of each command")
+    parser.add_argument("--runs", type=int, default=5, help="number of times to start each command")
     runs = parser.parse_args().runs
     if runs < 1:
-        parser.error("--runs is at least 1")
+        parser.error("--runs must be at least 1")
     print(f"medians of {runs} starts; targets: first task {FIRST_TASK_S_MAX:g} s, node {NODE_MB_MAX:g} MB")
     if sys.dont_write_bytecode:
         print("PYTHONDONTWRITEBYTECODE is set: in a checkout, every process compiles its sources at each start")

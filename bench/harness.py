@@ -1,8 +1,9 @@
-"""The end-to-end harness: three real nodes, the load beside them, figures as JSON and one page with pictures.
+"""Runs end-to-end benchmarks on three real nodes, and writes the results as JSON and as an HTML page with charts.
 
     python -m bench.harness [--out bench/out] [--only NAME[,NAME]] [--quick]
 
-Prints one line a figure. Run it on a quiet box: the nodes and the load share its cores, and the page shows how busy it was.
+Prints one line per result. Run it on an otherwise idle machine, because the nodes and the load generator share its cores. The
+page shows how busy the machine was.
 """
 
 import argparse
@@ -10,7 +11,6 @@ import asyncio
 import json
 import os
 import platform
-import subprocess
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -22,7 +22,8 @@ import uvloop
 from bench import scenarios
 from bench.cluster import WarmCluster
 from bench.report import render
-from testkit.proxy import DelayProxy
+from tests.support.checkout import describe_commit
+from tests.support.proxy import DelayProxy
 
 ROOT = Path(__file__).resolve().parent.parent
 MARKS: dict[str, tuple[str, Callable[[dict[str, Any]], float], float, str]] = {
@@ -37,11 +38,15 @@ MARKS: dict[str, tuple[str, Callable[[dict[str, Any]], float], float, str]] = {
     "agent lost → its task elsewhere, s": ("agent_loss", lambda f: f["seconds"], 6, "≤"),
     "idle CPU, % of a core": ("idle", lambda f: max(n["cpu_percent"] for n in f.values()), 2, "≤"),
     "idle memory, MB": ("idle", lambda f: max(n["rss_mb"] for n in f.values()), 250, "≤"),
+    "idle follower, RSS, MB": ("idle", lambda f: max(n["rss_mb"] for n in f.values() if not n["is_leader"]), 150, "≤"),
+    "three nodes after 20,000 tasks, PSS, MB": ("memory", lambda f: f["pss_mb"], 600, "≤"),
+    "submit p99 in the first leader's first 5 s, ms": ("new_leader", lambda f: f["first_start_p99_ms"], 25, "≤"),
+    "submit p99 in the 5 s after a failover, ms": ("new_leader", lambda f: f["after_kill_p99_ms"], 25, "≤"),
 }
 
 
 def machine() -> dict[str, object]:
-    """What the figures were measured on."""
+    """Describes the machine that runs the benchmarks."""
     model = platform.processor()
     for line in Path("/proc/cpuinfo").read_text().splitlines() if Path("/proc/cpuinfo").exists() else []:
         if line.startswith("model name"):
@@ -51,12 +56,11 @@ def machine() -> dict[str, object]:
 
 
 def commit() -> str:
-    done = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, capture_output=True, text=True, check=False)
-    return done.stdout.strip() or "unknown"
+    return describe_commit("--dirty") or "unknown"
 
 
 class Run:
-    """Collects figures; a measurement that fails is recorded with its reason and the run goes on."""
+    """Collects results. If a measurement fails, its error is recorded and the run continues."""
 
     def __init__(self, only: set[str]) -> None:
         self.only = only
@@ -66,12 +70,12 @@ class Run:
         return not self.only or name in self.only
 
     def measure(self, name: str, make: Callable[[], Any]) -> None:
-        """One figure of its own."""
+        """Runs one measurement, if it is selected, and stores its result under `name`."""
         if self.wants(name):
             self.figures[name] = self._value(name, make)
 
     def measure_as(self, sweep: str, setting: str, make: Callable[[], Any]) -> None:
-        """One point of a sweep."""
+        """Runs one measurement of a parameter sweep, and stores its result under `setting`."""
         self.figures.setdefault(sweep, {})[setting] = self._value(f"{sweep} {setting}", make)
 
     def _value(self, name: str, make: Callable[[], Any]) -> Any:
@@ -80,8 +84,8 @@ class Run:
             value = make()
             if asyncio.iscoroutine(value):
                 value = uvloop.run(value)
-        except (OSError, TimeoutError, AssertionError, KeyError, RuntimeError, ValueError) as error:
-            value = {"error": f"{type(error).__name__}: {error}"}
+        except (OSError, TimeoutError, AssertionError, KeyError, RuntimeError, ValueError, ExceptionGroup) as error:
+            value = {"error": repr(error)}
         if isinstance(value, dict) and name != "idle":
             value["box"] = {"load_before": round(load, 2), "took_s": round(time.monotonic() - started, 1)}
         shown = {key: item for key, item in value.items() if key not in ("curve", "box")} if isinstance(value, dict) else value
@@ -133,7 +137,7 @@ def sweeps(run: Run, quick: bool) -> None:
 
 
 def marks(figures: dict[str, Any]) -> list[dict[str, object]]:
-    """The issue's figures beside what was measured, for what was run; one whose measurement failed does not pass."""
+    """Compares the results with their targets. Benchmarks that did not run are left out, and failed ones count as missed."""
     rows = []
     for name, (source, pick, limit, sense) in MARKS.items():
         if source not in figures:
@@ -150,14 +154,16 @@ def marks(figures: dict[str, Any]) -> list[dict[str, object]]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--out", type=Path, default=ROOT / "bench" / "out")
-    parser.add_argument("--only", default="", help="names of figures or sweeps, with commas between")
-    parser.add_argument("--quick", action="store_true", help="shorter runs, smaller sweeps")
+    parser.add_argument("--only", default="", help="comma-separated names of the benchmarks or sweeps to run")
+    parser.add_argument("--quick", action="store_true", help="use shorter runs and smaller sweeps")
     given = parser.parse_args()
     run = Run(set(filter(None, given.only.split(","))))
     started = datetime.now(UTC)
     main_names = {"fdatasync", "idle", "submits", "submits_highest", "propagation", "assignment", "agent_loss", "leader_kills"}
     if not run.only or run.only & (main_names | {"cycles_batched", "cycles_single", "drain", "drain_again"}):
         main_figures(run, given.quick)
+    run.measure("memory", scenarios.memory_after_tasks)
+    run.measure("new_leader", lambda: scenarios.new_leader(1 if given.quick else 3))
     sweeps(run, given.quick)
     result = {
         "date": started.isoformat(timespec="seconds"),

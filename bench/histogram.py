@@ -1,4 +1,4 @@
-"""A histogram of latencies with bounded relative error, like HdrHistogram's: 64 buckets to each doubling (≤ 1.6 %)."""
+"""A latency histogram in the style of HdrHistogram. With 64 buckets per doubling, its relative error is at most 1.6 %."""
 
 import math
 
@@ -7,7 +7,7 @@ _LOWEST_US = 1.0
 
 
 class Histogram:
-    """Counts of durations from 1 µs up; two of them can be added."""
+    """Counts durations of 1 µs and longer in logarithmic buckets."""
 
     def __init__(self) -> None:
         self.counts: dict[int, int] = {}
@@ -23,14 +23,14 @@ class Histogram:
         self.max_s = max(self.max_s, seconds)
 
     def add(self, other: "Histogram") -> None:
-        """Adds what another histogram counted."""
+        """Merges the counts of another histogram into this one."""
         for bucket, count in other.counts.items():
             self.counts[bucket] = self.counts.get(bucket, 0) + count
         self.count += other.count
         self.max_s = max(self.max_s, other.max_s)
 
     def quantile_ms(self, q: float) -> float | None:
-        """The smallest bucket bound that at least a share `q` does not exceed, in milliseconds; None when empty."""
+        """Returns the upper bound of the bucket that contains quantile `q`, in milliseconds, or None without any data."""
         left = math.ceil(q * self.count)
         for bucket in sorted(self.counts):
             left -= self.counts[bucket]
@@ -39,7 +39,7 @@ class Histogram:
         return None
 
     def summary(self) -> dict[str, float | int | None]:
-        """Count, p50, p90, p99, p99.9 and the maximum in milliseconds."""
+        """Returns the count, and p50, p90, p99, p99.9 and the maximum in milliseconds."""
         return {
             "count": self.count,
             "p50_ms": self.quantile_ms(0.5),
@@ -50,7 +50,7 @@ class Histogram:
         }
 
     def curve(self) -> list[tuple[float, float]]:
-        """(milliseconds, share of durations not above) for a picture."""
+        """Returns the cumulative distribution as (milliseconds, fraction) points for a chart."""
         seen, points = 0, []
         for bucket in sorted(self.counts):
             seen += self.counts[bucket]

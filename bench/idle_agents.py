@@ -1,8 +1,8 @@
-"""What idle agents cost the nodes: `python -m bench.idle_agents [--agents N] [--protocol polls|stream]`.
+"""Measures the CPU cost of idle agents: `python -m bench.idle_agents [--agents N] [--protocol polls|stream]`.
 
-Starts three nodes on this machine and N agents that hold nothing, spread over them, and prints the CPU time that all nodes take a
-second, with what they take without agents. Agents beat as often as each answer tells them, which is all that a server can change
-for those in the field. Exits 1 when an agent lost its registration.
+Starts three local nodes and spreads N agents without tasks over them, then prints the nodes' CPU usage with and without the
+agents. Agents send heartbeats at the interval that each response specifies, which is the only setting that a server can change
+for deployed agents. The exit code is 1 if an agent lost its registration.
 """
 
 from __future__ import annotations
@@ -17,28 +17,29 @@ import orjson
 import uvloop
 
 from bench.cluster import WarmCluster
-from testkit.cluster import Cluster, Node, cpu_seconds
-from testkit.wire import Connection
+from bench.processes import cpu_seconds
+from tests.support.cluster import Cluster, Node
+from tests.support.wire import Connection
 
 SECONDS: Final = 10.0
 SETTLE_S: Final = 6.0
-"""Longer than a poll waits and than the lease: whatever the registrations left to do is done."""
+"""Time for the effects of the registrations to settle. It is longer than a poll's wait and longer than the lease."""
 STARTING: Final = 50
-"""Agents that register at once."""
+"""Maximum number of agents that register at the same time."""
 POLL_WAIT_MS: Final = 5_000
 BEAT_TIMEOUT_S: Final = 1.0
 LOAD: Final = {"cpu": 0.1, "memory": 0.3, "network": 0.0}
 
 
 class Agent:
-    """An agent without tasks, as the SDK is seen by a node."""
+    """An agent without tasks that sends the same requests as the SDK."""
 
     def __init__(self, name: str, node: Node) -> None:
         self.name = name
         self.node = node
         self.lost = 0
         self.late = 0
-        """Beats that were not answered within the SDK's timeout."""
+        """Number of heartbeats that got no response within the SDK's timeout."""
         self.beats = 0
         self._epoch = 0
         self._heartbeat_ms = 0
@@ -56,7 +57,7 @@ class Agent:
         self._epoch, self._heartbeat_ms = answer["agent_epoch"], answer["heartbeat_ms"]
 
     async def beat(self) -> None:
-        """Beats until it is cancelled."""
+        """Sends heartbeats until it is cancelled."""
         path = f"/agents/{self.name}/heartbeat"
         while True:
             began = time.monotonic()
@@ -71,7 +72,7 @@ class Agent:
             await asyncio.sleep(max(0.0, self._heartbeat_ms / 1000 - (time.monotonic() - began)))
 
     async def poll(self) -> None:
-        """Asks for work until it is cancelled."""
+        """Polls for tasks until it is cancelled."""
         seq = 0
         while True:
             seq += 1
@@ -79,7 +80,7 @@ class Agent:
             await self._connections[1].call("POST", f"/agents/{self.name}/poll", body)
 
     async def stream(self) -> None:
-        """Has work sent to it until it is cancelled."""
+        """Keeps an assignment stream open until it is cancelled."""
         seq = 0
         while True:
             seq += 1
@@ -89,13 +90,13 @@ class Agent:
             writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
             status = await reader.readline()
             if b" 200 " not in status:
-                raise RuntimeError(f"no stream: {status.decode().strip()}")
+                raise RuntimeError(f"the node did not open the stream: {status.decode().strip()}")
             while await reader.readline():
                 pass
             writer.close()
 
     async def run(self, protocol: str, starting: asyncio.Semaphore) -> None:
-        """Until it is cancelled."""
+        """Registers, and then sends heartbeats and waits for tasks until it is cancelled."""
         async with starting:
             await self.register()
         await asyncio.gather(self.beat(), self.stream() if protocol == "stream" else self.poll())
@@ -106,7 +107,7 @@ class Agent:
 
 
 async def _idle(cluster: Cluster, count: int, protocol: str, seconds: float) -> tuple[float, list[Agent]]:
-    """CPU seconds a second of all nodes, and the agents."""
+    """Runs idle agents, and returns the number of cores that all nodes used together, and the agents."""
     nodes = list(cluster.nodes.values())
     agents = [Agent(f"idle-{number}", nodes[number % len(nodes)]) for number in range(count)]
     starting = asyncio.Semaphore(STARTING)
@@ -119,7 +120,7 @@ async def _idle(cluster: Cluster, count: int, protocol: str, seconds: float) -> 
         await asyncio.sleep(seconds)
         took = time.monotonic() - began
         share = (_used(cluster) - used) / took
-        print(f"{(sum(agent.beats for agent in agents) - before) / took:.0f} beats a second", flush=True)
+        print(f"{(sum(agent.beats for agent in agents) - before) / took:.0f} heartbeats per second", flush=True)
         for task in tasks:
             task.cancel()
     for agent in agents:
@@ -136,7 +137,12 @@ def main() -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     parser = argparse.ArgumentParser(prog="python -m bench.idle_agents", description=__doc__)
     parser.add_argument("--agents", type=int, default=450)
-    parser.add_argument("--protocol", choices=("polls", "stream"), default="polls", help="released agents poll")
+    parser.add_argument(
+        "--protocol",
+        choices=("polls", "stream"),
+        default="polls",
+        help="how agents receive tasks (agents of earlier releases poll)",
+    )
     parser.add_argument("--seconds", type=float, default=SECONDS)
     chosen = parser.parse_args()
     with WarmCluster(3) as cluster:
@@ -147,8 +153,8 @@ def main() -> int:
         share, agents = uvloop.run(_idle(cluster, chosen.agents, chosen.protocol, chosen.seconds))
     lost, late = sum(agent.lost for agent in agents), sum(agent.late for agent in agents)
     who = f"{chosen.agents} idle agents ({chosen.protocol})"
-    print(f"{who} cost all nodes {share - alone:.3f} of a core, beside the {alone:.3f} that they take alone")
-    print(f"{lost} registrations lost, {late} beats answered after {BEAT_TIMEOUT_S:g} s")
+    print(f"{who} cost all nodes {share - alone:.3f} of a core, in addition to {alone:.3f} without agents")
+    print(f"{lost} registrations lost, {late} heartbeats took longer than {BEAT_TIMEOUT_S:g} s")
     return int(lost > 0)
 
 

@@ -1,26 +1,27 @@
-"""The load itself: open-loop arrivals, agents that only turn tasks around, and what they cost.
+"""Generates load: open-loop requests, and agents that complete tasks without doing any work.
 
-Open loop: a request is due at a fixed moment whether or not earlier ones were answered, and its latency counts from that
-moment, so a stall shows in every request it delayed (coordinated omission is corrected by construction).
+In an open loop, each request is due at a fixed time whether or not earlier requests have finished, and its latency is measured
+from that time. A stall therefore shows up in every request that it delayed, which avoids coordinated omission.
 """
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 import orjson
 
+from bench.agent import Attempt, Message, RawAgent
 from bench.histogram import Histogram
-from testkit.cluster import Cluster
-from testkit.wire import Connection, Pool
+from tests.support.cluster import Cluster, Node
+from tests.support.wire import Pool
 
 TASK = orjson.dumps({"task_type": "bench", "task_data": {"text": "x" * 64}})
 
 
 @dataclass
 class Outcome:
-    """What an open-loop run measured."""
+    """The latencies and failures of an open-loop run."""
 
     offered_per_s: float
     seconds: float = 0.0
@@ -40,9 +41,10 @@ class Outcome:
 async def open_loop(
     rate: float, seconds: float, request: Callable[[int], Awaitable[bool]], outstanding_max: int = 5000
 ) -> Outcome:
-    """Calls `request(number)` at `rate` per second for `seconds`; true means it counts as done.
+    """Calls `request(number)` `rate` times per second for `seconds`. A request succeeded if it returns True.
 
-    More than `outstanding_max` unanswered requests are not sent but counted as failed: the box is past its limit then.
+    While `outstanding_max` requests are in flight, the machine is overloaded, so further requests count as failed without being
+    sent.
     """
     outcome = Outcome(rate)
     running: set[asyncio.Task[None]] = set()
@@ -75,9 +77,9 @@ async def open_loop(
     return outcome
 
 
-async def submits(cluster: Cluster, rate: float, seconds: float, connections: int = 16) -> Outcome:
-    """Single submits, spread evenly over all nodes."""
-    pools = [Pool(node.http_port, connections) for node in cluster.alive]
+async def submits(cluster: Cluster, rate: float, seconds: float, connections: int = 16, nodes: Sequence[Node] = ()) -> Outcome:
+    """Submits single tasks at a fixed rate, spread evenly over `nodes`, or by default over all running nodes."""
+    pools = [Pool(node.http_port, connections) for node in nodes or cluster.alive]
 
     async def request(number: int) -> bool:
         status, _ = await pools[number % len(pools)].call("POST", "/tasks/distributed", TASK)
@@ -90,69 +92,13 @@ async def submits(cluster: Cluster, rate: float, seconds: float, connections: in
             pool.close()
 
 
-class TurnaroundAgent:
-    """An agent that completes what it gets at once: with results in its next poll (batched) or one call a task."""
+class TurnaroundAgent(RawAgent):
+    """An agent that completes tasks immediately, and reports up to `batch` results in one request."""
 
     def __init__(self, name: str, port: int, batch: int, on_assigned: Callable[[str], None], task_type: str = "bench") -> None:
-        self.name = name
-        self.batch = batch
-        self.slots = max(batch * 2, 8) if batch > 1 else 8
-        self.connection = Connection("127.0.0.1", port)
-        self.side = Connection("127.0.0.1", port)
-        self.on_assigned = on_assigned
-        self.task_type = task_type
-        self.completed = 0
-        self.problems: dict[str, int] = {}
-        self.epoch = 0
+        super().__init__(name, [port], max(batch * 2, 8), task_type, report_max=batch)
+        self._on_assigned = on_assigned
 
-    async def register(self) -> None:
-        body = {"id": self.name, "resources": {"slots": self.slots}, "task_types": [self.task_type]}
-        status, raw = await self.connection.call("POST", "/agents", body)
-        assert status in (200, 201), raw
-        self.epoch = orjson.loads(raw)["agent_epoch"]
-
-    async def run(self) -> None:
-        """Until cancelled."""
-        results: list[dict[str, object]] = []
-        sequence = 0
-        while True:
-            sequence += 1
-            poll = {"agent_epoch": self.epoch, "poll_seq": sequence, "held": [], "results": results, "progress": []}
-            poll |= {"max": self.batch, "wait_ms": 0 if results and self.batch == 1 else 2000}
-            status, raw = await self.connection.call("POST", f"/agents/{self.name}/poll", poll)
-            if status != 200:
-                await self._problem(raw)
-                continue
-            answer = orjson.loads(raw)
-            for result in answer["results"]:
-                if result.get("accepted") is True:
-                    self.completed += 1
-                else:
-                    self._count(str(result.get("code") or result))
-            results = []
-            for item in answer["assignments"]:
-                self.on_assigned(item["task_id"])
-                result = {"task_id": item["task_id"], "epoch": item["epoch"], "status": "completed", "result": 1}
-                if self.batch > 1:
-                    results.append(result)
-                else:
-                    await self._complete(item)
-
-    async def _complete(self, item: dict[str, object]) -> None:
-        body = {"agent_id": self.name, "epoch": item["epoch"], "result": 1}
-        status, raw = await self.side.call("POST", f"/tasks/{item['task_id']}/complete", body)
-        if status == 200:
-            self.completed += 1
-        else:
-            await self._problem(raw)
-
-    async def _problem(self, raw: bytes) -> None:
-        self._count(str(orjson.loads(raw).get("code")))
-        await asyncio.sleep(0.05)
-
-    def _count(self, code: str) -> None:
-        self.problems[code] = self.problems.get(code, 0) + 1
-
-    def close(self) -> None:
-        self.connection.close()
-        self.side.close()
+    def assigned(self, attempt: Attempt, assignment: Message) -> None:
+        self._on_assigned(attempt[0])
+        self.complete(attempt)

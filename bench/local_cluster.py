@@ -1,7 +1,7 @@
-"""How soon the cluster of `taskquorum.testing` is of use: `python -m bench.local_cluster [--runs N]`.
+"""Measures how quickly `taskquorum.testing` starts a cluster: `python -m bench.local_cluster [--runs N]`.
 
-Each run starts a `LocalCluster` and an agent, and completes a task that sleeps for an hour. Exits 1 when the median start misses
-its target.
+Each run starts a `LocalCluster` and an agent, and completes a task that sleeps for an hour. The exit code is 1 if the median
+start time misses its target.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ async def sleeper(ctx: Context, data: Any) -> None:
 
 
 def measure() -> dict[str, float]:
-    """Seconds of each part of one test."""
+    """Runs one typical test and returns the duration of each phase in seconds."""
     figures, last = {}, time.monotonic()
 
     def lap(name: str) -> None:
@@ -36,7 +36,7 @@ def measure() -> dict[str, float]:
     agent.task(sleeper)
     with LocalCluster() as cluster:
         lap("ready")
-        # Comparable on a busy machine too.
+        # Unlike wall time, CPU time is comparable on a busy machine.
         figures["processor time of the node until then"] = sum(sum(one.cpu_times()[:2]) for one in psutil.Process().children())
         cluster.start_agent(agent)
         lap("agent registered")

@@ -1,8 +1,8 @@
-"""How long the policy thread keeps the event loop waiting: `python -m bench.loop_held [--rate N] [--agents N] [--seconds S]`.
+"""Measures how long the policy thread blocks the event loop: `python -m bench.loop_held [--rate N] [--agents N] [--seconds S]`.
 
-A uvloop loop runs callbacks without a pause in the main thread, as a server under load would, while the thread of the real policy
-takes in tasks, places them and sees them go. What lies between two callbacks is what the loop was kept waiting for. The same is
-measured with a thread that only sleeps: the difference is the policy's, the rest the machine's. Asked: never above 1 ms.
+The main thread runs uvloop callbacks back to back, like a server under load, while the real scheduling policy places tasks on
+another thread. The gap between two callbacks is the time for which the loop was blocked. The measurement is repeated with a
+thread that only sleeps, which shows how much of the delay the machine causes. The target is that no gap exceeds 1 ms.
 """
 
 import argparse
@@ -24,12 +24,12 @@ from taskquorum_server.scheduling.runner import run_policy
 from taskquorum_server.scheduling.warmup import warm
 
 RUNNING = 100
-"""Tasks that are placed at a time."""
+"""Number of tasks that are in the scheduler at the same time."""
 BOUNDS_MS = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
 
 
 class Changes:
-    """A feed that tells one task a batch, in the rhythm of `rate`, all prepared before; see `feed.Feed`."""
+    """A `feed.Feed` that delivers precomputed batches of one task each, at `rate` batches per second."""
 
     def __init__(self, agents: int, rate: float, seconds: float) -> None:
         count = int(rate * seconds)
@@ -50,7 +50,7 @@ class Changes:
         self.proposed = 0
 
     def policy_wait(self, timeout_ms: int) -> Told | None:
-        """The next batch when its time has come; None after the last one."""
+        """Waits until the next batch is due and returns it. Returns None after the last batch."""
         if timeout_ms == 0 or self._next == len(self._batches):
             time.sleep(min(timeout_ms, 10) / 1000)
             return None
@@ -60,12 +60,12 @@ class Changes:
         return self._batches[self._next - 1]
 
     def policy_assign(self, term: int, task_ids: bytes, *columns: bytes) -> None:
-        """Counts what was placed."""
+        """Counts the placed tasks."""
         self.proposed += len(task_ids) // 16
 
 
 def held_ms(beside: Callable[[threading.Event], Any], seconds: float) -> np.ndarray[Any, Any]:
-    """Gaps between callbacks of a busy loop, in ms, while `beside` runs in a thread."""
+    """Returns the gaps between the callbacks of a busy event loop, in milliseconds, while `beside` runs in another thread."""
     stop = threading.Event()
     gaps: list[float] = []
 
@@ -98,7 +98,7 @@ def held_ms(beside: Callable[[threading.Event], Any], seconds: float) -> np.ndar
 
 
 def told(name: str, gaps: np.ndarray[Any, Any]) -> None:
-    """Prints a histogram by upper bound."""
+    """Prints a histogram of the gaps."""
     bounds = np.histogram(gaps, (0.0, *BOUNDS_MS, np.inf))[0]
     names = [f"≤ {bound:g}" for bound in BOUNDS_MS] + [f"> {BOUNDS_MS[-1]:g}"]
     row = ", ".join(f"{name} ms: {count}" for name, count in zip(names, bounds.tolist(), strict=True))
@@ -107,7 +107,7 @@ def told(name: str, gaps: np.ndarray[Any, Any]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rate", type=float, default=1000, help="tasks a second")
+    parser.add_argument("--rate", type=float, default=1000, help="tasks per second")
     parser.add_argument("--agents", type=int, default=200)
     parser.add_argument("--seconds", type=float, default=10)
     given = parser.parse_args()

@@ -1,7 +1,7 @@
-"""How fast the PostgreSQL mirror is, and what it costs the cluster: `python -m bench.mirror [--tasks N]`.
+"""Measures the speed of the PostgreSQL mirror and its cost to the cluster: `python -m bench.mirror [--tasks N]`.
 
-Three real nodes, a real PostgreSQL and the mirror share this machine. Exits 1 when a backlog is mirrored with less
-than 5,000 tasks/s; `live` can be no faster than the cluster takes tasks.
+Three real nodes, PostgreSQL and the mirror all run on this machine. The exit code is 1 if a backlog is mirrored at less than
+5,000 tasks/s. The `live` figures are limited by how fast the cluster accepts tasks.
 """
 
 import argparse
@@ -17,10 +17,10 @@ import uvloop
 
 from bench.cluster import WarmCluster
 from bench.load import TurnaroundAgent, submits
-from testkit.cluster import POLL_S, Cluster, cpu_seconds
-from testkit.postgres import Postgres
-from testkit.process import Process
-from testkit.wire import Connection
+from tests.support.cluster import POLL_S, Cluster, cpu_seconds
+from tests.support.postgres import Postgres
+from tests.support.process import Process
+from tests.support.wire import Connection
 
 TASKS_PER_S: Final = 5_000
 BATCH: Final = 1_000
@@ -31,14 +31,14 @@ TASK: Final = {"task_type": "nobody", "task_data": {"text": "x" * 100}}
 
 
 def mirroring(postgres: Postgres, cluster: Cluster) -> Process:
-    """The mirror's process; it follows a follower, as docs/mirror.md advises."""
+    """Returns the mirror's process. It reads from a follower, as docs/operations/mirror.md recommends."""
     servers = f"{cluster.follower().url},{cluster.leader().url}"
     command = [sys.executable, "-m", "taskquorum", "mirror", "--dsn", postgres.dsn, "--server", servers]
     return Process(command, cluster.directory / "mirror.log")
 
 
 async def submit_all(cluster: Cluster, count: int, task: dict[str, Any]) -> int:
-    """Submits `count` tasks in arrays, and returns the last revision."""
+    """Submits `count` tasks in batches, and returns the last revision."""
     connection = Connection("127.0.0.1", cluster.leader().http_port)
     body, revision = orjson.dumps([task] * BATCH), 0
     for _ in range(count // BATCH):
@@ -51,7 +51,7 @@ async def submit_all(cluster: Cluster, count: int, task: dict[str, Any]) -> int:
 
 
 async def caught_up(postgres: Postgres, cluster: Cluster, revision: int) -> None:
-    """Waits until tables and log are there up to a revision."""
+    """Waits until the mirror's tables and log have reached `revision`."""
     index = cluster.leader().call("GET", "/cluster/status").body["commit_index"]
     there = f"SELECT revision >= {revision} AND log_index >= {index} AND tenants_to_list = 0 FROM mirror_status"
     session = await asyncpg.connect(postgres.dsn)
@@ -69,7 +69,7 @@ async def caught_up(postgres: Postgres, cluster: Cluster, revision: int) -> None
 
 
 async def backlog(postgres: Postgres, cluster: Cluster, count: int) -> dict[str, float]:
-    """The cluster has tasks before the mirror begins: lists and log, from the process's start to the last row."""
+    """Measures how fast the mirror copies existing tasks, from the start of its process until the last row is written."""
     revision = await submit_all(cluster, count, TASK)
     with mirroring(postgres, cluster):
         began = time.perf_counter()
@@ -78,7 +78,7 @@ async def backlog(postgres: Postgres, cluster: Cluster, count: int) -> dict[str,
 
 
 async def live(postgres: Postgres, cluster: Cluster, count: int) -> dict[str, float]:
-    """The mirror follows while arrays of tasks come as fast as the cluster takes them."""
+    """Measures how well the mirror keeps up while batches of tasks are submitted at full speed."""
     with mirroring(postgres, cluster) as mirror:
         await caught_up(postgres, cluster, 0)
         pids = [mirror.pid]
@@ -95,7 +95,7 @@ async def live(postgres: Postgres, cluster: Cluster, count: int) -> dict[str, fl
 
 
 async def cycles(postgres: Postgres, cluster: Cluster, count: int) -> dict[str, float]:
-    """The same with agents that complete the tasks: each changes some four times."""
+    """Measures the mirror while agents also complete the tasks, so that each task changes about four times."""
     agents = [
         TurnaroundAgent(f"agent-{number}", node.http_port, 200, lambda _: None, "cycle")
         for number, node in enumerate(cluster.nodes.values())
@@ -121,7 +121,7 @@ async def cycles(postgres: Postgres, cluster: Cluster, count: int) -> dict[str, 
 
 
 async def latency(postgres: Postgres, cluster: Cluster) -> dict[str, float | None]:
-    """Single submits without the mirror and with it."""
+    """Measures the latency of single submits with and without the mirror."""
     alone = await submits(cluster, SINGLE_RATE, SINGLE_S)
     with mirroring(postgres, cluster):
         await caught_up(postgres, cluster, 0)
@@ -143,7 +143,7 @@ async def measure(count: int) -> dict[str, float | None]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.mirror", description=__doc__)
-    parser.add_argument("--tasks", type=int, default=50_000, help="of each part, a multiple of 1,000")
+    parser.add_argument("--tasks", type=int, default=50_000, help="number of tasks per measurement (a multiple of 1,000)")
     figures = uvloop.run(measure(parser.parse_args().tasks))
     print(json.dumps(figures, indent=1))
     return int((figures["backlog_tasks_per_s"] or 0) < TASKS_PER_S)

@@ -1,10 +1,10 @@
-"""Observers under load: how far every member lies behind the commit, and what that costs the leader.
+"""Measures how far observers lag behind the commit under load, and how much CPU they cost the leader.
 
     python -m bench.observers [--observers 96] [--hosts 4] [--rate 200] [--seconds 30] [--host-binary PATH]
 
-One run: three voters alone (the cost of a task there), five voters alone, then the same five with the observers, hosted by a
-few `observer-host` processes without Python. Leader and members write down (CLOCK_MONOTONIC, one clock for the machine) when
-each batch was committed and applied; a member's lag is the time from the leader's commit of an entry to its own apply.
+A run measures three voters (the baseline), then five voters, and then the same five voters with observers. The observers run in a
+few `observer-host` processes without Python. All members log when each batch was committed and applied, using the machine's
+CLOCK_MONOTONIC. A member's lag is the time from the leader's commit of an entry until the member applies it.
 """
 
 import argparse
@@ -20,34 +20,34 @@ from typing import Any
 
 from bench.cluster import WarmCluster
 from bench.load import Outcome, submits
-from testkit.cluster import (
+from bench.processes import cpu_seconds
+from tests.support.cluster import (
     Cluster,
     Node,
-    cpu_seconds,
     disk_directory,
     until,
 )
-from testkit.process import Process
+from tests.support.process import Process
 
 LAG_P99_MAX_MS = 50.0
 LEADER_CPU_FACTOR_MAX = 1.3
 COST_FACTOR_MAX = 2.0
 WARM_S = 3.0
 SETTLED_LAG = 64
-"""Entries an observer may be behind, and still count as there."""
+"""An observer counts as caught up if it is at most this many entries behind."""
 _GIVEN: set[int] = set()
-"""Ports that this run has given to hosts."""
+"""Ports that this run has already assigned to host processes."""
 
 
 def seeds(cluster: Cluster) -> dict[str, str]:
-    """Node id → Raft address of the cluster's voters, as their flags have it."""
+    """Returns the Raft address of each voter by node id, taken from the `--cluster` flag."""
     command = next(iter(cluster.nodes.values())).command
     pairs = command[command.index("--cluster") + 1].split(",")
     return dict(pair.split("=", 1) for pair in pairs)
 
 
 def observer_node(cluster: Cluster, name: str) -> Node:
-    """A whole node (HTTP and all) that follows the cluster; not started."""
+    """Creates a full observer node, including its HTTP server, without starting it."""
     http, raft = cluster.take_ports(2)
     followed = ",".join(f"{node}={address}" for node, address in seeds(cluster).items())
     command = [*next(iter(cluster.nodes.values())).command]
@@ -59,7 +59,7 @@ def observer_node(cluster: Cluster, name: str) -> Node:
 
 
 class Host(Process):
-    """One `observer-host` process with some observers in it."""
+    """An `observer-host` process that runs several observers."""
 
     def __init__(self, cluster: Cluster, binary: Path, number: int, first: int, count: int, trace: Path) -> None:
         self.config = cluster.directory / f"host-{number}.json"
@@ -76,7 +76,7 @@ class Host(Process):
 
 
 def consecutive_ports(count: int) -> int:
-    """The first of `count` ports in a row that can be bound now, from TASKQUORUM_BENCH_PORT (22100) on."""
+    """Finds `count` consecutive free ports, starting at TASKQUORUM_BENCH_PORT (default 22100), and returns the first."""
     first = int(os.environ.get("TASKQUORUM_BENCH_PORT", "22100"))
     while first + count < 65_536:
         taken = next((port for port in range(first, first + count) if port in _GIVEN or not _bindable(port)), None)
@@ -84,7 +84,7 @@ def consecutive_ports(count: int) -> int:
             _GIVEN.update(range(first, first + count))
             return first
         first = taken + 1
-    raise RuntimeError(f"no {count} ports in a row are free")
+    raise RuntimeError(f"cannot find {count} consecutive free ports. Set TASKQUORUM_BENCH_PORT to a lower port.")
 
 
 def _bindable(port: int) -> bool:
@@ -97,16 +97,16 @@ def _bindable(port: int) -> bool:
 
 
 def find_binary(given: str | None) -> Path:
-    """The host binary: as given, or where `cargo build --release -p observer` left it."""
+    """Returns the path of `observer-host`, which defaults to the output of `cargo build --release -p observer`."""
     target = os.environ.get("CARGO_TARGET_DIR") or str(Path.home() / ".cache/taskquorum/target")
     path = Path(given) if given else Path(target) / "release" / "observer-host"
     if not path.exists():
-        raise SystemExit(f"{path} is not there: cargo build --release -p native -p observer")
+        raise SystemExit(f"{path} was not found. Run `cargo build --release -p native -p observer`.")
     return path
 
 
 def trace_voters(cluster: Cluster) -> None:
-    """Makes every voter write its trace; before they start."""
+    """Configures every voter to write a trace of its commits and applies. Call it before the nodes start."""
     for node in cluster.nodes.values():
         settings = cluster.directory / f"{node.name}.toml"
         settings.write_text(f'[node]\napply_trace = "{cluster.directory / (node.name + ".trace")}"\n')
@@ -114,7 +114,7 @@ def trace_voters(cluster: Cluster) -> None:
 
 
 def listed(cluster: Cluster, count: int, lag_max: int = SETTLED_LAG) -> bool:
-    """Whether the leader sees so many observers that follow and are at most `lag_max` entries behind."""
+    """Returns whether the leader lists at least `count` connected observers that are at most `lag_max` entries behind."""
     answer = cluster.leader().try_call("GET", "/cluster/nodes")
     nodes = answer.body["nodes"] if answer is not None and answer.status == 200 else []
     near = [
@@ -126,7 +126,7 @@ def listed(cluster: Cluster, count: int, lag_max: int = SETTLED_LAG) -> bool:
 
 
 class Load:
-    """The load on one cluster, and what it cost."""
+    """Applies load to a cluster, and records the latencies and the CPU usage."""
 
     def __init__(self, cluster: Cluster, rate: float, seconds: float, extra: list[int]) -> None:
         asyncio.run(submits(cluster, rate, WARM_S))
@@ -144,7 +144,7 @@ class Load:
 
     @property
     def per_task_ms(self) -> float:
-        """CPU ms of the leader for a task."""
+        """The leader's CPU time per task, in milliseconds."""
         done = max(self.outcome.latency.count, 1)
         return 1000 * self.leader_cpu * self.outcome.seconds / done
 
@@ -163,7 +163,7 @@ class Load:
 
 
 def read_trace(paths: list[Path]) -> tuple[list[tuple[int, int, str]], dict[str, list[tuple[int, int]]]]:
-    """(commits as (µs, last index, node), applies by node as (last index, µs) in order)."""
+    """Parses trace files. Returns the commits as (µs, last index, node), and each node's sorted applies as (last index, µs)."""
     commits: list[tuple[int, int, str]] = []
     applies: dict[str, list[tuple[int, int]]] = {}
     for path in paths:
@@ -179,13 +179,13 @@ def read_trace(paths: list[Path]) -> tuple[list[tuple[int, int, str]], dict[str,
 
 
 def percentile(values: list[float], share: float) -> float:
-    """The smallest value that `share` of them do not exceed."""
+    """Returns the smallest value that is at least as large as the fraction `share` of all values."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, max(0, int(share * len(ordered) + 0.999999) - 1))]
 
 
 def lags(commits: list[tuple[int, int, str]], applied: list[tuple[int, int]]) -> list[float]:
-    """Milliseconds from each commit to the member's first apply that covers it; inf for what never came."""
+    """Returns the milliseconds from each commit until the member applied it, or infinity if it never did."""
     found = []
     for at_us, index, _ in commits:
         at = bisect.bisect_left(applied, (index, 0))
@@ -194,7 +194,7 @@ def lags(commits: list[tuple[int, int, str]], applied: list[tuple[int, int]]) ->
 
 
 def report_lags(load: Load, paths: list[Path], members: int) -> float:
-    """Prints each member's lag; returns the worst p99 in ms."""
+    """Prints each member's lag, and returns the worst p99 in milliseconds."""
     commits, applies = read_trace(paths)
     window = [c for c in commits if load.began_us <= c[0] <= load.ended_us and c[2] == load.leader.name]
     print(f"{len(window)} batches committed by {load.leader.name}; lag of each member in ms: p50 p99 max")
@@ -220,7 +220,7 @@ def main() -> int:
     parser.add_argument("--rate", type=float, default=200.0)
     parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--host-binary")
-    parser.add_argument("--keep", action="store_true", help="keep the directories")
+    parser.add_argument("--keep", action="store_true", help="keep the data directories and logs after the run")
     given = parser.parse_args()
     binary = find_binary(given.host_binary)
     print(f"machine: {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} before the run", flush=True)
@@ -268,7 +268,7 @@ def main() -> int:
 
 
 def verdict(what: str, value: float, most: float, unit: str) -> bool:
-    """Prints a figure beside its bound."""
+    """Prints a result next to its limit, and returns whether it is within the limit."""
     print(f"{what}: {value:.2f} {unit}, at most {most:g} {unit}: {'ok' if value <= most else 'MISSED'}")
     return value <= most
 

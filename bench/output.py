@@ -1,8 +1,8 @@
-"""From `ctx.emit` to a watcher, on three real nodes: `python -m bench.output [--seconds 5] [--tasks 100]`.
+"""Measures the latency from `ctx.emit` to a watcher on three real nodes: `python -m bench.output [--seconds 5] [--tasks 100]`.
 
-Agent and watchers share this process, and so its clock and its processor. Each emitted line is the time of its emit.
-`leader`: both are connected to the leader. `followers`: each to another follower, which passes everything on. A run fails when a
-line is missing.
+The agent and the watchers run in this process, so they share a clock and a CPU. Each line contains the time at which it was
+emitted. In the `leader` runs, both sides connect to the leader. In the `followers` runs, they connect to different followers,
+which forward the output. A run fails if a line is missing.
 """
 
 from __future__ import annotations
@@ -10,18 +10,18 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
 import time
 from typing import Any
 
 import uvloop
 
+from bench.processes import cpu_seconds
 from taskquorum import Agent, AsyncClient, Context, Task
-from testkit.cluster import Cluster, Node, cpu_seconds
+from tests.support.cluster import Cluster, Node
 
 
 async def speak(ctx: Context, plan: dict[str, float]) -> int:
-    """Waits until its watcher has had time to connect, then emits `burst` lines at a time."""
+    """Gives the watcher time to connect, and then emits `burst` lines at a time."""
     await asyncio.sleep(1.0)
     until, emitted = time.monotonic() + plan["seconds"], 0
     while time.monotonic() < until:
@@ -33,7 +33,7 @@ async def speak(ctx: Context, plan: dict[str, float]) -> int:
 
 
 async def watch(client: AsyncClient, plan: dict[str, float], latencies_ns: list[int]) -> int:
-    """Runs one task; the chunks that its output came in."""
+    """Runs one task, records the latency of each output line, and returns the number of chunks received."""
     task = await client.submit(Task("speak", plan))
     chunks, lines, begun = 0, 0, ""
     async for chunk in client.output(task.id):
@@ -72,15 +72,16 @@ async def measure(cluster: Cluster, writer: Node, reader: Node, tasks: int, plan
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each of six runs")
-    parser.add_argument("--tasks", type=int, default=100, help="that emit at once; a client has 256 connections")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each of the six runs")
+    parser.add_argument(
+        "--tasks", type=int, default=100, help="number of tasks that emit at the same time (a client has 256 connections)"
+    )
     options = parser.parse_args()
     loads = {
         "one task, 20 emits/s": (1, {"burst": 1, "pause_s": 0.05}),
         f"{options.tasks} tasks, 50 emits/s each": (options.tasks, {"burst": 1, "pause_s": 0.02}),
         "one task near its rate": (1, {"burst": 500, "pause_s": 0.01}),
     }
-    os.environ["TASKQUORUM_SMALL"] = "1"  # Few tasks are placed: loading the kernels would only take the processor.
     with Cluster(3) as cluster:
         leader = cluster.leader()
         first, second = (node for node in cluster.alive if node is not leader)

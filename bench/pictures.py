@@ -1,6 +1,6 @@
-"""Pictures of the live page for the documents: `python -m bench.pictures` (`make pictures`) draws them anew.
+"""Takes the screenshots of the dashboard for the manual: `make pictures`, or `python -m bench.pictures [NAME ...]`.
 
-A cluster of three nodes does real work meanwhile; nothing in the pictures is made up.
+The screenshots show a real cluster of three nodes while it runs example tasks.
 """
 
 import argparse
@@ -8,55 +8,60 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from bench.example_run import finished_run
 from taskquorum import Client
-from testkit.browser import Watched, browser, missing
-from testkit.cluster import Cluster
-from testkit.stage import at_work, fill
+from tests.support.browser import Watched, browser, missing
+from tests.support.cluster import Cluster
+from tests.support.stage import at_work, fill
 
-PICTURES: Final = (
-    ("live-cluster", "cluster", "light"),
-    ("live-cluster-dark", "cluster", "dark"),
-    ("live-graph", "graphs/{graph}", "light"),
-    ("live-task-dark", "tasks/{running}", "dark"),
-)
+PICTURES: Final = {
+    "dashboard-run": ("tasks/{run}?step=write+report", "light"),
+    "live-cluster": ("cluster", "light"),
+    "live-cluster-dark": ("cluster", "dark"),
+    "live-graph": ("graphs/{graph}", "light"),
+    "live-task-dark": ("tasks/{running}", "dark"),
+}
+"""The view and the colour scheme of each screenshot."""
 SIZE: Final = {"width": 1280, "height": 800}
-BYTES_MAX: Final = 150_000
+BYTES_MAX: Final = 160_000
 WORK_S: Final = 75.0
-"""So long the charts are filled before the first picture."""
+"""Time for the charts to fill before the first screenshot."""
 STEP_S: Final = 30.0
-"""A step of the drawn graph: its middle is under way when the pictures are taken."""
+"""Duration of a task in the example graph, chosen so that the graph is half finished in its screenshot."""
 
 
-def take(folder: Path, work_s: float) -> None:
-    """Takes all pictures. Raises RuntimeError for one that is too large or whose page logged an error."""
+def take(folder: Path, names: list[str], work_s: float) -> None:
+    """Takes the named screenshots. Raises RuntimeError if a file is too large or the page logged an error."""
     folder.mkdir(parents=True, exist_ok=True)
     with Cluster(3) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
-            ids = fill(client, STEP_S)
+            ids = {"run": finished_run(urls, client), **fill(client, STEP_S)}
             first = Watched(chromium, cluster.leader().url)
             first.open("cluster")
             first.page.wait_for_timeout(work_s * 1000)
-            for name, place, scheme in PICTURES:
+            for name in names:
+                place, scheme = PICTURES[name]
                 page = Watched(chromium, cluster.leader().url, viewport=SIZE, color_scheme=scheme)
                 page.open(place.format(**ids))
                 page.page.wait_for_timeout(1_500)
                 size = len(page.page.screenshot(path=folder / f"{name}.png"))
                 if size > BYTES_MAX or page.errors:
-                    raise RuntimeError(f"{name}: {size:,} bytes of {BYTES_MAX:,}; errors: {page.errors}")
+                    raise RuntimeError(f"{name}.png has {size:,} bytes (at most {BYTES_MAX:,}). Page errors: {page.errors}")
                 print(f"{folder / name}.png: {size:,} bytes")
                 page.close()
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("names", nargs="*", default=list(PICTURES), help="screenshots to take (default: all)")
     parser.add_argument("--out", type=Path, default=Path("docs/images"))
-    parser.add_argument("--work", type=float, default=WORK_S, metavar="SECONDS", help="how long the charts are filled before")
+    parser.add_argument("--work", type=float, default=WORK_S, metavar="SECONDS", help="time for the charts to fill")
     given = parser.parse_args()
     if missing():
         print(missing(), file=sys.stderr)
         return 1
-    take(given.out, given.work)
+    take(given.out, given.names, given.work)
     return 0
 
 

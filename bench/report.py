@@ -1,4 +1,4 @@
-"""One static page of a harness run: the marks, the latency curves and the sweeps, with the pictures inside."""
+"""Renders a harness run as a self-contained HTML page with the targets, latency curves and sweeps."""
 
 import html
 import io
@@ -16,7 +16,7 @@ table{border-collapse:collapse;margin:1rem 0}td,th{padding:.25rem .8rem;border-b
 
 
 def svg(figure: Any) -> str:
-    """A picture as text for a page; it is closed."""
+    """Returns a matplotlib figure as inline SVG, and closes the figure."""
     buffer = io.StringIO()
     figure.savefig(buffer, format="svg", bbox_inches="tight")
     pyplot.close(figure)
@@ -25,7 +25,7 @@ def svg(figure: Any) -> str:
 
 
 def _curves(figures: dict[str, Any]) -> str:
-    """Latency against the share of requests that took longer, both logarithmic: the tail is what shows."""
+    """Plots latency against the fraction of requests that took longer. Both axes are logarithmic, to show the tail."""
     figure, axes = pyplot.subplots(figsize=(8, 4))
     for name in ("submits", "propagation", "assignment"):
         curve = figures.get(name, {}).get("curve")
@@ -57,7 +57,7 @@ def _row(mark: dict[str, Any]) -> str:
 
 
 def render(result: dict[str, Any]) -> str:
-    """The page as one HTML text without any reference outside itself."""
+    """Returns the results as a self-contained HTML page."""
     figures = result["figures"]
     box = result["machine"]
     sync = figures.get("fdatasync", {})

@@ -1,33 +1,40 @@
-"""What is measured on three real nodes, one function a figure; each returns plain numbers for the report.
+"""The harness's measurements on three real nodes. Each function returns plain numbers for the report.
 
-The load runs on the same box as the nodes. CPU seconds are the nodes' own, without the load's.
+The load generator runs on the same machine as the nodes. CPU times and memory cover the nodes and their child processes, unless
+their name says otherwise.
 """
 
 import asyncio
 import contextlib
 import os
+import statistics
 import time
-from collections.abc import Awaitable, Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import orjson
 
+from bench.agent import RawAgent, at_work
+from bench.cluster import WarmCluster
 from bench.histogram import Histogram
 from bench.load import TASK, TurnaroundAgent, open_loop, submits
-from testkit.cluster import (
+from bench.processes import cpu_seconds, memory
+from bench.sdk import trial
+from bench.sdk.systems import SYSTEMS
+from tests.support.cluster import (
     Cluster,
     Node,
-    cpu_seconds,
     until,
 )
-from testkit.wire import Connection, Pool, events
+from tests.support.wire import Connection, Pool, events
 
 Figures = dict[str, Any]
 
 
 def fdatasync(directory: Path, rounds: int = 400) -> Figures:
-    """What the disk itself takes to make 512 appended bytes durable, in milliseconds."""
+    """Measures how long the disk takes to make 512 appended bytes durable, in milliseconds."""
     histogram = Histogram()
     path = directory / "fdatasync.probe"
     with path.open("wb", buffering=0) as file:
@@ -45,7 +52,7 @@ def _pids(cluster: Cluster) -> list[int]:
 
 
 async def single_submits(cluster: Cluster, rate: float = 1000, seconds: float = 8) -> Figures:
-    """Single submits at a fixed rate over all nodes, and how long the leader took to commit them."""
+    """Measures single submits at a fixed rate over all nodes, and how long the leader takes to commit them."""
     await submits(cluster, rate / 2, 1)
     before = cpu_seconds(_pids(cluster))
     outcome = await submits(cluster, rate, seconds)
@@ -62,7 +69,7 @@ async def single_submits(cluster: Cluster, rate: float = 1000, seconds: float = 
 
 
 async def highest_submits(cluster: Cluster, seconds: float = 5, connections: int = 16) -> Figures:
-    """Closed loop: how many single submits a second the box takes when `connections` per node never pause."""
+    """Measures the maximum rate of single submits, using `connections` closed-loop clients per node."""
     histogram = Histogram()
     end = time.perf_counter() + seconds
 
@@ -84,40 +91,16 @@ async def highest_submits(cluster: Cluster, seconds: float = 5, connections: int
 
 
 async def drain_queue(cluster: Cluster, task_type: str = "bench") -> None:
-    """Completes what earlier measurements left in the queue."""
+    """Completes the tasks that earlier measurements left in the queue."""
     ports = [node.http_port for node in cluster.alive]
     agents = [TurnaroundAgent(f"drain-{at}", port, 500, lambda _: None, task_type) for at, port in enumerate(ports)]
-    async with running(agents):
+    async with at_work(agents):
         for _ in range(600):
             tasks = cluster.leader().call("GET", "/cluster/status").body["tasks"]
             if tasks["ready"] + tasks["assigned"] + tasks["running"] == 0:
                 return
             await asyncio.sleep(0.1)
     raise TimeoutError("the queue did not drain in 60 s")
-
-
-class running:
-    """Agents that run while the block does, and leave after it."""
-
-    def __init__(self, agents: list[TurnaroundAgent]) -> None:
-        self.agents = agents
-
-    async def __aenter__(self) -> list[TurnaroundAgent]:
-        await asyncio.gather(*(agent.register() for agent in self.agents))
-        self.tasks = [asyncio.create_task(agent.run()) for agent in self.agents]
-        return self.agents
-
-    async def __aexit__(self, *_: object) -> None:
-        for task in self.tasks:
-            task.cancel()
-        results = await asyncio.gather(*self.tasks, return_exceptions=True)
-        for agent in self.agents:
-            with contextlib.suppress(OSError):
-                await agent.side.call("DELETE", f"/agents/{agent.name}")
-            agent.close()
-        for result in results:
-            if isinstance(result, Exception):
-                raise result
 
 
 def _completed(cluster: Cluster) -> int:
@@ -127,8 +110,8 @@ def _completed(cluster: Cluster) -> int:
 async def _measure_cycles(
     cluster: Cluster, agents: list[TurnaroundAgent], feed: Callable[[], Awaitable[None]], seconds: float
 ) -> Figures:
-    """Completed cycles between two moments while `feed` keeps the queue from running empty."""
-    async with running(agents):
+    """Measures the rate and CPU cost of task cycles while `feed` keeps the queue filled."""
+    async with at_work(agents):
         feeding = asyncio.create_task(feed())
         await asyncio.sleep(1)
         done, cpu, started = sum(agent.completed for agent in agents), cpu_seconds(_pids(cluster)), time.perf_counter()
@@ -139,26 +122,22 @@ async def _measure_cycles(
         own = time.process_time() - own
         elapsed = time.perf_counter() - started
         told = sum(agent.completed for agent in agents)
-        # What agents were told is accepted must be there: a figure from answers alone could lie. An agent's node may have
-        # applied a result before the leader.
-        until(lambda: _completed(cluster) >= told, f"{told} results that were accepted")
+        # Check that the accepted results are really stored, so that the rate is not based on responses alone. This has to wait,
+        # because an agent's node may apply a result before the leader does.
+        until(lambda: _completed(cluster) >= told, f"the leader has applied {told} accepted results")
         feeding.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await feeding
-    problems: dict[str, int] = {}
-    for agent in agents:
-        for code, count in agent.problems.items():
-            problems[code] = problems.get(code, 0) + count
     return {
         "cycles_per_s": round(done / elapsed, 1),
         "node_cpu_s_per_1000": round(1000 * cpu / max(done, 1), 3),
         "load_cpu_s_per_1000": round(1000 * own / max(done, 1), 3),
-        "problems": problems,
+        "problems": dict(sum((agent.problems for agent in agents), Counter())),
     }
 
 
 async def batched_cycles(cluster: Cluster, seconds: float = 8, batch: int = 500) -> Figures:
-    """submit → assign → complete with arrays of tasks and results carried by polls."""
+    """Measures submit-assign-complete cycles with batched submits, and with batched reports."""
     ports = [node.http_port for node in cluster.alive]
     waiting = 0
 
@@ -193,7 +172,7 @@ async def batched_cycles(cluster: Cluster, seconds: float = 8, batch: int = 500)
 
 
 async def single_cycles(cluster: Cluster, seconds: float = 8) -> Figures:
-    """The same with three calls a task: submit, poll (max 1), complete."""
+    """Measures submit-assign-complete cycles with one submit and one report for each task."""
     ports = [node.http_port for node in cluster.alive]
     agents = [TurnaroundAgent(f"single-{at}", ports[at % len(ports)], 1, lambda _: None) for at in range(8 * len(ports))]
     pools = [Pool(port, 8) for port in ports]
@@ -218,7 +197,7 @@ async def single_cycles(cluster: Cluster, seconds: float = 8) -> Figures:
 
 
 async def assignment(cluster: Cluster, rate: float = 200, seconds: float = 6, agents: int = 6) -> Figures:
-    """From the answer to a submit (the task is ready) to the moment an agent with free slots has it in hand."""
+    """Measures the time from the response to a submit until an agent with free slots receives the task."""
     ports = [node.http_port for node in cluster.alive]
     ready: dict[str, float] = {}
     early: dict[str, float] = {}
@@ -229,7 +208,7 @@ async def assignment(cluster: Cluster, rate: float = 200, seconds: float = 6, ag
         if task in ready:
             histogram.record(now - ready.pop(task))
         else:
-            early[task] = now  # the assignment overtook the answer to the submit
+            early[task] = now  # The assignment arrived before the response to the submit.
 
     quick = [TurnaroundAgent(f"quick-{at}", ports[at % len(ports)], 8, assigned) for at in range(agents)]
     pools = [Pool(port, 8) for port in ports]
@@ -244,7 +223,7 @@ async def assignment(cluster: Cluster, rate: float = 200, seconds: float = 6, ag
             ready[task] = time.perf_counter()
         return status == 202
 
-    async with running(quick):
+    async with at_work(quick):
         await open_loop(rate, seconds, request)
         await asyncio.sleep(0.5)
     for pool in pools:
@@ -259,7 +238,7 @@ async def assignment(cluster: Cluster, rate: float = 200, seconds: float = 6, ag
 
 
 async def propagation(cluster: Cluster, rate: float = 100, seconds: float = 5) -> Figures:
-    """From the answer to a write on one node to its event on the watch of every node (the slowest counts)."""
+    """Measures the time from the response to a write until the watch on the slowest node delivers its event."""
     nodes = cluster.alive
     seen: dict[str, list[float]] = {}
     written: dict[str, float] = {}
@@ -295,16 +274,11 @@ async def propagation(cluster: Cluster, rate: float = 100, seconds: float = 5) -
     return {"offered_per_s": rate, "unseen": unseen, **histogram.summary(), "curve": histogram.curve()}
 
 
-async def leader_kills(cluster: Cluster, rounds: int = 5) -> Figures:
-    """kill -9 of the leader → the first write that another node accepts, in seconds."""
-    times = []
-    for _ in range(rounds):
-        leader = cluster.leader()
-        others = [node for node in cluster.alive if node is not leader]
-        connections = [Connection("127.0.0.1", node.http_port) for node in others]
-        killed = leader.kill()
+async def first_write(nodes: Sequence[Node]) -> float:
+    """Submits to each of the nodes until one accepts, and returns the monotonic time of that response."""
 
-        async def first(connection: Connection) -> float:
+    async def accepted(node: Node) -> float:
+        with contextlib.closing(Connection("127.0.0.1", node.http_port)) as connection:
             while True:
                 with contextlib.suppress(OSError):
                     status, _ = await connection.call("POST", "/tasks/distributed", TASK)
@@ -312,70 +286,97 @@ async def leader_kills(cluster: Cluster, rounds: int = 5) -> Figures:
                         return time.monotonic()
                 await asyncio.sleep(0.005)
 
-        tasks = [asyncio.create_task(first(connection)) for connection in connections]
-        done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED, timeout=30)
-        times.append(round(min(task.result() for task in done) - killed, 3))
-        for task in pending:
+    tasks = [asyncio.create_task(accepted(node)) for node in nodes]
+    try:
+        return await next(asyncio.as_completed(tasks, timeout=60))
+    finally:
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
-        for connection in connections:
-            connection.close()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def leader_kills(cluster: Cluster, rounds: int = 5) -> Figures:
+    """Measures the seconds from `kill -9` of the leader until another node accepts a write."""
+    times = []
+    for _ in range(rounds):
+        leader = cluster.leader()
+        killed = leader.kill()
+        times.append(round(await first_write(cluster.alive) - killed, 3))
         await asyncio.to_thread(cluster.restart, leader)
     return {"seconds": times, "max_s": max(times)}
 
 
+async def new_leader(rounds: int = 3, rate: float = 200, seconds: float = 5) -> Figures:
+    """Measures the p99 of single submits to a leader in its first seconds, in a new cluster and after `kill -9` of the leader."""
+    p99_ms: dict[str, list[float]] = {"first_start": [], "after_kill": []}
+
+    async def first_seconds(cluster: Cluster) -> float:
+        await first_write(cluster.alive)
+        outcome = await submits(cluster, rate, seconds, nodes=[cluster.leader()])
+        assert not outcome.failed, f"{outcome.failed} submits failed"
+        return outcome.latency.quantile_ms(0.99) or 0.0
+
+    for _ in range(rounds):
+        cluster = Cluster(3)
+        try:
+            # `Cluster.start` would wait until every node is ready, and so miss the leader's first moments.
+            for node in cluster.nodes.values():
+                node.start()
+            p99_ms["first_start"].append(await first_seconds(cluster))
+            cluster.leader().kill()
+            p99_ms["after_kill"].append(await first_seconds(cluster))
+        finally:
+            cluster.stop()
+    medians = {f"{name}_p99_ms": statistics.median(values) for name, values in p99_ms.items()}
+    return {"offered_per_s": rate, **medians, "rounds": p99_ms}
+
+
 async def agent_loss(cluster: Cluster) -> Figures:
-    """An agent falls silent with a task in hand → another agent has the task, in seconds."""
-    connection = Connection("127.0.0.1", cluster.leader().http_port)
-    epochs = {}
-    for name in ("lost", "heir"):
-        body = {"id": name, "task_types": ["precious"], "resources": {"slots": 1}}
-        epochs[name] = orjson.loads((await connection.call("POST", "/agents", body))[1])["agent_epoch"]
-    task = orjson.loads((await connection.call("POST", "/tasks/distributed", {"task_type": "precious"}))[1])["id"]
+    """Measures the seconds from an agent's last heartbeat until its task is assigned to another agent."""
+    leader = cluster.leader()
+    lost, heir = (RawAgent(name, [leader.http_port], 1, "precious") for name in ("lost", "heir"))
 
-    async def poll(name: str, held: list[dict[str, object]]) -> list[dict[str, object]]:
-        poll.sequence += 1  # type: ignore[attr-defined]
-        body = {"agent_epoch": epochs[name], "poll_seq": poll.sequence, "held": held, "max": 1, "wait_ms": 300}  # type: ignore[attr-defined]
-        status, raw = await connection.call("POST", f"/agents/{name}/poll", body)
-        return list(orjson.loads(raw)["assignments"]) if status == 200 else []
+    async def holding(agent: RawAgent) -> None:
+        async with asyncio.timeout(30):
+            while not agent.held:
+                await asyncio.sleep(0.002)
 
-    poll.sequence = 0  # type: ignore[attr-defined]
-    holder = ""
-    while not holder:
-        for name in epochs:
-            if given := await poll(name, []):
-                holder = name
-                await poll(name, [{"task_id": task, "epoch": given[0]["epoch"]}])
-    silent = time.monotonic()
-    other = "heir" if holder == "lost" else "lost"
-    while not await poll(other, []):
-        if time.monotonic() - silent > 30:
-            raise TimeoutError("the task of a silent agent was not given to another in 30 s")
-    elapsed = time.monotonic() - silent
-    await connection.call("POST", f"/tasks/{task}/cancel", {"mode": "kill"})
-    for name in epochs:
-        await connection.call("DELETE", f"/agents/{name}")
-    connection.close()
+    async with at_work([lost]):
+        task = leader.call("POST", "/tasks/distributed", {"task_type": "precious"}).body["id"]
+        await holding(lost)
+        async with at_work([heir]):
+            silent = await lost.fall_silent()
+            await holding(heir)
+            elapsed = time.monotonic() - silent
+            leader.call("POST", f"/tasks/{task}/cancel", {"mode": "kill"})
     return {"seconds": round(elapsed, 3)}
 
 
 async def idle(cluster: Cluster, seconds: float = 5) -> Figures:
-    """CPU (share of one core) and resident memory of each node without load."""
+    """Measures each node's CPU usage, as a percentage of one core, and its resident memory without load."""
     await asyncio.sleep(1)
+    leader = cluster.leader()
     before = {node.name: cpu_seconds([node.pid]) for node in cluster.alive}
     await asyncio.sleep(seconds)
-    page = os.sysconf("SC_PAGE_SIZE")
     return {
         node.name: {
+            "is_leader": node is leader,
             "cpu_percent": round(100 * (cpu_seconds([node.pid]) - before[node.name]) / seconds, 2),
-            "rss_mb": round(int(Path(f"/proc/{node.pid}/statm").read_text().split()[1]) * page / 1e6, 1),
+            **memory([node.pid])._asdict(),
         }
         for node in cluster.alive
     }
 
 
+def memory_after_tasks(tasks: int = 20_000) -> Figures:
+    """Measures the memory of three new nodes together, once they have run `tasks` tasks through the SDK and deleted none."""
+    with WarmCluster(3) as cluster, trial.started(SYSTEMS["taskquorum"], cluster.servers, 2 * tasks) as (client, _):
+        done = client.ask("load", seconds=120, tasks=tasks)["tasks"]
+        return {"tasks": done, **memory(_pids(cluster))._asdict()}
+
+
 async def hot_key(cluster: Cluster, rate: float, seconds: float = 4) -> Figures:
-    """Writes of one key at a fixed rate, from all nodes."""
+    """Measures writes to a single key at a fixed rate, spread over all nodes."""
     pools = [Pool(node.http_port, 16) for node in cluster.alive]
 
     async def request(number: int) -> bool:

@@ -1,7 +1,6 @@
-"""What shared state costs, on three real nodes on this machine: `python -m bench.shared [NAME …]`.
+"""Measures keys, watches and locks on three local nodes: `python -m bench.shared [NAME ...]`.
 
-Each measure is a function from the cluster to its figures, under the name that it is asked for by; `LIMITS` says what they
-must not exceed. Exits 1 when one does.
+`MEASURES` lists the available measurements. The exit code is 1 if a result exceeds its limit in `LIMITS`.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ import uvloop
 
 from bench.cluster import WarmCluster
 from bench.histogram import Histogram
-from testkit.cluster import Cluster, Node
-from testkit.wire import Connection
+from tests.support.cluster import Cluster, Node
+from tests.support.wire import Connection
 
 Figures = dict[str, float]
 Measure = Callable[[Cluster], Figures]
@@ -32,7 +31,7 @@ LIMITS: Final = {"put_p99_over_submit_p99": 1.2, "range_1000_keys_p50_ms": 5.0, 
 WRITERS = 8
 WRITES = 12_000
 BLOCK = 500
-"""Writes of one kind before the other has its turn, so that both meet the same moments of the machine."""
+"""Number of consecutive writes of one kind. Alternating between puts and submits exposes both to the same conditions."""
 RANGE_KEYS = 1_000
 RANGES = 300
 WATCHERS = 1_000
@@ -51,7 +50,7 @@ async def _timed(call: Callable[[], Awaitable[tuple[int, bytes]]], into: Histogr
 
 
 async def _writes(node: Node) -> tuple[Histogram, Histogram]:
-    """Latencies of puts and of submits by the same clients, in turns."""
+    """Returns the latencies of puts and of submits, which the same clients send alternately."""
     puts, submits = Histogram(), Histogram()
 
     async def writer(number: int) -> None:
@@ -71,7 +70,7 @@ async def _writes(node: Node) -> tuple[Histogram, Histogram]:
 
 
 def writes(cluster: Cluster) -> Figures:
-    """A put of a key against a submit of a task, each of 100 bytes, by 8 clients at the leader."""
+    """Compares the latency of a key put with that of a task submit. Eight clients send 100-byte values to the leader."""
     puts, submits = uvloop.run(_writes(cluster.leader()))
     put, submit = puts.quantile_ms(0.99) or 0.0, submits.quantile_ms(0.99) or 1.0
     return {"put_p99_ms": put, "submit_p99_ms": submit, "put_p99_over_submit_p99": round(put / submit, 3)}
@@ -94,7 +93,7 @@ async def _ranges(node: Node) -> tuple[Histogram, Histogram]:
 
 
 def ranges(cluster: Cluster) -> Figures:
-    """A linearizable range of 1,000 keys over HTTP, now and at a revision at which all of them were others."""
+    """Measures a linearizable range read of 1,000 keys, at the current revision and before all the keys were overwritten."""
     now, past = uvloop.run(_ranges(cluster.leader()))
     return {
         "range_1000_keys_p50_ms": now.quantile_ms(0.5) or 0.0,
@@ -104,7 +103,7 @@ def ranges(cluster: Cluster) -> Figures:
 
 
 def _watcher(node: Node) -> socket.socket:
-    """A stream of one prefix, past its head and first comment."""
+    """Opens a watch on one prefix, and returns the socket after reading the headers and the first comment."""
     client = socket.create_connection((node.host, node.http_port))
     client.sendall(b"GET /api/v1/watch?kinds=kv&prefix=watched/ HTTP/1.1\r\nHost: x\r\n\r\n")
     seen = b""
@@ -115,7 +114,7 @@ def _watcher(node: Node) -> socket.socket:
 
 
 def watchers(cluster: Cluster) -> Figures:
-    """From the first byte of a put to the change in the hands of each of 1,000 watchers on one node."""
+    """Measures the time from sending a put until each of 1,000 watchers on one node receives the change."""
     node = cluster.leader()
     clients = {client.fileno(): client for client in (_watcher(node) for _ in range(WATCHERS))}
     poll = select.epoll()
@@ -135,7 +134,7 @@ def watchers(cluster: Cluster) -> Figures:
         while waiting:
             ready = poll.poll(10)
             if not ready:
-                raise TimeoutError(f"{len(waiting)} watchers were not told of change {change}")
+                raise TimeoutError(f"{len(waiting)} watchers did not receive change {change} within 10 s")
             for number, _ in ready:
                 if b'"events"' in clients[number].recv(65_536):
                     latencies.record(time.perf_counter() - began)
@@ -154,7 +153,7 @@ def watchers(cluster: Cluster) -> Figures:
 async def _handovers(cluster: Cluster) -> Histogram:
     nodes = list(cluster.nodes.values())
     asking = [Connection(node.host, node.http_port) for node in nodes]
-    # A connection has one request under way: that of a client that waits is taken.
+    # Each client needs a second connection, because its first one is busy while it waits for the lock.
     speaking = [Connection(node.host, node.http_port) for node in nodes]
 
     async def acquire(client: int) -> int:
@@ -184,7 +183,7 @@ async def _handovers(cluster: Cluster) -> Histogram:
 
 
 def locks(cluster: Cluster) -> Figures:
-    """From the moment a release is sent until the next in the queue, a client of another node, has the answer to its acquire."""
+    """Measures the time from sending a release until the next waiter, a client of another node, has acquired the lock."""
     handed = uvloop.run(_handovers(cluster))
     return {"handover_p50_ms": handed.quantile_ms(0.5) or 0.0, "handover_p99_ms": handed.quantile_ms(0.99) or 0.0}
 
@@ -196,7 +195,7 @@ def main() -> int:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     parser = argparse.ArgumentParser(prog="python -m bench.shared", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of: {', '.join(MEASURES)}")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"measurements to run, from: {', '.join(MEASURES)}")
     names = parser.parse_args().names or list(MEASURES)
     exceeded = False
     with WarmCluster(3) as cluster:

@@ -1,6 +1,6 @@
-"""Whether the live page stays smooth: its frames while a graph of 10^4 tasks is there and 1,000 tasks a second come in.
+"""Measures whether the dashboard stays smooth with a graph of 10,000 tasks and 1,000 submits per second.
 
-`python -m bench.smooth` prints frame times and the browser's long tasks (over 50 ms) for four views, about a minute in all.
+`python -m bench.smooth` prints the frame times and the browser's long tasks (over 50 ms) for four views. It takes about a minute.
 """
 
 import sys
@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.cluster import WarmCluster
 from taskquorum import Client, Dag, Task
-from testkit.browser import Watched, browser, missing
+from tests.support.browser import Watched, browser, missing
 
 GRAPH_TASKS: Final = 10_000
 GRAPH_WIDTH: Final = 1_000
@@ -28,7 +28,7 @@ _WATCH: Final = """() => {
 
 
 def _submit(urls: list[str], stop: threading.Event, count: list[int]) -> None:
-    """Submits tasks that nobody can do, until `stop`."""
+    """Submits tasks that no agent takes until `stop` is set."""
     with Client(urls) as client:
         while not stop.is_set():
             began = time.monotonic()

@@ -1,8 +1,8 @@
-"""A large state installs on a node that has none of it, while the cluster goes on: `python -m bench.snapshot_install`.
+"""Measures the installation of a large snapshot while the cluster is under load: `python -m bench.snapshot_install`.
 
-A node is stopped, the others are filled and cut their logs past it, and it comes back: the leader streams it a snapshot at the
-set rate while single submits arrive open-loop. Printed: time until it has caught up, MiB/s, and commit p99 (the leader's
-histogram, and the submits' own latency) before and during. With `--join` the node is wiped and taken in by `cluster replace`.
+One node is stopped while the others are filled and truncate their logs. When the node restarts, the leader streams it a snapshot
+at the configured rate while open-loop submits continue. The benchmark prints the time to catch up, the transfer rate, and the p99
+of commits and submits before and during the transfer. With `--join`, the node is wiped and added again with `cluster replace`.
 """
 
 import argparse
@@ -17,11 +17,11 @@ from typing import Any
 from bench.cluster import WarmCluster
 from bench.load import submits
 from taskquorum.common.process import child_environment
-from testkit.cluster import Cluster, Node, until
-from testkit.filling import fill
+from tests.support.cluster import Cluster, Node, until
+from tests.support.filling import fill
 
 BEFORE_S = 30.0
-# What the filling left to the disk (write-back, compaction) must be over before the base is measured.
+# Write-back and compaction from filling the cluster must finish before the baseline is measured.
 SETTLE_WINDOW_S = 10.0
 SETTLE_WINDOWS_MAX = 18
 SETTLED = 0.8
@@ -29,7 +29,7 @@ TIMES_MAX = 3.0
 
 
 def commit_buckets(node: Node) -> dict[float, int]:
-    """Upper bound in ms → commits up to it, of the leader."""
+    """Returns the node's cumulative histogram of commit times, as counts keyed by upper bound in milliseconds."""
     text = node.call("GET", "/metrics").raw.decode()
     found = {}
     for line in text.splitlines():
@@ -40,7 +40,7 @@ def commit_buckets(node: Node) -> dict[float, int]:
 
 
 def p99_ms(before: dict[float, int], after: dict[float, int]) -> float:
-    """The 99th percentile of what was counted between two looks: linear inside its bucket."""
+    """Returns the p99 of the commits between two readings of the histogram, interpolating linearly inside its bucket."""
     counts = {bound: after[bound] - before.get(bound, 0) for bound in sorted(after)}
     total = max(counts.values())
     below, low = 0, 0.0
@@ -65,7 +65,7 @@ def applied(node: Node) -> int:
 
 
 def settle(cluster: Cluster, leader: Node, rate: float) -> None:
-    """Submits until the commit p99 falls no more from one window to the next; at most three minutes."""
+    """Submits tasks until the commit p99 stops falling from one window to the next, for at most three minutes."""
     os.sync()
     last = float("inf")
     for _ in range(SETTLE_WINDOWS_MAX):
@@ -88,7 +88,7 @@ def measure(megabytes: float, rate_mib: int, rate: float, join: bool) -> dict[st
         behind.kill()
         started = time.monotonic()
         fill(cluster, megabytes)
-        # A flush, a checkpoint, and the log is cut past the stopped node.
+        # Taking a snapshot flushes the state and truncates the log past the stopped node's last entry.
         answer = leader.call("POST", "/cluster/snapshot", {}, timeout_s=120)
         assert answer.status == 200, answer.raw
         print(f"filled {megabytes:g} MiB in {time.monotonic() - started:.0f} s", flush=True)
@@ -120,7 +120,7 @@ def measure(megabytes: float, rate_mib: int, rate: float, join: bool) -> dict[st
         async def during() -> tuple[float, Any]:
             loop = asyncio.get_running_loop()
             watching = loop.run_in_executor(None, watch)
-            # The loads stand back to back until the node has caught up.
+            # Run five-second loads back to back until the node has caught up.
             outcome = None
             while not watching.done():
                 outcome = await submits(Without(cluster, behind), rate, 5.0)
@@ -130,7 +130,9 @@ def measure(megabytes: float, rate_mib: int, rate: float, join: bool) -> dict[st
         outcomes: list[Any] = []
         install_s, _ = asyncio.run(during())
         marks.append(commit_buckets(leader))
-        assert cluster.leader() is leader, "leadership moved: the commit histogram is another node's"
+        assert cluster.leader() is leader, (
+            "the leader changed during the measurement, so its commit times are incomplete. Run the benchmark again."
+        )
         total = seen.get("bytes_total", 0)
         p99 = [p99_ms(marks[0], marks[1]), p99_ms(marks[1], marks[2])]
         return {
@@ -150,7 +152,7 @@ def measure(megabytes: float, rate_mib: int, rate: float, join: bool) -> dict[st
 
 
 class Without:
-    """A cluster as the load sees it: without the node that is not ready yet."""
+    """A view of the cluster for the load generator, which leaves out the node that is still catching up."""
 
     def __init__(self, cluster: Cluster, node: Node) -> None:
         self.alive = [other for other in cluster.alive if other is not node]
@@ -161,7 +163,7 @@ def main() -> None:
     parser.add_argument("--mib", type=float, default=1024.0)
     parser.add_argument("--rate-mib", type=int, default=32)
     parser.add_argument("--submits", type=float, default=300.0)
-    parser.add_argument("--join", action="store_true", help="wipe the node and take it in by `cluster replace`")
+    parser.add_argument("--join", action="store_true", help="wipe the node and add it again with `cluster replace`")
     arguments = parser.parse_args()
     result = measure(arguments.mib, arguments.rate_mib, arguments.submits, arguments.join)
     print(json.dumps(result))

@@ -1,7 +1,7 @@
-"""Steps on three real nodes, through the SDK unless said: `python -m bench.steps [latency] [rate] [supervisor] [kills]`.
+"""Measures steps on three real nodes: `python -m bench.steps [latency] [rate] [supervisor] [calls] [kills]`.
 
-Exits with 1 if a recorded step ran again, or a budget does not balance. `kills` takes five minutes, nearly all of it leases
-that run out.
+All figures except `api_batches_per_s` go through the SDK. The exit code is 1 if a recorded step ran again or a budget does not
+balance. `kills` takes five minutes, almost all of which is spent waiting for leases to expire.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import pairwise
 from statistics import median
 from typing import Any, Final
 
@@ -28,8 +29,8 @@ import taskquorum
 from bench.cluster import WarmCluster
 from taskquorum import Agent, AsyncClient, Client, Context, Task
 from taskquorum.common.process import child_environment
-from testkit.cluster import Cluster, until
-from testkit.wire import Connection
+from tests.support.cluster import Cluster, until
+from tests.support.wire import Connection
 
 Figures = dict[str, Any]
 STEPS: Final = 100
@@ -48,7 +49,7 @@ async def nothing() -> int:
 
 
 async def timed(ctx: Context, servers: str) -> Figures:
-    """Steps and submits in turn, from one process."""
+    """Alternates between steps and submits in one process, and returns their median latencies."""
     steps, submits = [], []
     async with AsyncClient(servers) as client:
         for _ in range(1_000):
@@ -72,7 +73,7 @@ async def worker(ctx: Context, number: int) -> str:
 
 
 async def supervisor(ctx: Context, data: None) -> list[int]:
-    """Three children a round; the memory of this process at every hundredth."""
+    """Awaits three child tasks per round, and returns this process's memory usage after every hundredth round."""
     state = ctx.checkpoint or {"round": 0, "rss": []}
     while state["round"] < ROUNDS:
         await ctx.gather(Task("worker", number) for number in range(3))
@@ -84,8 +85,25 @@ async def supervisor(ctx: Context, data: None) -> list[int]:
     return list(state["rss"])
 
 
+async def echo(ctx: Context, number: int) -> int:
+    return number
+
+
+async def sequence(ctx: Context, rounds: int) -> list[float]:
+    """Returns the agent's CPU time at the start of each call. Replays pass earlier calls again, so only the first pass counts."""
+    marks = _marks.setdefault(ctx.task_id, [])
+    for number in range(rounds):
+        if number == len(marks):
+            marks.append(time.process_time())
+        await ctx.call(Task("echo", number))
+    return [*marks, time.process_time()]
+
+
+_marks: dict[str, list[float]] = {}
+
+
 async def provider(number: int) -> int:
-    """Says on standard output when a call begins, and what it is charged."""
+    """Simulates a paid call, and prints its start and its charge to standard output."""
     ctx, tokens = taskquorum.current(), 1 + number * 7 % 90
     print(json.dumps(["begun", number, ctx.fence, 0]), flush=True)
     await asyncio.sleep(STEP_S)
@@ -99,11 +117,11 @@ async def killed(ctx: Context, terms: dict[str, Any]) -> int:
 
 
 def serve(servers: str, killed_type: str) -> None:
-    agent = Agent(servers, slots=100)
+    agent = Agent(servers, slots=100, strict_replay=True)
     if killed_type:
         agent.add(killed_type, killed)
     else:
-        for function in (timed, many, worker, supervisor):
+        for function in (timed, many, worker, supervisor, echo, sequence):
             agent.task(function)
     agent.run()
 
@@ -118,7 +136,7 @@ def start_agent(cluster: Cluster, killed_type: str = "") -> subprocess.Popen[str
 
 
 def with_agent(cluster: Cluster, tasks: list[Task]) -> tuple[list[taskquorum.TaskState], float]:
-    """The ended tasks, and their seconds."""
+    """Runs tasks on a new agent process, and returns their final states and the total time in seconds."""
     with start_agent(cluster) as agent, Client(cluster.servers) as client:
         try:
             client.submit(Task("many", [5, 5]), wait=True, timeout_s=60)
@@ -174,8 +192,19 @@ def supervision(cluster: Cluster) -> Figures:
     return {"round_ms": seconds * 1e3 / ROUNDS, "agent_mb_each_100": megabytes, "steps_kept": task["steps"]["count"]}
 
 
+def calls(cluster: Cluster) -> Figures:
+    """Measures the agent's CPU time for the 10th and the 1,000th `ctx.call`, each as the median of nine neighbouring calls."""
+    early, late = [], []
+    for _ in range(3):
+        marks = with_agent(cluster, [Task("sequence", ROUNDS + 4)])[0][0].result
+        spent = [(after - before) * 1e3 for before, after in pairwise(marks)]
+        early += spent[5:14]
+        late += spent[ROUNDS - 5 : ROUNDS + 4]
+    return {"call_10_ms": median(early), "call_1000_ms": median(late), "ratio": median(late) / median(early)}
+
+
 def kills(cluster: Cluster) -> Figures:
-    """Without and with a quota and a budget, side by side."""
+    """Runs the kill test twice in parallel, once with a quota and a budget and once without."""
     with Client(cluster.servers) as client:
         client.put_quota("provider", requests_per_minute=6_000, concurrency=1)
         client.put_budget("provider", {"tokens": 1_000_000})
@@ -185,7 +214,7 @@ def kills(cluster: Cluster) -> Figures:
 
 
 def _kills(cluster: Cluster, name: str) -> Figures:
-    """Kills the agent in 50 steps drawn at random, at a random moment of the call or of its record."""
+    """Kills the agent during 50 random steps, each time at a random moment of the call or of its recording."""
     dice, said = random.Random(name), []
     doomed = set(dice.sample(range(STEPS - 2), KILLS))
     terms = {"quota": "provider", "estimate": ESTIMATE}
@@ -234,13 +263,14 @@ MEASURES: Final[dict[str, Callable[[Cluster], Figures]]] = {
     "latency": latency,
     "rate": rate,
     "supervisor": supervision,
+    "calls": calls,
     "kills": kills,
 }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of: {', '.join(MEASURES)}")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"measurements to run, from: {', '.join(MEASURES)}")
     for name in parser.parse_args().names or MEASURES:
         with WarmCluster(3) as cluster:
             figures = MEASURES[name](cluster)

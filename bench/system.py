@@ -1,8 +1,8 @@
-"""The scheduler on three real nodes: `python -m bench.system [--only NAME,…] [--data ../shared/data]`.
+"""Measures the scheduler on three real nodes: `python -m bench.system [--only NAME,...] [--data DIR]`.
 
-Replays public arrivals and workflows with their durations scaled down, floods one tenant, changes the agents under load, kills
-the leader, and prints one line a figure: utilisation always beside the load that was offered. Marks that are missed are printed
-as they are; the command ends with 0.
+The scenarios replay public traces and workflows with shortened durations, flood the queue from one tenant, replace agents under
+load, and kill the leader. Each prints one line, and utilisation is shown next to the offered load. The exit code is 0 even if
+targets are missed.
 """
 
 import argparse
@@ -21,40 +21,41 @@ import orjson
 import uvloop
 
 from bench import scenarios
+from bench.agent import at_work
 from bench.cluster import WarmCluster
 from bench.harness import commit, machine
 from bench.scheduling.azure import read
-from bench.working import Ledger, WorkingAgent, at_work
+from bench.working import Ledger, WorkingAgent
 from taskquorum.cli.wfformat import read_workflow
-from testkit.cluster import Cluster
-from testkit.wire import Connection, Pool
+from tests.support.cluster import Cluster
+from tests.support.wire import Connection, Pool
 
 AGENTS = 50
 REPLAY_S = 30.0
-"""About how long the replayed arrivals take."""
+"""Approximate duration of a replay."""
 MEAN_S = 0.5
 """Mean duration of a replayed task."""
 END_S = 120.0
 FLOOD_SLOTS, FLOOD_S, FLOOD_WINDOW_S = 32, 30.0, 10.0
 FLOOD_READY = 16
-"""Ready tasks that each of the other tenants keeps."""
+"""Number of ready tasks that each tenant other than the flooding one keeps in the queue."""
 
 Figures = dict[str, Any]
 
 
 def ports_of(cluster: Cluster) -> list[int]:
-    """HTTP ports of the living nodes."""
+    """Returns the HTTP ports of the running nodes."""
     return [node.http_port for node in cluster.alive]
 
 
 def workers(cluster: Cluster, ledger: Ledger, count: int, name: str, slots: int = 1) -> list[WorkingAgent]:
-    """Agents spread over the nodes; each knows all of them."""
+    """Creates agents that are spread over the nodes. Each agent can fail over to any node."""
     ports = ports_of(cluster)
     return [WorkingAgent(f"{name}-{at}", ports[at % 3 :] + ports[: at % 3], ledger, slots) for at in range(count)]
 
 
 async def ended(cluster: Cluster, ledger: Ledger, count: int, timeout_s: float = END_S) -> bool:
-    """Whether `count` results were accepted in time."""
+    """Waits until `count` results have been accepted. Returns False on a timeout."""
     until = time.perf_counter() + timeout_s
     while sum(run.accepted for run in ledger.runs) < count:
         if time.perf_counter() > until:
@@ -64,12 +65,12 @@ async def ended(cluster: Cluster, ledger: Ledger, count: int, timeout_s: float =
 
 
 def doubled(ledger: Ledger) -> int:
-    """Tasks of which more than one result was accepted."""
+    """Counts the tasks for which more than one result was accepted."""
     return sum(count > 1 for count in Counter(run.task_id for run in ledger.accepted()).values())
 
 
 async def replay(cluster: Cluster, data: Path, load: float) -> Figures:
-    """The first requests of the Azure trace on 50 one-slot agents, in its own rhythm, at an offered load of `load`."""
+    """Replays the start of the Azure trace on 50 agents with one slot, with times scaled to an offered load of `load`."""
     arrival, service = read(next(iter(sorted((data / "azure_llm").glob("*.csv")))))
     count = int(REPLAY_S * AGENTS * load / MEAN_S)
     arrival, takes = arrival[:count] / 1e6, service[:count] / service[:count].mean() * MEAN_S
@@ -96,7 +97,7 @@ async def replay(cluster: Cluster, data: Path, load: float) -> Figures:
     for pool in pools:
         pool.close()
     waits = [max(0.0, run.start - submitted[run.task_id]) for run in ledger.accepted()]
-    # The first second fills the agents.
+    # Leave out the first second, in which the agents are still filling up.
     since = began + 1.0
     return {
         "tasks": len(takes), "all_ended": whole, "doubled": doubled(ledger), "offered_load": round(load, 3),
@@ -108,10 +109,10 @@ async def replay(cluster: Cluster, data: Path, load: float) -> Figures:
 
 
 async def workflows(cluster: Cluster, data: Path) -> Figures:
-    """Every WfInstances workflow up to 150 tasks at once, all runtimes scaled so that they fill the agents for 30 s."""
+    """Submits all WfInstances workflows of up to 150 tasks at once, scaled so that they keep the agents busy for 30 s."""
     documents = [json.loads(path.read_text()) for path in sorted((data / "wfinstances").glob("*.json"))]
     graphs = [dag for dag in (read_workflow(document, task_type="work") for document in documents) if len(dag.tasks) <= 150]
-    # Each workflow is given the same work, or the few that took days would be all there is.
+    # Scale each workflow to the same total work. Otherwise the few workflows that took days would dominate.
     share = REPLAY_S * AGENTS / len(graphs)
     bound = 0.0
     bodies = []
@@ -143,7 +144,7 @@ async def workflows(cluster: Cluster, data: Path) -> Figures:
 
 
 def critical_path(tasks: list[dict[str, Any]]) -> float:
-    """The longest path of a graph in seconds; tasks may stand in any order."""
+    """Returns the length of a graph's longest path in seconds. The tasks can be in any order."""
     by_name = {task["name"]: task for task in tasks}
     length: dict[str, float] = {}
     stack = list(by_name)
@@ -160,7 +161,7 @@ def critical_path(tasks: list[dict[str, Any]]) -> float:
 
 
 async def flood(cluster: Cluster) -> Figures:
-    """Four equal tenants on 32 slots: one submits ten times what fits, the others keep 16 ready tasks each."""
+    """Measures fairness among four equal tenants on 32 slots. One keeps ten times that many tasks ready, the others 16 each."""
     choice = random.Random(1)
     ledger, submitted = Ledger(), {}
     pool = Pool(ports_of(cluster)[0], 16)
@@ -213,7 +214,7 @@ async def flood(cluster: Cluster) -> Figures:
 
 
 async def pool_changes(cluster: Cluster) -> Figures:
-    """Under load half of the agents leave, some without a word, and new ones come: every task ends, none twice."""
+    """Replaces half of the agents under load, some without deregistering. Every task must complete exactly once."""
     ledger, count = Ledger(), 3000
     agents = workers(cluster, ledger, 40, "pool")
     staying, leaving, vanishing = agents[:20], agents[20:35], agents[35:]
@@ -243,7 +244,7 @@ async def pool_changes(cluster: Cluster) -> Figures:
 
 
 async def leader_change(cluster: Cluster, rounds: int = 3) -> Figures:
-    """Leader killed with a full queue → another node knows that it leads → the first task that starts after it."""
+    """Kills the leader while the queue is full, and measures the time from the election until the next task starts."""
     ledger = Ledger()
     found = []
     async with at_work(workers(cluster, ledger, 12, "change")):
@@ -271,7 +272,7 @@ async def leader_change(cluster: Cluster, rounds: int = 3) -> Figures:
 
 
 async def latency(cluster: Cluster) -> Figures:
-    """Ready → in an agent's hand at 1,000 tasks a second with 200 agents."""
+    """Measures the time from ready to assigned, at 1,000 tasks per second with 200 agents."""
     figures = await scenarios.assignment(cluster, rate=1000, seconds=10, agents=200)
     figures.pop("curve")
     return figures
@@ -292,7 +293,7 @@ MARKS: dict[str, tuple[str, Callable[[Figures], float], float, str]] = {
 
 
 def scenarios_by_name(data: Path) -> dict[str, Callable[[Cluster], Awaitable[Figures]]]:
-    """What can be run; replays only where the data sets are."""
+    """Returns the available scenarios. Replays are included only if their data sets exist."""
     found: dict[str, Callable[[Cluster], Awaitable[Figures]]] = {"latency": latency}
     if (data / "azure_llm").is_dir():
         found["replay 0.8"] = lambda cluster: replay(cluster, data, 0.8)
@@ -305,13 +306,15 @@ def scenarios_by_name(data: Path) -> dict[str, Callable[[Cluster], Awaitable[Fig
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, default=Path(__file__).resolve().parents[2] / "shared" / "data")
-    parser.add_argument("--only", default="", help="names, with commas between")
+    parser.add_argument("--only", default="", help="comma-separated names of the scenarios to run")
     parser.add_argument("--out", type=Path, default=Path("bench/out/system.json"))
     given = parser.parse_args()
     wanted = set(filter(None, given.only.split(",")))
     known = scenarios_by_name(given.data)
     if wanted - set(known):
-        parser.error(f"unknown or without its data: {', '.join(sorted(wanted - set(known)))}; there are {', '.join(known)}")
+        parser.error(
+            f"unknown scenario, or its data is missing: {', '.join(sorted(wanted - set(known)))}. Choose from {', '.join(known)}."
+        )
     figures: dict[str, Figures] = {}
     for name, scenario in known.items():
         if wanted and name not in wanted:

@@ -1,9 +1,9 @@
-"""What the benchmarks measured, commit by commit: one JSON file a commit, and one static page with a curve a figure.
+"""Tracks benchmark results across commits, with one JSON file per commit and an HTML page that charts each figure.
 
     python -m bench.trend FOLDER [--bench bench/out] [--load loadtest/out]
 
-Takes in what `make bench`, `make loadtest` and `make bench-scheduling` left behind, whichever of them ran, and writes
-FOLDER/index.html. A figure more than a tenth worse than that of the commit before, on the same kind of machine, is marked.
+Reads any results of `make bench`, `make loadtest` and `make bench-scheduling`, and writes FOLDER/index.html. A figure is flagged
+if it is more than 10 % worse than at the previous commit on the same kind of machine.
 """
 
 import argparse
@@ -23,21 +23,21 @@ from bench.harness import ROOT, commit, machine
 from bench.report import STYLE, svg
 
 WORSE_BY: Final = 0.1
-"""A change for the worse above this share is a regression."""
+"""A result that gets worse by more than this fraction counts as a regression."""
 POINTS_MAX: Final = 200
-"""Commits that the page draws."""
+"""Maximum number of commits that the page shows."""
 Point = Mapping[str, Any]
 
 
 def _marks(marks: Sequence[Mapping[str, Any]], name: str, value: str, prefix: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """A mark says its limit and whether it is met: with the value above the limit, that tells which way is better."""
+    """Yields each target's name and value. Whether more is better is inferred from its limit and from whether it was met."""
     for mark in marks:
         if mark[value] is not None:
             yield prefix + mark[name], {"value": mark[value], "more_is_better": (mark[value] > mark["limit"]) == mark["pass"]}
 
 
 def figures(bench: Path, load: Path) -> dict[str, dict[str, Any]]:
-    """name → `{value, more_is_better}` of every result file that is there."""
+    """Reads all existing result files, and returns `{value, more_is_better}` for each figure by name."""
     found: dict[str, dict[str, Any]] = {}
     if (harness := bench / "bench.json").exists():
         found.update(_marks(json.loads(harness.read_text())["marks"], "figure", "measured"))
@@ -53,7 +53,7 @@ def figures(bench: Path, load: Path) -> dict[str, dict[str, Any]]:
 
 
 def keep(folder: Path, found: Mapping[str, Any]) -> None:
-    """Writes this commit's file; measured again, it is replaced."""
+    """Writes the results for the current commit, replacing any earlier results for it."""
     box = machine()
     point = {
         "commit": commit(),
@@ -66,14 +66,16 @@ def keep(folder: Path, found: Mapping[str, Any]) -> None:
 
 
 def points(folder: Path) -> list[Point]:
-    """The newest `POINTS_MAX` commits' files, oldest first."""
+    """Returns the results of the newest `POINTS_MAX` commits, oldest first."""
     read: list[Point] = [json.loads(path.read_text()) for path in folder.glob("*.json")]
     return sorted(read, key=lambda point: point["date"])[-POINTS_MAX:]
 
 
 def change(known: Sequence[Point], name: str) -> float | None:
-    """By which share the newest commit's figure is worse than the one before on the same kind of machine; below 0 it is better.
-    None where there is nothing to compare."""
+    """Returns the fraction by which a figure got worse since the previous commit on the same kind of machine.
+
+    A negative value is an improvement. The result is None if there is nothing to compare with.
+    """
     newest = known[-1]
     here = newest["figures"].get(name)
     same = (point for point in reversed(known[:-1]) if point["machine"] == newest["machine"] and name in point["figures"])
@@ -85,7 +87,7 @@ def change(known: Sequence[Point], name: str) -> float | None:
 
 
 def _curve(known: Sequence[Point], name: str) -> str:
-    """A line for each kind of machine: figures of different ones are not compared."""
+    """Plots a figure with one line per kind of machine, because results from different machines are not comparable."""
     figure, axes = pyplot.subplots(figsize=(6, 1.8))
     kinds = {json.dumps(point["machine"], sort_keys=True): point["machine"] for point in known}
     for kind in kinds.values():
@@ -101,7 +103,7 @@ def _curve(known: Sequence[Point], name: str) -> str:
 
 
 def page(known: Sequence[Point]) -> str:
-    """The history as one HTML text without any reference outside itself."""
+    """Returns the history as a self-contained HTML page."""
     newest = known[-1]
     rows, curves = [], []
     for name in sorted({name for point in known for name in point["figures"]}):
@@ -123,15 +125,15 @@ def page(known: Sequence[Point]) -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("folder", type=Path, help="where the history lies; made if absent")
+    parser.add_argument("folder", type=Path, help="folder that stores the history (created if it does not exist)")
     parser.add_argument(
-        "--bench", type=Path, default=ROOT / "bench" / "out", help="what `make bench` and `make bench-scheduling` left"
+        "--bench", type=Path, default=ROOT / "bench" / "out", help="output folder of `make bench` and `make bench-scheduling`"
     )
-    parser.add_argument("--load", type=Path, default=ROOT / "loadtest" / "out", help="what `make loadtest` left")
+    parser.add_argument("--load", type=Path, default=ROOT / "loadtest" / "out", help="output folder of `make loadtest`")
     given = parser.parse_args()
     found = figures(given.bench, given.load)
     if not found:
-        print(f"nothing was measured: {given.bench} and {given.load} have no results", file=sys.stderr)
+        print(f"nothing was measured: {given.bench} and {given.load} have no results. Run `make bench` first.", file=sys.stderr)
         return 1
     given.folder.mkdir(parents=True, exist_ok=True)
     keep(given.folder, found)

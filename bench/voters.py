@@ -1,15 +1,14 @@
-"""What a task costs with 3, 5 and 7 voters: `python -m bench.voters [--rate N] [--seconds S] [--voters 3,5,7]`.
+"""Measures the CPU cost of a task with 3, 5 and 7 voters: `python -m bench.voters [--rate N] [--seconds S] [--voters 3,5,7]`.
 
-Clusters of that many real processes, one after the other, take the same load: so many single submits a second through all
-nodes, agents left out, so that the figure is what consensus and state cost. What the same processes use without load is
-measured before and taken off: it is a price of nodes, not of tasks. Each cluster is measured in several windows; the median
-counts, and how far they lie apart is printed beside it.
+Each cluster in turn receives the same rate of single submits through all its nodes. There are no agents, so the result covers
+only consensus and the state machine. The nodes' idle CPU usage is measured first and subtracted. Each cluster is measured in
+several windows, and the median is printed with the spread.
 
-It prints CPU seconds of all processes, and of the leader, for 1,000 acknowledged tasks, and each figure's ratio to the first.
-All nodes share this machine: the sum is the cost, the leader's share is what a machine of its own would carry.
+The output is CPU seconds per 1,000 acknowledged tasks, for all processes and for the leader, and the ratio to the first cluster.
+All nodes share this machine, so the leader's figure is the one that a dedicated machine would have to carry.
 
-With `--rate 0` sixteen clients submit as fast as they are answered. Each cluster then gets another load, and the more nodes
-share the cores, the fewer commands share an entry: what that compares is the machine at its limit.
+With `--rate 0`, sixteen clients submit as fast as they can. This compares the machine at its limit rather than equal loads: the
+more nodes share the cores, the fewer commands are batched into each log entry.
 """
 
 import argparse
@@ -24,19 +23,19 @@ import orjson
 
 from bench.cluster import WarmCluster
 from bench.load import submits
-from testkit.cluster import Cluster, Node, cpu_seconds
-from testkit.wire import Connection
+from bench.processes import cpu_seconds
+from tests.support.cluster import Cluster, Node
+from tests.support.wire import Connection
 
 CLIENTS = 16
 WARM_S = 3.0
 WINDOWS = 3
 IDLE_S = 4.0
-"""Also lets what the warm-up left to do in the background come to its end."""
+"""Duration of the idle measurement. It also gives background work from the warm-up time to finish."""
 
 
 async def submit(nodes: list[Node], seconds: float, clients: int = CLIENTS) -> int:
-    """Submits for so long as fast as it is answered, one task a request; each client goes to its own node. The number of
-    tasks. Raises RuntimeError on a refusal."""
+    """Submits single tasks as fast as possible for `seconds`, and returns their number. Raises RuntimeError on a rejection."""
     body = orjson.dumps({"task_type": "voters", "task_data": {"text": "x" * 100}})
     until = time.monotonic() + seconds
     done = itertools.count()
@@ -59,17 +58,17 @@ async def submit(nodes: list[Node], seconds: float, clients: int = CLIENTS) -> i
 
 
 def load(cluster: Cluster, rate: float, seconds: float) -> int:
-    """Puts the load on the cluster; the number of tasks. Raises RuntimeError if it did not take all of them."""
+    """Applies the load and returns the number of tasks submitted. Raises RuntimeError if any submit fails."""
     if not rate:
         return asyncio.run(submit(list(cluster.nodes.values()), seconds))
     outcome = asyncio.run(submits(cluster, rate, seconds))
     if outcome.failed:
-        raise RuntimeError(f"{outcome.failed} submits failed: this machine does not carry {rate:g}/s")
+        raise RuntimeError(f"{outcome.failed} submits failed, so this machine cannot sustain {rate:g}/s. Use a lower --rate.")
     return outcome.latency.count
 
 
 def measure(voters: int, rate: float, seconds: float) -> dict[str, float]:
-    """CPU seconds for 1,000 tasks: of all processes and of the leader; and tasks a second."""
+    """Returns the CPU seconds per 1,000 tasks, for all processes and for the leader, and the tasks per second."""
     with WarmCluster(voters) as cluster:
         leader = cluster.leader()
         load(cluster, rate, WARM_S)
@@ -92,7 +91,7 @@ def measure(voters: int, rate: float, seconds: float) -> dict[str, float]:
             leader_costs.append((after[2] - before[2] - idle_leader * took) * 1000 / tasks)
             rates.append(tasks / took)
         if cluster.leader() is not leader:
-            raise RuntimeError("leadership moved while it was measured: measure again")
+            raise RuntimeError("the leader changed during the measurement. Run the benchmark again.")
         cost = statistics.median(costs)
         return {
             "voters": voters,
@@ -105,9 +104,9 @@ def measure(voters: int, rate: float, seconds: float) -> dict[str, float]:
 
 
 def main() -> None:
-    """Measures and prints one line a cluster, or one JSON array with `--json`."""
+    """Runs the measurements and prints one line per cluster, or one JSON array with `--json`."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rate", type=float, default=500.0, help="submits a second; 0: as fast as they are answered")
+    parser.add_argument("--rate", type=float, default=500.0, help="submits per second, or 0 to submit as fast as possible")
     parser.add_argument("--seconds", type=float, default=12.0)
     parser.add_argument("--voters", default="3,5,7")
     parser.add_argument("--json", action="store_true")
@@ -119,8 +118,8 @@ def main() -> None:
     if options.json:
         print(json.dumps(rows))
         return
-    offered = f"{options.rate:g} submits/s" if options.rate else f"{CLIENTS} clients as fast as they are answered"
-    print(f"CPU seconds for 1,000 tasks without what idle nodes use, {offered}, {os.cpu_count()} cores")
+    offered = f"{options.rate:g} submits/s" if options.rate else f"{CLIENTS} clients at full speed"
+    print(f"CPU seconds per 1,000 tasks, excluding idle usage, {offered}, {os.cpu_count()} cores")
     for row in rows:
         print(
             f"{row['voters']} voters: all processes {row['all_cpu_s']:.3f} s (x {row['all_ratio']:.2f}, windows within "

@@ -1,21 +1,23 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False, auto_pickle=False, autotestdict=False
-"""HTTP/1.1 between sockets and plain functions: framing by httptools (llhttp), the rest here.
+"""HTTP/1.1 server that connects sockets to plain handler functions. Parsing is done by httptools (llhttp).
 
-What always holds:
+Invariants:
 
-* A connection dispatches one request at a time and answers in the order of arrival.
-* `admit` is called once a request's headers are complete and says how many body bytes it may carry;
-  `dispatch` is called once, with a whole request, and whoever handles it calls `answer` or `stream` once.
-* Everything read has a bound (`Limits`); what breaks a bound or the framing is answered with a
-  problem document in its turn, and the connection is closed after it: nothing behind it is parsed.
-* No asyncio Task exists per request. All methods belong to the event loop's thread.
+* A connection dispatches one request at a time and sends responses in the order of the requests.
+* `admit` is called when a request's headers are complete, and returns the maximum size of its body. `dispatch` is then called
+  once with the complete request, and the handler calls `answer` or `stream` once.
+* All input is limited (see `Limits`). A request that exceeds a limit or breaks the framing gets a problem document after the
+  earlier responses. The connection is then closed without parsing anything else.
+* No asyncio Task is created per request. All methods must be called on the event loop's thread.
 
-One module, because its classes know each other: this file holds the connection, `server.pxi` what connections share,
-`exchange.pxi` a request with its answer, `scan.pxi` the check of a body's JSON text, `uuids.pxi` that of ids.
+The classes refer to each other, so they are compiled as one module. This file has the connection, `server.pxi` the state that
+connections share, and `exchange.pxi` the request and response objects. `scan.pxi` and `structure.pxi` inspect JSON without
+decoding it, and `uuids.pxi` parses ids.
 """
 
 import asyncio
 import logging
+import re
 from collections import deque
 
 import httptools
@@ -35,25 +37,26 @@ cdef dict STATUS_LINES = {
     status: f"HTTP/1.1 {status} {reason}\r\n".encode() for status, reason in REASONS.items()
 }
 
-cdef bytes _H2C = b"\r\nUpgrade: h2c\r\n"
-cdef bytes _NOT_H2C = b"\r\nX-Offer: h2c\r\n"
-cdef double TURN_S = 0.005  # So long a connection's requests are answered before others get their turn.
+cdef object ABSOLUTE_TARGET = re.compile(r"(?i)https?://([^/?#@]+)([/?].*)?")
+cdef double TURN_S = 0.005  # Seconds spent on one connection's requests before yielding to other connections.
 cdef double LINGER_S = 1.0
-cdef int TIMED_OUT_AT_ONCE = 8  # Each costs about as much as a request.
-cdef int PIECES_MAX = 65_536  # Of one body: each costs more than its bytes, and chunks may have one.
+# Maximum number of timed-out connections that one `sweep` call handles. Each takes about as long as a request.
+cdef int TIMED_OUT_AT_ONCE = 8
+# Maximum number of chunks in a request body. Each chunk uses extra memory, even if it holds a single byte.
+cdef int PIECES_MAX = 65_536
 
 cdef enum:
-    READING_IDLE = 0      # between requests
+    READING_IDLE = 0      # Between two requests.
     READING_HEAD = 1
     READING_BODY = 2
-    READING_ENDED = 3     # nothing more is read from this connection
+    READING_ENDED = 3     # No more data is read from this connection.
 
 include "server.pxi"
 include "exchange.pxi"
 
 
 cdef class Connection:
-    """One client: an asyncio protocol and the callbacks of its parser."""
+    """One client connection. Implements the asyncio protocol and the httptools parser callbacks."""
 
     cdef Server server
     cdef object transport, parser, queue
@@ -63,9 +66,14 @@ cdef class Connection:
     cdef str target, address
     cdef int reading, head_bytes, header_count, incoming_limit
     cdef long long body_bytes
+    # Bytes received since the last parser callback. They are counted because the parser buffers an unfinished header without
+    # limit.
+    cdef long long unparsed_bytes
+    # Synthetic request headers for restarting the parser after the client offered an upgrade to HTTP/2 (see `feed`).
+    cdef bytes restart_head
     cdef double deadline, stalls_at
     cdef Py_ssize_t unsent
-    cdef bint writable, paused, last, pumping, closed, lingering
+    cdef bint writable, paused, last, pumping, closed, lingering, restarting
     cdef tuple rejection
 
     def __init__(self, Server server):
@@ -80,7 +88,8 @@ cdef class Connection:
         self.transport = transport
         if len(self.server.connections) >= self.server.limits.connections_max:
             self.reading = READING_ENDED
-            transport.write(self.refusal(503, "too_many_connections", "this node has no room for another connection"))
+            detail = "this node has reached its connection limit. Retry later, or connect to another node."
+            transport.write(self.refusal(503, "too_many_connections", detail))
             transport.close()
             return
         peer = transport.get_extra_info("peername")
@@ -88,7 +97,8 @@ cdef class Connection:
         held = self.server.addresses.get(address, 0)
         if held >= self.server.limits.connections_per_address_max:
             self.reading = READING_ENDED
-            transport.write(self.refusal(503, "too_many_connections", "this address has as many connections as it may"))
+            detail = "this client address has reached its connection limit. Close or reuse existing connections, then retry."
+            transport.write(self.refusal(503, "too_many_connections", detail))
             transport.close()
             return
         self.address = address
@@ -125,7 +135,7 @@ cdef class Connection:
                 try:
                     callback()
                 except Exception:
-                    LOG.exception("a callback for a client that left failed")
+                    LOG.exception("the callback for a disconnected client failed; please report this bug")
 
     def eof_received(self):
         self.reading = READING_ENDED
@@ -133,7 +143,9 @@ cdef class Connection:
         if self.current is None and not self.queue:
             return False
         if self.current is not None and self.current.on_gone is not None:
-            return False  # Nobody is there any more for whom this request waits: `connection_lost` tells it.
+            # The client disconnected while waiting for its response. Returning False closes the transport, and `connection_lost`
+            # then calls `on_gone`.
+            return False
         self.last = True
         return True
 
@@ -159,36 +171,53 @@ cdef class Connection:
             self.deadline = self.server.clock() + self.server.limits.head_s
             self.reading = READING_HEAD
             self.head_bytes = 0
-        elif self.reading == READING_HEAD:
-            # Bytes of a header not yet ended are seen by no callback: count what came before.
-            self.head_bytes += len(data)
-            if self.head_bytes > 2 * self.server.limits.head_bytes_max:
-                self.reject(431, "headers_too_large", "the header block is larger than %d bytes" % self.server.limits.head_bytes_max)
-                self.pump()
-                return
-        if self.reading == READING_HEAD and _H2C in data:
-            # The parser reads no body behind an offer to upgrade, and Java's client makes one with every request. Of the same
-            # length, so that all that is counted stays as it is.
-            data = data.replace(_H2C, _NOT_H2C, 1)
+        self.unparsed_bytes += len(data)
         try:
-            self.parser.feed_data(data)
-        except httptools.HttpParserUpgrade:
-            # An upgrade is only an offer: the request is answered as HTTP/1.1, and nothing follows it.
-            self.end_reading()
+            self.feed(data)
         except httptools.HttpParserError as error:
             if self.rejection is None and not self.last:
                 if isinstance(error, httptools.HttpParserCallbackError):
-                    LOG.error("a parser callback failed", exc_info=error)
-                    self.reject(500, "internal", "the request could not be read")
+                    LOG.error("an HTTP parser callback failed; please report this bug", exc_info=error)
+                    detail = "an internal error occurred while reading the request. Retry, and check the server log."
+                    self.reject(500, "internal", detail)
                 elif isinstance(error, httptools.HttpParserInvalidMethodError):
-                    self.reject(400, "malformed_request", "the request has an unknown method")
+                    detail = "unknown HTTP method. Use a standard method such as GET or POST, and http:// unless the port has TLS."
+                    self.reject(400, "malformed_request", detail)
                 else:
-                    self.reject(400, "malformed_request", str(error)[:200] or "the request is not HTTP/1.1")
+                    detail = str(error)[:200] or "the request could not be parsed. Send a valid HTTP/1.1 request."
+                    self.reject(400, "malformed_request", detail)
+        if self.unparsed_bytes > 2 * self.server.limits.head_bytes_max and not self.last:
+            detail = "the request line and headers must not exceed %d bytes" % self.server.limits.head_bytes_max
+            self.reject(431, "headers_too_large", detail)
         self.pump()
+
+    cdef feed(self, data):
+        """Parses received bytes. If the client offers a protocol upgrade, the offer is ignored and the response uses HTTP/1.1.
+
+        The parser does not read the body of a request that offers an upgrade, but Java's HTTP client offers HTTP/2 (h2c) with
+        every request. To read such a body, this method creates a new parser. It feeds that parser synthetic headers with the same
+        Content-Length or Transfer-Encoding, followed by the remaining bytes.
+        """
+        while True:
+            try:
+                self.parser.feed_data(data)
+                return
+            except httptools.HttpParserUpgrade as upgrade:
+                data = memoryview(data)[upgrade.args[0]:]
+            if self.restart_head is None:
+                self.end_reading()
+                return
+            head, self.restart_head, self.restarting = self.restart_head, None, True
+            self.parser = httptools.HttpRequestParser(self)
+            self.parser.feed_data(head)
+            self.restarting = False
 
     # ---- httptools -------------------------------------------------------------------------
 
     def on_message_begin(self):
+        if self.restarting:
+            return
+        self.unparsed_bytes = 0
         cdef Request request = Request.__new__(Request)
         request.connection = self
         request.headers = {}
@@ -196,7 +225,7 @@ cdef class Connection:
         request.started = self.server.clock()
         self.incoming = request
         self.reading = READING_HEAD
-        if self.deadline == 0.0:  # It came right behind another request.
+        if self.deadline == 0.0:  # A pipelined request has no deadline yet.
             self.deadline = request.started + self.server.limits.head_s
         self.target = ""
         self.head_bytes = 0
@@ -205,84 +234,121 @@ cdef class Connection:
         self.incoming_limit = 0
 
     def on_url(self, bytes url):
+        if self.restarting:
+            return
         self.head_bytes += len(url)
         self.bound_head()
-        # In pieces, if the bytes came so.
+        # The URL can arrive in several pieces.
         self.target += url.decode("latin-1")
 
     def on_header(self, bytes name, bytes value):
         cdef str key
         cdef dict headers = self.incoming.headers
+        if self.restarting:
+            return
+        self.unparsed_bytes = 0
         self.header_count += 1
         self.head_bytes += len(name) + len(value) + 4
         self.bound_head()
         if self.reading == READING_BODY:
-            return  # a trailer: counted and dropped
+            return  # Trailers count towards the limits but are otherwise ignored.
         key = name.decode("latin-1").lower()
         text = value.decode("latin-1")
         if key in headers:
             if key == "host" or key == "content-length" or key == "content-type" or key == "transfer-encoding":
-                self.fail(400, "malformed_request", "the header %s stands twice" % key)
+                self.fail(400, "malformed_request", "the %s header appears twice. Send it only once." % key)
             headers[key] = headers[key] + ", " + text
         else:
             headers[key] = text
 
     cdef bound_head(self):
         if self.head_bytes > self.server.limits.head_bytes_max:
-            self.fail(431, "headers_too_large", "the header block is larger than %d bytes" % self.server.limits.head_bytes_max)
+            detail = "the request line and headers must not exceed %d bytes" % self.server.limits.head_bytes_max
+            self.fail(431, "headers_too_large", detail)
         if self.header_count > self.server.limits.headers_max:
-            self.fail(431, "headers_too_many", "the request has more than %d headers" % self.server.limits.headers_max)
+            self.fail(431, "headers_too_many", "the request must not have more than %d headers" % self.server.limits.headers_max)
 
     def on_headers_complete(self):
         cdef Request request = self.incoming
         cdef dict headers = request.headers
+        if self.restarting:
+            return
+        self.unparsed_bytes = 0
         version = self.parser.get_http_version()
         request.method = self.parser.get_method().decode("latin-1")
         request.old = version == "1.0"
         request.keep_alive = self.parser.should_keep_alive()
         if version != "1.1" and version != "1.0":
-            self.fail(505, "http_version", "this server speaks HTTP/1.1")
+            self.fail(505, "http_version", f"HTTP/{version} is not supported. Use HTTP/1.1.")
         if "host" not in headers and not request.old:
-            self.fail(400, "malformed_request", "the header host is missing")
+            self.fail(400, "malformed_request", "the Host header is missing. Every HTTP/1.1 request must include it.")
         coding = headers.get("transfer-encoding")
         if coding is not None and (request.old or coding.lower() != "chunked"):
-            self.fail(400, "malformed_request", "transfer-encoding can only be chunked, in HTTP/1.1")
-        if self.parser.should_upgrade() and (coding is not None or headers.get("content-length", "0") != "0"):
-            self.fail(400, "upgrade_with_body", "a request with a body cannot offer an upgrade")
+            self.fail(400, "malformed_request", "unsupported Transfer-Encoding. Use Content-Length, or chunked with HTTP/1.1.")
+        if self.parser.should_upgrade() and headers.get("upgrade", "").strip().lower() == "h2c":
+            framing = "Content-Length: " + headers.get("content-length", "0") if coding is None else "Transfer-Encoding: chunked"
+            closing = "" if request.keep_alive else "Connection: close\r\n"
+            self.restart_head = f"POST / HTTP/1.1\r\n{framing}\r\n{closing}\r\n".encode("latin-1")
+        elif self.parser.should_upgrade() and (coding is not None or headers.get("content-length", "0") != "0"):
+            self.fail(400, "upgrade_with_body", "a request with a body cannot ask for an upgrade. Remove the Upgrade header.")
         if not self.target.startswith("/"):
-            self.fail(400, "malformed_request", "the request target is not a path")
+            self.take_absolute_target(request)
         path, _, query = self.target.partition("?")
         if "#" in self.target:
-            self.fail(400, "malformed_request", "the request target has a fragment")
+            self.fail(400, "malformed_request", "the request URL must not have a fragment. Remove it, or encode # as %23.")
         request.path = path
         request.query = query
         self.incoming_limit = self.server.admit(request)
         length = headers.get("content-length")
         if length is not None and (len(length) > 15 or int(length) > self.incoming_limit):
-            self.fail(413, "body_too_large", "the body may have %d bytes" % self.incoming_limit)
+            self.fail(413, "body_too_large", "the request body must not exceed %d bytes" % self.incoming_limit)
         self.reading = READING_BODY
         self.head_bytes = 0
         if length is not None or coding is not None:
             self.deadline = request.started + self.server.limits.head_s + self.server.limits.body_s
-            if headers.get("expect", "").lower() == "100-continue" and self.current is None and not self.queue:
-                self.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            request.awaits_continue = not request.old and headers.get("expect", "").lower() == "100-continue"
+            self.send_continue()
+
+    cdef take_absolute_target(self, Request request):
+        """Accepts `GET http://host/path`. The target's host replaces the Host header (RFC 9112 §3.2.2)."""
+        match = ABSOLUTE_TARGET.fullmatch(self.target)
+        if match is None:
+            self.fail(400, "malformed_request", "the request target must be a path that starts with / or an HTTP URL")
+        request.headers["host"] = match.group(1)
+        rest = match.group(2) or ""
+        self.target = rest if rest.startswith("/") else "/" + rest
+
+    cdef send_continue(self):
+        """Sends `100 Continue` for the incoming request if it expects one, once all earlier responses have been sent."""
+        if self.incoming is not None and self.incoming.awaits_continue and self.current is None and not self.queue:
+            self.incoming.awaits_continue = False
+            self.deadline = self.server.clock() + self.server.limits.head_s + self.server.limits.body_s
+            self.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     def on_body(self, bytes piece):
+        self.unparsed_bytes = 0
         self.body_bytes += len(piece)
         if self.body_bytes > self.incoming_limit:
-            self.fail(413, "body_too_large", "the body may have %d bytes" % self.incoming_limit)
+            self.fail(413, "body_too_large", "the request body must not exceed %d bytes" % self.incoming_limit)
+        self.incoming.awaits_continue = False
+        if self.incoming.chunks is None:  # The body was discarded with `Request.drop_body`.
+            return
         self.server.body_bytes += len(piece)
+        self.incoming.counted_bytes += len(piece)
         self.incoming.chunks.append(piece)
         if len(self.incoming.chunks) > PIECES_MAX:
-            self.fail(413, "body_too_large", "the body has more than %d pieces" % PIECES_MAX)
+            self.fail(413, "body_too_large", "the body arrived in more than %d pieces. Send larger chunks." % PIECES_MAX)
         if self.server.body_bytes > self.server.limits.bodies_bytes_max:
-            self.fail(503, "busy", "this node holds too many unanswered bytes")
+            self.fail(503, "busy", "this node has too much request data waiting to be processed. Retry later.")
 
     def on_message_complete(self):
         cdef Request request = self.incoming
         cdef list chunks = request.chunks
+        if self.restart_head is not None:
+            return
         self.incoming = None
-        request.body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
+        if chunks is not None:
+            request.body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
         request.chunks = None
         self.queue.append(request)
         self.reading = READING_IDLE
@@ -293,7 +359,7 @@ cdef class Connection:
     # ---- requests in order -----------------------------------------------------------------
 
     cdef fail(self, int status, str code, str detail):
-        """Refuses what is being parsed, and leaves the parser."""
+        """Rejects the request that is being parsed, and raises an exception to stop the parser."""
         self.reject(status, code, detail)
         raise _Rejection()
 
@@ -323,21 +389,18 @@ cdef class Connection:
             self.transport.pause_reading()
 
     cdef release(self, Request request):
-        """Gives back what the request's body counted in the server's total."""
-        if request.body is not None:
-            self.server.body_bytes -= len(request.body)
-            request.body = b""
-        if request.chunks is not None:
-            for piece in request.chunks:
-                self.server.body_bytes -= len(piece)
-            request.chunks = None
+        """Frees a request's body and subtracts its size from the server's total of buffered bytes."""
+        self.server.body_bytes -= request.counted_bytes
+        request.counted_bytes = 0
+        request.body = b""
+        request.chunks = None
 
     def go_on(self):
-        """The next turn of a connection with many requests."""
+        """Resumes dispatching after the connection has yielded to other connections."""
         self.pump()
 
     cdef pump(self):
-        """Dispatches what is queued, one request after the other's answer."""
+        """Dispatches the queued requests in order, each after the previous response is complete."""
         cdef Request request
         cdef double until = 0.0
         if self.pumping:
@@ -360,13 +423,15 @@ cdef class Connection:
                 try:
                     self.server.dispatch(request)
                 except Exception:
-                    LOG.exception("dispatch failed")
+                    LOG.exception("a request handler raised an unexpected exception; please report this bug")
                     if not request.answered:
-                        request.answer(500, self.server.refuse(500, "internal", "the request failed"), b"application/problem+json")
+                        detail = "an internal error occurred. Retry, and check the server log."
+                        request.answer(500, self.server.refuse(500, "internal", detail), b"application/problem+json")
         finally:
             self.pumping = False
         if self.closed:
             return
+        self.send_continue()
         waiting = len(self.queue) + (self.current is not None)
         if waiting >= self.server.limits.pipelined_max:
             self.pause_reading()
@@ -380,7 +445,7 @@ cdef class Connection:
                 self.deadline = self.server.clock() + self.server.limits.idle_s
 
     cdef finish(self, Request request):
-        """The answer of `request` is complete."""
+        """Cleans up after the response to `request` is complete, and continues with the next request."""
         if self.current is not request:
             return
         self.release(request)
@@ -407,12 +472,14 @@ cdef class Connection:
             end = b"Connection: keep-alive\r\n\r\n"
         else:
             end = b"\r\n"
+        if request.response_headers is not None:
+            extra += request.response_headers
         return b"".join((line, self.server.date_line, b"Content-Type: ", content_type, b"\r\n", framing, extra, end))
 
     cdef write_answer(self, Request request, int status, bytes body, bytes content_type, bytes extra):
-        framing = b"Content-Length: %d\r\n" % len(body)
+        framing = b"" if status == 204 else b"Content-Length: %d\r\n" % len(body)
         head = self.head(request, status, content_type, extra, framing)
-        if request.method == "HEAD" or status == 304:  # The length is that of the whole answer all the same.
+        if request.method == "HEAD" or status == 304:  # Content-Length still gives the size of the omitted body.
             body = b""
         if len(body) <= 65536:
             self.write(head + body)
@@ -442,7 +509,10 @@ cdef class Connection:
         ))
 
     cdef check_reader(self, double now):
-        """Drops a client that has taken nothing of what is ready for it in `idle_s`: closing would wait for it for ever."""
+        """Aborts the connection if the client has not read any of the buffered response for `idle_s` seconds.
+
+        A normal close would wait forever for the buffer to drain.
+        """
         left = self.transport.get_write_buffer_size()
         if left < self.unsent:
             self.unsent = left
@@ -452,19 +522,22 @@ cdef class Connection:
             self.transport.abort()
 
     cdef time_out(self):
-        if self.paused:
-            # It waits for answers, and what is missing of its next request may have come: it is not read now.
+        if self.paused or (self.incoming is not None and self.incoming.awaits_continue):
+            # Extend the deadline, because the client is waiting for earlier responses and cannot send the rest yet.
             self.deadline = self.server.clock() + self.server.limits.head_s
             return
         if self.reading == READING_IDLE or self.reading == READING_ENDED:
             self.abandon()
             return
-        self.reject(408, "request_timeout", "the request did not arrive in time")
+        self.reject(408, "request_timeout", "timed out waiting for the rest of the request. Check the network and retry.")
         self.pump()
 
     cdef close(self):
-        """Closes once everything is written. Behind a refused request bytes may still come: closing on them
-        would reset the connection and lose the refusal, so they are read and dropped for a while."""
+        """Closes the connection once all output is written.
+
+        After a rejected request, the client may still be sending. Closing then would reset the connection and lose the error
+        response, so incoming bytes are read and discarded for up to LINGER_S.
+        """
         if self.rejection is None or self.lingering or self.transport is None or self.transport.is_closing():
             self.abandon()
             return
@@ -473,7 +546,8 @@ cdef class Connection:
         if self.paused:
             self.paused = False
             self.transport.resume_reading()
-        if self.transport.can_write_eof():  # TLS cannot: there the client closes, or the time runs out.
+        # A TLS connection cannot be half-closed. It stays open until the client closes it or the deadline passes.
+        if self.transport.can_write_eof():
             self.transport.write_eof()
 
     cdef abandon(self):
@@ -483,9 +557,11 @@ cdef class Connection:
 
 
 class _Rejection(Exception):
-    """Leaves the parser after `Connection.fail`; seen by nobody else."""
+    """Raised by `Connection.fail` to stop the parser. It never leaves this module."""
 
 
-# The last: placed before the others, its loops came out a fifth slower.
+# Keep these includes at the end of the file. The loops in the included files ran 20% slower when they were placed before the
+# classes.
 include "scan.pxi"
 include "uuids.pxi"
+include "structure.pxi"

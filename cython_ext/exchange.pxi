@@ -1,42 +1,54 @@
-# One request and its answer, as whoever handles it sees them. Included in `_http.pyx`.
+# The request and response objects that handlers use. Included in `_http.pyx`.
 
 
 cdef class Request:
-    """One request. `route` and `params` are the caller's own, who may replace `body`; `on_gone`
-    is called without arguments when the client left before the answer (or the end of the stream)."""
+    """An HTTP request.
+
+    `route` and `params` are for the handler's own use, and the handler may replace `body`. `on_gone` is called without arguments
+    if the client disconnects before the response is complete. `response_headers` holds header lines that are added to any
+    response to this request, including a rejection by the parser.
+    """
 
     cdef readonly str method, path, query
     cdef readonly dict headers
-    cdef public bytes body
+    cdef public bytes body, response_headers
     cdef public object route, params, on_gone
     cdef readonly double started
     cdef Connection connection
     cdef list chunks
-    cdef bint keep_alive, old, answered
+    cdef bint keep_alive, old, answered, awaits_continue
+    cdef long long counted_bytes  # Number of bytes that this request contributes to `Server.body_bytes`.
     cdef readonly int status
     cdef tuple rejection
 
     cpdef answer(self, int status, bytes body, bytes content_type=b"application/json", bytes extra=b""):
-        """Sends the whole answer. `extra` holds further header lines, each ended by CRLF.
+        """Sends a complete response. `extra` holds additional header lines, each ending with CRLF.
 
-        Does nothing when the client is gone. Raises RuntimeError on a second answer.
+        Does nothing if the client has disconnected. Raises RuntimeError if a response was already sent.
         """
         if self.answered:
-            raise RuntimeError("a request is answered once")
+            raise RuntimeError("this request already has a response. Call answer() or stream() only once.")
         self.answered = True
         self.status = status
         self.on_gone = None
         if self.connection is not None:
             self.connection.write_answer(self, status, body, content_type, extra)
 
+    def drop_body(self):
+        """Discards the body, including the part that has not arrived yet. Returns False if the request was already dispatched."""
+        if self.connection is None or self.connection.current is self:
+            return False
+        self.connection.release(self)
+        return True
+
     @property
     def is_answered(self):
         return self.answered
 
     def stream(self, int status, bytes content_type, bytes extra=b""):
-        """Starts an answer of unknown length and returns its `Stream`."""
+        """Starts a response of unknown length and returns its `Stream`."""
         if self.answered:
-            raise RuntimeError("a request is answered once")
+            raise RuntimeError("this request already has a response. Call answer() or stream() only once.")
         self.answered = True
         self.status = status
         stream = Stream.__new__(Stream)
@@ -49,7 +61,7 @@ cdef class Request:
 
 
 cdef class Stream:
-    """An answer sent in pieces. `on_drain` is called when a full write buffer has emptied."""
+    """A streaming response. `on_drain` is called when a full write buffer has drained."""
 
     cdef Request request
     cdef bint ended
@@ -61,11 +73,11 @@ cdef class Stream:
 
     @property
     def writable(self):
-        """Whether the client keeps up: else wait for `on_drain` before sending more."""
+        """Whether the write buffer has room. If not, wait for `on_drain` before sending more."""
         return not self.ended and self.request.connection is not None and self.request.connection.writable
 
     def send(self, bytes piece):
-        """Sends a piece; pieces after the end are dropped."""
+        """Sends a chunk of the response. Does nothing after the stream has ended."""
         if self.ended or self.request.connection is None or not piece:
             return
         if self.request.old:
@@ -85,7 +97,7 @@ cdef class Stream:
             self.request.connection.finish(self.request)
 
     def abort(self):
-        """Closes the connection without the answer's end, so that no client takes what it has for the whole."""
+        """Closes the connection without the final chunk, so that the client can tell that the response is incomplete."""
         if self.ended:
             return
         self.ended = True

@@ -1,4 +1,4 @@
-# What to look for in JSON text that nobody decodes. Included in `_http.pyx`.
+# Validates and splits JSON text without decoding it. Included in `_http.pyx`.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 
@@ -7,22 +7,27 @@ cdef enum:
     SCAN_NUMBER = 2
     SCAN_SURROGATE = 3
     SCAN_ENCODING = 4
-    INTEGER_SURE = 19  # Fewer digits fit 64 bits, whatever they are,
-    DOUBLE_SURE = 300  # and fewer digits than this a double.
+    INTEGER_SURE = 19  # An integer with fewer digits than this always fits in 64 bits.
+    DOUBLE_SURE = 300  # A number with fewer digits than this and no exponent always fits in a double.
     LEVELS_MAX = 255
 
 cdef bytes UNSIGNED_MAX = b"18446744073709551615"
 cdef bytes SIGNED_MIN = b"9223372036854775808"
-cdef double INFINITY = float("inf")
+# Numbers from 2^1024 − 2^970 upwards round to infinity as a double.
+cdef bytes OVERFLOW_DIGITS = str(int("1" * 54 + "0" * 970, 2)).encode()
 
 
 def scan_json(bytes text, int depth_max):
-    """Looks over JSON text for what a decoder of a part of it would let through.
+    """Scans JSON text for problems that a decoder would miss if it only decoded part of the text.
 
-    Returns None when there is none of it, else (what, offset): 1 where objects and arrays nest deeper than
-    `depth_max`, 2 for a number that its readers would change (an integer of more than 64 bits, or more than a
-    double holds), 3 for half of a surrogate pair, 4 for a byte that is not UTF-8. Whether the text is JSON at
-    all is the decoder's to say. One pass, about 1 GB/s.
+    Returns None if there are no problems, and otherwise (problem, byte offset). The problems are:
+
+    * 1: objects and arrays are nested deeper than `depth_max`.
+    * 2: a number is out of range (an integer beyond 64 bits, or a float that overflows a double).
+    * 3: a string has an unpaired surrogate.
+    * 4: the text is not valid UTF-8.
+
+    JSON syntax is not checked. The scan takes one pass, at about 1 GB/s.
     """
     cdef const unsigned char *begin = <const unsigned char *>PyBytes_AS_STRING(text)
     cdef const unsigned char *at = begin
@@ -89,7 +94,7 @@ def scan_json(bytes text, int depth_max):
 
 
 cdef inline bint in_number(unsigned char c) noexcept:
-    """Digits, `.`, `e`, `E` and signs."""
+    """Returns whether `c` can be part of a JSON number: a digit, `.`, `e`, `E` or a sign."""
     return 48 <= c <= 57 or c == 46 or c == 101 or c == 69 or c == 43 or c == 45
 
 
@@ -99,22 +104,46 @@ cdef bint is_64_bits(const unsigned char *first, const unsigned char *end, bint 
 
 
 cdef bint is_finite(const unsigned char *first, const unsigned char *end):
-    """Whether a double holds the number, give or take its last digits."""
+    """Returns whether a number is within the range of a double. Loss of precision is allowed."""
+    cdef const char *limit = OVERFLOW_DIGITS
     cdef const unsigned char *at = first
+    cdef const unsigned char *significant = NULL
+    cdef const unsigned char *digits_end
+    cdef long long magnitude = 0, exponent = 0  # The number is 0.DIGITS × 10^(magnitude ± exponent).
+    cdef bint is_fraction = False, is_negative = False
     while at < end and at[0] | 32 != 101:
+        if at[0] == 46:
+            is_fraction = True
+        elif significant == NULL and at[0] == 48:
+            magnitude -= is_fraction
+        else:
+            if significant == NULL:
+                significant = at
+            magnitude += not is_fraction
         at += 1
-    # 200 digits and an exponent of two stay below 1e308, whatever they are.
-    if end - first < 200 and (end - at < 4 or (end - at == 4 and at[1] < 48)):
-        return True
-    try:
-        return float(first[:end - first]) != INFINITY
-    except ValueError:
-        return True  # No number, as the decoder will say.
+    digits_end = at
+    while at < end:
+        is_negative |= at[0] == 45
+        if 48 <= at[0] <= 57 and exponent < 1 << 40:
+            exponent = exponent * 10 + (at[0] - 48)
+        at += 1
+    magnitude += -exponent if is_negative else exponent
+    if significant == NULL or magnitude != 309:
+        return significant == NULL or magnitude < 309
+    while significant < digits_end and limit[0]:
+        if significant[0] != 46:
+            if significant[0] != limit[0]:
+                return significant[0] < limit[0]
+            limit += 1
+        significant += 1
+    return limit[0] != 0
 
 
 def json_path(bytes text, Py_ssize_t offset):
-    """The way to what stands at an offset of JSON text that `scan_json` has looked over up to there: positions in arrays,
-    and members' names as they are written, with their quotes."""
+    """Returns the path to the value at a byte offset of JSON text, which `scan_json` must have accepted up to that offset.
+
+    The path consists of array indexes and field names. The names are raw bytes, including their quotes.
+    """
     cdef const unsigned char *begin = <const unsigned char *>PyBytes_AS_STRING(text)
     cdef Py_ssize_t at = 0, length = min(offset, PyBytes_GET_SIZE(text))
     cdef Py_ssize_t[LEVELS_MAX + 1] name, name_end, place
@@ -148,7 +177,7 @@ def json_path(bytes text, Py_ssize_t offset):
 
 
 cdef int hex_unit(const unsigned char *at, const unsigned char *end) noexcept:
-    """Four hexadecimal digits as a number, −1 when they are not there."""
+    """Parses four hexadecimal digits. Returns −1 if they are missing or invalid."""
     cdef int unit = 0
     cdef int i
     cdef unsigned char c
@@ -166,9 +195,9 @@ cdef int hex_unit(const unsigned char *at, const unsigned char *end) noexcept:
 
 
 def json_parts(bytes text):
-    """The members of a JSON object, or the items of an array, each as its bytes; None when quotes or brackets do not match.
+    """Splits a JSON object or array into the raw bytes of its entries. Returns None if quotes or brackets are unbalanced.
 
-    Only the top level is looked at, so one part that is no JSON costs the others nothing: whoever decodes it finds out.
+    Only the top level is parsed. An invalid entry does not affect the others, and is detected when the caller decodes it.
     """
     cdef const char *start = PyBytes_AS_STRING(text)
     cdef Py_ssize_t end = PyBytes_GET_SIZE(text)

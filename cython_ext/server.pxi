@@ -1,10 +1,10 @@
-# What the connections of one listener share: their bounds, their counts, the functions that answer. Included in `_http.pyx`.
+# The limits, counters and handlers that all connections of a listener share. Included in `_http.pyx`.
 
 from email.utils import formatdate
 
 
 cdef class Limits:
-    """Bounds of one server. Times in seconds, sizes in bytes."""
+    """Limits of one server. Times are in seconds and sizes are in bytes."""
 
     cdef readonly int head_bytes_max, headers_max, pipelined_max, connections_max, connections_per_address_max
     cdef readonly long long bodies_bytes_max
@@ -27,16 +27,16 @@ cdef class Limits:
 
 
 cdef class Server:
-    """What the connections of one listener share. `protocol()` makes one connection's protocol.
+    """Holds the state that all connections of a listener share. `protocol()` creates the protocol for a new connection.
 
-    `admit(request) -> int` gives the bound of the body; `dispatch(request) -> None` handles a request;
-    `refuse(status, code, detail) -> bytes` makes the problem document for what is not even a request.
+    `admit(request) -> int` returns the maximum body size of a request. `dispatch(request) -> None` handles a request.
+    `refuse(status, code, detail) -> bytes` builds the problem document for input that is rejected before dispatch.
     """
 
     cdef readonly Limits limits
     cdef object admit, dispatch, refuse, clock
     cdef set connections
-    cdef dict addresses  # Connections by the client's address.
+    cdef dict addresses  # Number of open connections per client address.
     cdef bint draining
     cdef bytes date_line
     cdef readonly long long requests, bytes_in, bytes_out, refused, body_bytes
@@ -53,7 +53,7 @@ cdef class Server:
         self.date_line = f"Date: {formatdate(usegmt=True)}\r\n".encode()
 
     def protocol(self):
-        """A new connection's protocol, for `loop.create_server`."""
+        """Returns the protocol object for a new connection. Pass this method to `loop.create_server`."""
         return Connection(self)
 
     @property
@@ -70,9 +70,10 @@ cdef class Server:
         return busy
 
     def sweep(self):
-        """Closes connections whose time ran out; to be called about twice a second.
+        """Closes connections that have timed out. Call it about twice a second.
 
-        True means that more are due than it closes at a time: call it again soon, and let others have the loop in between.
+        Returns True if more connections have timed out than one call handles. In that case, yield to the event loop and call it
+        again.
         """
         cdef double now = self.clock()
         cdef int closed = 0
@@ -89,7 +90,7 @@ cdef class Server:
         return False
 
     def drain(self):
-        """Takes no further request: idle connections close now, the others after their answer."""
+        """Stops accepting requests. Idle connections are closed now, and busy ones after their current response."""
         cdef Connection connection
         self.draining = True
         for connection in list(self.connections):
@@ -97,7 +98,7 @@ cdef class Server:
                 connection.close()
 
     def abort(self):
-        """Closes every connection at once."""
+        """Closes every connection immediately."""
         cdef Connection connection
         for connection in list(self.connections):
             connection.abandon()

@@ -1,4 +1,4 @@
-# UUIDs from their text form, many at once. Included in `_http.pyx`.
+# Parses lists of UUID strings. Included in `_http.pyx`.
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
@@ -9,7 +9,7 @@ for _code in range(256):
 
 
 cdef bint read_uuid(str text, unsigned char *out) except -1:
-    """Writes the 16 bytes of a UUID; false for any other text."""
+    """Parses a UUID string into 16 bytes at `out`. Returns False if the string is not a UUID."""
     cdef Py_ssize_t length
     cdef const unsigned char *at = <const unsigned char *>PyUnicode_AsUTF8AndSize(text, &length)
     cdef int i, pair
@@ -17,7 +17,7 @@ cdef bint read_uuid(str text, unsigned char *out) except -1:
         return False
     for i in range(16):
         at += i == 4 or i == 6 or i == 8 or i == 10
-        # A digit that is none has all bits set, and so has the pair.
+        # An invalid digit maps to -1, which makes the whole pair negative.
         pair = HEX_DIGITS[at[0]] * 16 | HEX_DIGITS[at[1]]
         if pair < 0:
             return False
@@ -27,7 +27,7 @@ cdef bint read_uuid(str text, unsigned char *out) except -1:
 
 
 def pack_uuids(list texts):
-    """The 16 bytes of each UUID in a row; None when one of the texts is none."""
+    """Returns the concatenated 16-byte values of the UUID strings, or None if any string is not a UUID."""
     cdef bytes packed = PyBytes_FromStringAndSize(NULL, 16 * len(texts))
     cdef unsigned char *out = <unsigned char *>PyBytes_AS_STRING(packed)
     for text in texts:

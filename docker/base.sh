@@ -1,10 +1,10 @@
 #!/bin/bash
-# Makes a Debian image with Python 3.11 to build ours in, where none can be pulled: debootstrap, then docker import.
+# Creates a Debian base image with Python 3.11 by using debootstrap, for machines that cannot pull an image.
 #
 #   docker/base.sh [IMAGE]        default taskquorum-base:bookworm
 #
-# Needs root, debootstrap and a Debian mirror (DEBIAN_MIRROR, default deb.debian.org). The tree is kept as an archive in the cache,
-# outside the checkout: a second call takes seconds. Does nothing if the image is there.
+# Requires root, debootstrap and a Debian mirror (DEBIAN_MIRROR, default deb.debian.org). The file tree is cached as an archive
+# outside the checkout, so a second run takes seconds. The script does nothing if the image already exists.
 set -euo pipefail
 IMAGE=${1:-taskquorum-base:bookworm}
 MIRROR=${DEBIAN_MIRROR:-http://deb.debian.org/debian}
@@ -13,8 +13,8 @@ ARCHIVE=$CACHE/base-bookworm.tar
 
 docker image inspect "$IMAGE" >/dev/null 2>&1 && exit 0
 if [ ! -f "$ARCHIVE" ]; then
-    [ "$(id -u)" = 0 ] || { echo "docker/base.sh: debootstrap needs root" >&2; exit 1; }
-    command -v debootstrap >/dev/null || { echo "docker/base.sh: debootstrap is missing: apt-get install debootstrap" >&2; exit 1; }
+    [ "$(id -u)" = 0 ] || { echo "docker/base.sh: debootstrap needs root. Run this script with sudo." >&2; exit 1; }
+    command -v debootstrap >/dev/null || { echo "docker/base.sh: run apt-get install debootstrap first" >&2; exit 1; }
     mkdir -p "$CACHE"
     TREE=$(mktemp -d "$CACHE/tree.XXXXXX")
     trap 'rm -rf "$TREE"' EXIT

@@ -1,24 +1,24 @@
-# Three nodes and an agent on one machine. docs/deploy.md says more.
+# Runs three nodes and an agent on one machine. See docs/operations/containers.md.
 #
 #   docker-compose -f docker/compose.yaml up -d                           or `docker compose`
 #   docker-compose -f docker/compose.yaml --profile prometheus up -d      with Prometheus on 127.0.0.1:9090
 #   docker-compose -f docker/compose.yaml --profile postgres up -d        with the tasks mirrored into PostgreSQL
 #
-# There is no access control here, so the ports are this machine's own; BIND=… takes another address for them.
+# This setup has no access control, so the ports are published on loopback only. Set BIND to publish them on another address.
 
 x-node: &node
   image: task-coordinator:latest
   restart: unless-stopped
-  stop_grace_period: 20s # For answers under way, the hand-over of leadership and the flush.
+  stop_grace_period: 20s # Time to finish open requests, transfer leadership and flush.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  ulimits: {nofile: 16384} # For 10,000 connections, which are files too. Docker's own limit may be 1,024.
+  ulimits: {nofile: 16384} # Each of up to 10,000 connections needs a file descriptor. Docker's default may be 1,024.
 
 x-cluster: &cluster
   CLUSTER_NODES: node-1,node-2,node-3
   RAFT_PORT: "5000"
-  TASKQUORUM_HTTP: 0.0.0.0:8080
+  TASKQUORUM_HTTP: "[::]:8080" # Listens on IPv6 and IPv4, or only on IPv4 if the host has no IPv6.
   TASKQUORUM_INSECURE: "1"
 
 x-clients: &clients
@@ -41,7 +41,7 @@ services:
     ports: ["${BIND:-127.0.0.1}:8082:8080", "${BIND:-127.0.0.1}:5002:5000"]
     volumes: ["node-3:/data"]
 
-  # Task types echo, sleep, sum, fan, plan and fail, to try the cluster with: put your own functions in its place.
+  # A sample agent with the task types echo, sleep, sum, fan, plan and fail. Replace it with your own agent.
   agent:
     <<: *node
     command: [agent, "taskquorum.demo.basic:agent", --slots, "8", --capability, basic=1]

@@ -1,9 +1,10 @@
-"""Collects in a folder what the virtual environment that runs this needs of the system, and nothing else.
+"""Copies the system files that the current virtual environment needs into a folder.
 
     ENVIRONMENT/bin/python slim.py FOLDER
 
-That is the interpreter and its library, each shared library that something is linked to, certificates, and a shell with a few
-commands: 45 MB, a third of a Debian image with Python, and no package manager. The Dockerfile's first stage runs it.
+These are the interpreter and its standard library, all linked shared libraries, CA certificates, and a shell with a few commands.
+The result is 45 MB, a third of a Debian image with Python, and has no package manager. The Dockerfile's first stage runs this
+script.
 """
 
 import contextlib
@@ -25,26 +26,27 @@ import taskquorum_server
 PROGRAMS = ("bash", "sh", "cat", "env", "id", "ls", "sleep")
 SYSTEM = ("/etc/nsswitch.conf", "/etc/os-release", "/etc/ssl", "/usr/lib/ssl", "/usr/share/ca-certificates")
 MERGED = ("bin", "lib", "lib64", "sbin")
-# Parts of Python's library that no program at work imports.
+# Parts of the standard library that are not needed at run time.
 UNUSED = shutil.ignore_patterns(
-    "test", "tests", "idlelib", "lib2to3", "pydoc_data", "ensurepip", "tkinter", "turtledemo", "config-*", "*-packages"
-)
+    "test", "tests", "idlelib", "lib2to3", "pydoc_data", "ensurepip", "turtledemo", "config-*", "*-packages",
+    "tkinter", "_tkinter.*",  # Python's slim images ship this module without the libtk that it needs.
+)  # fmt: skip
 USERS = "root:x:0:0:root:/root:/bin/bash\ntaskquorum:x:10001:10001::/data:/bin/bash\n"
 GROUPS = "root:x:0:\ntaskquorum:x:10001:\n"
 
 
 def import_all() -> None:
-    """Imports every module of ours, so that Python keeps the bytecode of what they use, and of nothing else."""
+    """Imports all of our modules, so that Python caches bytecode for exactly the modules that they use."""
     for package in (taskquorum, taskquorum_server):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not module.name.endswith("__main__"):
-                # An extra that the image does not have.
+                # The module needs an extra that is not installed in the image.
                 with contextlib.suppress(ImportError):
                     importlib.import_module(module.name)
 
 
 def take(path: Path, root: Path, unused: Callable[[Any, list[str]], set[str]] | None = None) -> None:
-    """Copies a file or folder to the same place below `root`, but for what is `unused`; a link with what it leads to."""
+    """Copies a file or folder to the same path below `root`, except for `unused` names. A symlink's target is copied too."""
     path = path.parent.resolve() / path.name
     copy = root / path.relative_to("/")
     if copy.exists() or copy.is_symlink():
@@ -60,11 +62,11 @@ def take(path: Path, root: Path, unused: Callable[[Any, list[str]], set[str]] | 
 
 
 def libraries(files: Iterable[Path]) -> set[Path]:
-    """The system's shared libraries that these files are linked to, over however many others."""
+    """Returns the shared libraries that these files depend on, directly or indirectly."""
     said = subprocess.run(["ldd", *map(str, files)], capture_output=True, text=True).stdout
     missing = re.findall(r"(\S+) => not found", said)
     if missing:
-        raise SystemExit(f"slim.py: not found: {', '.join(sorted(set(missing)))}")
+        raise SystemExit(f"slim.py: install these missing shared libraries in the base image: {', '.join(sorted(set(missing)))}")
     return {Path(found) for found in re.findall(r"(?:=> |^\t)(/\S+) \(0x", said, re.MULTILINE)}
 
 
@@ -80,7 +82,7 @@ def main(root: Path) -> None:
     take(library, root, UNUSED)
     for path in (*programs, *map(Path, SYSTEM)):
         take(path, root)
-    linked = [*programs, *environment.rglob("*.so*"), *library.rglob("*.so")]
+    linked = [*programs, *environment.rglob("*.so*"), *(root / library.resolve().relative_to("/")).rglob("*.so")]
     for path in libraries(linked):
         if not path.is_relative_to(environment):
             take(path, root)

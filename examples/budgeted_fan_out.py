@@ -1,7 +1,9 @@
-"""A fan-out that stops when its money is spent: forty questions, and tokens for about ten of them.
+"""Submits forty questions with a token budget that is enough for about ten of them.
 
-Start a cluster with `taskquorum dev`, then `python examples/budgeted_fan_out.py [SERVER]`. Nobody counts here: each task says
-what it may cost, and the cluster starts no more of them than the budget has room for. The rest ends with `budget_exhausted`.
+Each task declares its expected cost, and the cluster starts only as many tasks as the budget can pay for. The other tasks fail
+with `budget_exhausted`.
+
+Start a cluster with `taskquorum dev`, then run `python examples/budgeted_fan_out.py [SERVER]`.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ ESTIMATE = {"tokens": 900}
 
 
 async def ask(ctx: Context, question: int) -> dict[str, Any]:
-    """Stands for a call of a model. Every third answer is longer than was thought, and asks before it goes on."""
+    """Simulates a model call. Every third reply exceeds the estimate, so the task reserves more tokens before it continues."""
     ctx.add_cost(tokens=800)
     if question % 3:
         return {"answer": question * question}
@@ -33,12 +35,12 @@ async def ask(ctx: Context, question: int) -> dict[str, Any]:
 
 
 async def main(server: str) -> dict[str, Any]:
-    agent, stop = Agent(server, slots=4), asyncio.Event()
+    agent, stop = Agent(server, slots=4, strict_replay=True), asyncio.Event()
     agent.add("ask", ask)
     working = asyncio.create_task(agent.serve(stop))
     async with AsyncClient(server) as client:
         with contextlib.suppress(ProblemError):
-            # What an earlier run has spent.
+            # Delete the budget of an earlier run, so that this run starts with nothing spent.
             await client.delete_document("budgets", "survey")
         await client.put_budget("survey", BUDGET)
         tasks = [Task("ask", question, budget="survey", cost_estimate=ESTIMATE) for question in range(QUESTIONS)]

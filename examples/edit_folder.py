@@ -1,11 +1,10 @@
-"""Two agents edit the files of one folder at the same time, and no edit is lost.
+"""Two agents edit the same files at the same time without losing an edit.
 
-An edit reads a file, thinks, and writes it back: two at once would undo each other. So each task names what it writes, and
-the cluster lets only those run together that do not meet. `notes:*` stands for all files: that task waits until the others
-are done, and they for it.
+An edit reads a file, pauses and writes the file back, so two concurrent edits would overwrite each other. Each task therefore
+declares the files that it writes, and the cluster never runs two tasks that write the same file together. The task that writes
+`notes:*` claims all files, so it runs alone.
 
-    taskquorum dev                                                        # a cluster on this machine
-    python examples/edit_folder.py http://127.0.0.1:8080 /tmp/notes       # in another terminal
+Start a cluster with `taskquorum dev`, then run `python examples/edit_folder.py http://127.0.0.1:8080 /tmp/notes`.
 """
 
 import asyncio
@@ -17,19 +16,19 @@ from taskquorum import Agent, AsyncClient, Context, Task
 
 FILES = ("intro.txt", "plan.txt")
 EDITS = 6
-"""Of each file."""
+"""Number of edits to each file."""
 
 
 def editor(server: str, name: str, folder: Path) -> Agent:
-    """An agent that appends a line to files, slowly."""
-    agent = Agent(server, id=name, slots=4)
+    """Returns an agent that slowly appends a line to files."""
+    agent = Agent(server, id=name, slots=4, strict_replay=True)
 
     @agent.task("edit")
     def edit(ctx: Context, data: Any) -> list[str]:
         before = {file: (folder / file).read_text() for file in data["files"]}
         ctx.wait(0.05)
         for file, text in before.items():
-            ctx.check()  # Raises when the task is no longer ours: then another may already write.
+            ctx.check()  # Raises if this agent has lost the task, because another agent may now be writing the file.
             (folder / file).write_text(f"{text}{data['line']}\n")
         return data["files"]
 
@@ -37,7 +36,7 @@ def editor(server: str, name: str, folder: Path) -> Agent:
 
 
 async def main(server: str, folder: Path) -> None:
-    """Submits all edits at once and shows what came of them."""
+    """Submits all edits without waiting in between, and prints a summary when they have finished."""
     folder.mkdir(parents=True, exist_ok=True)
     for file in FILES:
         (folder / file).write_text("")

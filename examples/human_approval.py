@@ -1,7 +1,9 @@
-"""A payment that a person approves. Nothing is held while it waits: not a slot of the agent, not a connection.
+"""A payment that waits for a person's approval, without occupying an agent in the meantime.
 
-Start a cluster with `taskquorum dev`, then `python examples/human_approval.py [SERVER]`. The person here is this program; with a
-task of your own it is whoever runs `taskquorum list --status input_required` and `taskquorum input ID answer.json`.
+Start a cluster with `taskquorum dev`, then run `python examples/human_approval.py [SERVER]`.
+
+This program answers the question itself: first with a value that the schema rejects, and then with a valid one. A real person
+would find the task with `taskquorum list --status input_required` and answer with `taskquorum input ID answer.json`.
 """
 
 from __future__ import annotations
@@ -22,21 +24,20 @@ APPROVAL = {
 
 
 async def pay(ctx: Context, invoice: dict[str, Any]) -> dict[str, Any]:
-    """Runs twice: the first time it ends at `ask`, the second time `ask` returns the answer."""
-    total = ctx.checkpoint or sum(invoice["items"])
-    ctx.save_checkpoint(total)  # What took long is not done again.
-    answer = await ctx.ask(f"Pay {total} to {invoice['to']}?", schema=APPROVAL)
+    """Runs twice. The first attempt is suspended at `ask`, and in the second attempt `ask` returns the answer."""
+    total = await ctx.step("total", sum, invoice["items"])  # The second attempt reuses the recorded total.
+    answer = await ctx.ask(f"Pay {total} to {invoice['to']}?", schema=APPROVAL, match=invoice)
     return {"paid": total if answer["approved"] else 0, "attempt": ctx.attempt, "note": answer.get("note")}
 
 
 async def main(server: str) -> dict[str, Any]:
-    agent, stop = Agent(server), asyncio.Event()
+    agent, stop = Agent(server, strict_replay=True), asyncio.Event()
     agent.add("pay", pay)
     working = asyncio.create_task(agent.serve(stop))
     async with AsyncClient(server) as client:
         task = await client.submit(Task("pay", {"to": "supplier-7", "items": [120, 80]}))
         waiting = await client.wait(task.id, until="input_required")
-        question = waiting.raw["waits_for"]["prompt"]
+        question = waiting.questions[0]["prompt"]
         try:
             await client.give_input(task.id, {"approved": "yes"})
         except ProblemError as error:

@@ -1,7 +1,8 @@
-"""A translation that is wanted sooner than anybody can promise: the agents bid, the submitter gives way once.
+"""Two agents bid for a translation, and the client extends a deadline that neither of them can meet.
 
-Start a cluster with `taskquorum dev`, then `python examples/negotiated_deadline.py [SERVER]`. The quick agent is dear, the
-slow one cheap. Neither keeps the first deadline; with the second one both do, so the cheap one gets the task.
+The quick agent is expensive and the slow agent is cheap. Both can meet the extended deadline, so the cheap one gets the task.
+
+Start a cluster with `taskquorum dev`, then run `python examples/negotiated_deadline.py [SERVER]`.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from typing import Any
 from taskquorum import Agent, AsyncClient, Bid, Context, Task
 
 FIRST_S, SECOND_S = 20, 600
-"""Deadlines from now. The agents promise 60 and 300 seconds; the work itself takes none here."""
+"""The two deadlines, in seconds from now. The agents promise 60 and 300 seconds, although they finish immediately."""
 
 
 def translator(server: str, name: str, p90_s: int, cost: int) -> Agent:
-    agent = Agent(server, id=f"translator-{name}")
+    agent = Agent(server, id=f"translator-{name}", strict_replay=True)
 
     @agent.task("translate")
     async def translate(ctx: Context, text: str) -> dict[str, str]:

@@ -1,14 +1,15 @@
-"""A research desk that survives `kill -9` of any of its agents, and pays for no recorded call twice.
+"""A team of research agents that survives `kill -9` without paying for a recorded model call twice.
 
-A supervisor splits a question, researchers call a model within the provider's quota and a budget, the supervisor follows their
-leads for some rounds, a writer merges the findings, a person approves, and the report is published once.
+A supervisor splits a question into topics. Researchers study each topic with a model, within a rate limit and a budget, and the
+supervisor follows up on their leads for three rounds. A writer merges the findings, a person approves the report, and the report
+is published once.
 
-Start a cluster with `taskquorum dev`, then as many agents as you like, and ask:
+Start a cluster with `taskquorum dev`. Then start one or more agents, and ask a question:
 
     python examples/research_desk.py work FOLDER [SERVER]
     python examples/research_desk.py ask "Why do bees dance?" [SERVER]
 
-The model is a stand-in: it writes a line to FOLDER/bill for each call. The report goes to FOLDER/report.
+The model is a fake that adds a line to FOLDER/bill for each call. The report is written to FOLDER/report.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from taskquorum import Agent, Client, Context, Task
 
 ROUNDS = 3
 CALL = {"tokens": 200}
-"""What one call of the model is expected to cost at most."""
+"""The highest expected cost of one model call."""
 
 
 class Desk:
@@ -32,7 +33,7 @@ class Desk:
 
     @taskquorum.step("model", quota="model", estimate=CALL)
     async def model(self, prompt: str) -> str:
-        """Call your provider here. Each call waits for room, and its answer and cost are recorded together."""
+        """Simulates a model call. Each call waits for the quota and the budget, and its reply is recorded with its cost."""
         ctx, tokens = taskquorum.current(), 50 + len(prompt) % 100
         await asyncio.sleep(0.05)
         with (self.folder / "bill").open("a") as bill:
@@ -50,7 +51,7 @@ class Desk:
         return await self.model(f"write {outline}")
 
     async def supervise(self, ctx: Context, question: str) -> dict[str, object]:
-        """Holds no slot while its children or the person work: it begins again from the top, and recorded steps pass at once."""
+        """Coordinates the research. The task frees its slot while it waits for its children or for the approval."""
         topics = [await self.model(f"aspect {number} of: {question}") for number in range(3)]
         findings = []
         for _ in range(ROUNDS):
@@ -69,14 +70,14 @@ class Desk:
         return True
 
     def is_published(self, line: str) -> bool:
-        """Asked only if an agent died between its intention to publish and the record of it."""
+        """Returns whether the report was published. The SDK calls this only if `publish` failed or was interrupted."""
         report = self.folder / "report"
         return report.exists() and line in report.read_text().splitlines()
 
 
 def work(folder: Path, server: str) -> None:
     folder.mkdir(parents=True, exist_ok=True)
-    desk, agent = Desk(folder), Agent(server, id=f"desk-{os.getpid()}", slots=2)
+    desk, agent = Desk(folder), Agent(server, id=f"desk-{os.getpid()}", slots=2, strict_replay=True)
     for function in (desk.supervise, desk.research, desk.write):
         agent.task(function)
     agent.run()

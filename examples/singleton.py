@@ -1,7 +1,9 @@
-"""A job that runs once at a time, wherever it is started: `python examples/singleton.py REPORT [--server URL]`.
+"""A job that runs only one copy at a time, however many copies you start.
 
-Start it on as many machines as you like, by cron or by hand: they take turns with the lock `report`, and each adds one line to
-the report. The file is fenced: a process that stood still while it had the lock, and lost it, cannot write over its successor.
+Start a cluster with `taskquorum dev`, then run `python examples/singleton.py REPORT [--server URL]` several times at once.
+
+The copies take turns holding the lock `report`, and each adds one line to the file REPORT. Writes are protected by a fencing
+token, so a process that hangs and loses the lock cannot overwrite the next holder's line.
 """
 
 import argparse

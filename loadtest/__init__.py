@@ -1,1 +1,1 @@
-"""Locust users against three real nodes; `make loadtest` runs them headless."""
+"""A Locust load test against three real nodes. Run it with `make loadtest`."""

@@ -1,23 +1,27 @@
-"""What clients and agents do all day, as Locust users: submit one and many, read status, poll and complete.
+"""Locust users that behave like typical clients and agents: they submit tasks, read their status and complete them.
 
-Every answer that is not what the API promises counts as a failure; a 429 or 503 counts as pushed back and is tried again later.
+Every unexpected response counts as a failure. A 429 or 503 with a Retry-After header is backpressure and does not count.
 """
 
+import contextlib
 import itertools
+import json
 import os
 import random
 import uuid
 
+import gevent
 from locust import HttpUser, constant_throughput, task
 from locust.exception import StopUser
 
 NODES = os.environ.get("TASKQUORUM_SERVERS", "http://127.0.0.1:8080").split(",")
 PUSHED_BACK = (429, 503)
+RETRY_S = 0.1
 _numbers = itertools.count()
 
 
 class OnSomeNode(HttpUser):
-    """A user that talks to one node, the next user to the next."""
+    """Base class that assigns users to the nodes in round-robin order."""
 
     abstract = True
 
@@ -26,20 +30,27 @@ class OnSomeNode(HttpUser):
         super().__init__(environment)
 
     def ask(self, method: str, path: str, name: str, expected: tuple[int, ...], body: object = None):
-        """The parsed body, or None when the server pushed back; anything unexpected is a failure."""
+        """Sends a request and returns the parsed body. Returns None after backpressure or a failure."""
         with self.client.request(method, f"/api/v1{path}", name=name, json=body, catch_response=True) as answer:
-            if answer.status_code in expected:
-                answer.success()
-                return answer.json()
-            if answer.status_code in PUSHED_BACK and "Retry-After" in answer.headers:
-                answer.success()
-                return None
+            return answer.json() if self.judge(answer, expected) else None
+
+    def judge(self, answer, expected: tuple[int, ...]) -> bool:
+        """Records a response as a success or a failure, and returns whether its status is one of `expected`."""
+        if answer.status_code in expected or (answer.status_code in PUSHED_BACK and "Retry-After" in answer.headers):
+            answer.success()
+        else:
             answer.failure(f"{answer.status_code}: {answer.text[:200]}")
-            return None
+        return answer.status_code in expected
+
+    def fail(self, name: str, error: BaseException) -> None:
+        """Records a failure that the status of a response does not show."""
+        self.environment.events.request.fire(
+            request_type="POST", name=name, response_time=0, response_length=0, exception=error, context={}
+        )
 
 
 class Submitter(OnSomeNode):
-    """Submits single tasks and arrays, waits for some and reads what it submitted."""
+    """Submits single tasks and batches, and reads the tasks that it submitted."""
 
     weight = 4
     wait_time = constant_throughput(20)
@@ -60,14 +71,7 @@ class Submitter(OnSomeNode):
         body = [{"task_type": "load", "task_data": number} for number in range(50)]
         done = self.ask("POST", "/tasks/distributed", "submit 50", (202,), body)
         if done and any("error" in item for item in done["items"]):
-            self.environment.events.request.fire(
-                request_type="POST",
-                name="submit 50",
-                response_time=0,
-                response_length=0,
-                exception=ValueError("an item failed"),
-                context={},
-            )
+            self.fail("submit 50", ValueError("an item failed"))
 
     @task(5)
     def read_mine(self) -> None:
@@ -76,14 +80,14 @@ class Submitter(OnSomeNode):
 
     @task(1)
     def submit_twice(self) -> None:
-        """The same id and body again is the same task."""
+        """Submits the same id and body twice. Both requests must succeed."""
         body = {"id": str(uuid.uuid4()), "task_type": "load"}
         for _ in range(2):
             self.ask("POST", "/tasks/distributed", "submit twice", (202,), body)
 
 
 class Watcher(OnSomeNode):
-    """An operator's page: status, nodes, statistics, the newest tasks."""
+    """Acts like an operator's dashboard, which polls the status, nodes, statistics and newest tasks."""
 
     weight = 1
     wait_time = constant_throughput(2)
@@ -106,36 +110,53 @@ class Watcher(OnSomeNode):
 
 
 class Worker(OnSomeNode):
-    """An agent that completes what it gets: most results go with the next poll, some by a call of their own."""
+    """An agent that completes every assignment. Like the SDK, it uses a stream, batched reports and heartbeats."""
 
     weight = 3
     wait_time = constant_throughput(50)
 
     def on_start(self) -> None:
-        self.agent_id = f"load-{uuid.uuid4()}"
-        body = {"id": self.agent_id, "resources": {"slots": 64}, "task_types": ["load"]}
+        self.path = f"/agents/load-{uuid.uuid4()}"
+        body = {"id": self.path.removeprefix("/agents/"), "resources": {"slots": 64}, "task_types": ["load"]}
         answer = self.ask("POST", "/agents", "register", (200, 201), body)
         if not answer:
             raise StopUser
         self.agent_epoch = answer["agent_epoch"]
-        self.results: list[dict] = []
-        self.sequence = 0
+        # The attempts whose results have not been acknowledged yet, oldest first.
+        self.held: list[dict] = []
+        self.background = [gevent.spawn(self.listen), gevent.spawn(self.beat)]
+        for greenlet in self.background:
+            greenlet.link_exception(lambda failed: self.fail("agent", failed.exception))
 
     def on_stop(self) -> None:
-        self.ask("DELETE", f"/agents/{self.agent_id}", "leave", (200,))
+        gevent.killall(getattr(self, "background", []))
+        self.ask("DELETE", self.path, "leave", (200,))
+
+    def listen(self) -> None:
+        for sequence in itertools.count(1):
+            body = {"agent_epoch": self.agent_epoch, "seq": sequence, "held": self.held}
+            with self.client.post(
+                f"/api/v1{self.path}/stream", name="open stream", json=body, stream=True, catch_response=True
+            ) as answer:
+                is_open = self.judge(answer, (200,))
+            with contextlib.closing(answer):
+                for line in answer.iter_lines(chunk_size=None) if is_open else ():
+                    if assignment := json.loads(line).get("assign"):
+                        self.held.append({"task_id": assignment["task_id"], "epoch": assignment["epoch"]})
+            gevent.sleep(RETRY_S)
+
+    def beat(self) -> None:
+        while True:
+            body = {"agent_epoch": self.agent_epoch, "held": self.held}
+            answer = self.ask("POST", f"{self.path}/heartbeat", "heartbeat", (200,), body)
+            gevent.sleep(answer["heartbeat_ms"] / 1000 if answer else RETRY_S)
 
     @task
-    def poll(self) -> None:
-        self.sequence += 1
-        body = {"agent_epoch": self.agent_epoch, "poll_seq": self.sequence, "held": [], "results": self.results, "max": 32}
-        answer = self.ask("POST", f"/agents/{self.agent_id}/poll", "poll", (200,), {**body, "wait_ms": 500})
-        if not answer:
-            return
-        self.results = []
-        for number, item in enumerate(answer["assignments"]):
-            done = {"epoch": item["epoch"], "result": {"ok": True}}
-            if number == 0:
-                path = f"/tasks/{item['task_id']}/complete"
-                self.ask("POST", path, "complete one", (200,), {"agent_id": self.agent_id, **done})
-            else:
-                self.results.append({"task_id": item["task_id"], "status": "completed", **done})
+    def report(self) -> None:
+        results = [{**attempt, "status": "completed", "result": {"ok": True}} for attempt in self.held]
+        body = {"agent_epoch": self.agent_epoch, "results": results}
+        if results and (answer := self.ask("POST", f"{self.path}/report", "report", (200,), body)):
+            del self.held[: len(results)]
+            for item in answer["results"]:
+                if not item["accepted"]:
+                    self.fail("report", ValueError(f"a result was rejected with {item['problem']['code']}"))

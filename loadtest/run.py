@@ -1,4 +1,4 @@
-"""Starts three real nodes, runs the Locust users against them without a browser, and fails on any failed request.
+"""Starts three real nodes, runs the Locust users against them in headless mode, and fails if any request fails.
 
 python -m loadtest.run [--users 24] [--seconds 30] [--out loadtest/out]
 """

@@ -1,17 +1,46 @@
-"""What all tests share."""
+"""Settings and hooks that apply to all tests."""
 
 import os
-from collections.abc import Generator
+import re
+from collections.abc import Generator, Iterator
 
 import pytest
 
-# Fault suites name their ports: each worker has a range of its own, above that of suites that run beside the tests.
+# The fault suites use fixed ports. Each worker gets its own range, above the range of suites that run beside the tests.
 os.environ["TASKQUORUM_TRUST_PORTS"] = str(25_500 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
+
+INSTALLED_BY_CI = re.compile(r"postgres|chromium|playwright|promtool|nginx|\bnode\b", re.IGNORECASE)
+
+
+@pytest.fixture(autouse=True)
+def restored_environment() -> Iterator[None]:
+    """Undoes a test's changes to the environment. The command line stores options such as `--ca` there, even inside a test."""
+    before = dict(os.environ)
+    yield
+    for name in os.environ.keys() - before.keys():
+        del os.environ[name]
+    os.environ.update(before)
+
+
+def _fail_if_a_tool_is_missing(report: pytest.TestReport | pytest.CollectReport) -> None:
+    """`.ci/run` installs these tools and sets the variable, so a test that is skipped for their lack fails instead."""
+    if os.environ.get("TASKQUORUM_TESTS_NEED_TOOLS") and report.skipped and isinstance(report.longrepr, tuple):
+        reason = report.longrepr[2]
+        if INSTALLED_BY_CI.search(reason):
+            report.outcome, report.longrepr = "failed", f"This test must not be skipped in CI. {reason}"
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """A report crosses between processes as UTF-8, and some tests log text that is none."""
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
     report = yield
+    _fail_if_a_tool_is_missing(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    _fail_if_a_tool_is_missing(report)
+    # Reports travel between processes as UTF-8, and some tests log strings that UTF-8 cannot encode.
     report.sections = [(name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections]
     return report

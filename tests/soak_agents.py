@@ -1,12 +1,17 @@
-"""Agents under load for as long as you like, with functions that misbehave in every way `scripted.py` knows.
+"""Soak test that keeps agents under load with task functions that misbehave in all the ways that `scripted.py` offers.
 
     python -m tests.soak_agents --minutes 60 --agents 4
 
-Starts a cluster of its own on this machine unless `--server` names one. Prints a line of counts every 30 s and at the end:
+It starts a local cluster unless `--server` is given, and prints these counts every 30 seconds and at the end:
 
-tasks: submitted · attempts: begun by functions, as these wrote down · agents ended: processes that ended without being told to ·
-uncounted: attempts that began and that the cluster did not count · without an end: tasks that stood still for a minute ·
-wrong ends: another end than the script has. Exit 0 when the last four are 0.
+* tasks: tasks that were submitted.
+* attempts: attempts that started, as recorded by the task functions themselves.
+* agents ended: agent processes that exited unexpectedly.
+* uncounted: attempts that started but that the cluster did not count.
+* without an end: tasks that did not finish within a minute.
+* wrong ends: tasks whose outcome differs from their script.
+
+The exit status is 0 if the last four counts are all 0.
 """
 
 from __future__ import annotations
@@ -24,18 +29,18 @@ from typing import Any, TextIO, cast
 
 from taskquorum import Agent, AsyncClient, Task
 from taskquorum.common.process import child_environment
-from testkit.ports import held_ports
 from tests.sdk import scripted
+from tests.support.ports import held_ports
 
 OPEN_MAX = 200
-"""Tasks under way at once."""
+"""Maximum number of tasks in flight at once."""
 STILL_S = 60.0
-"""A task that has not ended after so long counts as one without an end."""
+"""A task that has not finished after this many seconds is counted as stuck."""
 SAY_S = 30.0
 
 
 def serve(server: str, own_process: bool) -> None:
-    """An agent of the soak."""
+    """Runs one of the soak test's agents."""
     agent = Agent(server, slots=8, isolation="process" if own_process else "thread")
     agent.add("awaited", scripted.awaited)
     agent.add("plain", scripted.plain)
@@ -45,7 +50,7 @@ def serve(server: str, own_process: bool) -> None:
 
 
 def script(dice: random.Random, *, crashes: bool) -> scripted.Script:
-    """A few steps and an end; with text and values of all kinds."""
+    """Returns a random script of a few steps and an ending, with strings and values of many kinds."""
 
     def text() -> str:
         return "".join(chr(dice.choice([*range(32, 127), 0x20AC, 0x1F600])) for _ in range(dice.randrange(12)))
@@ -65,7 +70,7 @@ def script(dice: random.Random, *, crashes: bool) -> scripted.Script:
 
 
 class Soak:
-    """What was counted, and what runs."""
+    """Runs the agents and the load, and counts the outcomes."""
 
     def __init__(self, server: str, begins: TextIO, seed: int) -> None:
         self._server = server
@@ -76,7 +81,7 @@ class Soak:
         self.ends: Counter[str] = Counter()
 
     async def keep_agent(self, own_process: bool) -> None:
-        """Runs an agent, and starts another when it ends, as a supervisor does."""
+        """Runs an agent process and restarts it whenever it exits, like a supervisor."""
         command = [sys.executable, "-m", "tests.soak_agents", "--serve", self._server, *(["--isolated"] if own_process else [])]
         environment = {**child_environment(), "SCRIPTED_BEGINS": self._begins.name}
         while True:
@@ -92,7 +97,7 @@ class Soak:
                         await asyncio.wait_for(process.wait(), 20)
 
     async def work(self, client: AsyncClient, until: float) -> None:
-        """One task after the other."""
+        """Submits tasks one at a time and checks their outcomes, until the monotonic time `until`."""
         while time.monotonic() < until:
             kind = self._dice.choice(["awaited", "plain", "plain", "crashing"])
             steps = script(self._dice, crashes=kind == "crashing")
@@ -114,7 +119,7 @@ class Soak:
             self.uncounted += max(0, begun - int(state.raw["attempts"]))
 
     def _begun_of(self, task_id: str) -> int:
-        """Attempts whose functions were called; each has written a line."""
+        """Returns the number of attempts of a task that started, counted from the lines that they wrote."""
         for line in self._begins:
             named, _, epoch = line.partition(" ")
             self._begun.setdefault(named, set()).add(epoch)
@@ -157,8 +162,8 @@ async def main(options: argparse.Namespace) -> int:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=1.0)
-    parser.add_argument("--agents", type=int, default=4, help="every second one runs its functions in processes of their own")
-    parser.add_argument("--at-once", type=int, help="tasks under way; fewer leave something of the machine to others")
+    parser.add_argument("--agents", type=int, default=4, help="number of agents; every second agent uses process isolation")
+    parser.add_argument("--at-once", type=int, help="number of tasks in flight; lower it to reduce the load on the machine")
     parser.add_argument("--server", default=os.environ.get("TASKQUORUM_SERVER", ""))
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--serve", metavar="URL", help=argparse.SUPPRESS)

@@ -1,4 +1,4 @@
-"""Who may do what: the decisions alone."""
+"""Tests authorization decisions and rate limiting without a server."""
 
 import msgspec
 import pytest
@@ -23,7 +23,7 @@ def stored(token: str, **more: object) -> bytes:
 
 
 @given(PRINCIPALS, NEEDS)
-def test_a_need_is_met_by_one_of_its_scopes_or_by_admin_and_by_nothing_else(who: Principal, need: Permission) -> None:
+def test_a_permission_requires_one_of_its_scopes_or_admin(who: Principal, need: Permission) -> None:
     may = bool(who.scopes & {*need.scopes, "admin"}) and not (need.cluster and who.tenant is not None)
     try:
         need.check(who)
@@ -34,41 +34,41 @@ def test_a_need_is_met_by_one_of_its_scopes_or_by_admin_and_by_nothing_else(who:
         assert may
 
 
-def test_a_token_counts_for_its_own_document_only() -> None:
+def test_a_token_matches_only_its_own_document() -> None:
     name, token = access.new_token()
     assert access.token_id(token) == name and len(token) > 50
     found = access.grant_from_document(name, access.digest(token), stored(token, requests_per_s=5))
-    assert found == Grant(Principal(name, frozenset({"submit"}), "a"), requests_per_s=5)
+    assert found == Grant(Principal(name, frozenset({"submit"}), "a", fleet=name), requests_per_s=5)
     other = access.new_token()[1]
     assert access.grant_from_document(name, access.digest(other), stored(token)) is None
 
 
 @pytest.mark.parametrize("document", [b"", b"{}", b'{"hash":"","scopes":["admin"],"tenant":"*"}', stored("x", tenant=""), b"[1]"])
-def test_a_document_that_does_not_say_it_allows_nothing(document: bytes) -> None:
+def test_a_malformed_token_document_grants_nothing(document: bytes) -> None:
     assert access.grant_from_document("i", access.digest("x"), document) is None
 
 
 def test_unknown_scopes_of_a_newer_release_allow_nothing() -> None:
     found = access.grant_from_document("i", access.digest("x"), stored("x", scopes=["root", "read"], tenant="*"))
-    assert found is not None and found.principal == Principal("i", frozenset({"read"}), None)
+    assert found is not None and found.principal == Principal("i", frozenset({"read"}), None, fleet="i")
 
 
 @pytest.mark.parametrize("text", ["", "tq_", "tq_a_b", "tq_A_" + "x" * 30, "tq_a_" + "x" * 30 + "\n", " tq_a_" + "x" * 30])
-def test_what_is_no_token(text: str) -> None:
+def test_a_malformed_token_has_no_id(text: str) -> None:
     assert access.token_id(text) is None
 
 
 @pytest.mark.parametrize(
     "claims", [{}, {"scope": "read"}, {"tenant": "a"}, {"scope": ["read"], "tenant": "a"}, {"scope": "", "tenant": ""}]
 )
-def test_a_jwt_says_scope_and_tenant(claims: dict[str, object]) -> None:
-    with pytest.raises(UnauthorizedError, match="scope and tenant"):
+def test_a_jwt_needs_a_scope_and_a_tenant(claims: dict[str, object]) -> None:
+    with pytest.raises(UnauthorizedError, match="'scope' and 'tenant'"):
         access.grant_from_claims({"exp": 1, **claims})
 
 
 @given(st.integers(1, 50), st.lists(st.floats(0, 0.5), max_size=20))
-def test_no_second_sees_more_than_twice_the_pace(rate: int, pauses: list[float]) -> None:
-    """A second's worth may come at once, and then as many as the time allows."""
+def test_the_rate_limiter_allows_a_burst_of_one_second(rate: int, pauses: list[float]) -> None:
+    """One second's worth of requests may arrive at once. After that, requests are admitted at the configured rate."""
     pace, now, taken = RateLimiter(rate), 0.0, 0
     for pause in pauses:
         now += pause

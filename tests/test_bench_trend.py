@@ -1,4 +1,4 @@
-"""The history of the benchmarks: what it takes in, and what it marks."""
+"""Tests how the benchmark history records results and marks regressions."""
 
 import json
 import re
@@ -10,7 +10,7 @@ from bench import trend
 
 
 def _measured(folder: Path, per_s: float, p99_ms: float) -> None:
-    """Results as `make bench` and `make loadtest` leave them."""
+    """Writes result files in the format of `make bench` and `make loadtest`."""
     folder.mkdir(exist_ok=True)
     marks = [
         {"figure": "submits per second", "measured": per_s, "sense": "≥", "limit": 500, "pass": per_s >= 500},
@@ -20,7 +20,7 @@ def _measured(folder: Path, per_s: float, p99_ms: float) -> None:
     (folder / "load_stats.csv").write_text(f"Type,Name,Requests/s,99%\nGET,task,1,1\n,Aggregated,300,{p99_ms}\n")
 
 
-def test_a_figure_a_tenth_worse_than_before_on_the_same_machine_is_marked(
+def test_a_result_ten_percent_worse_on_the_same_machine_is_marked_as_a_regression(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     results, site = tmp_path / "out", tmp_path / "site"
@@ -44,5 +44,5 @@ def test_a_figure_a_tenth_worse_than_before_on_the_same_machine_is_marked(
         marked = [line for line in capsys.readouterr().out.splitlines() if line.startswith("REGRESSION")]
         assert marked == regressions
     page = (site / "index.html").read_text()
-    assert page.count("<svg") == 3 and not re.findall(r'(?:src|href)="(?!#)', page), "it loads nothing"
+    assert page.count("<svg") == 3 and not re.findall(r'(?:src|href)="(?!#)', page), "the page must load no external resources"
     assert {path.name for path in site.glob("*.json")} == {"c0.json", "c1.json", "c2.json", "c3.json"}

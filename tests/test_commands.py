@@ -1,7 +1,7 @@
-"""Commands as Python writes them, which `rust/codec/tests/commands_json.rs` reads: one of each with every field set.
+"""Compares the Python encoding of each command, with every field set, with a golden file.
 
-A change of either side shows here: `UPDATE=1 pytest tests/test_commands.py` writes the file anew, and the Rust test says what the
-state machine would get.
+`rust/codec/tests/commands_json.rs` reads the same file, so a change on either side fails a test. Run `UPDATE=1 pytest
+tests/test_commands.py` to rewrite the file. The Rust test then shows what the state machine would receive.
 """
 
 import json
@@ -16,14 +16,14 @@ from taskquorum_server.node import commands as cmd
 
 GOLDEN = Path(__file__).parents[1] / "rust" / "codec" / "testdata" / "commands.json"
 TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
-IDS = {"id": TASK, "task_id": TASK, "parent_id": TASK, "winner": TASK, "dependencies": [TASK]}
+IDS = {"id": TASK, "task_id": TASK, "parent_id": TASK, "winner": TASK, "fork_id": TASK, "dependencies": [TASK]}
 NAMED = {
     "on_dependency_failure": "skip", "comparison": "gt", "kind": "schedule", "overlap": "queue", "role": "observer",
     "loser": "rollback", "matter": "writes", "unwanted": "fail", "order": "priority", "body_hash": "0f" * 16,
     "process": "1f" * 16, "request": "2f" * 16, "condition": cmd.KeyCondition(revision=7), "value": msgspec.Raw(b'{"a": 1}'),
     "rule": {"prefer": "newest", "loser": "cancel"}, "state": "failed", "copy": "in_bucket",
 }  # fmt: skip
-"""Texts that have to be one of a few, or digits."""
+"""Sample values for fields that accept only certain values or need a specific format."""
 POLICIES = {cmd.Join: "quorum", cmd.AcquireLock: "wound"}
 CHOSEN_IDS = (
     cmd.GrantLease,
@@ -42,7 +42,7 @@ CHOSEN_IDS = (
 
 
 def sample(kind: type[msgspec.Struct]) -> Any:
-    """One with a value of its own in every field."""
+    """Returns an instance of the struct with a distinct value in every field."""
     if kind is cmd.Operation:
         return cmd.Operation.of(cmd.GetKey("t", "k"))
     if kind is cmd.TransactionSubject:
@@ -55,6 +55,10 @@ def sample(kind: type[msgspec.Struct]) -> Any:
 def value(kind: type[msgspec.Struct], name: str, wanted: inspect.Type, at: int) -> Any:
     if name == "policy":
         return POLICIES[kind]
+    if (kind, name) == (cmd.Entry, "kind"):
+        return "effect"
+    if (kind, name) == (cmd.AcquireLock, "keep"):
+        return "waits"
     if name in IDS and not (name == "id" and kind in CHOSEN_IDS):
         return IDS[name]
     if name in NAMED:

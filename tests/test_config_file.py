@@ -1,4 +1,4 @@
-"""A node's configuration as people write it: files of any editor, misspelled names, and where a mistake stands."""
+"""Tests reading a node's configuration: file encodings, misspelled names, and the line numbers in error messages."""
 
 import json
 from pathlib import Path
@@ -21,25 +21,25 @@ NAMES, TABLES = ("node_id", "node", "alerts", "cluster"), ("node", "alerts")
         *(TEXT.encode(name) for name in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be")),
     ],
 )
-def test_every_editors_file_says_the_same(tmp_path: Path, data: bytes) -> None:
+def test_all_common_encodings_and_line_endings_are_read(tmp_path: Path, data: bytes) -> None:
     (tmp_path / "node.toml").write_bytes(data)
     file = ConfigFile(tmp_path / "node.toml", NAMES, TABLES)
     assert file.settings["node"] == {"tick_ms": 20, "lease_ms": "long"}
     assert [file.line_of(*place) for place in (("", "node_id"), ("node", "lease_ms"), ("node", "node_id"))] == [1, 5, None]
 
 
-def test_a_mistake_is_told_with_its_line(tmp_path: Path) -> None:
+def test_an_error_names_its_line(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text(TEXT)
     file = ConfigFile(tmp_path / "node.toml", NAMES, TABLES)
     with pytest.raises(ConfigError, match=r"node.toml, line 7: \[alerts\] .*availability"):
         limits_from(file.settings["alerts"], file.error_at)
-    for text, told in (("clustr = 1", r"clustr \(cluster\?\)"), ("node = 3", r"line 1: \[node\] is a table")):
+    for text, told in (("clustr = 1", r"clustr \(cluster\?\)"), ("node = 3", r"line 1: node must be a table.*\[node\]")):
         (tmp_path / "node.toml").write_text(text)
         with pytest.raises(ConfigError, match=told):
             ConfigFile(tmp_path / "node.toml", NAMES, TABLES)
 
 
-def test_a_column_of_one_line_of_json_leads_to_its_member() -> None:
+def test_a_json_error_column_is_mapped_to_its_field() -> None:
     fields = {"node_id": "ä", "tick_ms": "x", "lease_ms": {"a": [1, 2]}}
     text = json.dumps(fields)
     for value, name in (('"x"', "tick_ms"), ("2]}", "lease_ms"), ("e4", "node_id")):

@@ -1,4 +1,4 @@
-"""`taskquorum dev` with a directory that is kept: its cluster must find itself again."""
+"""`taskquorum dev` restarts the same cluster from a data directory that was kept."""
 
 import socket
 from pathlib import Path
@@ -7,21 +7,20 @@ import pytest
 
 from taskquorum.errors import ConfigError
 from taskquorum_server.tools.dev_cluster import Fleet
-from testkit.ports import held_ports
+from tests.support.ports import held_ports
 
 
 def raft_ports(fleet: Fleet) -> list[str]:
     return [child.command[child.command.index("--raft") + 1] for child in fleet.nodes.values()]
 
 
-async def test_members_keep_the_ports_by_which_they_know_each_other(tmp_path: Path) -> None:
-    """Started, ended and started again → the same Raft addresses. With another number of nodes, or while somebody else has one of
-    the ports, it is refused: no leader would ever be found."""
+async def test_a_restarted_cluster_keeps_its_raft_ports(tmp_path: Path) -> None:
+    """A different node count or a taken Raft port is rejected, because the nodes could never elect a leader."""
     first = Fleet(tmp_path, nodes=3)
     addresses = raft_ports(first)
     await first.stop()
     port = int(addresses[1].rpartition(":")[2])
-    with socket.create_server(("127.0.0.1", port)), pytest.raises(ConfigError, match="ports that others use now"):
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(ConfigError, match="which are in use"):
         Fleet(tmp_path, nodes=3)
     again = Fleet(tmp_path, nodes=3)
     assert raft_ports(again) == addresses
@@ -30,9 +29,8 @@ async def test_members_keep_the_ports_by_which_they_know_each_other(tmp_path: Pa
         Fleet(tmp_path, nodes=1)
 
 
-async def test_a_directory_of_an_earlier_release_tells_its_ports_by_its_logs(tmp_path: Path) -> None:
-    """It was begun with two nodes, then opened with other ports, by which they never found each other. Without the logs it is
-    refused."""
+async def test_raft_ports_of_an_older_directory_are_read_from_its_logs(tmp_path: Path) -> None:
+    """Older releases only logged the ports. Without the logs or the ports file, the directory is rejected."""
     with held_ports(2) as ports:
         pass
     (tmp_path / "logs").mkdir()
@@ -46,14 +44,16 @@ async def test_a_directory_of_an_earlier_release_tells_its_ports_by_its_logs(tmp
     assert raft_ports(fleet) == [f"127.0.0.1:{port}" for port in ports]
     await fleet.stop()
     (tmp_path / "logs" / "node-2.log").unlink()
-    await Fleet(tmp_path, nodes=2).stop()  # They are kept from now on.
+    await Fleet(tmp_path, nodes=2).stop()  # The ports file was written by the previous start.
     (tmp_path / "raft-ports.json").unlink()
-    with pytest.raises(ConfigError, match="ports which are lost"):
+    with pytest.raises(ConfigError, match="were not saved"):
         Fleet(tmp_path, nodes=2)
 
 
 @pytest.mark.parametrize(("arguments", "files"), [([], 24), (["."], 600), ([".", "--files", "9"], 9)])
-def test_only_the_demo_without_a_folder_is_short(arguments: list[str], files: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_demo_processes_fewer_files_without_a_folder(
+    arguments: list[str], files: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from taskquorum.cli.application import app
 
     asked: list[int] = []

@@ -1,4 +1,4 @@
-"""How the files that a process may open are shared between clients and the node's own."""
+"""Tests how the limit on open files is divided between client connections and the node's own files."""
 
 from pathlib import Path
 
@@ -13,13 +13,13 @@ from taskquorum_server.main import _fit_file_limit
     ("limit", "connections", "tables"),
     [(1 << 20, 10_000, 256), (4_096, 3_096, 256), (1_024, 256, 256), (256, 64, 46), (64, 16, TABLES_MIN)],
 )
-def test_clients_get_what_the_node_leaves(limit: int, connections: int, tables: int) -> None:
+def test_clients_get_the_files_that_the_node_does_not_need(limit: int, connections: int, tables: int) -> None:
     shared = allocate(limit, 10_000)
     assert shared == (connections, tables)
     assert limit - shared.connections >= min(OWN_FILES, limit * 3 // 4)
 
 
-def test_a_node_behind_a_proxy_takes_more_from_its_address_and_keeps_them_longer(tmp_path: Path) -> None:
+def test_the_per_address_limit_and_idle_timeout_can_be_raised_for_a_proxy(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text("[node]\nconnections_per_address_max = 9000\nidle_connection_s = 620\n")
     for file, expected in ((tmp_path / "node.toml", (10_000, 9_000, 620)), (None, (10_000, 2_500, 75))):
         _, limits = _fit_file_limit(load_config({"data_dir": str(tmp_path)}, {}, file), 1 << 20)

@@ -1,16 +1,26 @@
-"""The pages of docs/ that programs write are as their generators make them from today's code."""
+"""The generated pages of the manual match the current code."""
 
-import runpy
-from collections.abc import Callable
-from pathlib import Path
+import re
 
 import pytest
 
-DOCS = Path(__file__).parents[1] / "docs"
-GENERATORS: dict[str, Callable[[], str]] = runpy.run_path(str(DOCS / "generated.py"))["generators"]()
+import taskquorum
+import taskquorum.testing
+from tools.docs import PAGES, REFERENCE, generate
+from tools.docs.python_page import INTERNAL, UNMARKED_INTERNAL
 
 
-@pytest.mark.parametrize("name", GENERATORS)
-def test_the_page_is_what_its_generator_makes(name: str) -> None:
-    written = (DOCS / name).read_text(encoding="utf-8")
-    assert written == GENERATORS[name](), f"write it again: .venv/bin/python docs/generated.py {name}"
+@pytest.mark.parametrize("name", PAGES)
+def test_the_generated_page_is_up_to_date(name: str) -> None:
+    assert (REFERENCE / name).read_text(encoding="utf-8") == generate(name), "run `make reference`"
+
+
+def test_the_python_reference_has_every_exported_name_and_every_public_method() -> None:
+    headings = set(re.findall(r"(?m)^#+ `(.+)`$", (REFERENCE / "python.md").read_text(encoding="utf-8")))
+    expected = {*taskquorum.__all__, *taskquorum.testing.__all__} - {"__version__"}
+    for cls in (taskquorum.Client, taskquorum.Context, taskquorum.Agent):
+        for name in set(dir(cls)) - UNMARKED_INTERNAL:
+            member = getattr(cls, name)
+            if callable(member) and not name.startswith("_") and not INTERNAL.search(member.__doc__ or ""):
+                expected.add(f"{cls.__name__}.{name}")
+    assert not expected - headings

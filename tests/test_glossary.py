@@ -1,31 +1,29 @@
-"""The glossary: its terms are in order, and the files, calls and fields that it names exist."""
+"""Checks that the glossary is sorted, and that the files, routes and fields it names exist."""
 
 import re
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).resolve().parents[1]
+REFERENCE = ROOT / "docs" / "reference"
 ROW = re.compile(r"^\| (?P<term>[^|]+) \| (?P<meaning>[^|]+) \| (?P<code>[^|]+) \| (?P<api>[^|]*)\|$", re.MULTILINE)
 QUOTED = re.compile(r"`([^`]+)`")
 
-pytestmark = pytest.mark.parametrize("page", ["glossary.md", "glossary-state.md"])
 
-
-def rows(page: str) -> list[re.Match[str]]:
-    header, *found = ROW.finditer((ROOT / "docs" / page).read_text())
-    assert header["term"] == "term" and len(found) >= 20, "rows are not recognised"
+def rows() -> list[re.Match[str]]:
+    text = (REFERENCE / "glossary.md").read_text()
+    header, *found = ROW.finditer(text)
+    assert header["term"] == "Term" and len(found) == text.count("\n| ") - 1, "some rows do not have the expected four columns"
     return found
 
 
-def test_terms_are_in_alphabetical_order(page: str) -> None:
-    terms = [row["term"].casefold() for row in rows(page)]
+def test_terms_are_in_alphabetical_order() -> None:
+    terms = [row["term"].casefold() for row in rows()]
     assert terms == sorted(set(terms))
 
 
-def test_what_a_row_names_exists(page: str) -> None:
-    api = (ROOT / "docs" / "api.md").read_text()
-    for row in rows(page):
+def test_named_files_routes_and_fields_exist() -> None:
+    api = (REFERENCE / "api.md").read_text()
+    for row in rows():
         files = QUOTED.findall(row["code"])
         assert files, row["term"]
         assert [file for file in files if not (ROOT / file).is_file()] == [], row["term"]

@@ -1,4 +1,4 @@
-"""Tokens of a login service, verified by its public key."""
+"""Tests JWTs issued by a login service and verified with its public key."""
 
 import base64
 import hashlib
@@ -36,19 +36,19 @@ def ann(tmp_path: Path) -> Signer:
     return signer(tmp_path, ed25519.Ed25519PrivateKey.generate())
 
 
-def test_a_good_one_allows_what_it_says(tmp_path: Path) -> None:
+def test_a_valid_jwt_grants_its_claims(tmp_path: Path) -> None:
     kinds = {"EdDSA": ed25519.Ed25519PrivateKey.generate(), "ES256": ec.generate_private_key(ec.SECP256R1())}
     kinds["RS256"] = rsa.generate_private_key(65537, 2048)
     for algorithm, key in kinds.items():
         found = signer(tmp_path, key).keys.grant(jwt.encode(GOOD, key, algorithm))
-        assert found.principal == access.Principal("jwt:ann", frozenset({"submit", "read"}), "a")
+        assert found.principal == access.Principal("jwt:ann", frozenset({"submit", "read"}), "a", fleet="jwt:ann")
         assert found.expires == 4_000_000_000 + LEEWAY_S
 
 
 @pytest.mark.parametrize(
     "change", [{"exp": None}, {"exp": 1}, {"aud": None}, {"aud": "other"}, {"tenant": None}, {"nbf": 3_999_999_999}]
 )
-def test_a_bad_one_is_refused(ann: Signer, change: dict[str, Any]) -> None:
+def test_an_invalid_jwt_is_rejected(ann: Signer, change: dict[str, Any]) -> None:
     claims = {name: value for name, value in {**GOOD, **change}.items() if value is not None}
     with pytest.raises(UnauthorizedError):
         ann.keys.grant(jwt.encode(claims, ann.key, "EdDSA"))
@@ -56,7 +56,7 @@ def test_a_bad_one_is_refused(ann: Signer, change: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("algorithm", ["none", "HS256"])
 def test_the_token_does_not_choose_the_algorithm(ann: Signer, algorithm: str) -> None:
-    """Unsigned, or with the public key taken for a shared secret."""
+    """The token is either unsigned, or signed with the public key used as a shared secret."""
 
     def part(value: bytes) -> str:
         return base64.urlsafe_b64encode(value).rstrip(b"=").decode()
@@ -67,7 +67,7 @@ def test_the_token_does_not_choose_the_algorithm(ann: Signer, algorithm: str) ->
         ann.keys.grant(f"{signed}.{part(mac)}")
 
 
-def test_weak_and_foreign_keys_are_no_keys(tmp_path: Path) -> None:
+def test_weak_and_unsupported_keys_are_rejected(tmp_path: Path) -> None:
     for key in (rsa.generate_private_key(65537, 1024), ec.generate_private_key(ec.SECP384R1())):
         with pytest.raises(ConfigError, match="--jwt-key"):
             signer(tmp_path, key)
@@ -77,9 +77,8 @@ def test_weak_and_foreign_keys_are_no_keys(tmp_path: Path) -> None:
             JwtKeys(tmp_path / "key.pem")
 
 
-def test_keys_are_changed_while_tokens_of_the_old_one_count(tmp_path: Path) -> None:
-    """The service publishes its next key beside the one in use, signs with it, and drops the old one → each token counts for as
-    long as its key is there. The same with a JWK set, where the token names its key."""
+def test_keys_can_be_rotated_while_old_tokens_stay_valid(tmp_path: Path) -> None:
+    """A token is valid for as long as its key is in the key file, which can hold PEM keys or a JWK set."""
     old, new = ed25519.Ed25519PrivateKey.generate(), ec.generate_private_key(ec.SECP256R1())
     first = signer(tmp_path, old)
     tokens = [jwt.encode(GOOD, old, "EdDSA", {"kid": "1"}), jwt.encode(GOOD, new, "ES256", {"kid": "2"})]
@@ -104,7 +103,7 @@ def test_keys_are_changed_while_tokens_of_the_old_one_count(tmp_path: Path) -> N
     file.write_text("{")
     with pytest.raises(ConfigError, match="neither"):
         first.keys.refresh()
-    assert counts() == [True, False], "the keys of before go on counting"
+    assert counts() == [True, False], "the previous keys must stay in use"
 
 
 def _counts(keys: JwtKeys, token: str) -> bool:
@@ -112,3 +111,21 @@ def _counts(keys: JwtKeys, token: str) -> bool:
         return bool(keys.grant(token))
     except UnauthorizedError:
         return False
+
+
+def test_only_the_listed_issuers_are_accepted(ann: Signer, tmp_path: Path) -> None:
+    keys = JwtKeys(tmp_path / "key.pem", ["https://old.example.org", "https://login.example.org"])
+    assert keys.grant(jwt.encode(GOOD | {"iss": "https://login.example.org"}, ann.key, "EdDSA")).principal.tenant == "a"
+    for claims in (GOOD, GOOD | {"iss": "https://login.example"}):
+        with pytest.raises(UnauthorizedError, match="jwt_issuer"):
+            keys.grant(jwt.encode(claims, ann.key, "EdDSA"))
+
+
+def test_a_jwt_is_limited_to_task_types_only_in_a_form_that_earlier_releases_refuse(ann: Signer) -> None:
+    limited = GOOD | {"scope": "work:limited", "task_types": ["paint"], "fleet": "painters"}
+    principal = ann.keys.grant(jwt.encode(limited, ann.key, "EdDSA")).principal
+    assert (principal.scopes, principal.task_types, principal.fleet) == ({"work"}, {"paint"}, "painters")
+    scopes = [{"scope": scope} for scope in ("work", "work work:limited", "admin work:limited")]
+    for change in (*scopes, {"task_types": []}, {"task_types": "paint"}, {"fleet": ""}):
+        with pytest.raises(UnauthorizedError):
+            ann.keys.grant(jwt.encode(limited | change, ann.key, "EdDSA"))

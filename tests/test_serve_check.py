@@ -1,4 +1,4 @@
-"""`taskquorum serve --check`: what a node would read, read without starting one."""
+"""Tests `taskquorum serve --check`, which validates a node's settings and files without starting the node."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ def test_settings_and_files_are_checked_and_nothing_is_started(
     with pytest.raises(SystemExit) as ended:
         alone(["--check", "--node-id", "a", *files, "--tls-key", "certs/a.key"])
     told = capsys.readouterr()
-    assert ended.value.code == 0 and "node_id\ta" in told.out and "was TASKQUORUM_CLUSTER meant?" in told.err
-    with pytest.raises(ConfigError, match="no certificate and its key"):
+    assert ended.value.code == 0 and "node_id\ta" in told.out and "Did you mean TASKQUORUM_CLUSTER?" in told.err
+    with pytest.raises(ConfigError, match=r"cannot load the certificate .*a\.pem with the key .*b\.key"):
         alone(["--check", *files, "--tls-key", "certs/b.key"])
     assert [path.name for path in tmp_path.iterdir()] == ["certs"]

@@ -1,4 +1,4 @@
-"""Certificates: made, served, and changed while a server runs."""
+"""Tests creating certificates, serving them, and replacing them while a server runs."""
 
 import asyncio
 import codecs
@@ -18,7 +18,7 @@ from taskquorum_server.tools.certificates import init
 
 
 async def serial(context: ssl.SSLContext, ca: Path, name: str) -> str:
-    """The number of the certificate that a server with this context shows to a client that asks for `name`."""
+    """Returns the serial number of the certificate that a server with this context presents for the host name `name`."""
     served = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0, ssl=context)
     async with served:
         port = served.sockets[0].getsockname()[1]
@@ -28,7 +28,7 @@ async def serial(context: ssl.SSLContext, ca: Path, name: str) -> str:
     return str(shown)
 
 
-async def test_a_nodes_certificate_holds_for_its_id_and_its_hosts(tmp_path: Path) -> None:
+async def test_a_nodes_certificate_is_valid_for_its_id_and_its_hosts(tmp_path: Path) -> None:
     made = init(tmp_path / "c", ["node-1", "node-2"], ["tasks.example.org"])
     assert [path.name for path in made] == ["ca.key", "ca.pem", "node-1.key", "node-1.pem", "node-2.key", "node-2.pem"]
     for path in made:
@@ -46,17 +46,17 @@ async def test_a_changed_certificate_is_served_and_a_broken_one_is_not(tmp_path:
     certificate = Certificate(cert, key)
     first = await serial(certificate.context, ca, "localhost")
     cert.write_bytes((tmp_path / "b.pem").read_bytes())
-    certificate.refresh()  # Its key has not come yet.
-    assert await serial(certificate.context, ca, "localhost") == first and "is not taken" in caplog.text
+    certificate.refresh()  # The matching key has not been written yet.
+    assert await serial(certificate.context, ca, "localhost") == first and "the old one stays in use" in caplog.text
     key.write_bytes((tmp_path / "b.key").read_bytes())
     certificate.refresh()
     assert await serial(certificate.context, ca, "localhost") != first
 
 
-def test_nothing_is_written_over_and_later_nodes_have_the_same_authority(tmp_path: Path) -> None:
+def test_existing_files_are_not_overwritten_and_later_nodes_use_the_same_ca(tmp_path: Path) -> None:
     init(tmp_path, ["a"])
     authority = (tmp_path / "ca.pem").read_bytes()
-    with pytest.raises(ConfigError, match="a: the file is there already"):
+    with pytest.raises(ConfigError, match="a certificate for a already exists"):
         init(tmp_path, ["b", "a"])
     assert [path.name for path in init(tmp_path, ["b"])] == ["b.key", "b.pem"]
     assert (tmp_path / "ca.pem").read_bytes() == authority
@@ -64,11 +64,11 @@ def test_nothing_is_written_over_and_later_nodes_have_the_same_authority(tmp_pat
         Certificate(tmp_path / "a.pem", tmp_path / "b.key")
 
 
-def test_the_end_of_a_certificate_is_known_and_one_that_has_ended_is_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A node's certificate of 20 days beside an authority of years → it ends first. It is renewed → by the next look it does not.
-    One that is over is refused at the start, with its file and its moment."""
+def test_expiry_dates_are_tracked_and_an_expired_certificate_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A 20-day node certificate expires before the CA. After it is renewed for longer, the CA expires first.
+
+    An expired certificate is rejected at startup, with its file name and expiry time.
+    """
     monkeypatch.setattr(certificates, "NODE_DAYS", 20)
     init(tmp_path, ["a"])
     files = {"node": tmp_path / "a.pem", "authority": tmp_path / "ca.pem"}
@@ -79,23 +79,23 @@ def test_the_end_of_a_certificate_is_known_and_one_that_has_ended_is_refused(
     init(tmp_path, ["b"])
     (tmp_path / "a.pem").write_bytes((tmp_path / "b.pem").read_bytes())
     ends.refresh()
-    assert "authority" in ends.first()[0]
+    assert "cluster's CA" in ends.first()[0]
     monkeypatch.setattr(certificates, "NODE_DAYS", 0)
     init(tmp_path, ["over"])
-    with pytest.raises(ConfigError, match=r"--tls-cert: .*over.pem ended on 20\d\d-.*Z"):
+    with pytest.raises(ConfigError, match=r"--tls-cert: .*over.pem expired on 20\d\d-.*Z"):
         Ends({**files, "node": tmp_path / "over.pem"})
     assert Ends({}).first() == ("", 0.0)
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-8-sig"])
-def test_certificates_are_read_as_windows_saves_them_or_refused_by_that_name(tmp_path: Path, encoding: str) -> None:
-    """Clients read an authority however it was saved. A node takes a byte order mark, and says of UTF-16 that it is that."""
+def test_certificates_saved_on_windows_are_read_or_their_encoding_is_named(tmp_path: Path, encoding: str) -> None:
+    """Clients read a CA certificate in any of these encodings. A node accepts a byte order mark, but rejects UTF-16 by name."""
     init(tmp_path, ["a"])
     ca, cert, key = (tmp_path / name for name in ("ca.pem", "a.pem", "a.key"))
     for file in (ca, cert, key):
         file.write_bytes(file.read_text().replace("\n", "\r\n").encode(encoding))
     assert len(trusting(ca).get_ca_certs()) == 1
-    assert init(tmp_path, ["b"]), "the same authority signs again"
+    assert init(tmp_path, ["b"]), "the existing CA must still be able to sign"
     if encoding == "utf-8-sig":
         assert Certificate(cert, key).context and Ends({"authority": ca}).at
         files = {"ca": str(ca), "certificate": str(cert), "key": str(key)}
@@ -107,7 +107,7 @@ def test_certificates_are_read_as_windows_saves_them_or_refused_by_that_name(tmp
         Ends({"authority": ca})
 
 
-def test_an_authority_without_a_certificate_does_not_stand_for_those_of_the_system(tmp_path: Path) -> None:
+def test_an_empty_ca_file_does_not_fall_back_to_the_system_cas(tmp_path: Path) -> None:
     (tmp_path / "ca.pem").write_bytes(codecs.BOM_UTF16_LE)
-    with pytest.raises(ConfigError, match="no certificates"):
+    with pytest.raises(ConfigError, match=r"cannot load CA certificates from .*ca\.pem"):
         trusting(tmp_path / "ca.pem")

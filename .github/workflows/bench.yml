@@ -9,10 +9,12 @@ permissions:
   pages: write
   id-token: write
 
-# Runs beside each other would measure each other; none is dropped, for the history wants every commit it can get.
+# Runs wait for each other, because each adds a commit to the same branch. Without `queue: max`, GitHub would keep only the newest
+# waiting run; with it, up to 100 wait.
 concurrency:
   group: bench
   cancel-in-progress: false
+  queue: max
 
 jobs:
   history:
@@ -22,16 +24,16 @@ jobs:
       name: github-pages
       url: ${{ steps.page.outputs.page_url }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/taskquorum
             ~/.cargo/registry
-          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'requirements/build.txt') }}
+          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt') }}
           restore-keys: ${{ runner.os }}-
       - run: make bench
       - run: make loadtest
@@ -46,9 +48,9 @@ jobs:
           git -C site add .
           git -C site -c user.name=bench -c user.email=bench@users.noreply.github.com commit -m "Measure $GITHUB_SHA"
           git -C site push origin history
-      - uses: actions/configure-pages@v5
-      - uses: actions/upload-pages-artifact@v3
+      - uses: actions/configure-pages@v6
+      - uses: actions/upload-pages-artifact@v5
         with:
           path: site
       - id: page
-        uses: actions/deploy-pages@v4
+        uses: actions/deploy-pages@v5

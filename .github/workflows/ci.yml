@@ -15,22 +15,24 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    # A run without a cache also compiles RocksDB, the kernels and the earlier versions, and only a finished run saves the cache.
+    timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # `make earlier` builds an old commit.
-      - uses: actions/setup-python@v5
+          fetch-depth: 0 # `make test-compatibility`, which .ci/run calls, builds earlier commits.
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - uses: taiki-e/install-action@nextest
-      # RocksDB's compile is what this cache is for; it is the same directory the Makefile uses everywhere.
-      - uses: actions/cache@v4
+      - uses: mamba-org/setup-micromamba@v3 # `make gates` installs Biome and tsc with it.
+      # The cache mainly saves the time to compile RocksDB. The Makefile uses the same directory on every machine.
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/taskquorum
             ~/.cargo/registry
-          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'requirements/build.txt') }}
+          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt', 'tools/earlier_versions.py') }}
           restore-keys: ${{ runner.os }}-
       - run: .ci/run
 
@@ -48,18 +50,18 @@ jobs:
     env:
       MACOSX_DEPLOYMENT_TARGET: "12.0"
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/taskquorum
             ~/.cargo/registry
-          key: wheel-${{ matrix.platform.name }}-${{ matrix.python }}-${{ hashFiles('Cargo.lock', 'build_backend/rocksdb.py') }}
+          key: wheel-${{ matrix.platform.name }}-${{ matrix.python }}-${{ hashFiles('Cargo.lock', 'tools/build_backend/rocksdb.py') }}
       - if: runner.os == 'Linux'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
       - if: runner.os == 'Linux'
         run: tools/manylinux.sh make release PYTHON=python${{ matrix.python }}
       - if: runner.os == 'macOS'
@@ -69,7 +71,7 @@ jobs:
           .venv/bin/python -m venv "$RUNNER_TEMP/empty"
           "$RUNNER_TEMP/empty/bin/pip" install dist/release/*.whl
           cd "$RUNNER_TEMP" && empty/bin/taskquorum demo
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: wheels-${{ matrix.platform.name }}-${{ matrix.python }}
           path: dist/release/*.whl
@@ -78,8 +80,8 @@ jobs:
     runs-on: windows-2025
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.14"
       - run: pip install ./client

@@ -1,4 +1,4 @@
-"""Python ↔ Rust on one real node with its disk: proposals, reads, completions; and what apply takes inside."""
+"""Microbenchmarks of calls between Python and Rust on one real node: proposals, reads, completions and apply."""
 
 import json
 import select
@@ -8,11 +8,11 @@ from collections.abc import Iterator
 import pytest
 
 from taskquorum_server._native import Node
-from testkit.cluster import disk_directory
+from tests.support.cluster import disk_directory
 
 
 class Driver:
-    """A cluster of one node and the wait for a token's completion."""
+    """Submits proposals to a single-node cluster and waits for their completion."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -46,7 +46,7 @@ def submits(count: int) -> tuple[list[uuid.UUID], bytes]:
 
 @pytest.mark.parametrize("count", [1, 100, 1000])
 def test_propose_commit_apply_complete(benchmark, driver: Driver, count: int) -> None:
-    """From JSON to the completion, the fsync of one voter included."""
+    """Measures a proposal from JSON to its completion, including one voter's fsync."""
     benchmark.pedantic(driver.propose, setup=lambda: ((submits(count)[1],), {}), rounds=30, warmup_rounds=3)
 
 
@@ -65,12 +65,12 @@ def test_list_a_hundred_tasks(benchmark, driver: Driver) -> None:
 
 
 def test_machine_apply(benchmark, driver: Driver) -> None:
-    """Apply inside the node, by its own histogram; the timed part is the whole proposal of 1,000 submits."""
+    """Reports the node's own histogram of apply times. The benchmark's timer covers a whole proposal of 1,000 submits."""
     benchmark.pedantic(driver.propose, setup=lambda: ((submits(1000)[1],), {}), rounds=10)
     told = json.loads(driver.node.counters())
     benchmark.extra_info.update({name: told[name] for name in ("apply_us", "apply_batch_entries", "fsync_us")})
     assert told["apply_us"]["count"] > 0
 
 
-def test_drain_with_nothing_to_take(benchmark, driver: Driver) -> None:
+def test_drain_an_empty_queue(benchmark, driver: Driver) -> None:
     assert benchmark(driver.node.drain, 1024) is not None

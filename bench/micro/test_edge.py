@@ -1,10 +1,10 @@
-"""What Python does at the edge for trivial tasks, a thousand at a time: submits as they come, and results of agents."""
+"""Microbenchmarks of the Python code that turns submits and agents' results into commands, 1,000 tasks at a time."""
 
 import msgspec
 import pytest
 
 from taskquorum.common.ids import new_task_id
-from taskquorum_server.features.agents import report
+from taskquorum_server.features.agents import report, report_body
 from taskquorum_server.features.agents.schema import TaskFinished
 from taskquorum_server.features.tasks import normalize
 
@@ -22,7 +22,7 @@ def test_submits_to_commands(benchmark, options: dict[str, object]) -> None:
 
 def test_results_to_commands(benchmark) -> None:
     results = [TaskFinished(new_task_id(), 1, "completed", msgspec.Raw(b"1")) for _ in range(COUNT)]
-    sent = report.Report(1, [], results, [], [])
-    # Only what has begun is looked up in the node's state.
+    sent = report_body.Report(1, [], results, [], [])
+    # No node is needed here, because only reports of started attempts are looked up in its state.
     commands = benchmark(report.Commands, None, "agent-1", sent)
     assert len(commands.proposed) == COUNT

@@ -1,4 +1,4 @@
-"""The HTTP codec: request bytes in, answer bytes out, without a socket; and the checks of a body."""
+"""Microbenchmarks of the HTTP codec without a socket, and of the validation of request bodies."""
 
 import time
 
@@ -14,7 +14,7 @@ HEAD = (
 
 
 class Sink:
-    """A transport that keeps nothing."""
+    """A transport that counts the written bytes and discards them."""
 
     def __init__(self) -> None:
         self.written = 0

@@ -1,4 +1,4 @@
-"""Kernels: what a delta and a decision cost, per batch of 64 and alone."""
+"""Microbenchmarks of the scheduling kernels: applying changes and placing tasks, singly and in batches of 64."""
 
 import itertools
 import sys
@@ -18,7 +18,7 @@ from taskquorum_server.scheduling.warmup import warm
 
 
 class Frozen:
-    """A batch whose columns are bytes already, as the node hands them over."""
+    """A batch that caches its columns as bytes, which is how the node delivers them."""
 
     def __init__(self, batch: ArrayBatch) -> None:
         self._batch = batch
@@ -39,7 +39,7 @@ class Frozen:
 @pytest.mark.parametrize("size", [1, 64])
 @pytest.mark.parametrize("agents", [8, 64, 1000])
 def test_ready_decide_free(benchmark, agents: int, size: int) -> None:
-    """One turn: `size` tasks become ready, are placed, and are freed again by their end."""
+    """Measures one round in which `size` tasks become ready, are placed, and finish."""
     warm()
     policy = Policy()
     told = [agent_told(number, resources=[["slots", 64]]) for number in range(agents)]
@@ -53,7 +53,7 @@ def test_ready_decide_free(benchmark, agents: int, size: int) -> None:
     def turn() -> None:
         policy.apply(ready, 0)
         placed = 0
-        while placed < size:  # A decision ends early when its work is used up (DECISION_WORK).
+        while placed < size:  # A decision stops early when it has used up its work limit (DECISION_WORK).
             placed += len(policy.decide(0))
         policy.apply(gone, 0)
 
@@ -61,7 +61,7 @@ def test_ready_decide_free(benchmark, agents: int, size: int) -> None:
 
 
 def test_decide_in_a_long_queue(benchmark) -> None:
-    """A decision out of 100,000 queued tasks of 64 classes over 1,000 agents."""
+    """Measures one decision with 100,000 queued tasks in 64 classes and 1,000 agents."""
     warm()
     policy = Policy()
     classes = [class_told(number, capabilities=[[f"c{number % 8}", 1000, 1000]]) for number in range(64)]

@@ -1,6 +1,6 @@
-"""The scheduling bench: public data sets and generated loads, driven through the policy object that serves.
+"""The scheduling benchmarks, which run the production policy on public data sets and generated workloads.
 
-`python -m bench.scheduling SET --data DIR --json OUT`; every result here is simulated under a clock that the bench owns.
+Run one with `python -m bench.scheduling SET --data DIR --json OUT`. All workloads run in simulated time.
 """
 
 from taskquorum_server.scheduling.kernels.jit import use_machine_code

@@ -1,6 +1,7 @@
-"""`python -m bench.scheduling SET --data DIR --json OUT`: one set through the policy; docs/performance.md shows what it measures.
+"""Runs one scheduling benchmark: `python -m bench.scheduling SET --data DIR --json OUT`.
 
-Ends with 0 also when marks are missed, with 2 when the input cannot be read.
+docs/reference/performance.md describes the benchmarks. The exit code is 2 if the input cannot be read, and otherwise 0, even if
+targets are missed.
 """
 
 import argparse
@@ -19,15 +20,15 @@ def _numbers(text: str) -> tuple[int, ...]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs one set; the exit code."""
+    """Runs one benchmark and returns the exit code."""
     parser = argparse.ArgumentParser(prog="python -m bench.scheduling", description=__doc__)
     parser.add_argument("set", choices=SETS)
-    parser.add_argument("--data", type=Path, help="the set's own folder")
-    parser.add_argument("--json", type=Path, required=True, help="where the report goes")
-    parser.add_argument("--decisions", type=Path, help="where the decisions go, a JSON line each")
-    parser.add_argument("--seeds", type=_numbers, help="seeds, with commas")
-    parser.add_argument("--starts", type=_numbers, help="first rows of the sequences, with commas")
-    parser.add_argument("--budget-ms", type=float, help="time for one decision")
+    parser.add_argument("--data", type=Path, help="folder with the benchmark's input files")
+    parser.add_argument("--json", type=Path, required=True, help="file to write the JSON report to")
+    parser.add_argument("--decisions", type=Path, help="file to write the decisions to, one JSON line each")
+    parser.add_argument("--seeds", type=_numbers, help="comma-separated seeds")
+    parser.add_argument("--starts", type=_numbers, help="comma-separated first rows of the job sequences")
+    parser.add_argument("--budget-ms", type=float, help="time limit for one decision, in milliseconds")
     told = parser.parse_args(arguments)
     run = importlib.import_module(f"bench.scheduling.{told.set}").run
     warm()

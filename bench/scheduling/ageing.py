@@ -1,6 +1,6 @@
-"""Set `ageing`: what the constant of ageing trades, on the traces of `lublin`: bounded slowdown against the longest wait.
+"""The `ageing` benchmark shows how the ageing constant trades bounded slowdown against the longest wait.
 
-The constant is frozen at AGEING_DURATIONS; this draws the curve on which it was chosen, and where it lies on it.
+It runs the traces of `lublin` with multiples of AGEING_DURATIONS, which gives the curve from which that constant was chosen.
 """
 
 from typing import Any
@@ -13,18 +13,18 @@ from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.policy import Policy
 
 TIMES = tuple(2.0**power for power in range(-4, 5))
-"""Ageing constants looked at, in frozen ones; powers of two, so that nothing is rounded."""
+"""The multiples of the ageing constant to test. They are powers of two, which avoids rounding errors."""
 
 
 class Aged(Policy):
-    """The policy with another constant: `times` the frozen one."""
+    """The production policy with its ageing constant multiplied by `times`."""
 
     def __init__(self, times: float) -> None:
         super().__init__()
         self._times = times
 
     def decide(self, now_us: int) -> Any:
-        """Ageing goes by AGEING_DURATIONS times the mean duration, and in a decision nothing else goes by that mean."""
+        """Scales the mean duration for one decision. Only ageing is affected, since nothing else there uses the mean."""
         mean = self.view.shares.mean
         mean[col.MEAN_RUN_US] *= self._times
         try:
@@ -34,7 +34,7 @@ class Aged(Policy):
 
 
 def run(request: Request) -> Report:
-    """Every trace of the folder, ten starts each, exact estimates; a group a constant and figure, named by the constant."""
+    """Runs ten sequences of every trace with exact estimates, and reports the results for each ageing constant."""
     report = Report("ageing")
     for path in request.files("*.swf"):
         jobs, nodes = lublin.read(path)

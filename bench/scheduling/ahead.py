@@ -1,7 +1,8 @@
-"""Agents that are away: a decision takes a while to reach them, and each may fetch its next task ahead.
+"""Simulates remote agents, which receive decisions after a delay and may prefetch their next task.
 
-An agent begins what it has at hand the moment its attempt ends. What the policy gives to another agent meanwhile is recalled;
-that takes as long to reach it, so it may begin it in vain, but never loses time by it: nothing else could have come sooner.
+An agent starts its prefetched task as soon as its current attempt finishes. If the policy gives that task to another agent in the
+meantime, the prefetch is recalled. The recall has the same delay, so the agent may start the task needlessly. This costs no time,
+because no other task could have arrived sooner.
 """
 
 from typing import Any
@@ -13,15 +14,15 @@ from taskquorum_server.scheduling import columns as col
 
 
 class Away(Engine):
-    """An engine whose agents, told with `prefetch`, are `delay_us` away; its tasks are `idempotent`."""
+    """An engine whose agents are `delay_us` away from the leader. It needs agents with `prefetch` and `idempotent` tasks."""
 
     def __init__(self, *arguments: Any, **more: Any) -> None:
         super().__init__(*arguments, **more)
         self._at_hand: dict[int, tuple[int, int]] = {}
-        """By agent: the task, and when it is there."""
+        """Maps each agent to its prefetched task and the time at which that task arrives."""
         self._holder: dict[int, int] = {}
         self.fetched = self.begun = 0
-        """Tasks fetched ahead, and those that began where they were at hand."""
+        """Number of prefetched tasks, and the number of them that started on the agent that prefetched them."""
 
     def begins(self, number: int, agent: int, now: int) -> None:
         self._recall(number)
@@ -55,7 +56,10 @@ class Away(Engine):
         numbers = np.frombuffer(found.task_ids, np.uint64)[1::2].tolist()
         for number, agent in zip(numbers, np.frombuffer(found.agents, np.uint32).tolist(), strict=True):
             if agent in self._at_hand or self.tasks[number].start_us >= 0:
-                raise RuntimeError(f"task {number} cannot be fetched ahead by agent {agent}")
+                raise RuntimeError(
+                    f"policy bug: agent {agent} must not prefetch task {number}. The task has started, or the agent "
+                    "already has a prefetch."
+                )
             self._recall(number)
             self._at_hand[agent], self._holder[number] = (number, now + self._delay_us), agent
             self.fetched += 1

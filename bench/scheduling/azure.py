@@ -1,6 +1,6 @@
-"""Set `azure`: arrivals and sizes of a public LLM inference trace on one-slot agents; part of mark Q6.
+"""The `azure` benchmark replays a public LLM inference trace on agents with one slot (part of target Q6).
 
-The trace is bursty, so waits have no absolute mark: ours must be no longer than those of one central FIFO queue.
+The trace is bursty, so there is no absolute target. Waits must be no longer than with one central FIFO queue.
 """
 
 import csv
@@ -21,7 +21,7 @@ TIMES_MAX = 1.05
 
 
 def read(path: Path) -> tuple[np.ndarray, np.ndarray]:
-    """Arrival and service of each request in µs, i64[n], in order of arrival. Raises BadInput."""
+    """Returns the arrival and service times of all requests in µs, as i64[n] in arrival order. May raise BadInput."""
     found: list[tuple[int, int]] = []
     with path.open(encoding="utf-8", newline="") as file:
         lines = csv.reader(file)
@@ -29,7 +29,7 @@ def read(path: Path) -> tuple[np.ndarray, np.ndarray]:
         try:
             places = [header.index(name) for name in COLUMNS]
         except ValueError:
-            raise BadInput(path, 1, f"the columns {', '.join(COLUMNS)} are needed") from None
+            raise BadInput(path, 1, f"the header must have the columns {', '.join(COLUMNS)}") from None
         for cells in lines:
             if not cells:
                 continue
@@ -43,13 +43,13 @@ def read(path: Path) -> tuple[np.ndarray, np.ndarray]:
                 raise BadInput(path, lines.line_num, str(error)) from None
             found.append((arrival, round(service_s * SECOND_US)))
     if not found:
-        raise BadInput(path, None, "no requests")
+        raise BadInput(path, None, "the file must contain at least one request")
     told = np.array(sorted(found, key=lambda one: one[0]), np.int64)
     return told[:, 0] - told[0, 0], told[:, 1]
 
 
 def run(request: Request) -> Report:
-    """Every trace of the folder."""
+    """Runs every trace in the data folder."""
     report = Report("azure")
     for path in request.files("*.csv"):
         arrival, service = read(path)

@@ -1,8 +1,7 @@
-"""Set `balance`: a third of the agents becomes slow in the middle of a run; mark Q8.
+"""The `balance` benchmark slows down a third of the agents in the middle of a run (target Q8).
 
-Agents of one slot and speeds 0.5, 1 and 2, which nobody tells the policy; long tasks that report their progress and save
-checkpoints. Each seed runs three
-times: with and without attempts that are taken back, and once more without any agent becoming slow.
+Agents have one slot and a speed of 0.5, 1 or 2, which the policy does not know. Tasks are long, report their progress and save
+checkpoints. Each seed runs three times: with rebalancing, without rebalancing, and without any slowdown.
 """
 
 import heapq
@@ -26,14 +25,14 @@ MEAN_S = 300.0
 SIGMA = 0.8
 SPAN_S = 600
 SLOW_AT_S = 600
-"""Tasks arrive for SPAN_S; then a third of the agents becomes slow, and the run goes on until the last task has ended."""
+"""Time at which a third of the agents slow down. Tasks arrive for SPAN_S, and the run continues until all have finished."""
 REPORT_US = 2 * SECOND_US
-"""How often an attempt reports its progress; with every fifth report it saves a checkpoint."""
+"""Interval between an attempt's progress reports. Every fifth report also saves a checkpoint."""
 CHECKPOINT_EVERY = 5
 REVOKED_US = 20_000
-"""From a decision to take an attempt back until its task waits again."""
+"""Delay from the decision to revoke an attempt until its task is ready again."""
 BEGIN_US = 500_000
-"""What an attempt takes before it proceeds: its way to the agent, and reading a checkpoint."""
+"""Startup time of an attempt, which covers its delivery to the agent and reading its checkpoint."""
 SEEDS = tuple(range(20))
 TIMES_MAX = 0.8
 BEAT, SLOW, BACK = 2, 3, 4
@@ -41,7 +40,7 @@ BEAT, SLOW, BACK = 2, 3, 4
 
 @dataclass(slots=True)
 class Work:
-    """How far an attempt is, in µs of work on an agent of speed 1."""
+    """The progress of an attempt, in µs of work on an agent of speed 1."""
 
     since_us: int
     done: float
@@ -51,7 +50,7 @@ class Work:
 
 
 class Balance(Engine):
-    """The bench's agents, whose speed may change while they work."""
+    """An engine whose agents can change speed while they work."""
 
     def __init__(self, seed: int, slows: bool, moves: bool) -> None:
         rng = np.random.default_rng(seed)
@@ -66,11 +65,11 @@ class Balance(Engine):
         self.speed = rng.permutation(speeds)
         self.slowed = rng.choice(AGENTS, int(AGENTS * SLOWED_SHARE), replace=False)
         self.foreign = np.zeros(AGENTS, np.uint16)
-        """Load in basis points that is not the tasks'."""
+        """Each agent's load from other programs, in basis points."""
         self.work: dict[int, Work] = {}
         self.saved: dict[int, float] = {}
         self.moves: list[tuple[int, int, int]] = []
-        """(when, task, attempts that ran then)"""
+        """(time, task, number of running attempts) for each revoked attempt."""
         heapq.heappush(self._events, (k.MOVE_BEAT_US, 0, BEAT))
         if slows:
             heapq.heappush(self._events, (SLOW_AT_S * SECOND_US, 0, SLOW))
@@ -86,13 +85,13 @@ class Balance(Engine):
         self._ends(number)
 
     def _ends(self, number: int) -> None:
-        """Plans the end of an attempt at its agent's present speed."""
+        """Schedules the end of an attempt, based on its agent's current speed."""
         task, work = self.tasks[number], self.work[number]
         task.end_us = work.at_us + int((task.run_us - work.done) / self.speed[task.agent]) + 1
         heapq.heappush(self._events, (task.end_us, number, ENDED))
 
     def _end(self, number: int, now: int) -> None:
-        # An end that was planned before the attempt was taken back, or became slow, is void.
+        # Ignore an end event that was scheduled before the attempt was revoked or slowed down.
         if number in self.work and self.tasks[number].end_us == now:
             ran = now - self.work.pop(number).since_us
             self._told.rows.append((col.OP_FREED, number, 0, self.tasks[number].agent, 0, 0, 0, ran, 0, 0, 0, 0))
@@ -120,7 +119,7 @@ class Balance(Engine):
                 work.at_us = now
 
     def _beat(self, now: int) -> None:
-        """Agents tell what has progressed, and the policy looks for attempts to take back."""
+        """Simulates one round of heartbeats, in which agents report their load and progress."""
         self._proceed(now)
         self._tell_loads()
         if now % REPORT_US == 0:
@@ -135,7 +134,7 @@ class Balance(Engine):
             heapq.heappush(self._events, (now + k.MOVE_BEAT_US, 0, BEAT))
 
     def _tell_loads(self) -> None:
-        """An agent that works uses its whole cpu; what slows the others shows as their load."""
+        """Reports each agent's CPU load. A busy agent is fully loaded, and an idle agent reports the load from other programs."""
         load = np.zeros((AGENTS, 3), np.uint16)
         load[:, 0] = self.foreign
         load[[self.tasks[number].agent for number in self.work], 0] = k.SCALE
@@ -153,11 +152,11 @@ class Balance(Engine):
             heapq.heappush(self._events, (now + REVOKED_US, number, BACK))
 
     def completion_s(self) -> float:
-        """Mean seconds from a task's arrival to its end."""
+        """Returns the mean number of seconds from a task's arrival to its completion."""
         return float(np.mean([task.end_us - task.ready_us for task in self.tasks])) / SECOND_US
 
     def most_moved(self) -> float:
-        """The largest number of moves within the window of the limit, as a share of what it allows; 0 without moves."""
+        """Returns the most moves in any window of the rate limit, as a fraction of the limit. Returns 0 if nothing moved."""
         shares = [0.0]
         for i, (when, _, running) in enumerate(self.moves):
             within = sum(when - k.MOVED_WINDOW_US < other <= when for other, *_ in self.moves[: i + 1])
@@ -165,7 +164,7 @@ class Balance(Engine):
         return max(shares)
 
     def shortest_pause_s(self) -> float:
-        """Least seconds between two moves of one task; infinite when none moved twice."""
+        """Returns the shortest time in seconds between two moves of the same task, or infinity if no task moved twice."""
         pauses = [float("inf")]
         before: dict[int, int] = {}
         for when, number, _ in self.moves:
@@ -176,7 +175,7 @@ class Balance(Engine):
 
 
 def run(request: Request) -> Report:
-    """Twenty seeds, or those asked for."""
+    """Runs the requested seeds, or twenty by default."""
     seeds = request.seeds or SEEDS
     report = Report("balance", seeds)
     means: dict[str, list[float]] = {"moves": [], "stays": [], "steady": []}

@@ -1,6 +1,7 @@
-"""Set `bind`: late binding at the leader against one central queue and against queues bound at arrival; mark Q6.
+"""The `bind` benchmark compares late binding with a central queue and with per-agent queues (target Q6).
 
-Poisson arrivals, lognormal service of mean 1 s, 64 one-slot agents at load 0.9; the first tenth is dropped.
+Arrivals are Poisson, and service times are lognormal with a mean of 1 s. There are 64 agents with one slot at a load of 0.9. The
+first tenth of the tasks is excluded as warm-up.
 """
 
 import numpy as np
@@ -20,12 +21,12 @@ DROPPED = 0.1
 SEEDS = tuple(range(40))
 TIMES_MAX = 1.05
 DELAY_S = 0.02
-"""From a decision to the start: a slot stands idle meanwhile."""
+"""Delay from a decision until the task starts. The slot is idle during this time."""
 DELAYED_TIMES_MAX = 1.3
 
 
 def load(seed: int) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Arrivals and services in µs, i64[60,000]."""
+    """Generates arrival and service times in µs, as i64[60,000]."""
     rng = np.random.default_rng(seed)
     arrival = np.cumsum(rng.exponential(1.0 / (LOAD * AGENTS), TASKS))
     service = rng.lognormal(-SIGMA * SIGMA / 2, SIGMA, TASKS)
@@ -33,14 +34,14 @@ def load(seed: int) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
 
 
 def ours(arrival: NDArray[np.int64], service: NDArray[np.int64]) -> Engine:
-    """The policy's run over one trace."""
+    """Runs the production policy on one trace."""
     engine = Engine(Policy(), [agent_told(number) for number in range(AGENTS)], [class_told(0)], _tasks(arrival, service))
     engine.run()
     return engine
 
 
 def away(arrival: NDArray[np.int64], service: NDArray[np.int64]) -> Away:
-    """The same with agents that are DELAY_S away, and may fetch a task ahead."""
+    """Runs the production policy with agents that are DELAY_S away and may prefetch one task."""
     agents = [agent_told(number, prefetch=1) for number in range(AGENTS)]
     engine = Away(Policy(), agents, [class_told(0)], _tasks(arrival, service), delay_us=int(DELAY_S * SECOND_US), idempotent=True)
     engine.run()
@@ -52,7 +53,7 @@ def _tasks(arrival: NDArray[np.int64], service: NDArray[np.int64]) -> list[Task]
 
 
 def run(request: Request) -> Report:
-    """Forty seeds, or those asked for."""
+    """Runs the requested seeds, or forty by default."""
     seeds = request.seeds or SEEDS
     report = Report("bind", seeds)
     means: dict[str, list[float]] = {"ours": [], "fifo": [], "jsq": [], "random": [], "ours delayed": [], "fifo delayed": []}

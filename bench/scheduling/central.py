@@ -1,4 +1,4 @@
-"""Baselines with one rule and no policy object: a central FIFO queue, and queues bound at arrival."""
+"""Simple baseline schedulers: a central FIFO queue, and per-agent queues that tasks join on arrival."""
 
 import heapq
 
@@ -9,7 +9,7 @@ from bench.scheduling.engine import SECOND_US
 
 
 def central_waits_s(arrival: NDArray[np.int64], service: NDArray[np.int64], agents: int) -> NDArray[np.float64]:
-    """Seconds each task waits in one FIFO queue before `agents` one-slot agents; arrivals in order, µs."""
+    """Returns each task's wait in seconds with one FIFO queue and `agents` slots. Inputs are in µs, in arrival order."""
     free = [0] * agents
     waits = np.empty(arrival.size)
     for i, (now, takes) in enumerate(zip(arrival.tolist(), service.tolist(), strict=True)):
@@ -22,8 +22,11 @@ def central_waits_s(arrival: NDArray[np.int64], service: NDArray[np.int64], agen
 def bound_waits_s(
     arrival: NDArray[np.int64], service: NDArray[np.int64], agents: int, rng: np.random.Generator, choices: int
 ) -> NDArray[np.float64]:
-    """Seconds each task waits when it is bound at arrival to the shortest queue of `choices` random agents (all agents:
-    JSQ; 1: random). Queue length counts the task that runs."""
+    """Returns each task's wait in seconds if it joins the shortest queue among `choices` random agents on arrival.
+
+    Choosing among all agents is join-the-shortest-queue (JSQ), and choosing among one is random placement. A queue's length
+    includes the running task.
+    """
     ends: list[list[int]] = [[] for _ in range(agents)]
     waits = np.empty(arrival.size)
     for i, (now, takes) in enumerate(zip(arrival.tolist(), service.tolist(), strict=True)):

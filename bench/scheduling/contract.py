@@ -1,14 +1,13 @@
-"""What a set is asked and what it answers: the request, the report and its JSON, the decisions file.
+"""Defines the inputs and outputs of a scheduling benchmark: the request, the JSON report and the decisions file.
 
-What always holds: a report says which constants and which commit produced it; a value that is not known is null, never 0;
-a missed mark is a row like any other, not an error.
+A report always names the commit and the constants that produced it. An unknown value is null, never 0. A missed target (a "mark")
+is an ordinary result, not an error.
 """
 
 import dataclasses
 import hashlib
 import math
 import os
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
@@ -17,19 +16,20 @@ import numpy as np
 import orjson
 
 from taskquorum_server.scheduling import constants
+from tests.support.checkout import describe_commit
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
 class BadInput(Exception):
-    """A file of the set cannot be read; the command ends with 2 and names file and line."""
+    """An input file cannot be read. The command prints the file and line, and exits with 2."""
 
     def __init__(self, file: Path | str, line: int | None, why: str) -> None:
         super().__init__(f"{file}{'' if line is None else f':{line}'}: {why}")
 
 
 class Decisions:
-    """The decisions file, one JSON line a decision; without a file nothing is written and nothing is kept."""
+    """Writes each placement decision as a JSON line. Without a file, decisions are discarded."""
 
     def __init__(self, file: IO[bytes] | None = None) -> None:
         self._file = file
@@ -39,7 +39,7 @@ class Decisions:
         seed: int | None = None, gpus: Sequence[int] | None = None, start: float | None = None, end: float | None = None,
         bound_q90: float | None = None,
     ) -> None:  # fmt: skip
-        """One decision; times in seconds of the bench's clock, `agent` None for a task refused for ever."""
+        """Writes one decision. Times are simulated seconds, and `agent` is None for a task that was permanently rejected."""
         if self._file is None:
             return
         line = {
@@ -50,13 +50,13 @@ class Decisions:
 
     @property
     def wanted(self) -> bool:
-        """Whether somebody reads them: a set may skip the work of collecting."""
+        """Whether decisions are being written. If not, a benchmark can skip collecting them."""
         return self._file is not None
 
 
 @dataclasses.dataclass(frozen=True)
 class Request:
-    """One run of one set. `seeds`, `starts` and `budget_ms` are None where the command line names none: the set's own hold."""
+    """The options for one benchmark run. If `seeds`, `starts` or `budget_ms` is None, the benchmark uses its own default."""
 
     data: Path | None = None
     seeds: tuple[int, ...] | None = None
@@ -65,9 +65,9 @@ class Request:
     decisions: Decisions = dataclasses.field(default_factory=Decisions)
 
     def files(self, pattern: str) -> list[Path]:
-        """The files of the set's folder that match, in order of their names. Raises BadInput without any."""
+        """Returns the matching files in the data folder, sorted by name. Raises BadInput if there are none."""
         if self.data is None:
-            raise BadInput("--data", None, "this set reads files: name its folder")
+            raise BadInput("--data", None, "this benchmark reads input files, so pass the folder that contains them")
         found = sorted(self.data.glob(pattern))
         if not found:
             raise BadInput(self.data, None, f"no file matches {pattern}")
@@ -75,7 +75,7 @@ class Request:
 
 
 def milliseconds(taken: Sequence[float]) -> dict[str, float | None]:
-    """p50, p99 and max of decision times in milliseconds; null without any."""
+    """Returns p50, p99 and the maximum of decision times in milliseconds. All three are None if there are no times."""
     if len(taken) == 0:
         return {"p50": None, "p99": None, "max": None}
     p50, p99 = np.percentile(taken, [50, 99])
@@ -83,7 +83,7 @@ def milliseconds(taken: Sequence[float]) -> dict[str, float | None]:
 
 
 class Report:
-    """Rows, groups and marks of one run; `json` is the report's file."""
+    """Collects the result rows, summary groups and targets of one benchmark run."""
 
     def __init__(self, name: str, seeds: Sequence[int] = ()) -> None:
         self.name = name
@@ -98,14 +98,14 @@ class Report:
         value: float | None = None, bound: float | None = None, metric: dict[str, Any] | None = None,
         decide_ms: Sequence[float] = (),
     ) -> None:  # fmt: skip
-        """One result of one policy (`ours`, `fifo`, `random`, `greedy`, `jsq` or `reference`) on one instance."""
+        """Adds the result of one policy (`ours`, `fifo`, `random`, `greedy`, `jsq` or `reference`) on one instance."""
         self.rows.append({
             "instance": instance, "variant": variant, "seed": seed, "policy": policy, "feasible": feasible, "value": value,
             "bound": bound, "metric": metric or {}, "decide_ms": milliseconds(decide_ms),
         })  # fmt: skip
 
     def group(self, name: str, values: Sequence[float]) -> float | None:
-        """Adds mean, half width of its 95 % interval and count of `values` to the summary; the mean."""
+        """Adds the mean of `values`, the half width of its 95 % interval and the count to the summary. Returns the mean."""
         n = len(values)
         mean = float(np.mean(values)) if n else None
         ci95 = 1.96 * float(np.std(values, ddof=1)) / math.sqrt(n) if n > 1 else None
@@ -113,19 +113,19 @@ class Report:
         return mean
 
     def mark(self, mark: str, group: str, value: float | None, limit: float, *, at_least: bool = False) -> None:
-        """A figure to reach: met when `value` ≤ `limit`, or ≥ with `at_least`; not met when there is no value."""
+        """Records a target, which is met if `value` is at most `limit`, or at least `limit` with `at_least`. None is a miss."""
         met = value is not None and (value >= limit if at_least else value <= limit)
         self.marks.append({"id": mark, "group": group, "value": value, "limit": limit, "pass": bool(met)})
 
     def skip(self, file: Path | str, why: str) -> None:
-        """Something of the set that was left out, and why."""
+        """Records an input that was skipped, and the reason."""
         self.skipped.append({"file": str(file), "why": why})
 
     def json(self) -> bytes:
-        """The report as the contract wants it."""
+        """Returns the report as JSON."""
         body = {
             "set": self.name,
-            "commit": _commit(),
+            "commit": describe_commit("--dirty", "--abbrev=12"),
             "constants_sha256": hashlib.sha256(Path(constants.__file__).read_bytes()).hexdigest(),
             "machine": {"cpu": _cpu(), "cores": os.cpu_count()},
             "simulated": True,
@@ -138,7 +138,7 @@ class Report:
         return orjson.dumps(body, option=orjson.OPT_INDENT_2 | orjson.OPT_SERIALIZE_NUMPY)
 
     def text(self) -> str:
-        """Groups and marks as lines for a terminal."""
+        """Formats the summary and the targets for a terminal."""
         lines = []
         for name, found in self.summary.items():
             if found["mean"] is not None:
@@ -151,13 +151,6 @@ class Report:
             )
         lines.extend(f"skipped {one['file']}: {one['why']}" for one in self.skipped)
         return "\n".join(lines)
-
-
-def _commit() -> str | None:
-    found = subprocess.run(
-        ["git", "-C", str(ROOT), "describe", "--always", "--dirty", "--abbrev=12"], capture_output=True, text=True, check=False
-    )
-    return found.stdout.strip() or None
 
 
 def _cpu() -> str | None:

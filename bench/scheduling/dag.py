@@ -1,4 +1,4 @@
-"""Graphs as the bench holds them, and a run of the policy over one graph on identical one-slot agents."""
+"""Represents task graphs for the benchmarks, and schedules one graph on identical agents with one slot each."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -10,32 +10,32 @@ from taskquorum_server.scheduling.policy import Policy
 
 @dataclass
 class Graph:
-    """A graph of tasks by node number; durations in µs."""
+    """A task graph whose lists are indexed by node number. Durations are in µs."""
 
     names: list[int | str]
     duration_us: list[int]
     parents: list[list[int]]
     klass: list[int] = field(default_factory=list)
-    """Per node; empty: all of one class."""
+    """Each node's requirement class. If the list is empty, all nodes have the same class."""
     told_us: list[int] = field(default_factory=list)
-    """What the policy is told a node takes; empty: nothing."""
+    """The duration estimates that the policy receives for the nodes. If the list is empty, it receives none."""
     size: list[int] = field(default_factory=list)
-    """Size of a node's input, told when it becomes ready; empty: nothing."""
+    """Each node's input size, which the policy receives when the node becomes ready. The list is empty if sizes are unknown."""
 
     def critical_path_us(self) -> int:
-        """The longest path. Raises ValueError for a cycle."""
+        """Returns the length of the longest path. Raises ValueError if the graph has a cycle."""
         ends = [-1] * len(self.names)
         for node in topological(self.parents):
             ends[node] = self.duration_us[node] + max((ends[parent] for parent in self.parents[node]), default=0)
         return max(ends, default=0)
 
     def bound_us(self, agents: int) -> float:
-        """No schedule is shorter: the critical path, or the work over the agents."""
+        """Returns a lower bound on the makespan: the critical path or the total work per agent, whichever is longer."""
         return max(self.critical_path_us(), sum(self.duration_us) / agents)
 
 
 def topological(parents: Sequence[Sequence[int]]) -> list[int]:
-    """Nodes after their parents. Raises ValueError for a cycle."""
+    """Returns the nodes in topological order. Raises ValueError if the graph has a cycle."""
     children: list[list[int]] = [[] for _ in parents]
     missing = [len(of) for of in parents]
     for node, of in enumerate(parents):
@@ -53,7 +53,7 @@ def topological(parents: Sequence[Sequence[int]]) -> list[int]:
 
 
 def schedule(graph: Graph, agents: int, policy: Policy, **more: Any) -> Engine:
-    """Runs one graph to its end."""
+    """Simulates one graph until all its tasks have finished."""
     klass = graph.klass or [0] * len(graph.names)
     tasks = [
         Task(
@@ -81,5 +81,5 @@ def schedule(graph: Graph, agents: int, policy: Policy, **more: Any) -> Engine:
 
 
 def makespan_us(engine: Engine) -> int:
-    """When the last task ended."""
+    """Returns the time at which the last task finished."""
     return max(task.end_us for task in engine.tasks)

@@ -1,7 +1,7 @@
-"""A node without a log: drives the policy that serves, under a clock of the bench.
+"""A discrete-event simulator that drives the production scheduling policy without a node or a log.
 
-What always holds: an event is told to the policy not before its time; every decision is the policy's; what a task really
-takes is known here and told only by its end. Times are whole microseconds.
+The policy never sees an event before its time, and it makes every decision. Only the engine knows a task's real duration, which
+the policy learns when the task finishes. Times are whole microseconds.
 """
 
 import heapq
@@ -20,14 +20,14 @@ from taskquorum_server.scheduling.policy import Policy
 
 SECOND_US = 1_000_000
 READY, ENDED = 0, 1
-"""Kinds of events; a set may have further ones, see `Engine.happens`."""
+"""The built-in kinds of events. A benchmark can add its own (see `Engine.happens`)."""
 _TURNS_MAX = 100_000
-"""Slices at one moment; more than that is a policy that does not stop."""
+"""Maximum number of `decide` calls at one simulated time. More would mean that the policy is stuck in a loop."""
 
 
 @dataclass(slots=True)
 class Task:
-    """One task. `run_us` is what it really takes on an agent of speed 1, known to nobody but the engine."""
+    """A simulated task. `run_us` is its real duration on an agent of speed 1, which the policy cannot see."""
 
     name: int | str
     klass: int
@@ -36,25 +36,25 @@ class Task:
     priority: int = 0
     tenant: int = 0
     unit: int = 0
-    """Its graph, 0 for none."""
+    """The number of the task's graph, or 0 if it is not in a graph."""
     position: int = 0
     expected_us: int = 0
-    """What its submitter says it takes, 0 for nothing."""
+    """The submitter's estimate of the duration, or 0 if there is none."""
     size: int = 0
-    """Size of its input, told when it becomes ready; 0 for nothing."""
+    """Size of the task's input, or 0 if it is unknown. The policy receives it when the task becomes ready."""
     children: list[int] = field(default_factory=list)
     waits_for: int = 0
-    """Parents that have not ended: it is ready with the last one."""
+    """Number of unfinished parents. The task becomes ready when this reaches 0."""
     agent: int = -1
     start_us: int = -1
     end_us: int = -1
     bound_us: int = 0
-    """What the policy predicted at its start that nine of ten do not exceed."""
+    """The policy's prediction of the duration's 90th percentile, made when the task started."""
 
 
 @dataclass
 class Told(ArrayBatch):
-    """A batch of deltas, filled by the engine and read by the policy (`feed.Batch`)."""
+    """A batch of changes that the engine fills and the policy reads (`feed.Batch`)."""
 
     reset: bool = False
     leader: bool = True
@@ -69,17 +69,17 @@ class Told(ArrayBatch):
     excluded: bytes = b""
     heartbeat_ms: int = 0
     idempotent: bool = False
-    """Of all its tasks."""
+    """Whether all tasks in the batch are idempotent."""
     progress: list[tuple[int, int, int]] = field(default_factory=list)
-    """(number, basis points, flags) of what attempts report"""
+    """Progress reports of attempts, as (task number, basis points, flags)."""
     rows: list[tuple[int, ...]] = field(default_factory=list)
-    """(op, number, klass, agent, priority, tenant, ready_us, run_us, unit, position, expected_us, size)"""
+    """Task changes, as (op, number, klass, agent, priority, tenant, ready_us, run_us, unit, position, expected_us, size)."""
 
     graphs_ended = load_agent = share_tenant = share_weight = load_age_ms = np.zeros(0, np.uint32)
     load_bp = weights = np.zeros(0, np.uint16)
 
     def seal(self) -> None:
-        """Makes the columns of the rows."""
+        """Converts the rows into the column arrays that the policy reads."""
         told = np.array(self.progress, np.int64).reshape(-1, 3)
         self.progress_task = np.stack([np.zeros(len(told), np.uint64), told[:, 0].astype(np.uint64)], axis=1).ravel()
         self.progress_bp = told[:, 1].astype(np.uint16)
@@ -110,7 +110,7 @@ class Told(ArrayBatch):
 
 
 def agent_told(number: int, slots: int = 1, **told: Any) -> dict[str, Any]:
-    """An agent as the feed tells it."""
+    """Describes an agent in the format of the policy's feed."""
     return {
         "agent": number, "agent_id": f"a{number:06}", "agent_epoch": 1, "node_id": "n", "placeable": True,
         "resources": [["slots", slots]], **told,
@@ -118,14 +118,18 @@ def agent_told(number: int, slots: int = 1, **told: Any) -> dict[str, Any]:
 
 
 def class_told(number: int, slots: int = 1, **told: Any) -> dict[str, Any]:
-    """A requirement class as the feed tells it."""
+    """Describes a requirement class in the format of the policy's feed."""
     return {"klass": number, "task_type": f"t{number}", "resources": [["slots", slots]], **told}
 
 
 class Engine:
-    """One run of a policy over tasks. `runs_us` tells how long a task really takes on an agent when it starts at a moment;
-    `started` is told of every start and answers with tasks that become ready then. A task starts `delay_us` after its
-    placement."""
+    """Simulates one run of a policy over a list of tasks.
+
+    Args:
+        runs_us: Takes a task, an agent and the start time, and returns the task's real duration.
+        started: Called at every start. It returns any new tasks to add.
+        delay_us: Delay from a task's placement until it starts.
+    """
 
     def __init__(
         self, policy: Policy, agents: Sequence[dict[str, Any]], classes: Sequence[dict[str, Any]], tasks: Sequence[Task],
@@ -147,7 +151,7 @@ class Engine:
         heapq.heapify(self._events)
 
     def run(self, until_us: int | None = None) -> None:
-        """Runs to the last end (or until a moment). Raises RuntimeError when tasks are left that nobody can take."""
+        """Runs until all tasks finish, or until `until_us`. Raises RuntimeError if some tasks can never be placed."""
         events, tasks = self._events, self.tasks
         while events and (until_us is None or events[0][0] <= until_us):
             now = events[0][0]
@@ -165,11 +169,11 @@ class Engine:
             raise RuntimeError(f"{left} of {len(tasks)} tasks were never placed")
 
     def happens(self, kind: int, number: int, now: int) -> None:
-        """An event of a set's own kind."""
+        """Handles an event of a custom kind. Subclasses override this."""
         raise NotImplementedError(f"event {kind}")
 
     def begins(self, number: int, agent: int, now: int) -> None:
-        """The policy places a task."""
+        """Starts a task that the policy has placed on an agent."""
         self._starts(number, agent, now + self._delay_us)
         task = self.tasks[number]
         for more in self._started(task, now) if self._started else ():
@@ -215,11 +219,11 @@ class Engine:
                 self.tasks[number].bound_us = bound
                 self.begins(number, agent, now)
         else:
-            raise RuntimeError("the policy decides without end")
+            raise RuntimeError(f"the policy was still placing tasks after {_TURNS_MAX} decisions at one time, which is a bug")
         self.decide_ms.append((time.perf_counter() - began) * 1000)
 
     def write(self, decisions: Decisions, instance: str, policy: str, **more: Any) -> None:
-        """Writes what was decided, in order of the starts."""
+        """Writes the placement decisions, ordered by start time."""
         if not decisions.wanted:
             return
         for task in sorted((task for task in self.tasks if task.start_us >= 0), key=lambda task: task.start_us):
@@ -229,5 +233,5 @@ class Engine:
 
 
 def waits_s(tasks: Iterable[Task]) -> np.ndarray:
-    """Seconds each task waited, f64[n]."""
+    """Returns each task's wait in seconds, as f64[n]."""
     return np.array([(task.start_us - task.ready_us) / SECOND_US for task in tasks])

@@ -1,6 +1,7 @@
-"""`python -m bench.scheduling.everything`: every set, one table of the marks beside published values and baselines, one page.
+"""Runs all scheduling benchmarks: `python -m bench.scheduling.everything`.
 
-Sets whose data lies in a folder are skipped, and said to be, where it is absent; so are sets that this version does not have.
+It prints a table of the targets, published values and baselines, and writes an HTML page. A benchmark whose data folder is
+missing, or that this version does not have, is reported as skipped.
 """
 
 import argparse
@@ -20,11 +21,11 @@ FOLDERS = {
     "gap": "gap", "stg": "stg100", "wf": "wfinstances", "openb": "openb", "lublin": "lublin", "ageing": "lublin",
     "azure": "azure_llm",
 }  # fmt: skip
-"""Where the data of a set lies below `--data`; the other sets generate theirs."""
+"""Each benchmark's data folder below `--data`. Benchmarks that are not listed generate their own input."""
 
 
 def arguments_of(name: str, data: Path, out: Path, seeds: str | None) -> list[str] | str:
-    """The command line of a set, or why it is skipped."""
+    """Returns the command-line arguments for a benchmark, or a string that explains why it is skipped."""
     if importlib.util.find_spec(f"bench.scheduling.{name}") is None:
         return "this version does not have the set"
     told = [name, "--json", str(out / f"{name}.json")]
@@ -37,12 +38,12 @@ def arguments_of(name: str, data: Path, out: Path, seeds: str | None) -> list[st
 
 
 def main() -> int:
-    """Runs the sets one after the other; ends with 2 when one cannot read its input, after the others."""
+    """Runs the benchmarks in turn. If one cannot read its input, the others still run and the exit code is 2."""
     parser = argparse.ArgumentParser(prog="python -m bench.scheduling.everything", description=__doc__)
     parser.add_argument("--data", type=Path, default=ROOT.parent / "shared" / "data", help="folder of the public data sets")
-    parser.add_argument("--out", type=Path, default=ROOT / "bench" / "out" / "scheduling", help="where the reports go")
-    parser.add_argument("--sets", default=",".join(SETS), help="which sets, with commas")
-    parser.add_argument("--seeds", help="for a quick look: these seeds instead of each set's own")
+    parser.add_argument("--out", type=Path, default=ROOT / "bench" / "out" / "scheduling", help="folder to write the reports to")
+    parser.add_argument("--sets", default=",".join(SETS), help="comma-separated names of the benchmarks to run")
+    parser.add_argument("--seeds", help="comma-separated seeds to use instead of each benchmark's defaults, for a quick run")
     told = parser.parse_args()
     told.out.mkdir(parents=True, exist_ok=True)
     reports: list[dict[str, Any]] = []

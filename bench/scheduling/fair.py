@@ -1,7 +1,8 @@
-"""Set `fair`: one tenant floods, three keep a little waiting; mark Q7.
+"""The `fair` benchmark measures fairness while one tenant floods the queue (target Q7).
 
-32 slots, four equal tenants. A submits ten times what all slots can do, B, C and D keep 16 tasks ready each; lognormal
-durations of mean 1 s, σ 1.5. A tenant's share is its slot-seconds over its max-min entitlement.
+Four tenants of equal weight share 32 slots. Tenant A submits ten times the total capacity, while B, C and D each keep 16 tasks
+ready. Durations are lognormal with a mean of 1 s and σ = 1.5. A tenant's share is its slot-seconds divided by its max-min
+entitlement.
 """
 
 from collections.abc import Sequence
@@ -29,7 +30,7 @@ LONGEST_TIMES_MAX = 2.0
 
 
 def simulate(seed: int, flooded: bool, order: int) -> Engine:
-    """One run of SPAN_S seconds, with or without A's flood."""
+    """Simulates SPAN_S seconds, with or without tenant A's flood."""
     rng = np.random.default_rng(seed)
     names = iter(range(1 << 30))
 
@@ -39,7 +40,7 @@ def simulate(seed: int, flooded: bool, order: int) -> Engine:
 
     tasks = [task(tenant, 0) for tenant in range(1, TENANTS) for _ in range(READY)]
     if flooded:
-        # Ten times the capacity of the whole span, spread over it.
+        # Tenant A submits ten times the total capacity, spread evenly over the run.
         count = FLOOD * SLOTS * SPAN_S
         tasks += [task(0, int(at)) for at in np.sort(rng.uniform(0, SPAN_S * SECOND_US, count))]
 
@@ -53,7 +54,7 @@ def simulate(seed: int, flooded: bool, order: int) -> Engine:
 
 
 def jain(engine: Engine, tenants: Sequence[int]) -> list[float]:
-    """Jain's index of the tenants' slot-seconds in each window (all entitlements are equal)."""
+    """Returns Jain's fairness index of the tenants' slot-seconds in each window. All tenants have the same entitlement."""
     found = []
     for window in range(WINDOWS):
         low = (WARM_S + WINDOW_S * window) * SECOND_US
@@ -68,7 +69,7 @@ def jain(engine: Engine, tenants: Sequence[int]) -> list[float]:
 
 
 def longest_wait_s(engine: Engine) -> float:
-    """The longest a task of B, C or D waited, the ones that still wait included."""
+    """Returns the longest wait of any task of tenants B, C and D, including tasks that are still waiting."""
     end = SPAN_S * SECOND_US
     waits: NDArray[np.int64] = np.array(
         [(one.start_us if one.start_us >= 0 else end) - one.ready_us for one in engine.tasks if one.tenant > 0], np.int64
@@ -77,7 +78,7 @@ def longest_wait_s(engine: Engine) -> float:
 
 
 def run(request: Request) -> Report:
-    """Ten seeds, or those asked for."""
+    """Runs the requested seeds, or ten by default."""
     seeds = request.seeds or SEEDS
     report = Report("fair", seeds)
     least: dict[str, list[float]] = {}

@@ -1,6 +1,6 @@
-"""Set `gap`: generalised assignment against the best known values; mark Q1.
+"""The `gap` benchmark compares solutions of generalised assignment problems with the best known values (target Q1).
 
-Time runs from the arrays to the answer, on one thread, after a generated instance has warmed the kernels.
+The solver is timed on one thread, from the input arrays to the solution, after a generated instance has warmed up the kernels.
 """
 
 import csv
@@ -22,7 +22,7 @@ LARGE_LIMITS = {"c": 0.01, "d": 0.025, "e": 0.025}
 
 
 def read(path: Path) -> tuple[I32, I64, I64]:
-    """Cost i32[n, m], size i64[n, m, 1], capacity i64[m, 1]. Raises BadInput."""
+    """Reads an instance and returns cost i32[n, m], size i64[n, m, 1] and capacity i64[m, 1]. May raise BadInput."""
     numbers: list[int] = []
     for at, line in enumerate(path.read_text(encoding="utf-8", errors="replace").splitlines(), 1):
         try:
@@ -31,7 +31,9 @@ def read(path: Path) -> tuple[I32, I64, I64]:
             raise BadInput(path, at, "a field is not a whole number") from None
     m, n = (*numbers[:2], 0, 0)[:2]
     if m <= 0 or n <= 0 or len(numbers) != 2 + 2 * m * n + m:
-        raise BadInput(path, None, f"{len(numbers)} numbers are not an instance of {m} agents and {n} tasks")
+        raise BadInput(
+            path, None, f"the file has {len(numbers)} numbers, which does not match its header of {m} agents and {n} tasks"
+        )
     told = np.array(numbers[2:], np.int64)
     cost, size, capacity = told[: m * n], told[m * n : 2 * m * n], told[2 * m * n :]
     return (
@@ -42,7 +44,7 @@ def read(path: Path) -> tuple[I32, I64, I64]:
 
 
 def generated(seed: int, n: int, m: int, width: int = 1) -> tuple[I32, I64, I64]:
-    """An instance of type C of Chu and Beasley (J. Heuristics 4, 1998): capacities at 0.8 of the mean share."""
+    """Generates an instance of type C (Chu and Beasley, J. Heuristics 4, 1998), with capacities at 0.8 of the mean share."""
     rng = np.random.default_rng(seed)
     size = rng.integers(5, 26, (n, m, width))
     capacity = np.maximum((0.8 * size.sum(axis=0) / m).astype(np.int64), size.max(axis=(0, 1)))
@@ -50,7 +52,7 @@ def generated(seed: int, n: int, m: int, width: int = 1) -> tuple[I32, I64, I64]
 
 
 def greedy(cost: I32, size: I64, capacity: I64) -> I32:
-    """Each task in turn on its cheapest agent with room; −1 where none has."""
+    """Assigns each task in turn to its cheapest agent that has room. A task that fits nowhere gets -1."""
     left = capacity.copy()
     agent = np.full(len(cost), -1, np.int32)
     for j in range(len(cost)):
@@ -63,13 +65,13 @@ def greedy(cost: I32, size: I64, capacity: I64) -> I32:
 
 
 def run(request: Request) -> Report:
-    """Every instance of the table whose file is there."""
+    """Runs every instance in bounds.csv whose file exists."""
     report = Report("gap")
     bounds = request.files("bounds.csv")[0]
     with bounds.open(encoding="utf-8", newline="") as file:
         table = csv.DictReader(file)
         if not set(COLUMNS) <= set(table.fieldnames or ()):
-            raise BadInput(bounds, 1, f"the columns {', '.join(COLUMNS)} are needed")
+            raise BadInput(bounds, 1, f"the header must have the columns {', '.join(COLUMNS)}")
         rows = [row for row in table if (bounds.parent / row["Path"]).is_file()]
     solve(*generated(0, 30, 4), BUDGET_MS)
     found: dict[tuple[str, bool, float], list[float]] = {}

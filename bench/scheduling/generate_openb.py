@@ -1,17 +1,17 @@
-"""A GPU cluster and a workload in the format of the set `openb`, for places without the public data."""
+"""Generates a GPU cluster and a workload in the format of the `openb` benchmark, for use without the public data."""
 
 from pathlib import Path
 
 import numpy as np
 
 NODES = ((96_000, 393_216, 8, "G2"), (104_000, 524_288, 2, "T4"), (32_000, 131_072, 4, "V100"), (16_000, 122_880, 2, "P100"))
-"""CPU in thousandths, memory in MiB, GPUs, model."""
+"""Node types, as (CPU in thousandths, memory in MiB, number of GPUs, GPU model)."""
 PARTS = (0, 200, 300, 460, 500, 700, 810, 1000, 1000)
-"""Thousandths of a GPU that pods ask for; 0 is a pod without one."""
+"""The GPU requests that pods can make, in thousandths of a GPU. A pod with 0 needs no GPU."""
 
 
 def write(folder: Path, seed: int, nodes: int, pods: int) -> None:
-    """Writes a node list and one workload, `made`, the same for the same seed."""
+    """Writes a node list and a workload called `made`. The output is determined by the seed."""
     rng = np.random.default_rng(seed)
     lines = ["sn,cpu_milli,memory_mib,gpu,model"]
     for number in range(nodes):

@@ -1,7 +1,7 @@
-"""Parallel batch jobs after the model of Lublin and Feitelson (JPDC 63(11), 2003), written as a Standard Workload Format trace.
+"""Generates a Standard Workload Format trace of parallel jobs, using the model of Lublin and Feitelson (JPDC 63(11), 2003).
 
-Sizes are log-uniform in two stages and mostly powers of two, the logarithm of the run time is hyper-gamma with a share that
-depends on the size, gaps are log-gamma. The daily cycle of arrivals is left out.
+Job sizes are two-stage log-uniform, and mostly powers of two. The logarithm of the run time is hyper-gamma, with a mix that
+depends on the size. Times between arrivals are log-gamma. The model's daily cycle of arrivals is left out.
 """
 
 import numpy as np
@@ -15,7 +15,7 @@ RUN_S_MAX = 150_000
 
 
 def trace(seed: int, jobs: int, nodes: int = 256) -> str:
-    """A trace of `jobs` jobs on `nodes` processors, the same for the same seed."""
+    """Returns a trace of `jobs` jobs on `nodes` processors. The output is determined by the seed."""
     rng = np.random.default_rng(seed)
     high = np.log2(nodes)
     middle = max(LOG_LOW, high - 2.5)

@@ -1,6 +1,6 @@
-"""Set `kernels`: how long decisions take with 1,000 agents and 32 dimensions; mark P5.
+"""The `kernels` benchmark times placement decisions with 1,000 agents and 32 capability dimensions (target P5).
 
-Everything goes through the policy object: a case is timed from the first slice to the last, with what it needs told before.
+Every case goes through the policy object. The timer covers all `decide` calls, but not the delivery of agents, classes and tasks.
 """
 
 import json
@@ -21,7 +21,7 @@ AGENTS, SLOTS, DIMENSIONS = 1000, 20, 32
 
 @dataclass(frozen=True)
 class Case:
-    """`tasks` become ready at once, of `classes` classes; `known`: the classes were scored before."""
+    """A case in which `tasks` tasks of `classes` classes become ready at once. With `known`, the classes are already scored."""
 
     tasks: int
     classes: int
@@ -42,7 +42,7 @@ def _capabilities(levels: list[int]) -> list[list[object]]:
 
 
 def start(seed: int, classes: int) -> Policy:
-    """A policy that knows the agents and the classes; each class weighs every dimension."""
+    """Returns a policy that knows all agents and classes. Each class has a weight for every dimension."""
     rng = np.random.default_rng(seed)
     levels = rng.integers(0, k.SCALE + 1, (AGENTS, DIMENSIONS)).tolist()
     weights = rng.integers(1, 1000, (classes, DIMENSIONS)).tolist()
@@ -65,8 +65,7 @@ def _apply(policy: Policy, told: Told) -> None:
 
 
 def decide_all(policy: Policy, first: int, tasks: int, classes: int) -> tuple[int, float, float]:
-    """Makes tasks ready and places them; how many were placed, the milliseconds of the decisions, and how many of these the
-    thread had a processor."""
+    """Makes tasks ready and places them. Returns the number placed, and the decisions' wall and CPU times in milliseconds."""
     told = Told()
     told.rows = [(col.OP_READY, first + i, i % classes, 0, 0, 0, 0, 0, 0, 0, 0, 0) for i in range(tasks)]
     _apply(policy, told)
@@ -78,7 +77,7 @@ def decide_all(policy: Policy, first: int, tasks: int, classes: int) -> tuple[in
 
 
 def run(request: Request) -> Report:
-    """Ten runs of each case, or the seeds asked for."""
+    """Runs each case with the requested seeds, or ten by default."""
     seeds = request.seeds or SEEDS
     report = Report("kernels", seeds)
     decide_all(start(0, 2), 0, 4, 2)

@@ -1,7 +1,7 @@
-"""Set `lublin`: parallel batch jobs of a Standard Workload Format trace on one machine; mark Q4.
+"""The `lublin` benchmark schedules parallel jobs from a Standard Workload Format trace on one machine (target Q4).
 
-Ten sequences of 1,024 jobs on an empty machine, first with exact estimates, then with nothing but what was learned. The
-baseline is first come, first served with EASY backfilling, by the same policy with its order swapped.
+Ten sequences of 1,024 jobs each start on an empty machine. They run first with exact duration estimates, and then with learned
+estimates only. The baseline is the same policy in first-come, first-served order with EASY backfilling.
 """
 
 from collections.abc import Sequence
@@ -18,16 +18,16 @@ from taskquorum_server.scheduling.policy import Policy
 STARTS = (1981, 2756, 4299, 8850, 3316, 2714, 5228, 7762, 4022, 7085)
 JOBS = 1024
 SHORTEST_S = 10.0
-"""Runs below it count as this long in the slowdown."""
+"""In the bounded slowdown, shorter jobs count as taking this long."""
 SLOWDOWN_MAX = {"lublin_256": 40.0}
 SLOWDOWN_MAX_ELSE = 90.0
-"""For Lublin-2, where published rules reach 92."""
+"""The slowdown target for other traces. It was chosen for Lublin-2, on which published schedulers reach 92."""
 LONGEST_MAX = 2.6
 
 
 @dataclass(frozen=True)
 class Job:
-    """A line of the trace: job number, submit and run in seconds, processors, estimate in seconds."""
+    """One job of a trace. Times are in seconds."""
 
     number: int
     submit_s: int
@@ -37,7 +37,7 @@ class Job:
 
 
 def read(path: Path) -> tuple[list[Job], int]:
-    """The jobs of a trace that ran, in order of submit, and its processors. Raises BadInput."""
+    """Returns the trace's jobs that ran, in submit order, and its number of processors. May raise BadInput."""
     jobs: list[Job] = []
     nodes = 0
     for at, line in enumerate(path.read_text(encoding="utf-8", errors="replace").splitlines(), 1):
@@ -56,12 +56,12 @@ def read(path: Path) -> tuple[list[Job], int]:
         except ValueError:
             raise BadInput(path, at, "a field is not a number") from None
         if len(cells) < 9:
-            raise BadInput(path, at, f"{len(cells)} fields, at least 9 are needed")
+            raise BadInput(path, at, f"a job must have at least 9 fields, got {len(cells)}")
         processors = cells[7] if cells[7] > 0 else cells[4]
         if cells[3] > 0:
             jobs.append(Job(cells[0], cells[1], cells[3], processors, cells[8] if cells[8] > 0 else cells[3]))
     if nodes <= 0:
-        raise BadInput(path, None, "no MaxNodes header")
+        raise BadInput(path, None, "the trace must have a `; MaxNodes: N` header")
     for job in jobs:
         if not 0 < job.processors <= nodes:
             raise BadInput(path, None, f"job {job.number} asks for {job.processors} of {nodes} processors")
@@ -69,7 +69,7 @@ def read(path: Path) -> tuple[list[Job], int]:
 
 
 def simulate(jobs: Sequence[Job], nodes: int, policy: Policy, told: bool) -> Engine:
-    """One sequence on an empty machine; `told`: the policy is told what a job will take."""
+    """Simulates one sequence of jobs on an empty machine. With `told`, the policy knows each job's exact duration."""
     sizes = sorted({job.processors for job in jobs})
     tasks = [
         Task(
@@ -85,13 +85,13 @@ def simulate(jobs: Sequence[Job], nodes: int, policy: Policy, told: bool) -> Eng
 
 
 def slowdown(engine: Engine) -> float:
-    """Mean bounded slowdown: max(1, (wait + run) / max(run, 10 s))."""
+    """Returns the mean bounded slowdown, where a job's slowdown is max(1, (wait + run) / max(run, 10 s))."""
     runs = np.array([task.run_us / SECOND_US for task in engine.tasks])
     return float(np.maximum(1.0, (waits_s(engine.tasks) + runs) / np.maximum(runs, SHORTEST_S)).mean())
 
 
 def run(request: Request) -> Report:
-    """Every trace of the folder, ten starts each."""
+    """Runs ten job sequences from every trace in the data folder."""
     report = Report("lublin")
     starts = request.starts or STARTS
     for path in request.files("*.swf"):

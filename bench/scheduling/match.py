@@ -1,7 +1,7 @@
-"""Set `match`: who goes where at the highest total score, against the optimum and against taking the best agent in turn; mark Q5.
+"""The `match` benchmark compares the total score of our assignments with the optimum and with a greedy baseline (target Q5).
 
-Capabilities and needs are generated; a score is the weighted mean of an agent's levels, as the policy scores it. The optimum is
-scipy's assignment over single tasks and single slots.
+Capabilities and requirements are generated. As in the policy, a score is the weighted mean of an agent's levels. The optimum
+comes from scipy's assignment solver on individual tasks and slots.
 """
 
 import time
@@ -24,7 +24,11 @@ WORK = 1 << 40
 
 @dataclass(frozen=True)
 class Batch:
-    """`count` i64[k] tasks of each class, `slots` i64[m] of each agent, `score` i64[k, m] in basis points."""
+    """An assignment problem with k task classes and m agents.
+
+    `count` (i64[k]) is the number of tasks per class, `slots` (i64[m]) the slots per agent, and `score` (i64[k, m]) is in basis
+    points.
+    """
 
     count: NDArray[np.int64]
     slots: NDArray[np.int64]
@@ -32,7 +36,7 @@ class Batch:
 
 
 def capable(rng: np.random.Generator, classes: int, agents: int, tasks: int) -> Batch:
-    """Agents with levels in every dimension, classes that ask for one to four of them; as many slots as tasks."""
+    """Generates agents with a level in every dimension, and classes that need one to four dimensions. Slots equal tasks."""
     level = rng.integers(0, k.SCALE + 1, (agents, DIMENSIONS))
     weight = np.zeros((classes, DIMENSIONS), np.int64)
     for row in weight:
@@ -42,8 +46,11 @@ def capable(rng: np.random.Generator, classes: int, agents: int, tasks: int) -> 
 
 
 def contended(rng: np.random.Generator, classes: int, agents: int, tasks: int) -> Batch:
-    """Half of the agents can do everything, the others only what the first half of the classes asks for, a little worse. Who
-    takes the best agent in turn leaves the second half of the classes with agents that cannot help them."""
+    """Generates a problem on which greedy assignment does badly.
+
+    Half of the agents are good at everything. The others are slightly worse at the first half of the classes, and useless for the
+    rest. A greedy scheduler gives the good agents to the first half, which leaves only useless agents for the second half.
+    """
     able, simple = np.arange(agents) % 2 == 0, np.arange(classes) < classes // 2
     score = np.where(able[None, :], 9000, np.where(simple[:, None], 8500, 1000))
     score = (score + rng.integers(-500, 501, score.shape)) // k.QUANTUM * k.QUANTUM
@@ -51,7 +58,7 @@ def contended(rng: np.random.Generator, classes: int, agents: int, tasks: int) -
 
 
 def _spread(whole: int, parts: int) -> NDArray[np.int64]:
-    """`whole` in `parts` that differ by one at most."""
+    """Splits `whole` into `parts` integers that differ by at most one."""
     return np.diff(np.arange(parts + 1) * whole // parts).astype(np.int64)
 
 
@@ -61,11 +68,11 @@ SHAPES: dict[str, tuple[Callable[[np.random.Generator, int, int, int], Batch], i
     "pruned 1000 x 1000": (capable, 1000, 1000, 1000),
     "contended 1000 x 1000": (contended, 1000, 1000, 1000),
 }
-"""Generator, classes, agents and tasks; beyond FLOW_CLASSES classes arcs are pruned."""
+"""Each shape is (generator, classes, agents, tasks). With more than FLOW_CLASSES classes, the solver prunes arcs."""
 
 
 def ours(batch: Batch) -> tuple[int, int]:
-    """Total score, and how many tasks were left out."""
+    """Runs our assignment kernel, and returns the total score and the number of unassigned tasks."""
     agents = batch.slots.size
     held = np.zeros((agents, min(batch.count.size, int(batch.slots.max()))), np.int64)
     amount, kinds = np.zeros_like(held), np.zeros(agents, np.int64)
@@ -78,7 +85,7 @@ def ours(batch: Batch) -> tuple[int, int]:
 
 
 def in_turn(batch: Batch) -> int:
-    """Total score when each task takes the best agent that has a slot."""
+    """Returns the total score if each task in turn takes the best agent that has a free slot."""
     left = batch.slots.copy()
     total = 0
     for klass in np.repeat(np.arange(batch.count.size), batch.count):
@@ -90,8 +97,8 @@ def in_turn(batch: Batch) -> int:
 
 
 def optimum(batch: Batch) -> int:
-    """The highest total score there is."""
-    # A tool of development, needed by nothing else here.
+    """Returns the highest possible total score."""
+    # scipy is a development dependency that only this function needs.
     from scipy.optimize import linear_sum_assignment
 
     whole = np.repeat(np.repeat(batch.score, batch.count, axis=0), batch.slots, axis=1)
@@ -99,7 +106,7 @@ def optimum(batch: Batch) -> int:
 
 
 def run(request: Request) -> Report:
-    """Two hundred seeds of each shape, or those asked for."""
+    """Runs each shape with the requested seeds, or 200 by default."""
     seeds = request.seeds or SEEDS
     report = Report("match", seeds)
     ours(capable(np.random.default_rng(0), 8, 8, 8))

@@ -1,7 +1,7 @@
-"""Set `openb`: pods of a GPU cluster arrive one by one and are placed or refused for ever; mark Q3.
+"""The `openb` benchmark packs pods into a GPU cluster one by one, placing or permanently rejecting each (target Q3).
 
-Nothing ends, nobody looks ahead. What counts is how much of all GPU capacity is allocated when the pods that came ask for 100 %
-and for 130 % of it. Published values: Weng et al., Beware of Fragmentation, USENIX ATC 2023.
+No pod ever finishes, and the policy cannot see future pods. The result is the share of GPU capacity that is allocated when total
+demand reaches 100 % and 130 % of it. The published values are from Weng et al., "Beware of Fragmentation", USENIX ATC 2023.
 """
 
 import csv
@@ -24,23 +24,23 @@ NODES = "openb_node_list_gpu_node.csv"
 PODS = "openb_pod_list_"
 PUBLISHED = "published_gpu_allocation.csv"
 GPU = 1000
-"""Thousandths of one GPU."""
+"""GPU amounts are counted in thousandths, so this is one whole GPU."""
 SEEDS = tuple(range(42, 52))
 BASELINE_SEEDS = 1
-"""Baselines run on the first seed only: their spread is a fraction of their distance."""
+"""Baselines run with the first seed only, because their variation is small compared to their distance from our results."""
 STEPS = (100, 130)
-"""Demand in per cent of the GPU capacity at which the allocation is read."""
+"""The levels of demand, as a percentage of GPU capacity, at which the allocation is measured."""
 MEAN_MIN = {100: 0.1, 130: 0.2}
 WORST_MIN = -1.0
 SPEC_SHARE = 0.33
-"""Share of GPU pods that ask for one or two models, in the generated variant."""
+"""Fraction of GPU pods that require specific GPU models, in the generated variant."""
 _NO_SLOTS = 1 << 40
-"""Nodes have no slots: one pod more is no load."""
+"""A slot count so large that the number of pods never limits a node or adds to its load."""
 
 
 @dataclass(frozen=True)
 class Pod:
-    """What a pod asks for: CPU in thousandths, memory in MiB, GPUs in thousandths, and the models that will do."""
+    """A pod's requests: CPU in thousandths, memory in MiB, GPUs in thousandths, and the acceptable GPU models."""
 
     cpu: int
     memory: int
@@ -50,7 +50,7 @@ class Pod:
 
 @dataclass
 class Cluster:
-    """The nodes as the feed tells them, and the GPU capacity of all in thousandths."""
+    """The nodes in the format of the policy's feed, and their total GPU capacity in thousandths."""
 
     agents: list[dict[str, object]]
     capacity: int
@@ -59,14 +59,14 @@ class Cluster:
 
 @dataclass
 class Outcome:
-    """One run: per cent of the capacity allocated at each of STEPS, and the time of each decision."""
+    """The result of one run: the percentage of capacity allocated at each of STEPS, and the time of each decision."""
 
     allocated: dict[int, float] = field(default_factory=dict)
     decide_ms: list[float] = field(default_factory=list)
 
 
 def _rows(path: Path, wanted: tuple[str, ...]) -> list[tuple[int, dict[str, str]]]:
-    """(line, cells) of a table. Raises BadInput when a column is missing."""
+    """Returns the rows of a CSV file as (line number, cells). Raises BadInput if a column is missing."""
     with path.open(encoding="utf-8", newline="") as file:
         table = csv.DictReader(file)
         missing = [name for name in wanted if name not in (table.fieldnames or ())]
@@ -76,7 +76,7 @@ def _rows(path: Path, wanted: tuple[str, ...]) -> list[tuple[int, dict[str, str]
 
 
 def read_nodes(path: Path) -> Cluster:
-    """The nodes of a cluster. Raises BadInput."""
+    """Reads a cluster's nodes from a CSV file. May raise BadInput."""
     cluster = Cluster([], 0, Counter())
     for line, row in _rows(path, ("sn", "cpu_milli", "memory_mib", "gpu", "model")):
         try:
@@ -96,7 +96,7 @@ def read_nodes(path: Path) -> Cluster:
 
 
 def read_pods(path: Path) -> list[Pod]:
-    """The pods of a workload. Raises BadInput."""
+    """Reads a workload's pods from a CSV file. May raise BadInput."""
     pods = []
     for line, row in _rows(path, ("name", "cpu_milli", "memory_mib", "num_gpu", "gpu_milli")):
         try:
@@ -111,7 +111,7 @@ def read_pods(path: Path) -> list[Pod]:
 
 
 def arrivals(gpu: NDArray[np.int64], capacity: int, seed: int) -> NDArray[np.int64]:
-    """Which pod arrives when: every pod once, then any again until 130 % are asked for, shuffled."""
+    """Returns a random arrival order. It has every pod once, plus random repeats until demand reaches 130 % of capacity."""
     rng = np.random.default_rng(seed)
     order = list(rng.permutation(gpu.size))
     demand = int(gpu.sum())
@@ -123,7 +123,7 @@ def arrivals(gpu: NDArray[np.int64], capacity: int, seed: int) -> NDArray[np.int
 
 
 def with_models(pods: list[Pod], models: Counter[str], seed: int = 0) -> list[Pod]:
-    """The same pods, but a third of those with GPUs ask for one or two models, frequent ones more often."""
+    """Returns a copy of the pods in which a third of the GPU pods require one or two GPU models, favouring common models."""
     rng = np.random.default_rng(seed)
     names = sorted(models)
     weight = np.array([models[name] for name in names], float)
@@ -137,7 +137,7 @@ def with_models(pods: list[Pod], models: Counter[str], seed: int = 0) -> list[Po
 
 
 def _asked(number: int, pod: Pod, seen: int) -> dict[str, object]:
-    """The requirement class of a pod."""
+    """Returns the requirement class of a pod."""
     resources = [["slots", 1], ["cpu_milli", pod.cpu], ["memory_mb", pod.memory], ["gpu_milli", pod.gpu]]
     labels = [["gpu_model", pod.models]] if pod.models else []
     return class_told(number, task_type="pod", resources=resources, labels=labels, seen=seen)
@@ -146,7 +146,7 @@ def _asked(number: int, pod: Pod, seen: int) -> dict[str, object]:
 def simulate(
     cluster: Cluster, pods: list[Pod], order: NDArray[np.int64], policy: str, decisions: Decisions, instance: str, seed: int
 ) -> Outcome:
-    """One run. `greedy` takes the tightest fit, `random` any node: the policy that serves, with its score taken away."""
+    """Simulates one run. The baselines disable the policy's score: `greedy` takes the best fit, and `random` any node."""
     mix = Counter(pods)
     klass = {pod: number for number, pod in enumerate(mix)}
     serving = Policy(moves=False)
@@ -193,7 +193,7 @@ def simulate(
 
 
 def published(path: Path) -> dict[tuple[str, int], float]:
-    """(workload, step) → per cent allocated by FGD; empty without the table."""
+    """Returns the percentage that FGD allocates for each (workload, step). The result is empty if the file does not exist."""
     if not path.is_file():
         return {}
     columns = {step: f"mean_gpu_allocated_pct_at_{step}" for step in STEPS}
@@ -208,7 +208,7 @@ def published(path: Path) -> dict[tuple[str, int], float]:
 
 
 def run(request: Request) -> Report:
-    """Every workload of the folder, and the first once more with pods that ask for models."""
+    """Runs every workload in the data folder, and the first workload again with pods that require specific GPU models."""
     seeds = request.seeds or SEEDS
     report = Report("openb", seeds)
     paths = request.files(f"{PODS}*.csv")

@@ -1,4 +1,4 @@
-"""What several reports say together: a table for a terminal, and one static page with the pictures inside."""
+"""Combines several scheduling reports into a table for the terminal and a self-contained HTML page."""
 
 import html
 from collections.abc import Mapping, Sequence
@@ -13,13 +13,13 @@ POLICIES = ("ours", "published", "reference", "greedy", "jsq", "fifo", "random")
 PUBLISHED = {
     "lublin_256 exact bounded slowdown": 58.6,
 }
-"""Values that no file of the data tells: RLScheduler (Zhang et al., SC 2020)."""
+"""Published values that are not in the data files. They come from RLScheduler (Zhang et al., SC 2020)."""
 
 Report = Mapping[str, Any]
 
 
 def compared(report: Report) -> dict[str, dict[str, float]]:
-    """Figure → policy → mean, for the figures of a report that a baseline or a published value stands beside."""
+    """Returns the mean by figure and policy, for the figures that have a baseline or a published value to compare with."""
     found: dict[str, dict[str, float]] = {}
     for group, summary in report["summary"].items():
         words = group.split(" ")
@@ -38,7 +38,7 @@ def _cell(value: float | None) -> str:
 
 
 def lines(reports: Sequence[Report], skipped: Mapping[str, str]) -> list[str]:
-    """The marks, and below them every figure beside its baselines."""
+    """Returns the lines of a table that shows the targets, followed by each figure next to its baselines."""
     told = [f"{'mark':<5}{'figure':<66}{'measured':>10}{'limit':>10}"]
     for report in reports:
         for mark in report["marks"]:
@@ -54,7 +54,7 @@ def lines(reports: Sequence[Report], skipped: Mapping[str, str]) -> list[str]:
 
 
 def _bars(report: Report) -> str:
-    """Each figure as a group of bars, relative to ours."""
+    """Draws each figure as a group of bars, relative to our policy's value."""
     figures = {figure: values for figure, values in compared(report).items() if values["ours"] > 0}
     if not figures:
         return ""
@@ -73,7 +73,7 @@ def _bars(report: Report) -> str:
 
 
 def _trade_off(report: Report) -> str:
-    """Of the set `ageing`: slowdown against the longest wait for each constant, both as shares of FCFS-EASY's."""
+    """Plots slowdown against the longest wait for each constant of the `ageing` benchmark, both relative to FCFS-EASY."""
     found: dict[str, dict[str, dict[str, float]]] = {}
     for group, summary in report["summary"].items():
         trace, constant, figure = group.split(" ", 2)
@@ -100,7 +100,7 @@ def _trade_off(report: Report) -> str:
 
 
 def page(reports: Sequence[Report], skipped: Mapping[str, str]) -> str:
-    """One HTML text without any reference outside itself."""
+    """Returns the reports as a self-contained HTML page."""
     parts = [f"<!doctype html><html lang=en><meta charset=utf-8><title>scheduling bench</title><style>{STYLE}</style>"]
     parts.append("<h1>Scheduling bench</h1><p>All results are simulated, under a clock that the bench owns.</p>")
     rows = "".join(

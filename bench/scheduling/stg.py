@@ -1,6 +1,6 @@
-"""Set `stg`: graphs of the Standard Task Graph set with known times on 2, 4, 8 and 16 identical agents; mark Q2.
+"""The `stg` benchmark schedules Standard Task Graphs with known durations on 2, 4, 8 and 16 identical agents (target Q2).
 
-The reference is list scheduling by rank_u, out-degree, id in the same run.
+The reference is list scheduling by upward rank (rank_u), with ties broken by out-degree and then by id.
 """
 
 import math
@@ -18,7 +18,7 @@ DECIDE_MS_MAX = 20.0
 
 
 def read(path: Path) -> Graph:
-    """One graph, its two dummies included. Raises BadInput."""
+    """Reads one graph, including its dummy entry and exit nodes. May raise BadInput."""
     lines = [
         (at, line.split())
         for at, line in enumerate(path.read_text(encoding="utf-8", errors="replace").splitlines(), 1)
@@ -29,7 +29,7 @@ def read(path: Path) -> Graph:
     except (IndexError, ValueError):
         raise BadInput(path, lines[0][0] if lines else None, "the first line must be the number of tasks") from None
     if len(lines) < count + 1:
-        raise BadInput(path, None, f"{len(lines) - 1} tasks, {count} were announced")
+        raise BadInput(path, None, f"the first line implies {count} tasks, but the file has only {len(lines) - 1}")
     numbers: dict[int, int] = {}
     graph = Graph([], [], [])
     named: list[tuple[int, list[int]]] = []
@@ -39,7 +39,9 @@ def read(path: Path) -> Graph:
         except ValueError:
             raise BadInput(path, at, "a field is not a whole number") from None
         if len(told) < 3 or len(told) < 3 + told[2] or told[1] < 0:
-            raise BadInput(path, at, "id, time and the predecessors that were announced are needed")
+            raise BadInput(
+                path, at, "a line must have an id, a non-negative time, the number of predecessors, and that many predecessors"
+            )
         if told[0] in numbers:
             raise BadInput(path, at, f"task {told[0]} is there twice")
         numbers[told[0]] = len(graph.names)
@@ -60,11 +62,11 @@ def read(path: Path) -> Graph:
 
 
 def run(request: Request) -> Report:
-    """Every graph of the folder."""
+    """Runs every graph in the data folder."""
     report = Report("stg")
     gaps: dict[tuple[str, int], list[float]] = {}
     longest_ms = 0.0
-    # What a first call costs is no decision.
+    # Warm up first, so that the cost of the first call is not measured as decision time.
     schedule(Graph([0, 1], [SECOND_US] * 2, [[], [0]], told_us=[SECOND_US] * 2), 2, Policy())
     for path in request.files("*.stg"):
         graph = read(path)

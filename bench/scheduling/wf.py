@@ -1,9 +1,14 @@
-"""Set `wf`: real workflow runs (WfFormat 1.5) on 8 and 32 identical agents without transfers; mark Q5, prediction.
+"""The `wf` benchmark schedules real workflows (WfFormat 1.5) on 8 and 32 identical agents, and tests predictions (target Q5).
 
-Runs an instance and width: `fifo`, ours with all times known (`oracle`), ours that starts cold and learns from what ends
-(`online`), and what nobody can know who has not seen the run, but the most that learning classes could bring: ours that is told
-the mean time of each class (`classes`). Online, a task is its class, its parents and the size of the inputs that exist when it
-becomes ready; what it takes is told by its end alone. What is predicted at a start is judged by its end.
+Data transfers are ignored. Each workflow runs in these variants:
+
+- `fifo` and `random` are the baselines.
+- `oracle` is our policy with every duration known.
+- `online` is our policy without any estimates. It sees a task's class, parents and input size when the task becomes ready, and
+  its duration only when it finishes.
+- `classes` is our policy with the true mean duration of each class, which is the most that learning by class could achieve.
+
+The prediction that `online` makes at each start is compared with the task's real duration.
 """
 
 import json
@@ -22,16 +27,16 @@ from taskquorum_server.scheduling.policy import Policy
 
 AGENTS = (8, 32)
 JUDGED_S = 0.5
-"""Shorter tasks are not judged: their times are noise of the recording."""
+"""Predictions for shorter tasks are not evaluated, because their recorded durations are mostly noise."""
 EARLIER_MIN = 3
-"""Ends of the class that a judged prediction has seen."""
+"""A prediction is evaluated only if at least this many tasks of its class finished before it was made."""
 QUANTILE = 0.9
 FAMILY_MIN = 100
 _NUMBER = re.compile(r"_(ID)?\d+$")
 
 
 def read(path: Path) -> Graph:
-    """One workflow. Raises BadInput."""
+    """Reads one workflow. May raise BadInput."""
     try:
         workflow = json.loads(path.read_bytes())["workflow"]
         tasks: list[dict[str, Any]] = workflow["specification"]["tasks"]
@@ -50,20 +55,20 @@ def read(path: Path) -> Graph:
     except json.JSONDecodeError as error:
         raise BadInput(path, error.lineno, error.msg) from None
     except (KeyError, TypeError, ValueError) as error:
-        raise BadInput(path, None, f"no workflow of WfFormat 1.5: {error!r}") from None
+        raise BadInput(path, None, f"the file is not a valid WfFormat 1.5 workflow: {error!r}") from None
     return graph
 
 
 class Judged:
-    """Predictions made at starts against what came of them, with the rolling 0.9 quantile of the class as the baseline."""
+    """Compares predicted and real durations. The baseline is the rolling 0.9 quantile of the task's class."""
 
     def __init__(self) -> None:
         self.family: list[str] = []
         self.rows: list[tuple[float, float, float]] = []
-        """(seconds it took, our bound, the baseline's)"""
+        """(real duration, our predicted bound, the baseline's bound) for each task, in seconds."""
 
     def add(self, family: str, tasks: list[Task]) -> None:
-        """Takes the tasks of one run. A start sees what ended before it or at the same moment."""
+        """Adds the tasks of one run. A prediction can use all tasks that finished no later than its own task started."""
         by_class = defaultdict(list)
         for task in tasks:
             by_class[task.klass].append(task)
@@ -80,7 +85,7 @@ class Judged:
                     )
 
     def report(self, report: Report) -> None:
-        """Adds coverage, width and pinball loss to the summary and the marks."""
+        """Adds coverage, width and pinball loss to the report's summary and targets."""
         took, bound, rolling = np.array(self.rows).reshape(-1, 3).T
         if took.size == 0:
             return
@@ -104,13 +109,13 @@ class Judged:
 
 
 def pinball(took: np.ndarray, bound: np.ndarray) -> np.ndarray:
-    """Loss of each 0.9 quantile, in seconds."""
+    """Returns the pinball loss of each predicted 0.9 quantile, in seconds."""
     over = took - bound
     return np.maximum(QUANTILE * over, (QUANTILE - 1) * over)
 
 
 def run(request: Request) -> Report:
-    """Every workflow of the folder."""
+    """Runs every workflow in the data folder."""
     report = Report("wf")
     ratios: dict[str, list[float]] = defaultdict(list)
     judged = Judged()
@@ -141,7 +146,7 @@ def run(request: Request) -> Report:
 
 
 def class_means_us(graph: Graph) -> list[int]:
-    """For each node what the tasks of its class take on average."""
+    """Returns, for each node, the mean duration of the tasks in its class."""
     klass = np.array(graph.klass)
     sums, counts = np.bincount(klass, graph.duration_us), np.bincount(klass)
     means: list[int] = (sums[klass] / counts[klass]).astype(int).tolist()
@@ -149,7 +154,7 @@ def class_means_us(graph: Graph) -> list[int]:
 
 
 def _policies() -> dict[str, tuple[str, Policy]]:
-    """By variant: the policy's name, and a fresh one."""
+    """Returns the policy's name and a new policy object for each variant."""
     return {
         "oracle": ("ours", Policy()),
         "classes": ("reference", Policy()),

@@ -1,6 +1,7 @@
-# The same with TLS, for clients and between the nodes: kubectl apply -k docker/kubernetes-tls
+# Deploys docker/kubernetes with TLS for clients and between nodes: kubectl apply -k docker/kubernetes-tls
 #
-# The secret `taskquorum-tls` holds what `taskquorum certs init` made for all pods, without the authority's key: docs/deploy.md.
+# The secret `taskquorum-tls` must hold the files that `taskquorum certs init` created for all pods, except the CA's private key.
+# See docs/operations/containers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -23,10 +24,11 @@ patches:
                   - {name: TASKQUORUM_TLS_CERT, value: /tls/$(POD_NAME).pem}
                   - {name: TASKQUORUM_TLS_KEY, value: /tls/$(POD_NAME).key}
                   - {name: TASKQUORUM_TLS_CA, value: /tls/ca.pem}
-                  # For `kubectl exec taskquorum-0 -- taskquorum …`.
+                  # Used by commands that you run with `kubectl exec taskquorum-0 -- taskquorum ...`.
                   - {name: TASKQUORUM_SERVER, value: "https://localhost:8080"}
                   - {name: TASKQUORUM_CA, value: /tls/ca.pem}
-                # Without a scheme the kubelet asks in clear, and the pod is never ready. It does not check the certificate.
+                # Without this scheme, the kubelet would use plain HTTP and the pod would never be ready. It does not verify the
+                # certificate.
                 startupProbe: {httpGet: {scheme: HTTPS}}
                 livenessProbe: {httpGet: {scheme: HTTPS}}
                 readinessProbe: {httpGet: {scheme: HTTPS}}

@@ -1,4 +1,4 @@
-# Two of three nodes are a quorum: machines are emptied one after the other.
+# A quorum needs two of the three nodes, so Kubernetes must drain one machine at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

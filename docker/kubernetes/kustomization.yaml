@@ -1,6 +1,7 @@
 # kubectl apply -k docker/kubernetes
 #
-# The jobs are started one at a time, when the cluster grows or shrinks: docs/deploy.md.
+# The jobs in jobs/ are not included. Run them by hand, one at a time, to add or remove a node (see
+# docs/operations/containers.md).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: taskquorum
@@ -10,7 +11,7 @@ resources:
   - statefulset.yaml
   - disruption.yaml
   - network.yaml
-# Where the cluster's machines find the image.
+# Set this to a registry from which your Kubernetes nodes can pull the image.
 images:
   - name: task-coordinator
     newTag: latest

@@ -1,4 +1,5 @@
-# Raft speaks with the nodes alone; the API with them, with pods that are labelled as clients, and with the monitoring.
+# Only nodes can reach the Raft port. The API is open to nodes, to pods that are labelled as clients, and to monitoring. A client
+# in another namespace also needs the label on its namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -17,6 +18,10 @@ spec:
         - {port: http}
     - from:
         - podSelector:
+            matchLabels: {taskquorum/client: "true"}
+        - namespaceSelector:
+            matchLabels: {taskquorum/client: "true"}
+          podSelector:
             matchLabels: {taskquorum/client: "true"}
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: monitoring}

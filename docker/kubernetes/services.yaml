@@ -1,4 +1,4 @@
-# Gives each pod the name by which the others dial it: taskquorum-0.taskquorum and so on.
+# Gives each pod the DNS name that its peers connect to, such as taskquorum-0.taskquorum.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,14 +6,14 @@ metadata:
   labels: {app.kubernetes.io/name: taskquorum}
 spec:
   clusterIP: None
-  # A cluster begins when all its nodes have met, and none is ready before.
+  # Nodes must find each other before they are ready, because a new cluster starts only when all its nodes have connected.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: taskquorum}
   ports:
     - {name: raft, port: 5000, targetPort: raft}
     - {name: http, port: 8080, targetPort: http}
 ---
-# For clients and agents: any node that is ready answers any request.
+# The service for clients and agents. Any node that is ready can handle any request.
 apiVersion: v1
 kind: Service
 metadata:

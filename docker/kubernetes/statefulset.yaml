@@ -6,9 +6,9 @@ metadata:
 spec:
   serviceName: taskquorum
   replicas: 3
-  # All at once: a cluster begins when all its nodes have met. An update still goes one by one.
+  # Start all pods at once, because a new cluster needs all its nodes to connect. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  # A node that has just come back is given a moment to lead before the next one goes.
+  # Give a restarted node a moment to become able to lead before the next pod is stopped.
   minReadySeconds: 5
   selector:
     matchLabels: {app.kubernetes.io/name: taskquorum}
@@ -17,9 +17,9 @@ spec:
       labels: {app.kubernetes.io/name: taskquorum}
     spec:
       automountServiceAccountToken: false
-      # Else the services would come as variables that begin like the settings.
+      # Otherwise Kubernetes would add TASKQUORUM_* variables for the services, which look like the node's settings.
       enableServiceLinks: false
-      # preStop, then at most 17 s for answers under way and the flush.
+      # Covers preStop, plus at most 17 s to finish open requests and flush.
       terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true
@@ -45,32 +45,33 @@ spec:
           image: task-coordinator
           args: [serve]
           env:
-            # How many pods begin the cluster. It stays as it is when the cluster grows or shrinks.
+            # Number of pods that create the cluster. Do not change it when the cluster grows or shrinks.
             - {name: CLUSTER_SIZE, value: "3"}
             - {name: RAFT_PORT, value: "5000"}
-            - {name: TASKQUORUM_HTTP, value: "0.0.0.0:8080"}
-            # Without it a node starts only with access control: take it out once the secret is there.
+            # Listens on IPv6 and IPv4, or only on IPv4 if the host has no IPv6.
+            - {name: TASKQUORUM_HTTP, value: "[::]:8080"}
+            # Allows a node to start without access control. Remove this variable once the secret exists.
             - {name: TASKQUORUM_INSECURE, value: "1"}
-            # For `kubectl exec taskquorum-0 -- taskquorum …`.
+            # Used by commands that you run with `kubectl exec taskquorum-0 -- taskquorum ...`.
             - name: TASKQUORUM_TOKEN
               valueFrom:
                 secretKeyRef: {name: taskquorum-access, key: TASKQUORUM_ADMIN_TOKEN, optional: true}
           envFrom:
-            # TASKQUORUM_ADMIN_TOKEN, the first administrator's token, turns access control on.
+            # The secret provides TASKQUORUM_ADMIN_TOKEN, the first administrator's token, which enables access control.
             - secretRef: {name: taskquorum-access, optional: true}
           ports:
             - {name: http, containerPort: 8080}
             - {name: raft, containerPort: 5000}
           resources:
             requests: {cpu: 500m, memory: 1Gi}
-            # Generous in processors: a node that is held back misses heartbeats, and another one is elected.
+            # Be generous with CPU. A throttled leader misses heartbeats, which causes an election.
             limits: {cpu: "2", memory: 2Gi}
-          # Compiling the placement kernels for a processor without AVX2 takes minutes.
+          # Allow ten minutes, because a node loads its unfinished tasks and reads its log when it starts.
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 2
             failureThreshold: 300
-          # Not /readyz: restarting nodes for want of a quorum would keep them from finding one.
+          # Do not use /readyz here. Restarting nodes that lack a quorum would prevent them from forming one.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
@@ -82,8 +83,9 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
-            # The node goes on serving while the services forget it. SIGTERM then ends what waits and hands leadership over. Nothing
-            # else belongs here: a pod that ends mostly comes back, and `cluster drain` or `cluster remove` would outlast it.
+            # The node keeps serving while Kubernetes removes it from the services. SIGTERM then finishes waiting requests and
+            # transfers leadership. Do not run `cluster drain` or `cluster remove` here: a stopped pod usually comes back, and
+            # their effect would persist.
             preStop:
               exec: {command: [sleep, "5"]}
           securityContext:

@@ -1,4 +1,4 @@
-# Prometheus for the nodes of docker/compose.yaml. Elsewhere, change the targets; the names in rules.yaml stay.
+# Prometheus configuration for docker/compose.yaml. For another cluster, change the targets but keep the job name for rules.yaml.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s
@@ -7,7 +7,7 @@ scrape_configs:
   - job_name: taskquorum
     static_configs:
       - targets: ["node-1:8080", "node-2:8080", "node-3:8080"]
-    # Nodes with TLS and tokens; the token has the scope `read` and all tenants.
+    # Uncomment these lines for nodes with TLS and tokens. The token needs the scope `read` for all tenants.
     # scheme: https
     # tls_config: {ca_file: /etc/prometheus/ca.pem}
     # authorization: {credentials_file: /etc/prometheus/token}

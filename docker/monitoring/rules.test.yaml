@@ -1,5 +1,5 @@
 # promtool test rules docker/monitoring/rules.test.yaml
-# Each rule just at its threshold (silent), above it (fires), and well again (clears).
+# Each rule is tested at its threshold (silent), beyond it (fires), and after recovery (clears).
 rule_files: [rules.yaml]
 evaluation_interval: 5s
 tests:
@@ -14,8 +14,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: taskquorum, severity: critical}
             exp_annotations:
-              summary: "4 elections failed in 5 min: the nodes cannot agree on a leader"
-              runbook: docs/alerts.md#election_failures
+              summary: "4 elections failed in 5 min. The nodes cannot agree on a leader."
+              runbook: docs/operations/alerts.md#election_failures
       - {eval_time: 9m, alertname: election_failures}
 
   - name: one assignment in a hundred may take longer than 500 ms
@@ -34,7 +34,7 @@ tests:
           - exp_labels: {job: slow, severity: warning}
             exp_annotations:
               summary: "assignments take 750ms although an agent is free (p99 of 1 min)"
-              runbook: docs/alerts.md#assignment_latency
+              runbook: docs/operations/alerts.md#assignment_latency
       - {eval_time: 5m, alertname: assignment_latency}
 
   - name: an assignment that is never committed is seen while it waits
@@ -49,7 +49,7 @@ tests:
           - exp_labels: {job: taskquorum, severity: warning}
             exp_annotations:
               summary: "assignments take 2s although an agent is free (p99 of 1 min)"
-              runbook: docs/alerts.md#assignment_latency
+              runbook: docs/operations/alerts.md#assignment_latency
       - {eval_time: 2m, alertname: assignment_latency}
 
   - name: one node of ten may be down, one of three may not
@@ -64,7 +64,7 @@ tests:
         alertname: node_failures
         exp_alerts:
           - exp_labels: {job: three, severity: warning}
-            exp_annotations: {summary: "33.33% of the nodes are down", runbook: docs/alerts.md#node_failures}
+            exp_annotations: {summary: "33.33% of the nodes are down", runbook: docs/operations/alerts.md#node_failures}
       - {eval_time: 2m, alertname: node_failures}
 
   - name: replicas may differ for ten seconds
@@ -80,8 +80,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: taskquorum, severity: critical}
             exp_annotations:
-              summary: "for more than 10 s the replicas have differed or taken no writes"
-              runbook: docs/alerts.md#state_inconsistent
+              summary: "the replicas have diverged or stopped accepting writes for more than 10 s"
+              runbook: docs/operations/alerts.md#state_inconsistent
       - {eval_time: 2m, alertname: state_inconsistent}
 
   - name: one failure in a hundred is allowed; refusals on purpose and probes do not count, nor do a handful of requests
@@ -100,8 +100,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: t, instance: bad, severity: critical}
             exp_annotations:
-              summary: "bad answered only 98% of its requests in 5 min"
-              runbook: docs/alerts.md#availability
+              summary: "bad successfully handled only 98% of its requests in 5 min"
+              runbook: docs/operations/alerts.md#availability
       - {eval_time: 7m, alertname: availability}
 
   - name: with two of three nodes down, and with all, there is no majority; with one down there is, and with no target nobody knows
@@ -119,14 +119,14 @@ tests:
         exp_alerts: &lost
           - exp_labels: {job: taskquorum, severity: critical}
             exp_annotations:
-              summary: "only 0 nodes answer Prometheus: no majority, so nothing is written"
-              runbook: docs/troubleshooting.md#a-majority-is-down
+              summary: "only 0 nodes respond to Prometheus. Without a majority, the cluster cannot accept writes."
+              runbook: docs/operations/troubleshooting.md#a-majority-is-down
       - {eval_time: 9m30s, alertname: no_majority, exp_alerts: *lost}
       - eval_time: 7m
         alertname: node_failures
         exp_alerts:
           - exp_labels: {job: taskquorum, severity: warning}
-            exp_annotations: {summary: "100% of the nodes are down", runbook: docs/alerts.md#node_failures}
+            exp_annotations: {summary: "100% of the nodes are down", runbook: docs/operations/alerts.md#node_failures}
 
   - name: a disk is judged by its free share, once as a warning and once where submits are refused
     interval: 5s
@@ -139,14 +139,14 @@ tests:
         alertname: disk_full
         exp_alerts:
           - exp_labels: {job: t, instance: a, severity: warning}
-            exp_annotations: {summary: "14% of the disk of a is free", runbook: docs/alerts.md#disk_full}
+            exp_annotations: {summary: "14% of the disk of a is free", runbook: docs/operations/alerts.md#disk_full}
       - eval_time: 2m30s
         alertname: disk_full
         exp_alerts:
           - exp_labels: {job: t, instance: a, severity: warning}
-            exp_annotations: {summary: "4% of the disk of a is free", runbook: docs/alerts.md#disk_full}
+            exp_annotations: {summary: "4% of the disk of a is free", runbook: docs/operations/alerts.md#disk_full}
           - exp_labels: {job: t, instance: a, severity: critical}
-            exp_annotations: {summary: "4% of the disk of a is free", runbook: docs/alerts.md#disk_full}
+            exp_annotations: {summary: "4% of the disk of a is free", runbook: docs/operations/alerts.md#disk_full}
       - {eval_time: 4m30s, alertname: disk_full}
 
   - name: clients that take most of a node's connections are told of, and so is a process that has most of its files open
@@ -162,12 +162,16 @@ tests:
         alertname: open_files
         exp_alerts:
           - exp_labels: {job: t, instance: a, severity: warning}
-            exp_annotations: {summary: "a uses 84% of its files or connections", runbook: docs/alerts.md#open_files}
+            exp_annotations:
+              summary: "a uses 84% of its limit on open files or connections"
+              runbook: docs/operations/alerts.md#open_files
       - eval_time: 2m30s
         alertname: open_files
         exp_alerts:
           - exp_labels: {job: t, instance: a, severity: warning}
-            exp_annotations: {summary: "a uses 90% of its files or connections", runbook: docs/alerts.md#open_files}
+            exp_annotations:
+              summary: "a uses 90% of its limit on open files or connections"
+              runbook: docs/operations/alerts.md#open_files
 
   - name: a certificate is told of thirty days before its end
     interval: 5s
@@ -180,8 +184,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: t, instance: a, kind: node, severity: warning}
             exp_annotations:
-              summary: "the certificate (node) of a ends in 29d 23h 59m 0s"
-              runbook: docs/alerts.md#certificate_end
+              summary: "the certificate (node) of a expires in 29d 23h 59m 0s"
+              runbook: docs/operations/alerts.md#certificate_end
 
   - name: tasks that nobody can take are told of after a minute
     interval: 5s
@@ -195,8 +199,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: t, severity: warning}
             exp_annotations:
-              summary: "7 ready tasks wait, and no living agent can take them"
-              runbook: docs/alerts.md#tasks_untaken
+              summary: "7 tasks are ready, but no active agent can run them"
+              runbook: docs/operations/alerts.md#tasks_untaken
 
   - name: a budget's question is one alert, however many nodes see it
     interval: 5s
@@ -210,8 +214,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: t, severity: warning}
             exp_annotations:
-              summary: "exhausted budgets wait for an answer: `taskquorum budget list` shows their questions"
-              runbook: docs/alerts.md#budget_questions
+              summary: "exhausted budgets are waiting for a decision. Run `taskquorum budget list` to see their questions."
+              runbook: docs/operations/alerts.md#budget_questions
       - {eval_time: 1m10s, alertname: budget_questions}
 
   - name: a node that fetches its blobs in time is no alert
@@ -226,5 +230,80 @@ tests:
         exp_alerts:
           - exp_labels: {job: t, instance: b, severity: warning}
             exp_annotations:
-              summary: "b lacks the files of 2 blobs"
-              runbook: docs/alerts.md#blobs_missing
+              summary: "b is missing the files of 2 blobs"
+              runbook: docs/operations/alerts.md#blobs_missing
+
+  - name: task_failures fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="task_failures"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: task_failures}
+      - eval_time: 40s
+        alertname: task_failures
+        exp_alerts:
+          - exp_labels: {job: t, severity: warning}
+            exp_annotations:
+              summary: "some task types keep failing. Run `taskquorum cluster status` to see which."
+              runbook: docs/operations/alerts.md#task_failures
+      - {eval_time: 2m, alertname: task_failures}
+
+  - name: tasks_parked fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_tasks{job="t",instance="a",status="parked"}', values: "0x5 2x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: tasks_parked}
+      - eval_time: 40s
+        alertname: tasks_parked
+        exp_alerts:
+          - exp_labels: {job: t, severity: warning}
+            exp_annotations:
+              summary: "2 tasks are parked and need a manual retry"
+              runbook: docs/operations/alerts.md#tasks_parked
+      - {eval_time: 2m, alertname: tasks_parked}
+
+  - name: quota_closed fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="quota_closed"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: quota_closed}
+      - eval_time: 40s
+        alertname: quota_closed
+        exp_alerts:
+          - exp_labels: {job: t, severity: warning}
+            exp_annotations:
+              summary: "some quotas have been closed for a long time. Run `taskquorum cluster status` to see which."
+              runbook: docs/operations/alerts.md#quota_closed
+      - {eval_time: 2m, alertname: quota_closed}
+
+  - name: policy_failures fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="policy_failures"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: policy_failures}
+      - eval_time: 40s
+        alertname: policy_failures
+        exp_alerts:
+          - exp_labels: {job: t, instance: a, severity: critical}
+            exp_annotations:
+              summary: "the scheduling policy has failed on a. Check that node's log."
+              runbook: docs/operations/alerts.md#policy_failures
+      - {eval_time: 2m, alertname: policy_failures}
+
+  - name: webhook_failing fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="webhook_failing"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: webhook_failing}
+      - eval_time: 40s
+        alertname: webhook_failing
+        exp_alerts:
+          - exp_labels: {job: t, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot deliver alerts to its webhook"
+              runbook: docs/operations/alerts.md#webhook_failing
+      - {eval_time: 2m, alertname: webhook_failing}

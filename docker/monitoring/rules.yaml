@@ -1,32 +1,32 @@
-# The alerts of docs/alerts.md for Prometheus: the names and thresholds that every node judges by itself too
-# (pysrc/taskquorum_server/alerts/rules.py), and `no_majority`, which no node is left to tell. Tested by `promtool test rules rules.test.yaml`.
-# The job is called `taskquorum`, as in prometheus.yaml.
+# Prometheus rules for the alerts in docs/operations/alerts.md. They use the same names and thresholds as the alerts that nodes
+# evaluate themselves (pysrc/taskquorum_server/alerts/rules.py), and add `no_majority`, for which no node may be left running. The
+# Prometheus job must be called `taskquorum`, as in prometheus.yaml. Test with `promtool test rules rules.test.yaml`.
 groups:
   - name: taskquorum
     interval: 5s
     rules:
       - alert: no_majority
-        # The second half sees that no node is asked at all.
+        # The second half of the expression fires when Prometheus scrapes no node at all.
         expr: >-
           sum by (job) (up{job="taskquorum"}) <= count by (job) (up{job="taskquorum"}) / 2
           or absent(up{job="taskquorum"}) * 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "only {{ $value }} nodes answer Prometheus: no majority, so nothing is written"
-          runbook: docs/troubleshooting.md#a-majority-is-down
+          summary: "only {{ $value }} nodes respond to Prometheus. Without a majority, the cluster cannot accept writes."
+          runbook: docs/operations/troubleshooting.md#a-majority-is-down
 
       - alert: election_failures
-        # `increase` extrapolates: three failures may come out as 3.2.
+        # Round the value, because `increase` extrapolates and may report three failures as 3.2.
         expr: max by (job) (round(increase(taskquorum_election_failures_total[5m]))) > 3
         keep_firing_for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} elections failed in 5 min: the nodes cannot agree on a leader"
-          runbook: docs/alerts.md#election_failures
+          summary: "{{ $value }} elections failed in 5 min. The nodes cannot agree on a leader."
+          runbook: docs/operations/alerts.md#election_failures
 
       - alert: assignment_latency
-        # The second half sees what is not committed at all.
+        # The second half of the expression covers assignments that are never committed.
         expr: >-
           histogram_quantile(0.99, sum by (job, le) (rate(taskquorum_placement_seconds_bucket[1m]))) > 0.5
           or max by (job) (taskquorum_placement_oldest_seconds) > 0.5
@@ -34,10 +34,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "assignments take {{ $value | humanizeDuration }} although an agent is free (p99 of 1 min)"
-          runbook: docs/alerts.md#assignment_latency
+          runbook: docs/operations/alerts.md#assignment_latency
 
       - alert: node_failures
-        # Only living nodes say who is down: the second half goes on when none is left.
+        # Only running nodes report which nodes are down. The second half of the expression works even when none is left.
         expr: >-
           max by (job) (
             sum by (job, instance) (taskquorum_nodes{status="down"}) / sum by (job, instance) (taskquorum_nodes)
@@ -47,7 +47,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the nodes are down"
-          runbook: docs/alerts.md#node_failures
+          runbook: docs/operations/alerts.md#node_failures
 
       - alert: state_inconsistent
         expr: max by (job) (taskquorum_state_hash_differs + taskquorum_writes_stopped + taskquorum_fenced) > 0
@@ -55,11 +55,12 @@ groups:
         keep_firing_for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "for more than 10 s the replicas have differed or taken no writes"
-          runbook: docs/alerts.md#state_inconsistent
+          summary: "the replicas have diverged or stopped accepting writes for more than 10 s"
+          runbook: docs/operations/alerts.md#state_inconsistent
 
       - alert: availability
-        # Limits (429) and a full disk (507) refuse on purpose, and a probe's 503 is an answer. Fewer than 10 requests say nothing.
+        # Intentional rejections (429 for limits, 507 for a full disk, 503 from a probe) are not failures. At least 10 requests
+        # are needed.
         expr: >-
           1 - sum by (job, instance) (
             increase(taskquorum_http_answers_total{status=~"5..",status!="507",path!~".*/(healthz|readyz)"}[5m])
@@ -69,8 +70,8 @@ groups:
         keep_firing_for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} answered only {{ $value | humanizePercentage }} of its requests in 5 min"
-          runbook: docs/alerts.md#availability
+          summary: "{{ $labels.instance }} successfully handled only {{ $value | humanizePercentage }} of its requests in 5 min"
+          runbook: docs/operations/alerts.md#availability
 
       - alert: disk_full
         expr: min by (job, instance) (taskquorum_disk_free_bytes / taskquorum_disk_size_bytes) < 0.15
@@ -78,10 +79,10 @@ groups:
         labels: {severity: warning}
         annotations: &disk
           summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free"
-          runbook: docs/alerts.md#disk_full
+          runbook: docs/operations/alerts.md#disk_full
 
       - alert: disk_full
-        # From here on the node refuses submits.
+        # Below this threshold, the node rejects submits.
         expr: min by (job, instance) (taskquorum_disk_free_bytes / taskquorum_disk_size_bytes) < 0.05
         keep_firing_for: 30s
         labels: {severity: critical}
@@ -93,59 +94,99 @@ groups:
         keep_firing_for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} lacks the files of {{ $value }} blobs"
-          runbook: docs/alerts.md#blobs_missing
+          summary: "{{ $labels.instance }} is missing the files of {{ $value }} blobs"
+          runbook: docs/operations/alerts.md#blobs_missing
 
       - alert: open_files
-        # Clients get what the node's own files leave, and are refused beyond it.
+        # Client connections use the file descriptors that the node's own files leave free. Further connections are refused.
         expr: >-
           max by (job, instance) (taskquorum_open_files / taskquorum_open_files_max) > 0.8
           or max by (job, instance) (taskquorum_http_connections_open / taskquorum_http_connections_max) > 0.8
         keep_firing_for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its files or connections"
-          runbook: docs/alerts.md#open_files
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit on open files or connections"
+          runbook: docs/operations/alerts.md#open_files
 
       - alert: certificate_end
-        expr: min by (job, instance, kind) (taskquorum_certificate_end_seconds) - time() < 30 * 86400
+        # The second metric name is used by earlier releases.
+        expr: >-
+          min by (job, instance, kind) (taskquorum_certificate_end_timestamp_seconds or taskquorum_certificate_end_seconds)
+          - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "the certificate ({{ $labels.kind }}) of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          runbook: docs/alerts.md#certificate_end
+          summary: "the certificate ({{ $labels.kind }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook: docs/operations/alerts.md#certificate_end
 
       - alert: tasks_untaken
         expr: max by (job) (taskquorum_tasks_untaken) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} ready tasks wait, and no living agent can take them"
-          runbook: docs/alerts.md#tasks_untaken
+          summary: "{{ $value }} tasks are ready, but no active agent can run them"
+          runbook: docs/operations/alerts.md#tasks_untaken
 
       - alert: schedule_failures
         expr: max by (job) (taskquorum_alert{name="schedule_failures"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "schedules submit nothing: `taskquorum schedule list` says why"
-          runbook: docs/alerts.md#schedule_failures
+          summary: "some schedules cannot submit their tasks. Run `taskquorum schedule list` to see why."
+          runbook: docs/operations/alerts.md#schedule_failures
 
       - alert: budget_questions
         expr: max by (job) (taskquorum_alert{name="budget_questions"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "exhausted budgets wait for an answer: `taskquorum budget list` shows their questions"
-          runbook: docs/alerts.md#budget_questions
+          summary: "exhausted budgets are waiting for a decision. Run `taskquorum budget list` to see their questions."
+          runbook: docs/operations/alerts.md#budget_questions
 
       - alert: unknown_members
         expr: max by (job, instance) (taskquorum_alert{name="unknown_members"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "--cluster of {{ $labels.instance }} names nodes that its cluster does not have"
-          runbook: docs/alerts.md#unknown_members
+          summary: "--cluster of {{ $labels.instance }} lists nodes that are not members of its cluster"
+          runbook: docs/operations/alerts.md#unknown_members
 
       - alert: node_twin
         expr: max by (job) (taskquorum_alert{name="node_twin"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: "a node runs twice, with copies of one data directory"
-          runbook: docs/alerts.md#node_twin
+          summary: "two processes are running as the same node, with copies of one data directory. Stop one of them."
+          runbook: docs/operations/alerts.md#node_twin
+
+      - alert: task_failures
+        # Metrics have no labels for task types or quotas, so these rules rely on the alerts that the nodes raise themselves.
+        expr: max by (job) (taskquorum_alert{name="task_failures"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "some task types keep failing. Run `taskquorum cluster status` to see which."
+          runbook: docs/operations/alerts.md#task_failures
+
+      - alert: tasks_parked
+        expr: max by (job) (taskquorum_tasks{status="parked"}) > 0
+        keep_firing_for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} tasks are parked and need a manual retry"
+          runbook: docs/operations/alerts.md#tasks_parked
+
+      - alert: quota_closed
+        expr: max by (job) (taskquorum_alert{name="quota_closed"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "some quotas have been closed for a long time. Run `taskquorum cluster status` to see which."
+          runbook: docs/operations/alerts.md#quota_closed
+
+      - alert: policy_failures
+        expr: max by (job, instance) (taskquorum_alert{name="policy_failures"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "the scheduling policy has failed on {{ $labels.instance }}. Check that node's log."
+          runbook: docs/operations/alerts.md#policy_failures
+
+      - alert: webhook_failing
+        expr: max by (job, instance) (taskquorum_alert{name="webhook_failing"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot deliver alerts to its webhook"
+          runbook: docs/operations/alerts.md#webhook_failing

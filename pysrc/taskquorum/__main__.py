@@ -1,12 +1,12 @@
-"""The `taskquorum` command, also as `python -m taskquorum`."""
+"""The entry point of the `taskquorum` command and of `python -m taskquorum`."""
 
 from taskquorum.common.process import end_on_sigterm
 
 
 def main() -> None:
-    """Runs the command line of this process and exits."""
+    """Runs the command line and exits."""
     end_on_sigterm()
-    # After that, for it takes a while, and a container may be stopped meanwhile.
+    # This import is slow, so it comes after the SIGTERM handler is installed. A container can be stopped in the meantime.
     from taskquorum.cli import main as command
 
     command()

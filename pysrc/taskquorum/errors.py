@@ -1,7 +1,6 @@
-"""Every expected failure as one hierarchy: the server raises them, the SDK rebuilds them from answers.
+"""The exception hierarchy for all expected failures. The server raises these, and the SDK rebuilds them from responses.
 
-`retryable` says whether the same call may succeed later without being changed. Everything else
-that is raised is a bug. Nothing here imports anything of ours, so that agents load it in no time.
+This module imports nothing else from the package, so it loads quickly.
 """
 
 from __future__ import annotations
@@ -11,26 +10,31 @@ from typing import Any, ClassVar
 
 
 class TaskquorumError(Exception):
-    """The base of all of them."""
+    """The base class of taskquorum's errors. `retryable` is true if the same request may succeed later."""
 
     retryable: ClassVar[bool] = False
 
 
 class ConfigError(TaskquorumError):
-    """A configuration that a node refuses to start with; the text names the option."""
+    """Raised when a node cannot start with its configuration. The message names the option."""
 
 
 class ServerUnreachableError(TaskquorumError):
-    """No server could be reached, or the connection broke before an answer: the outcome is unknown."""
+    """Raised when no server could be reached, or the connection broke before the response. The request may have been applied."""
 
     retryable = True
 
 
 class ProblemError(TaskquorumError):
-    """A problem document (RFC 9457): `status`, a stable `code`, and what the document says beside it.
+    """Raised when the server rejects a request. It represents a problem document (RFC 9457).
 
-    `field` is a JSON pointer into the body (or a query parameter's or header's name). `extra` holds
-    members of the document that belong to the code (`holder`, `current`, `cycle`, …).
+    Attributes:
+        status: The HTTP status.
+        code: A stable error code, such as `not_found`.
+        detail: A description of the problem for people.
+        field: The JSON pointer of the invalid field, or the name of a query parameter or header.
+        retry_after_s: How long the server asks the client to wait before retrying.
+        extra: Other fields of the document, which depend on the code, such as `holder`, `current` or `cycle`.
     """
 
     status: int = 500
@@ -58,93 +62,98 @@ class ProblemError(TaskquorumError):
         self.headers = headers
         self.extra = extra
 
+    @property
+    def is_from_node(self) -> bool:
+        """Whether the error came from a taskquorum node, as opposed to a proxy or some other server."""
+        return self.code not in ("unknown", "proxy_too_large")
+
     def __str__(self) -> str:
         where = f" at {self.field}" if self.field else ""
         return f"{self.status} {self.code}{where}: {self.detail}"
 
 
 class MalformedError(ProblemError):
-    """400: not HTTP or not JSON."""
+    """The request is not valid HTTP or JSON (status 400)."""
 
     status, code = 400, "malformed"
 
 
 class UnauthorizedError(ProblemError):
-    """401: no token, or one that does not count (any more)."""
+    """The token is missing, invalid, expired or revoked (status 401)."""
 
     status, code = 401, "unauthorized"
 
 
 class ForbiddenError(ProblemError):
-    """403: the token does not allow this; the text says what it lacks."""
+    """The token does not have permission for this request (status 403). The message names the missing permission."""
 
     status, code = 403, "forbidden"
 
 
 class NotFoundError(ProblemError):
-    """404."""
+    """The task, key or other object does not exist (status 404)."""
 
     status, code = 404, "not_found"
 
 
 class ConflictError(ProblemError):
-    """409: the object is in another state."""
+    """The request is not possible in the object's current state (status 409)."""
 
     status, code = 409, "wrong_state"
 
 
 class StaleEpochError(ConflictError):
-    """409: the task is no longer held under this epoch; `extra["holder"]` says by whom."""
+    """The attempt with this epoch no longer holds the task (status 409). `extra["holder"]` is the current holder."""
 
     code = "stale_epoch"
 
 
 class StaleAgentError(ConflictError):
-    """409: the agent has registered again since."""
+    """The agent has registered again, so its earlier registration is no longer valid (status 409)."""
 
     code = "stale_agent"
 
 
 class GoneError(ProblemError):
-    """410: what was asked for has been compacted; `extra["oldest"]` can still be read."""
+    """The requested revision has been compacted (status 410). `extra["oldest"]` is the oldest one that is still available."""
 
     status, code = 410, "compacted"
 
 
 class PreconditionFailedError(ProblemError):
-    """412: `extra["current"]` says what is there."""
+    """The condition of a conditional write is not met (status 412). `extra["current"]` has the object's current state."""
 
     status, code = 412, "precondition_failed"
 
 
 class InvalidError(ProblemError):
-    """422: well-formed but not valid; `field` says where."""
+    """The request is well-formed, but has an invalid value (status 422). `field` identifies the value."""
 
     status, code = 422, "invalid"
 
 
 class BusyError(ProblemError):
-    """429: a limit is reached for now."""
+    """A limit has been reached (status 429). Retry the request later."""
 
     status, code = 429, "busy"
     retryable = True
 
 
 class UnavailableError(ProblemError):
-    """503: nothing was done."""
+    """The cluster cannot process the request at the moment, and did not apply it (status 503)."""
 
     status, code = 503, "unavailable"
     retryable = True
 
 
 class OutcomeUnknownError(UnavailableError):
-    """503: the command may or may not take effect; retry with the same idempotency key or task id."""
+    """The request may or may not have been applied (status 503). Retry it with the same idempotency key or task id."""
 
     code = "outcome_unknown"
 
 
 class StorageFullError(ProblemError):
-    """507: the disk is nearly full; completions still go on."""
+    """A node's disk is nearly full, so new data is rejected (status 507). Running tasks can still complete."""
 
     status, code = 507, "disk_full"
     retryable = True
@@ -172,12 +181,17 @@ _OWN_MEMBERS = frozenset({"type", "title", "status", "detail", "code", "field", 
 
 
 def problem_error(status: int, document: Mapping[str, Any], retry_after_s: int | None = None) -> ProblemError:
-    """The exception for an answered problem document."""
-    code = str(document.get("code") or "unknown")
+    """Returns the exception that corresponds to a problem document in a response."""
+    given = document.get("code")
+    code = given if isinstance(given, str) and given else "unknown"
     kind = _BY_CODE.get(code) or _BY_STATUS.get(status) or ProblemError
     field = document.get("field")
     return kind(
-        str(document.get("detail") or document.get("title") or "the server gave no reason"),
+        str(
+            document.get("detail")
+            or document.get("title")
+            or "the response has no error details. Check the logs of the server, and of any proxy in front of it"
+        ),
         status=status,
         code=code,
         field=field if isinstance(field, str) else None,

@@ -1,1 +1,1 @@
-"""The server of taskquorum: one process per node, with the HTTP API, the placement policy and its tools."""
+"""The taskquorum server. Each node is one process that runs the HTTP API and the placement policy."""

@@ -1,4 +1,4 @@
-"""Types of the Cython module: HTTP/1.1 between sockets and plain functions (see `cython_ext/_http.pyx`)."""
+"""Type stubs for the Cython HTTP/1.1 server and JSON helpers (see `cython_ext/_http.pyx`)."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from typing import Any, Final, final
 
 @final
 class Limits:
-    """Bounds of one server. Times in seconds, sizes in bytes."""
+    """Limits of one server. Times are in seconds and sizes are in bytes."""
 
     head_bytes_max: Final[int]
     headers_max: Final[int]
@@ -32,20 +32,23 @@ class Limits:
 
 @final
 class Request:
-    """One request, answered once by `answer` or `stream`."""
+    """An HTTP request. Respond to it exactly once, with `answer` or `stream`."""
 
     method: Final[str]
     path: Final[str]
-    """As sent: percent-encoded, without the query."""
+    """The path as sent by the client: still percent-encoded, and without the query string."""
     query: Final[str]
     headers: Final[dict[str, str]]
-    """Names in lower case."""
+    """Request headers, with lower-case names."""
     body: bytes
     started: Final[float]
     status: Final[int]
     route: Any
     params: Any
     on_gone: Callable[[], None] | None
+    response_headers: bytes | None
+    """Header lines that are added to any response to this request."""
+    def drop_body(self) -> bool: ...
     def answer(self, status: int, body: bytes, content_type: bytes = ..., extra: bytes = ...) -> None: ...
     def stream(self, status: int, content_type: bytes, extra: bytes = ...) -> Stream: ...
     @property
@@ -53,7 +56,7 @@ class Request:
 
 @final
 class Stream:
-    """An answer sent in pieces."""
+    """A streaming response."""
 
     on_drain: Callable[[], None] | None
     @property
@@ -66,7 +69,7 @@ class Stream:
 
 @final
 class Server:
-    """What the connections of one listener share."""
+    """Holds the state that all connections of a listener share."""
 
     limits: Final[Limits]
     requests: Final[int]
@@ -92,13 +95,25 @@ class Server:
     def abort(self) -> None: ...
 
 def scan_json(text: bytes, depth_max: int) -> tuple[int, int] | None:
-    """None, or (what, offset): 1 nested too deep, 2 a number that readers change, 3 half of a surrogate pair, 4 not UTF-8."""
+    """Checks JSON text for problems. Returns None if there are none, and otherwise (problem code, byte offset).
+
+    The codes are 1 for nesting that is too deep, 2 for a number out of range, 3 for a lone surrogate and 4 for invalid UTF-8.
+    """
 
 def json_path(text: bytes, offset: int) -> list[int | bytes]:
-    """Positions in arrays, and members' names with their quotes, down to what stands at the offset."""
+    """Returns the path to the value at a byte offset, as array indexes and quoted field names."""
 
 def json_parts(text: bytes) -> list[bytes] | None:
-    """The members of a JSON object (`"name": value`) or the items of an array, unread; None when quotes or brackets do not match."""
+    """Splits a JSON object or array into undecoded entries. Returns None if quotes or brackets are unbalanced."""
+
+def json_runs(text: bytes, run_bytes: int) -> list[tuple[int, int, int]]:
+    """Splits the entries of a JSON array or object into chunks of about `run_bytes`.
+
+    Returns the start offset, end offset and number of entries of each chunk.
+    """
+
+def json_digest(text: bytes, context: bytes = b"") -> str:
+    """Returns a 32-digit hexadecimal hash of a JSON value that ignores field order, whitespace and escaping."""
 
 def pack_uuids(texts: list[str]) -> bytes | None:
-    """The 16 bytes of each UUID in a row; None when one of the texts is none."""
+    """Returns the concatenated 16-byte values of the UUID strings, or None if any string is not a UUID."""

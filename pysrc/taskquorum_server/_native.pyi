@@ -1,7 +1,12 @@
-"""Types of the Rust extension. It converts and forwards; decisions are made in the crates below it."""
+"""Type stubs for the Rust extension, which only converts arguments and forwards calls to the Rust crates.
+
+Most read methods return a tuple whose first item is the revision of this node's applied state.
+"""
 
 from enum import IntEnum
-from typing import Final, final
+from typing import Any, Final, final
+
+from typing_extensions import disjoint_base
 
 __all__ = [
     "AGENTS_MAX",
@@ -13,6 +18,8 @@ __all__ = [
     "BUDGET_UNITS_MAX",
     "CHILDREN_MAX",
     "CLAIMS_MAX",
+    "ENTRY_NOTES_BYTES_MAX",
+    "ERROR_DETAILS_BYTES_MAX",
     "GANG_SIZE_MAX",
     "HELD_MAX",
     "KEY_BYTES_MAX",
@@ -31,6 +38,7 @@ __all__ = [
     "ROUND_MS_MAX",
     "ROUND_MS_MIN",
     "SKIP_MS_MAX",
+    "TASK_NOTES_BYTES_MAX",
     "TASK_QUOTAS_MAX",
     "TXN_OPERATIONS_MAX",
     "AgentStatus",
@@ -38,28 +46,34 @@ __all__ = [
     "Backup",
     "Blobs",
     "Busy",
+    "LongRead",
     "NativeError",
     "Node",
     "Notice",
+    "Outcome",
+    "PanicException",
     "PolicyBatch",
     "ProposalEnd",
     "Refusal",
+    "StateReader",
     "TaskStatus",
     "__version__",
     "check_config",
     "inspect_directory",
+    "limit_reads",
     "log_as_node",
     "restore_backup",
+    "searched_until",
     "verify_backup",
 ]
 
 __version__: Final[str]
 BLOBS_DIR: Final[str]
-"""The folder of blobs' files in a data directory."""
+"""Name of the folder for blob files inside a data directory."""
 BLOB_REFERENCE: Final[str]
-"""What precedes the SHA-256 of a reference in stored JSON."""
+"""Prefix that marks a blob reference in stored JSON. It is followed by the blob's SHA-256."""
 
-# Bounds of `machine::limits` and `runtime::query::limits`, where each is described.
+# These limits are documented in the Rust modules `machine::limits` and `runtime::query::limits`.
 AGENTS_MAX: Final[int]
 ANSWER_BYTES_MAX: Final[int]
 BLOB_BYTES_MAX: Final[int]
@@ -67,6 +81,8 @@ BLOB_CHUNK_BYTES_MAX: Final[int]
 BUDGET_UNITS_MAX: Final[int]
 CHILDREN_MAX: Final[int]
 CLAIMS_MAX: Final[int]
+ENTRY_NOTES_BYTES_MAX: Final[int]
+ERROR_DETAILS_BYTES_MAX: Final[int]
 GANG_SIZE_MAX: Final[int]
 HELD_MAX: Final[int]
 KEY_BYTES_MAX: Final[int]
@@ -85,11 +101,12 @@ RESOURCE_BYTES_MAX: Final[int]
 ROUND_MS_MAX: Final[int]
 ROUND_MS_MIN: Final[int]
 SKIP_MS_MAX: Final[int]
+TASK_NOTES_BYTES_MAX: Final[int]
 TASK_QUOTAS_MAX: Final[int]
 TXN_OPERATIONS_MAX: Final[int]
 
 class Refusal(IntEnum):
-    """Why the state machine refused a command; `codec::outcome::Refusal` says what each means."""
+    """Reasons for which the state machine rejects a command. They are documented in `codec::outcome::Refusal`."""
 
     NONE = 0
     NOT_FOUND = 1
@@ -129,9 +146,11 @@ class Refusal(IntEnum):
     TOO_MANY_STEPS = 76
     PART_FORGOTTEN = 77
     UNKNOWN_BLOB = 78
+    JOURNAL_UNSUPPORTED = 79
+    TOO_LARGE = 80
 
 class TaskStatus(IntEnum):
-    """`codec::row::Status`."""
+    """Status of a task. Mirrors `codec::row::Status`."""
 
     BLOCKED = 0
     DELAYED = 1
@@ -148,7 +167,7 @@ class TaskStatus(IntEnum):
     CANCELLED = 12
 
 class AgentStatus(IntEnum):
-    """`codec::row::AgentStatus`; the API also knows `cordoned`."""
+    """Status of an agent. Mirrors `codec::row::AgentStatus`. The API adds the status `cordoned`."""
 
     UP = 0
     DRAINING = 1
@@ -156,7 +175,7 @@ class AgentStatus(IntEnum):
     LEFT = 3
 
 class Notice(IntEnum):
-    """What a notice of `Node.drain` is about: the first item of its tuple."""
+    """Kind of a notice from `Node.drain`. It is the first item of the notice's tuple."""
 
     PROPOSED = 0
     READABLE = 1
@@ -173,8 +192,11 @@ class Notice(IntEnum):
     BLOBS = 12
 
 class ProposalEnd(IntEnum):
-    """How a proposal ended. `OUTCOME_UNKNOWN`: it may or may not take effect. `NO_LEADER`: nothing was applied. `REFUSED`: the node takes
-    no writes."""
+    """Result of a proposal.
+
+    With `OUTCOME_UNKNOWN`, the commands may or may not take effect. With `NO_LEADER`, nothing was applied. `REFUSED` means that
+    the node is not accepting writes.
+    """
 
     APPLIED = 0
     OUTCOME_UNKNOWN = 1
@@ -182,242 +204,383 @@ class ProposalEnd(IntEnum):
     REFUSED = 3
 
 class NativeError(Exception):
-    """A node cannot open, start or go on; the text says what is wrong and what to do."""
+    """The node cannot be opened, started or kept running. The message gives the cause and the remedy."""
 
 class Busy(Exception):
-    """A bounded queue is full: nothing was taken; retry after a pause."""
+    """A bounded queue is full, so the call had no effect. Retry after a pause."""
+
+class LongRead(Exception):
+    """This thread's reads have exceeded the limit set with `limit_reads`."""
+
+class PanicException(Exception):
+    """Rust code panicked because of a bug or lack of memory. It derives from `Exception` so that handlers return a 500."""
+
+def searched_until(cursor: str) -> str | None:
+    """Returns the creation time that a search for tasks has reached at `cursor`, or None if it is not ordered by time."""
+
+def limit_reads(rows: int | None) -> None:
+    """Limits how many more rows this thread may read from the state. Every 2 KiB read also counts as a row.
+
+    A read beyond the limit raises LongRead. Pass None to remove the limit.
+    """
 
 @final
 class Backup:
-    """A backup of a node, read once from its beginning to its end; the copy on the disk goes with it. For worker threads."""
+    """A node's backup, which is read once from start to end. Closing it deletes its copy on disk. Use it on a worker thread."""
 
     def manifest(self) -> bytes:
-        """JSON, see `runtime::backup::Manifest`. Raises NativeError when it is closed."""
+        """Returns the manifest as JSON (see `runtime::backup::Manifest`). Raises NativeError if the backup is closed."""
     def read(self) -> bytes:
-        """The next bytes, about 1 MiB; none where the blobs belong, and at the end. Raises NativeError when the copy cannot be read."""
+        """Returns the next chunk of about 1 MiB. Raises NativeError if the copy on disk cannot be read.
+
+        The result is empty at the point where the caller must insert the blobs, and at the end of the backup.
+        """
     def add_blob_bytes(self, bytes: bytes) -> None:
-        """The caller sends these next, of the manifest's blobs in order. Raises NativeError where none belong."""
+        """Adds blob data to the backup's checksum. The caller sends this data next, in the order of the manifest.
+
+        Raises NativeError if no blob data is expected at this point.
+        """
     def close(self) -> None:
-        """Calling it again does nothing."""
+        """Closes the backup. Further calls have no effect."""
 
 @final
 class Blobs:
-    """Blobs in the applied state, as `features.blobs.schema.BlobShown`, and their bytes on other nodes."""
+    """Reads blob metadata from the applied state (as `features.blobs.schema.BlobShown`) and blob data from other nodes."""
 
     def identity(self) -> tuple[int, int, bool]:
-        """(cluster id, this node's raft id, whether it is an observer)"""
+        """Returns the cluster id, this node's Raft id, and whether this node is an observer."""
     def get(self, tenant: str, sha256: str) -> tuple[int, bytes | None]: ...
     def page(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """As `Node.locks`; without a tenant, of all."""
+        """Lists blobs in the same way as `Node.locks`. If the query has no tenant, it covers all tenants."""
     def usage(self) -> tuple[int, int]:
-        """(blobs, their bytes) of all tenants."""
+        """Returns the number of blobs and their total size in bytes, across all tenants."""
     def read_from(self, raft_id: int, blob: tuple[str, str, int], offset: int, length: int) -> bytes:
-        """A part of (tenant, SHA-256, first revision) from a member; for worker threads. Raises NativeError."""
+        """Reads part of a blob from another node. `blob` is (tenant, SHA-256, create revision). Blocks, and
+        raises NativeError.
+        """
 
 def log_as_node(level: str, json_of: str | None = None) -> None:
-    """From now the extension writes its lines of a level and above as `logs` does: as JSON if the node's id is given, else as text."""
+    """Sets the log level and format of the Rust code. It logs JSON if `json_of` is a node id, and plain text if it is None."""
 
 def check_config(config: bytes) -> None:
-    """Checks a node's settings (JSON as for `Node`) without opening anything. Raises NativeError."""
+    """Validates a node's settings (the same JSON as for `Node`) without opening anything. Raises NativeError."""
 
 def inspect_directory(directory: str, entries: int) -> bytes:
-    """What is in the data directory of a node that is stopped, with so many of the last log entries: JSON {identity, log, state}. No file
-    in it changes. Raises NativeError: in use, damaged, or no such directory."""
+    """Describes a stopped node's data directory as JSON {identity, log, state}, including the last `entries` log entries.
+
+    No file is modified. Raises NativeError if the directory is in use, damaged or missing.
+    """
 
 def verify_backup(path: str) -> bytes:
-    """The manifest (JSON) of a backup that was read from its beginning to its end. Raises NativeError."""
+    """Reads a whole backup to verify it, and returns its manifest as JSON. Raises NativeError."""
 
 def restore_backup(path: str, data_dir: str, node_id: str, cluster: list[str]) -> bytes:
-    """Restores a backup into a new data directory and returns its manifest. Raises NativeError, with nothing left behind."""
+    """Restores a backup into a new data directory and returns its manifest. On failure, cleans up and raises NativeError."""
 
 @final
 class AgentStream:
-    """What one connection of an agent was told, and what it has not been told yet. For one thread at a time."""
+    """Tracks which updates have been sent on one agent connection and which are outstanding. Not thread-safe."""
 
     def note(self, agent: bool, tasks: bytes | None) -> None:
-        """Remembers what to look at, as a notice of kind 4 says it. At first that is everything."""
+        """Records that the agent or some of its tasks have changed, so that the next read checks them.
+
+        The arguments come from a `Notice.AGENT` notice. In a new stream, everything counts as changed.
+        """
+    def poll(self, assignments_max: int, calls: bool) -> tuple[int, bytes, bytes, bytes, list[bytes]]:
+        """Reads all outstanding updates for a poll or heartbeat, and returns (revision, assignments, commands, calls, foreign).
+
+        `assignments`, `commands` and `calls` are JSON arrays. Calls for bids are only read if the `calls` argument is true.
+        """
     def read(self, bytes_max: int) -> tuple[bytes, bool, list[bytes], str]:
-        """(lines, more, foreign, over): one JSON object a line, within `bytes_max` but always one; whether there is more to read at
-        once; tasks (16 B ids) of other tenants that the agent was handed; `unknown_agent` or `stale_agent` when it must register."""
+        """Reads outstanding updates and returns (lines, more, foreign, over).
+
+        `lines` has one JSON object per line, up to `bytes_max` bytes but at least one line. `more` is true if further updates are
+        ready. `foreign` lists the 16-byte ids of other tenants' tasks that were assigned to the agent. `over` is `unknown_agent`
+        or `stale_agent` if the agent must register again.
+        """
 
 @final
-class Node:
-    """One node: consensus, log, state machine and transport, on threads of their own.
+class Outcome:
+    """The outcome of a command. `codec::outcome::Outcome` documents the fields. Each read of a field converts it again."""
 
-    Reads answer from this node's applied state and never block on consensus: for a linearizable
-    read first wait for the completion of `read_index`.
+    refusal: Final[int]
+    revision: Final[int]
+    status: Final[int]
+    epoch: Final[int]
+    agent_id: Final[str]
+    agent_epoch: Final[int]
+    ids: Final[list[bytes]]
+    names: Final[list[str]]
+    replayed: Final[bool]
+    field: Final[str]
+    detail: Final[str]
+    key_revision: Final[int]
+    create_revision: Final[int]
+    key_version: Final[int]
+    lock: Final[bytes | None]
+    """For a lock command, JSON {token, expires_in_ms, asked, holder, circle}."""
+    conflict: Final[str]
+    """Id of the conflict that prevented a task's completion from being accepted."""
+    of_transaction: Final[tuple[bool, int, list[Outcome], bytes, str] | None]
+    """For a transaction: (succeeded, 1-based index of the rejected operation or 0, outcomes, value read, the key's lease).
+
+    If the transaction is a retry, the outcomes of its operations are `replayed` too.
+    """
+    step: Final[tuple[Any, ...] | None]
+    """For a step command, the fields of `node.node.StepOutcome`."""
+
+@disjoint_base
+class StateReader:
+    """The reads of a `Node`. Most of them return (revision, JSON or None if not found).
+
+    Reads use the node's applied state and never wait for consensus. For a linearizable read, first wait for `Node.read_index` to
+    complete.
     """
 
-    def __new__(cls, config: bytes) -> Node:
-        """Opens the data directory. `config` is JSON, its fields are those of `runtime::Config`.
+    def task(self, task_id: bytes, children: bool, events: bool, cursor: str | None = None) -> tuple[int, bytes | None]:
+        """Reads a task. `cursor` must be the `children_next_cursor` of an earlier result, or ValueError is raised."""
+    def tasks(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists tasks and returns (revision, JSON array, next cursor, count or None).
 
-        Raises NativeError: directory in use, damaged, of another cluster, or of a newer release.
+        `query` is JSON with the fields of `TaskQuery` (rust/runtime/src/query/search.rs). A page scans about 20,000 rows, and
+        more until `scan_ms` have passed. It can therefore have fewer than `limit` items and still have a next cursor. The count
+        is None above 200,000 tasks, or above 20,000 if their rows must be read. Raises ValueError for an invalid cursor.
+        """
+    def task_tally(self, query: bytes, by_error: bool) -> tuple[int, bytes]:
+        """Counts the tasks that `tasks` would find, and returns (revision, JSON {items, count, last_created_at, next_cursor}).
+
+        With `by_error`, the items are the tasks' groups by error. Raises ValueError for an invalid cursor.
+        """
+    def task_result(self, task_id: bytes) -> tuple[int, int, bytes | None]:
+        """Returns (revision, status or −1 for an unknown task, result JSON or None)."""
+    def unsettled(self, task_ids: bytes, bytes_max: int) -> tuple[int, tuple[int, bytes, int]]:
+        """Checks how many tasks in `task_ids` (concatenated 16-byte ids) must still be waited for.
+
+        It goes backwards from the end of the list, skipping finished, parked and unknown tasks. Returns (left, completed).
+        `left` is the number of tasks that were not skipped. If it is 0, `completed` is the result of the method `completed` for
+        the same arguments. Otherwise, it has no tasks.
+        """
+    def completed(self, task_ids: bytes, bytes_max: int) -> tuple[int, bytes, int]:
+        """Returns (revision, items, count), where `items` has comma-separated `{id, status, result}` objects for `count` tasks.
+
+        It stops at the first task that is not completed, is unknown or is a parent, or when the items reach `bytes_max`.
+        """
+    def task_events(self, task_id: bytes) -> tuple[int, bytes | None]: ...
+    def task_logs(self, task_id: bytes, attempt: int) -> tuple[int, bytes | None]:
+        """Reads the log of one attempt as NDJSON. Attempt 0 means the latest attempt."""
+    def task_graph(self, task_id: bytes, cursor: str | None = None) -> tuple[int, bytes | None]: ...
+    def troubles(self) -> bytes:
+        """Returns the data for the alerts about failing tasks, parked tasks and closed quotas.
+
+        The JSON is {failing: [{tenant, name, attempts, ago_ms}], parked, parked_types: [{tenant, name}], closed_quotas: [{tenant,
+        name}]}. `parked` is an exact count, and `parked_types` is a sample.
+        """
+    def budget_questions(self) -> tuple[int, list[tuple[str, str, str, int]]]:
+        """Returns the number of budgets that are waiting for an answer, and the questions that no earlier call has returned.
+
+        Each question is (tenant, budget, unit, missing amount).
+        """
+    def task_placement(self, task_id: bytes) -> tuple[int, bytes | None]:
+        """Reads the replicated state that is relevant to a task's placement.
+
+        The JSON is {id, task_type, status, tenant, priority, epoch, requirements, excluded_agents, delayed_until,
+        dependencies_open, dependencies, held_back, pause, agent_id, fetched_ahead_by, instead_of, score_terms}. `dependencies`
+        lists the first 20 unfinished ones as {task_id, name, status}. `held_back` is the shared resource that the task waits for,
+        as {constraint, name, …}, and `pause` is the pause that blocks its assignment. Both can be null.
+        """
+    def task_status(self, task_id: bytes) -> tuple[int, int, int]:
+        """Returns (revision, status or −1 for an unknown task, epoch)."""
+    def agent(self, agent_id: str) -> tuple[int, bytes | None]: ...
+    def agents(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists agents in the same way as `tasks`. `query` is {status?, node_id?, label?: [k, v], limit, cursor?, count}.
+
+        Agents that have left are only listed when the query filters by that status. With `types_for: tenant`, it lists the agents
+        that may work for that tenant, with only their `task_types` field.
+        """
+    def outlook(self, tenant: str, kinds: bytes) -> tuple[int, bytes]:
+        """Returns the revision and the data for estimating each [task type, requirements] pair in the JSON array `kinds`.
+
+        Each item of the JSON result is {agents, at_once, runs: [[µs, size hint], …], cost: {unit: p90}}. `agents` counts the
+        tenant's and the shared agents that could run such a task, and `at_once` is how many such tasks could run concurrently.
+        `runs` and `cost` describe the latest completed attempts, and only appear in the first item of each task type.
+        """
+    def agent_epoch(self, agent_id: str) -> tuple[int, int, int]:
+        """Returns (revision, agent epoch, `AgentStatus` number). For an unknown agent, the epoch is 0 and the status is −1."""
+    def agent_stream(self, agent_id: str, agent_epoch: int, held: bytes, tenant: str) -> AgentStream:
+        """Opens a stream for one connection of an agent.
+
+        `held` is a JSON array of the [task_id, epoch] pairs that the agent already has. `tenant` is the only tenant that it works
+        for, or "" for all tenants.
+        """
+    def task_question(self, task_id: bytes, named: int | None) -> tuple[int, bytes | None]:
+        """Looks up the question with the id `named` that a task asked a person, so that an answer can be matched to it.
+
+        The result is JSON {epoch, status, waits_for?, first_epoch?}.
+        """
+    def task_questions(self, task_id: bytes) -> tuple[int, bytes | None]:
+        """Reads {task_type, name, epoch, questions?}. The JSON is None if the task is unknown or has ended."""
+    def askers(self, tenant: str, created_us: int, task_id: bytes, limit: int) -> list[tuple[int, bytes]]:
+        """Lists the tasks that may have a question for a person as (creation time, id), in that order, from the given pair on."""
+    def usage(self, tenant: str | None) -> bytes:
+        """Returns the totals by task type as JSON: those for Prometheus, or one tenant's totals of the day."""
+    def has_journal(self) -> bool:
+        """Returns whether the cluster can record steps, which needs state machine version 7 or later."""
+    def task_steps(self, task_id: bytes, after: int) -> tuple[int, bytes | None]:
+        """Reads a page of the steps with numbers above `after`. The JSON is None if the task is unknown."""
+
+    def negotiation(self, task_id: bytes) -> tuple[int, bytes | None]:
+        """Reads the latest negotiation for a task. The JSON is None if there has been none."""
+    def key(self, tenant: str, key: str) -> tuple[int, bytes | None, int]:
+        """Returns (revision, the key as JSON or None, the key's revision)."""
+    def conflict(self, tenant: str, id: str) -> tuple[int, bytes | None]: ...
+    def conflicts(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists conflicts in the same way as `tasks`. `query` is {tenant, kind?, task?, open?, limit, cursor?, count?}."""
+    def audits(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists audit records in the same way as `tasks`. `query` is {tenant?, by?, limit, cursor?, count?}."""
+    def key_at(self, tenant: str, key: str, at: int) -> tuple[int, int, bytes | None, int]:
+        """Reads a key as it was at revision `at`. Nothing is found before the oldest readable revision.
+
+        Returns (revision, oldest readable revision, the key as JSON or None, the key's revision).
+        """
+    def keys(self, query: bytes) -> tuple[int, int, bytes, str | None, int | None]:
+        """Lists keys by name. `query` is {tenant, prefix, limit, after?, revision?, count?}.
+
+        Returns (revision, oldest readable revision, JSON array, the last key if more follow, count).
+        """
+    def lease(self, tenant: str, id: str) -> tuple[int, bytes | None]:
+        """Returns (revision, the lease as JSON or None if it has ended)."""
+    def document(self, kind: str, tenant: str, name: str) -> tuple[int, bytes | None, int]:
+        """Returns (revision, JSON or None, the document's revision) for an operator's document.
+
+        `kind` is settings, tenant, pause, template or schedule. The settings document always exists.
+        """
+    def documents(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists documents by name in the same way as `tasks`. `query` is {kind, tenant?, limit, cursor?, count?}."""
+    def lock(self, tenant: str, name: str) -> tuple[int, bytes]:
+        """Returns (revision, the lock as JSON). A free lock is returned without holders."""
+    def locks(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists the held locks by name in the same way as `tasks`. `query` is {tenant, limit, cursor?, count?}."""
+    def lock_turn(self, tenant: str, name: str, asked: int) -> int:
+        """Returns the state of a queued lock request: its fencing token if it got the lock, 0 if it is waiting, or −1 if it
+        failed.
+        """
+    def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
+        """Returns (revision, JSON or None, the object's revision) for a budget or a quota, depending on `kind`."""
+    def budgets_or_quotas(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists budgets or quotas by name in the same way as `tasks`. `query` is {kind, tenant, limit, cursor?, count?}."""
+    def task_cost(self, task_id: bytes) -> tuple[int, bytes | None]:
+        """Returns the revision and the cost of a task and its descendants as JSON, or None for an unknown task."""
+    def task_budget(self, task_id: bytes) -> tuple[str, str]:
+        """Returns a task's tenant and the budget that it and its children spend from. Values are "" if absent or unknown."""
+    def due_schedules(self, wall_us: int, limit: int) -> tuple[bytes, int]:
+        """Returns the schedules that are due at `wall_us`, and the next due time after them or 0.
+
+        The schedules are a JSON array of {tenant, name, revision, due_us, schedule}.
+        """
+    def events(self, from_revision: int, limit: int) -> tuple[int, int, list[tuple[int, bytes]]]:
+        """Returns (latest revision, oldest readable revision, list of (revision, JSON array of events))."""
+    def raft_log(self, from_index: int, limit: int) -> tuple[int, int, list[bytes]]:
+        """Returns (first log index, last committed index, log entries as JSON objects)."""
+    def status(self) -> bytes:
+        """Returns this node's own view of the cluster as JSON. Never blocks."""
+    def counters(self) -> bytes:
+        """Returns the counters, gauges and histograms of all native threads as JSON."""
+
+@final
+class Node(StateReader):
+    """A cluster node. It runs consensus, the log, the state machine and the transport on its own threads."""
+
+    def __new__(cls, config: bytes) -> Node:
+        """Opens the data directory. `config` is JSON with the fields of `runtime::Config`.
+
+        Raises NativeError if the directory is in use, is damaged, belongs to another cluster, or was written by a newer release.
         """
     def start(self) -> None:
         """Starts the threads and listens on the Raft port. Raises NativeError."""
     def stop(self, timeout_ms: int) -> bool:
-        """Hands over leadership, flushes and joins the threads; false when the time ran out."""
+        """Transfers leadership, flushes the state and joins the threads. Returns False on timeout."""
     @property
     def node_id(self) -> str: ...
     @property
     def raft_address(self) -> str:
-        """The bound address, with the real port when 0 was asked for."""
-    # ---- completions: on the event loop's thread --------------------------------------------
+        """The bound Raft address. If port 0 was requested, it has the port that was actually assigned."""
+    # ---- Completions (call these on the event loop's thread) ----
     def notify_fd(self) -> int:
-        """An eventfd that is readable while `drain` has something to return."""
+        """Returns an eventfd that is readable while `drain` has notices to return."""
     def drain(self, limit: int) -> list[tuple[object, ...]]:
-        """Takes up to `limit` notices, each a tuple whose first item is its kind:
+        """Removes and returns up to `limit` notices. Each is a tuple whose first item is a `Notice`:
 
-        0 proposed  (0, token, failure, revision, outcomes): failure 0 none, 1 outcome unknown,
-                    2 no leader took it before the deadline (nothing was applied); outcomes a list of
-                    (refusal, revision, status, epoch, agent_id, agent_epoch, ids, names, replayed,
-                    field, detail, key_revision, create_revision, key_version, lock, conflict, of_transaction, step), one a command; step is
-                    None or (calls_ended, held_back, wait_ms, cluster_us); ids 16 bytes
-                    each; of_transaction is None or (succeeded, refused operation from 1, outcomes, value, lease),
-                    `lock` JSON {token, expires_in_ms, asked, holder, circle} or None
-        1 readable  (1, token, ok): local state is at least as new as the read index
-        2 beaten    (2, token, lease_ms, heartbeat_ms, stale, unknown); lease_ms 0: not extended
-        3 task      (3, task_id, status): a watched task changed (status as a number)
-        4 agent     (4, agent_id, agent, tasks): a watched agent has something to fetch: whether about itself (a drain, calls
-                    for bids, its registration), and about which tasks (16 B ids in a row, None for all that it holds)
-        5 events    (5, revision): events up to this revision can be read (while watched)
-        6 done      (6, token, ok, detail): transfer_leader, await_member or snapshot
-        7 leader    (7, node_id or None, term, is_self): leadership as this node sees it
-        8 stopped   (8, detail): the node cannot go on
-        9 schedules (9,): a schedule changed or fired: the next due time may be another
-        10 lock     (10, asked, token): a watched wait for a lock is over; token 0: without the lock
+        * PROPOSED: (0, token, end, revision, outcomes). A proposal has finished, and `end` is a `ProposalEnd`. Each command has
+          one `Outcome`.
+        * READABLE: (1, token, ok). If `ok`, the local state has caught up with the read index.
+        * BEATEN: (2, token, lease_ms, heartbeat_ms, stale, unknown). A heartbeat has completed. If `lease_ms` is 0, the lease was
+          not extended.
+        * TASK: (3, task_id, status). A watched task has changed, and `status` is a `TaskStatus` number.
+        * AGENT: (4, agent_id, agent, tasks). A watched agent has updates. `agent` is true for updates about the agent itself (a
+          drain, calls for bids, its registration). `tasks` has the concatenated 16-byte ids of the changed tasks, or is None for
+          all of its tasks.
+        * EVENTS: (5, revision). Events up to this revision can be read. Only sent while events are watched.
+        * DONE: (6, token, ok, detail). A call of `transfer_leader`, `await_member` or `snapshot` has finished.
+        * LEADER: (7, node_id or None, term, is_self). This node's view of the leadership has changed.
+        * STOPPED: (8, detail). The node cannot continue.
+        * SCHEDULES: (9,). A schedule has changed or fired, so the next due time may be different.
+        * LOCK: (10, asked, token). A watched wait for a lock has ended. If `token` is 0, the lock was not acquired.
         """
     def propose(self, commands: bytes, timeout_ms: int) -> int:
         """Proposes a JSON array of externally tagged commands (see `codec::json`) as one group.
 
-        Returns the token of its completion. Raises Busy when the proposal queue is full and
-        ValueError when the bytes are not such an array (a bug at the caller).
+        Returns the token that identifies the completion notice. Raises Busy if the proposal queue is full, and ValueError if the
+        bytes are not a valid command array, which is a bug in the caller.
         """
     def read_index(self, timeout_ms: int) -> int: ...
     def beat(self, beats: list[tuple[str, int, tuple[int, int, int] | None]], timeout_ms: int) -> int:
-        """Relays beats (agent_id, agent_epoch, load in basis points); token i is the first + i."""
+        """Forwards agent heartbeats to the leader. Each is (agent id, agent epoch, load in basis points).
+
+        Returns the token that identifies the first heartbeat's completion notice. The others use the following numbers.
+        """
     def report_connected(self, agents: list[tuple[str, int, tuple[int, int, int] | None]]) -> None:
-        """Tells the leader that these agents are connected; nothing follows."""
+        """Reports to the leader that these agents are connected. There is no completion notice."""
     def transfer_leader(self, to: str | None, timeout_ms: int) -> int: ...
     def await_member(self, node_id: str, timeout_ms: int) -> int:
-        """`done` follows when the member's row is settled or gone; else at the deadline, with how far it has come."""
+        """Starts waiting for a membership change of a node, and returns a token.
+
+        A DONE notice with that token is sent when the change is complete, the node has been removed, or the timeout expires.
+        """
     def snapshot(self) -> int: ...
     def verify(self, timeout_ms: int) -> int:
-        """Has every node recompute its state hash over all rows; `status` shows the newest verification."""
+        """Makes every node recompute its state hash from all rows. `status` shows the latest result."""
     @property
     def is_fenced(self) -> bool:
-        """The node has fenced itself: nothing of its state may be served."""
+        """Whether the node has stopped serving ("fenced itself") because its state may be damaged. None of its state may then be
+        served.
+        """
     def blobs(self) -> Blobs: ...
     def backup(self) -> Backup:
-        """A copy of the state as it is now, added up: takes as long as reading all of it. Raises NativeError."""
+        """Copies and checksums the current state, which takes as long as reading all of it. Raises NativeError."""
     def reload_tls(self, ca: str, certificate: str, key: str) -> None:
-        """New connections to other nodes prove this node by the files (PEM) as they are now. Raises NativeError, and goes on with
-        those of before."""
-    # ---- interest: what `drain` should tell ------------------------------------------------
+        """Reloads the PEM files for new connections to other nodes. On failure, keeps the old ones and raises NativeError."""
+    # ---- Subscriptions to notices from `drain` ----
     def watch_task(self, task_id: bytes, watch: bool) -> None:
-        """Counted: as many `False` as `True` end it."""
+        """Starts or stops watching a task. Calls are reference-counted, so each True must be matched by a False."""
     def watch_agent(self, agent_id: str, watch: bool) -> None:
-        """The agent "" stands for changes of any agent's registration or status."""
+        """Starts or stops watching an agent. The id "" watches the registration and status of all agents."""
     def watch_lock(self, asked: int, watch: bool) -> None:
-        """The wait that a command answered with this `asked`."""
+        """Starts or stops notices about a queued lock request. `asked` is the request's id, from the outcome of its acquire
+        command.
+        """
     def watch_events(self, watch: bool) -> None: ...
-    # ---- reads: JSON rendered from stored rows; (revision of the node's state, bytes or None) ----
-    def task(self, task_id: bytes, children: bool, events: bool) -> tuple[int, bytes | None]: ...
-    def tasks(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """(revision, JSON array, next cursor, count or None) for a JSON query
-        {tenant, status?, task_type?, parent?, label?: [k, v], created_after_us?, limit, cursor?, count}. A page looks at
-        20,000 rows at most: it may hold less than `limit` while there is a next cursor. Count is None past 200,000 rows.
-        Raises ValueError for a cursor that is none of ours."""
-    def task_result(self, task_id: bytes) -> tuple[int, int, bytes | None]:
-        """(revision, status or −1 when unknown, result JSON or None)"""
-    def unsettled(self, task_ids: bytes) -> tuple[int, bytes]:
-        """(left, passed): how many of the tasks (16 B ids in a row) are left without those at the end that have settled or are
-        unknown; and of each of those a byte, 1 for one that has completed with a result of its own."""
-    def completed(self, task_ids: bytes, passed: bytes, bytes_max: int) -> tuple[int, int, bytes]:
-        """(revision, count, items): `{id, status, result}` with commas between them for the first `count` tasks, up to one that has
-        not completed, is unknown or a parent, or until the items have `bytes_max`. `passed` is what `unsettled` said of them."""
-    def task_events(self, task_id: bytes) -> tuple[int, bytes | None]: ...
-    def task_logs(self, task_id: bytes, attempt: int) -> tuple[int, bytes | None]:
-        """NDJSON of one attempt (0: the newest)."""
-    def task_graph(self, task_id: bytes) -> tuple[int, bytes | None]: ...
-    def task_placement(self, task_id: bytes) -> tuple[int, bytes | None]:
-        """What the replicated state knows of its placement: {id, task_type, status, tenant, priority, epoch, requirements,
-        excluded_agents, delayed_until, dependencies_open, dependencies: [{task_id, name, status}] (the first 20 open ones),
-        held_back (what it shares with others and waits for: {constraint, name, …}, or null),
-        pause (what keeps it from being assigned, or null), agent_id, fetched_ahead_by, instead_of,
-        score_terms}"""
-    def task_status(self, task_id: bytes) -> tuple[int, int, int]:
-        """(revision, status or −1, epoch)"""
-    def agent(self, agent_id: str) -> tuple[int, bytes | None]: ...
-    def agents(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """As `tasks`, for {status?, node_id?, label?: [k, v], limit, cursor?, count}; agents that left only by status."""
-    def outlook(self, tenant: str, kinds: bytes) -> tuple[int, bytes]:
-        """(revision, JSON array of {agents, at_once, runs: [[µs, size hint]…], cost: {unit: p90}}) for [[task type, requirements as in a
-        submit]…]: agents that could do such a task, how many at once, and the newest attempts that completed."""
-    def agent_epoch(self, agent_id: str) -> tuple[int, int, int]:
-        """(revision, agent_epoch or 0 when unknown, status as a number or −1): 0 up, 1 draining, 2 lost, 3 left"""
-    def assignments(self, agent_id: str, held: bytes, limit: int) -> tuple[int, bytes, bytes]:
-        """(revision, assignments, commands) as JSON arrays for the agent, without those in `held`,
-        a JSON array of [task_id, epoch]; `held` items that no longer stand come back as commands."""
-    def agent_stream(self, agent_id: str, agent_epoch: int, held: bytes, tenant: str) -> AgentStream:
-        """For one connection of the agent, which has `held` (as in `assignments`) already and works for `tenant` alone, "" for
-        all."""
-    def task_question(self, task_id: bytes) -> tuple[int, bytes | None]:
-        """{epoch, waits_for?: {name, prompt, signal, schema, asked_at, deadline, otherwise?}}"""
-    def task_steps(self, task_id: bytes, after: int) -> tuple[int, bytes | None]:
-        """A page of the steps with numbers above `after`; None if the task is unknown."""
-
-    def negotiation(self, task_id: bytes) -> tuple[int, bytes | None]:
-        """The newest negotiation over a task; None if there was none."""
-    def calls(self, agent_id: str) -> bytes:
-        """JSON array of tasks that the agent is asked to bid for; the same bytes until that changes."""
-    def key(self, tenant: str, key: str) -> tuple[int, bytes | None, int]:
-        """(revision, object JSON or None, the key's revision)"""
-    def conflict(self, tenant: str, id: str) -> tuple[int, bytes | None]: ...
-    def conflicts(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """As `tasks`, for {tenant, kind?, task?, open?, limit, cursor?, count?}."""
-    def audits(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """As `tasks`, for {tenant?, by?, limit, cursor?, count?}."""
-    def key_at(self, tenant: str, key: str, at: int) -> tuple[int, int, bytes | None, int]:
-        """(revision, oldest revision that can be read, object JSON or None, the key's revision) of a key as it was at revision
-        `at`; below the oldest nothing is found."""
-    def keys(self, query: bytes) -> tuple[int, int, bytes, str | None, int | None]:
-        """(revision, oldest revision that can be read, JSON array, the last key if there are more, count) for {tenant, prefix,
-        limit, after?, revision?, count?}, by name."""
-    def lease(self, tenant: str, id: str) -> tuple[int, bytes | None]:
-        """(revision, object JSON or None once it has ended)"""
-    def document(self, kind: str, tenant: str, name: str) -> tuple[int, bytes | None, int]:
-        """(revision, object JSON or None, the document's revision) of an operator's document: settings, tenant, pause, template
-        or schedule. There are always settings."""
-    def documents(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """As `tasks`, by name, for {kind, tenant?, limit, cursor?, count?}."""
-    def lock(self, tenant: str, name: str) -> tuple[int, bytes]:
-        """(revision, object JSON): without holders for a lock that is free"""
-    def locks(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """As `tasks`, by name, for {tenant, limit, cursor?, count?}: the locks that somebody has."""
-    def lock_turn(self, tenant: str, name: str, asked: int) -> int:
-        """The token that a wait came to, 0 while it waits, −1 when it is over without the lock."""
-    def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
-        """(revision, object JSON or None, its revision) of a budget or a quota (`kind`)."""
-    def budgets_or_quotas(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """As `tasks`, by name, for {kind, tenant, limit, cursor?, count?}."""
-    def task_budget(self, task_id: bytes) -> tuple[str, str]:
-        """(tenant, the budget that the task spends from, and so what it adds); "" for none, and for an unknown task."""
-    def due_schedules(self, wall_us: int, limit: int) -> tuple[bytes, int]:
-        """(JSON array of {tenant, name, revision, due_us, schedule} that are due at a wall time, the due time after them or 0)"""
-    def events(self, from_revision: int, limit: int) -> tuple[int, int, list[tuple[int, bytes]]]:
-        """(newest revision, oldest revision that can be read, [(revision, JSON array of events)…])"""
-    def raft_log(self, from_index: int, limit: int) -> tuple[int, int, list[bytes]]:
-        """(first index, last committed index, rows as JSON objects)"""
-    def status(self) -> bytes:
-        """This node's own view of the cluster as JSON: never waits for anything."""
-    def counters(self) -> bytes:
-        """Counters, gauges and histograms of all threads as JSON."""
-    # ---- policy thread ---------------------------------------------------------------------
+    # ---- Methods for the policy thread ----
     def policy_wait(self, timeout_ms: int) -> PolicyBatch | None:
-        """Waits (GIL released) for something to decide; None when the time ran out, on `policy_wake` or on stop."""
+        """Waits for the next batch with the GIL released. Returns None on timeout, after `policy_wake`, or when stopping."""
+    def policy_restart(self, left_out: list[str]) -> None:
+        """Makes the next batch for the scheduler contain the whole state instead of only changes.
+
+        Until this is called again, batches omit the ready tasks of the tenants in `left_out`.
+        """
+    def policy_tenants(self) -> list[str]:
+        """Returns the tenants whose tasks have been passed to the scheduler since it last reloaded the whole state."""
     def policy_wake(self) -> None:
-        """Ends the wait of now, or else the next one. For any thread."""
+        """Interrupts the current `policy_wait`, or the next one if none is in progress. Thread-safe."""
     def policy_assign(
         self,
         term: int,
@@ -430,84 +593,99 @@ class Node:
         other_terms: bytes | None = None,
         direct: bytes | None = None,
     ) -> None:
-        """Proposes assignments: 16 B ids, u32 epochs, u32 agent indexes, u64 agent epochs, i16[n, 6] score
-        terms in basis points; `others` and `other_terms` are the next best agents (2³² − 1 for none) and their terms. `direct`
-        is JSON `[["task type", [[agent index, agent epoch], …]], …]`: who may take tasks of a type as soon as they are ready.
-        Raises Busy."""
+        """Proposes assignments. Raises Busy if the proposal queue is full.
+
+        The arrays hold 16-byte task ids, u32 epochs, u32 agent indexes, u64 agent epochs and i16[n, 6] score terms in basis
+        points. `others` and `other_terms` hold the runner-up agents (2³² − 1 for none) and their terms. `direct` lists the agents
+        that may take tasks of a type as soon as they are ready, as JSON `[["task type", [[agent index, agent epoch], …]], …]`.
+        """
     def policy_clone(self, term: int, task_ids: bytes, epochs: bytes, agents: bytes, agent_epochs: bytes, terms: bytes) -> None:
-        """As `policy_assign`, for clones of tasks that run under these epochs. Raises Busy."""
+        """Proposes starting a second copy of slow running tasks on other agents.
+
+        See `policy_assign` for the arguments. Raises Busy if the proposal queue is full.
+        """
     def policy_fetch_ahead(
         self, term: int, task_ids: bytes, epochs: bytes, agents: bytes, agent_epochs: bytes, terms: bytes
     ) -> None:
-        """As `policy_assign`, for agents without room: each begins its task once an attempt ends there. Raises Busy."""
+        """Proposes that busy agents prefetch tasks, to start when a slot is free. Takes the arrays of `policy_assign`. Raises
+        Busy.
+        """
     def policy_revoke(self, term: int, task_ids: bytes, epochs: bytes, agents: bytes, reasons: bytes) -> None:
-        """Proposes that attempts are taken back: 16 B ids, u32 epochs, u32 agent indexes, u8 reasons (0 preempted, 1
-        rebalanced, 2 drained). Raises Busy."""
+        """Proposes revoking attempts from their agents. Raises Busy.
+
+        The arrays hold 16-byte task ids, u32 epochs, u32 agent indexes and u8 reasons (0 preempted, 1 rebalanced, 2 drained).
+        """
     def policy_forecast(self, term: int, task_ids: bytes, epochs: bytes, ends_in_ms: bytes, graph_ends_in_ms: bytes) -> None:
-        """Tells the log of tasks that will miss their deadlines, or whose graphs will: 16 B ids, u32 epochs, u64 ms until the
-        task, and what follows it in its graph, have ended. Raises Busy."""
-    # ---- faults for tests --------------------------------------------------------------------
+        """Records in the log that tasks, or their graphs, are predicted to miss their deadlines. Raises Busy.
+
+        The arrays hold 16-byte task ids, u32 epochs, and the u64 milliseconds until each task and until its successors finish.
+        """
+    # ---- Policy feed ----
 
 @final
 class PolicyBatch:
-    """Deltas since the last batch.
+    """The changes to tasks and agents since the previous batch.
 
-    `op`: 1 ready (enters the queue, or changed in it), 2 gone (left the queue without an assignment),
-    3 taken (`agent` holds it now), 4 freed (`agent` holds it no longer; `run_us` > 0 for a finished
-    attempt and `success` says how it ended). A refused assignment of ours comes back as 4 with `run_us` 0 and then 1
-    (or 2 when the task is not in the queue any more). An `agent` that cannot be told yet has a number all the same.
+    The `op` column gives the operation of each delta:
+
+    * 1 (ready): the task entered the queue, or changed while queued.
+    * 2 (gone): the task left the queue without being assigned.
+    * 3 (taken): `agent` now holds the task.
+    * 4 (freed): `agent` no longer holds the task. For a finished attempt, `run_us` is positive and `success` has the result.
+
+    A rejected assignment appears as a 4 with `run_us` 0, followed by a 1, or by a 2 if the task is no longer queued. `agent` can
+    be the index of an agent that the feed has not described yet.
     """
 
     reset: bool
-    """True: forget everything first (new leadership); the columns then hold the whole state."""
+    """If true, the policy must discard its state, for example after an election. The columns then hold the whole state."""
     leader: bool
     term: int
     cluster_us: int
     wall_us: int
     heartbeat_ms: int
-    """How often agents report a load."""
+    """Interval at which agents report their load."""
     def column(self, name: str) -> tuple[str, bytes]:
-        """NumPy's name of its type, and the column; those of a group have one length. Raises ValueError for an unknown name.
+        """Returns a column's NumPy type name and its data. Raises ValueError for an unknown name.
 
-        op
-        task
-        epoch
-        klass: requirement class, see `classes`
-        agent: agent index for op 3 and 4, and for op 1 with the flag 8
-        priority
-        tenant: a number of the task's tenant
-        unit: the graph a task belongs to, from 1 on, see `graphs`; 0 for none
-        order: submit revision, the order among equals
-        position: position inside the submit
-        deadline_us: wall time, 0 for none
-        ready_us: cluster time at which it became ready
-        run_us
-        size_hint
-        success
-        limit: what keys allow, from 1 on, see `limits`; 0 for none
-        gang: the gang that a task must start with, from 1 on, see `gangs`; 0 for none
-        flags: 1 preemptible, 2 has a checkpoint, 4 idempotent and without a clone, 8 an agent (see `agent`) has fetched it ahead, 16 taken without a decision
-        quality_bp: quality reported with a finished attempt, −1 for none
-        load_agent
-        load_bp: cpu, memory, network
-        load_age_ms: how old each load is
-        progress_task: attempts that told how far they are
-        progress_bp
-        progress_flags: 2 when a checkpoint was saved with it
-        weights: basis points of the score's terms, in the order of their proposal; empty when they did not change
-        share_tenant
-        share_weight: a tenant's weight against the others'
-        graphs_ended: graphs whose parent ended; their numbers are not given again
+        Columns with one entry per delta:
+
+        * op, task, epoch, priority, run_us, size_hint and success.
+        * klass: requirement class (see `classes` in `objects`).
+        * agent: agent index, for operations 3 and 4, and for operation 1 with flag 8.
+        * tenant: index of the task's tenant.
+        * unit: number of the task's graph (see `graphs`), or 0.
+        * order: revision of the submit, which orders otherwise equal tasks.
+        * position: position of the task within the submit.
+        * deadline_us: deadline in wall time, or 0.
+        * ready_us: cluster time at which the task became ready.
+        * limit: number of the task's concurrency or rate limit (see `limits`), or 0.
+        * gang: number of the task's gang (see `gangs`), or 0.
+        * flags: 1 preemptible, 2 has a checkpoint, 4 idempotent and not cloned, 8 prefetched by `agent`, 16 assigned directly.
+        * quality_bp: quality reported for a finished attempt, or −1.
+
+        Other columns:
+
+        * load_agent, load_bp and load_age_ms: load reports (CPU, memory and network) and their ages.
+        * progress_task, progress_bp and progress_flags: progress reports. Flag 2 means that a checkpoint was saved.
+        * weights: weights of the score terms in basis points. Empty if unchanged.
+        * share_tenant and share_weight: fair-share weights of tenants.
+        * graphs_ended: graphs whose parent task has finished. Their numbers are not reused.
         """
     def objects(self, name: str) -> bytes:
-        """JSON array of what is new to the policy. Raises ValueError for an unknown name.
+        """Returns a JSON array of the objects that are new to the policy. Raises ValueError for an unknown name.
 
-        classes: classes not told before: {klass, task_type, capabilities: [[dimension, min_bp, weight_milli]], resources: [[name, amount]], labels: [[key, value]]}
-        agents: agents that changed: {agent (index), agent_id, agent_epoch, node_id, status, placeable, capabilities: [[dimension, bp]], resources: [[name, amount]], labels: [[key, value]], task_types: [..], reset (revision of its newest reset), prefetch (tasks that it can fetch ahead), drain_until_us (cluster time by which its node wants to be rid of it, or null)}
-        limits: limits not told before: {limit, key, max, rate, per_minute}; `key` and `rate` number the keys, 0 for none
-        gangs: gangs not told before: {gang, size}
-        graphs: graphs not told before: {unit, tasks: [[position, klass]] that have not ended, edges: [[position of the dependency, position of the dependent]]}
-        excluded: [task id in hex, [agent_id…]] for tasks in this batch that exclude agents
+        * classes: new classes, as {klass, task_type, capabilities: [[dimension, min_bp, weight_milli]], resources: [[name,
+          amount]], labels: [[key, value]]}.
+        * agents: changed agents, as {agent, agent_id, agent_epoch, node_id, status, placeable, capabilities: [[dimension, bp]],
+          resources: [[name, amount]], labels: [[key, value]], task_types, reset, prefetch, drain_until_us}. `agent` is the index,
+          `reset` the revision of the latest reset, and `prefetch` the number of tasks it can prefetch. `drain_until_us` is the
+          cluster time by which its node must be drained, or null.
+        * limits: new limits, as {limit, key, max, rate, per_minute}. `key` and `rate` are key numbers, or 0.
+        * gangs: new gangs, as {gang, size}.
+        * graphs: new graphs, as {unit, tasks: [[position, klass]], edges: [[position of the dependency, position of the
+          dependent]]}. Only unfinished tasks are listed.
+        * excluded: [task id in hex, [agent_id, …]] for each task in this batch that excludes agents.
         """
     def __len__(self) -> int:
-        """Operations."""
+        """Returns the number of task changes in the batch."""

@@ -2,117 +2,140 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, get_type_hints
 
-from taskquorum.common.protocol import BODY_BYTES_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum.errors import MalformedError, ProblemError
 from taskquorum_server._http import Request
 from taskquorum_server.auth import tenancy
-from taskquorum_server.features.cluster import skip_time
-from taskquorum_server.http import blob_references, damaged_node, query
-from taskquorum_server.http.call import Call
-from taskquorum_server.http.routing import Match, Route, Router
-from taskquorum_server.routes import ROUTES
-from taskquorum_server.services import Services
+from taskquorum_server.auth.authenticator import AccessControl
+from taskquorum_server.auth.large_bodies import LargeBodies
+from taskquorum_server.auth.work_limits import INPUT_HEADER
+from taskquorum_server.http import blob_references, query, route_hints
+from taskquorum_server.http.call import Call, CallHooks
+from taskquorum_server.http.caller import Host
+from taskquorum_server.http.large_requests import LargeRequests, is_large
+from taskquorum_server.http.routing import Handler, Route, Router
+from taskquorum_server.node.node import refusal
 
 LOG = logging.getLogger("taskquorum.api")
-_NO_PARAMETERS: Final[dict[str, Any]] = {}
-UNAUTHENTICATED_BODY_BYTES_MAX: Final = 16_384
-"""Body limit of a request without a valid token, so that unauthenticated clients cannot exhaust memory."""
 
 
 class App:
-    """Dispatches requests to handlers, which use `services`."""
+    """Dispatches requests to handlers. A handler gets the call, and the `components` whose classes its other parameters name."""
 
-    def __init__(self, services: Services, allow_skip_time: bool = False) -> None:
-        self.services = services
-        routes = skip_time.allowed(ROUTES) if allow_skip_time else ROUTES
-        self.router = Router(routes)
-        services.routes = {route.name: route for route in routes}
+    def __init__(self, router: Router, host: Host, hooks: CallHooks, access: AccessControl, components: Iterable[object]) -> None:
+        self.router = router
+        self.host = host
+        self.components: Mapping[type, Any] = {
+            kind: component for component in components for kind in type(component).__mro__[:-1]
+        }
+        self._hooks = hooks
+        self._access = access
+        self._handlers = {route: bind(route.handler, self.components) for route in router.routes}
+        self._large_bodies = LargeBodies(host.node, _refuse)
+        self._large_requests = LargeRequests(host.lifetime.loop)
 
     def admit(self, request: Request) -> int:
-        """Finds the route; the body's bound in bytes."""
+        """Finds the route once the headers have arrived, and returns the limit of the body in bytes."""
         try:
-            match: Match | None = self.router.match(request.path)
+            self._access.browsers.check(request)
+            route = self._route(request)
         except ProblemError as problem:
-            request.params = problem
-            return BODY_BYTES_MAX
-        if match is None:
-            return BODY_BYTES_MAX
-        methods, params = match
-        request.params = params
-        route = methods.get("GET" if request.method == "HEAD" else request.method)
-        if route is None:
-            allowed = ", ".join(sorted(methods))
-            request.params = ProblemError(
-                f"{request.path[:200]} takes {allowed}",
-                status=405,
-                code="method_not_allowed",
-                headers=f"Allow: {allowed}\r\n".encode(),
-            )
-            return BODY_BYTES_MAX
-        request.route = route
-        if (
-            self.services.authenticator is not None
-            and _may_be_large(request)
-            and not self.services.authenticator.has_valid_token(request.headers)
-        ):
-            return UNAUTHENTICATED_BODY_BYTES_MAX
+            _refuse(request, problem)
+            return BATCH_BODY_BYTES_MAX
+        if self._access.authenticator is not None:
+            self._large_bodies.admit(request, self._access.authenticator, route.body_bytes_max)
         return route.body_bytes_max
 
-    def dispatch(self, request: Request) -> None:
-        """Handles one request: it, or a callback of it, answers once."""
-        route: Route | None = request.route
+    def _route(self, request: Request) -> Route:
+        """Sets the request's route and path parameters. Raises ProblemError 400, 404 or 405."""
+        match = self.router.match(request.path)
+        if match is None:
+            raise route_hints.no_such_endpoint(self.router, request.method, request.path)
+        methods, request.params = match
+        request.route = route = methods.get("GET" if request.method == "HEAD" else request.method)
         if route is None:
-            call = Call(self.services, request, {}, _NO_PARAMETERS)
-            problem = request.params
-            if not isinstance(problem, ProblemError):
-                problem = ProblemError("no such endpoint", status=404, code="no_such_call")
-            call.fail(problem)
-            return
-        call = Call(self.services, request, request.params, _NO_PARAMETERS)
-        try:
-            damaged_node.check(self.services, route)
-            if (
-                self.services.authenticator is None
-                or route.permission.open
-                or self.services.authenticator.authenticate(call, route.permission)
-            ):
-                self._handle(call, route)
+            raise route_hints.wrong_method(self.router, request.method, request.path, methods)
+        return route
+
+    def dispatch(self, request: Request) -> None:
+        """Handles one request. The handler or one of its callbacks sends exactly one response."""
+        if isinstance(request.params, ProblemError):
+            call = Call(self.host, self._hooks, request, {})
+            if (headers := self._access.browsers.preflight_headers(request)) is not None:
+                call.answer(204, b"", b"text/plain", extra=headers)
             else:
-                self.services.node.await_read_index(lambda: self._authenticate_again(call, route), call.fail)
+                call.fail(request.params)
+            return
+        route: Route = request.route
+        call = Call(self.host, self._hooks, request, request.params)
+        try:
+            # A fenced node serves only its status and diagnostics, because its state may be damaged (rust/node/src/integrity).
+            if call.state.is_fenced and not route.process_only:
+                raise refusal(call.state)
+            self._authenticate(call, route, False)
         except ProblemError as problem:
             call.fail(problem)
-        except Exception:  # Top-level handler: a bug in a handler is that request's 500.
-            LOG.exception("internal error: %s %s failed, answering 500", request.method, request.path)
-            call.fail(ProblemError("the request failed"))
+        except Exception:  # Top-level handler: a bug in a handler only fails that request, with a 500.
+            LOG.exception("internal error: %s %s failed with status 500; please report this bug", request.method, request.path)
+            call.fail(
+                ProblemError(
+                    "the request failed because of an internal error. Retry, and check the server log if it fails again."
+                )
+            )
 
-    def _authenticate_again(self, call: Call, route: Route) -> None:
-        """Retries a token that was unknown here, after a read index: this node now has all writes acknowledged before the
-        request."""
-        if self.services.authenticator is not None and self.services.authenticator.authenticate(
-            call, route.permission, final=True
-        ):
-            self._handle(call, route)
+    def _authenticate(self, call: Call, route: Route, final: bool) -> None:
+        """Handles the request if its token has the route's permission.
+
+        An unknown token may have just been created through another node. It is checked again, with `final`, once this node has
+        caught up with the leader.
+        """
+        authenticator, permission = self._access.authenticator, route.permission
+        if authenticator is not None and not permission.open:
+            entry = authenticator.authenticate(call.request.headers, permission, final)
+            if entry is None:
+                call.node.await_read_index(lambda: self._authenticate(call, route, True), call.fail)
+                return
+            call.token_entry, call.principal, call.scopes = entry, entry.principal, permission.scopes
+        self._handle(call, route)
 
     def _handle(self, call: Call, route: Route) -> None:
         request = call.request
         if request.query:
             call.query = query.parse(request.query, route.query)
-        self._take_body(route, request)
-        if call.tenant is None:
-            route.handler(call)
+        if request.body and route.body is not bytes and is_large(request.body):
+            self._large_requests.handle(call, lambda: self._call_handler(call, route))
         else:
-            tenancy.authorize_path(call, route, lambda: route.handler(call))
+            self._call_handler(call, route)
+
+    def _call_handler(self, call: Call, route: Route) -> None:
+        self._take_body(route, call.request)
+        handler = self._handlers[route]
+        if call.token_entry is None:
+            handler(call)
+            return
+        if call.tenant is not None and "tenant" in route.query:
+            call.query = {**call.query, "tenant": tenancy.requested_tenant(call, call.query.get("tenant"))}
+        if not route.subject:
+            handler(call)
+            return
+        reference = call.checked = tenancy.Reference(route.subject, call.params["id"])
+        input_of = call.request.headers.get(INPUT_HEADER) if route.name == "get_task_result" else None
+        tenancy.authorize_object(call, reference, lambda: handler(call), local=call.is_local, input_of=input_of)
 
     def _take_body(self, route: Route, request: Request) -> None:
         if not request.body:
             if route.body_required:
-                raise MalformedError("the body is missing", code="malformed_json")
+                raise MalformedError("the request body is missing. This endpoint requires one.", code="malformed_json")
             return
         if route.body is None:
-            raise MalformedError("this call takes no body", code="unexpected_body")
+            raise MalformedError(
+                "this endpoint does not accept a request body. Send the request without one.", code="unexpected_body"
+            )
         content_type = request.headers.get("content-type", "")
         media, _, parameters = content_type.partition(";")
         media = media.strip().lower()
@@ -120,17 +143,34 @@ class App:
         wanted = "application/octet-stream" if route.body is bytes else "application/json"
         is_supported = media == wanted or (route.ndjson and media == "application/x-ndjson")
         if not is_supported or charset not in ("", "charset=utf-8"):
-            supported = wanted + (" or application/x-ndjson" if route.ndjson else "")
-            raise ProblemError(f"the body must be {supported}", status=415, code="unsupported_media_type", field="Content-Type")
+            raise route_hints.wrong_content_type(route, content_type, request.body)
         if request.headers.get("content-encoding", "identity").lower() != "identity":
             raise ProblemError(
-                "the body must not be encoded", status=415, code="unsupported_content_encoding", field="Content-Encoding"
+                "compressed request bodies are not supported. Send the body without Content-Encoding.",
+                status=415,
+                code="unsupported_content_encoding",
+                field="Content-Encoding",
             )
         if route.body is not bytes:
             request.body = blob_references.declared(request.body, request.headers)
 
 
-def _may_be_large(request: Request) -> bool:
-    """Whether the body may exceed the limit for unauthenticated requests; its length is the parser's to check."""
-    length = request.headers.get("content-length", "0")
-    return len(length) > 4 or "transfer-encoding" in request.headers
+def bind(handler: Handler, components: Mapping[type, Any]) -> Callable[[Call], object]:
+    """Returns a function that runs a handler with the components that it needs. Raises LookupError if one is missing."""
+    names = list(inspect.signature(handler).parameters)[1:]
+    hints = get_type_hints(handler) if names else {}
+    if missing := [name for name in names if hints.get(name) not in components]:
+        raise LookupError(
+            f"the handler {handler.__module__}.{handler.__qualname__} has the parameter {missing[0]!r}, but there is no "
+            f"component of the class {hints.get(missing[0])}. Add the component in assembly.py"
+        )
+    needed = [components[hints[name]] for name in names]
+    if inspect.iscoroutinefunction(handler):
+        return lambda call: call.run(handler(call, *needed))
+    return (lambda call: handler(call, *needed)) if needed else handler
+
+
+def _refuse(request: Request, problem: ProblemError) -> None:
+    """Discards the body and stores the error for `dispatch` to send. Does nothing if the request was already dispatched."""
+    if request.drop_body():
+        request.params = problem

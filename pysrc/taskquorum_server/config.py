@@ -1,8 +1,8 @@
-"""How one node is started: flags, before environment, before a TOML file, all with the same names.
+"""Loads and validates a node's configuration. Flags override environment variables, which override the TOML file.
 
-`load_config` reads and checks everything once; nothing else reads the environment. Names in the
-environment are `TASKQUORUM_` and the setting in capitals (`TASKQUORUM_CONFIG` names the file); `NODE_ID`, `CLUSTER_NODES`,
-`RAFT_PORT` and `CLUSTER_SIZE` are for containers.
+A setting has the same name in all three. Its environment variable is `TASKQUORUM_` followed by the name in upper case, and
+`TASKQUORUM_CONFIG` gives the path of the file. Containers can also use `NODE_ID`, `CLUSTER_NODES`, `RAFT_PORT` and
+`CLUSTER_SIZE`. `load_config` reads and checks all settings once, at startup.
 """
 
 from __future__ import annotations
@@ -16,38 +16,42 @@ from dataclasses import dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from taskquorum.errors import ConfigError
+from taskquorum_server import setting_ranges
 from taskquorum_server.alerts.rules import Limits, limits_from
 from taskquorum_server.auth.access import SECRET_MIN
+from taskquorum_server.auth.browsers import allowed_entry
 from taskquorum_server.config_file import ConfigFile, member_at, read_text
+from taskquorum_server.node_ids import NODE_ID, tls_problem
 
 DEFAULT_HTTP: Final = "127.0.0.1:8080"
 DEFAULT_RAFT_PORT: Final = 5000
 NODES_MAX: Final = 101
 SNAPSHOT_RATE_MIB: Final = 32
-_NODE_ID = re.compile(r"[A-Za-z0-9._-]{1,255}")
 _SECRET = re.compile(r"[!-~]+")
 _STATEFUL = re.compile(r"(.*)-(\d+)")
 _BUCKET = re.compile(r"s3://[A-Za-z0-9._-]{3,255}(/[!-~]*)?")
 _OPTION = re.compile(r"--([a-z-]+): ")
 SETTINGS: Final = (
     "node_id", "data_dir", "role", "http", "raft", "cluster", "insecure", "json", "node", "snapshot_rate_mib",
-    "admin_token", "admin_token_file", "jwt_key", "tls_cert", "tls_key", "tls_ca",
+    "admin_token", "admin_token_file", "jwt_key", "jwt_issuer", "tls_cert", "tls_key", "tls_ca", "allowed_hosts",
     "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small", "allow_skip_time", "blob_bucket",
 )  # fmt: skip
 _TABLES: Final = ("node", "alerts")
-"""Settings that only the file has."""
+"""Settings that can only be given in the configuration file."""
 VARIABLES: Final = tuple(name for name in SETTINGS if name not in (*_TABLES, "json"))
-"""Settings that the environment has too."""
+"""Settings that can be given as environment variables."""
 LOG_FORMATS: Final = ("text", "json")
+LOG_LEVELS: Final = ("DEBUG", "INFO", "WARNING", "WARN", "ERROR", "CRITICAL", "FATAL", "NOTSET")
 _ROLES: Final = ("voter", "observer")
 _TRUE, _FALSE = frozenset({"1", "true", "yes", "on"}), frozenset({"0", "false", "no", "off", ""})
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """`host:port`; IPv6 hosts stand in brackets."""
+    """A `host:port` address. IPv6 hosts are written in brackets."""
 
     host: str
     port: int
@@ -57,7 +61,7 @@ class Address:
 
     @property
     def loopback(self) -> bool:
-        """Whether only this machine can reach it."""
+        """Whether the address is only reachable from this machine."""
         if self.host == "localhost":
             return True
         try:
@@ -68,63 +72,68 @@ class Address:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """One node."""
+    """The configuration of one node."""
 
     node_id: str
     data_dir: Path
     http: Address
     raft: Address
-    """Where the other nodes are accepted."""
+    """Address on which this node listens for other nodes."""
     raft_advertise: str
-    """`host:port` that the others dial; empty: the bound address."""
+    """`host:port` at which other nodes connect to this one. If empty, the bound address is used."""
     cluster: Mapping[str, str]
-    """Node id → Raft address of a new cluster's nodes; empty: a cluster of one. For an observer: nodes to follow."""
+    """Raft address by node id for the nodes of a new cluster, or for the nodes that an observer follows. Empty for one node."""
     role: str = "voter"
-    """`observer`: no part of consensus; it tails the committed log and serves local reads, polls and watches."""
+    """`voter` or `observer`. An observer does not vote. It follows the committed log and serves reads, polls and watches."""
     insecure: bool = False
-    """Listen beyond loopback although there is no access control."""
+    """Whether to allow non-loopback addresses without access control."""
     admin_token: str = field(default="", repr=False)
-    """The first administrator's, the same on each node; "" for none. Several stand one a line, and each counts."""
+    """Initial administrator tokens, one per line, or "" for none. They must be the same on every node."""
     admin_token_file: Path | None = None
-    """Where it was read from, and is read again when it changes."""
+    """File that holds the administrator tokens. It is reloaded when it changes."""
     jwt_key: Path | None = None
-    """Public keys that verify JWTs."""
+    """File with the public keys used to verify JWTs."""
+    jwt_issuer: tuple[str, ...] = ()
+    """Accepted values of a JWT's `iss` claim. If empty, any issuer is accepted."""
+    allowed_hosts: tuple[str, ...] = ()
+    """Additional host names and origins that browsers may use (see `auth/browsers.py`)."""
     tls_cert: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
-    """The cluster's own CA: nodes authenticate each other with it, on the Raft port too. None: the certificate is for HTTP
-    alone, and issued by a CA that the system trusts."""
+    """The cluster's own CA, with which nodes authenticate each other, including on the Raft port. If None, the certificate is
+    only used for HTTP and must be issued by a CA that the system trusts.
+    """
     ready_as_json: bool = False
     snapshot_rate_mib: int = SNAPSHOT_RATE_MIB
-    """MiB a second at which snapshots leave this node."""
+    """Maximum rate at which this node sends snapshots, in MiB per second."""
     log_format: str = "text"
-    """`json`: whatever the process writes is one JSON object a line."""
-    alert_webhook: str = ""
-    """URL that is notified when alerts start and stop firing; empty: none."""
+    """`text` or `json`. With `json`, every line that the process writes is a JSON object."""
+    alert_webhook: str = field(default="", repr=False)
+    """URL that is notified when alerts start and stop firing, or "" for none."""
     alert_secret: str = field(default="", repr=False)
-    """What signs the messages to it (`webhook.signature`)."""
+    """Secret used to sign the webhook's requests (see `webhook.signature`)."""
     alerts: Limits = field(default_factory=Limits)
-    """When alerts fire (a TOML table `[alerts]`)."""
+    """Alert thresholds, from the TOML table `[alerts]`."""
     small: bool = False
-    """For a cluster of few agents: the scheduler is loaded in machine code only once its work asks for it."""
+    """Whether to delay compiling the scheduler's kernels, if they are not compiled yet, until the workload needs them."""
     allow_skip_time: bool = False
-    """For tests: an administrator may move cluster time forward through this node."""
+    """Whether an administrator may advance cluster time through this node. Intended for tests."""
     blob_bucket: str = ""
-    """`s3://bucket/prefix` in which new blobs are kept; empty: on the nodes."""
-    otlp_endpoint: str = ""
-    """URL of an OTLP/HTTP receiver that gets traces; empty: there are none."""
+    """`s3://bucket/prefix` in which new blobs are stored. If empty, they are stored on the nodes."""
+    otlp_endpoint: str = field(default="", repr=False)
+    """URL of the OTLP/HTTP receiver for traces. If empty, tracing is off."""
     node: Mapping[str, Any] = field(default_factory=dict)
-    """Further settings of `runtime::Config`, as they are (a TOML table `[node]`)."""
+    """Settings from the TOML table `[node]`, which are passed unchanged to `runtime::Config`."""
 
     @property
     def access(self) -> str:
-        """`tokens` with access control, else `insecure` where other machines can reach the node, else `loopback`."""
+        """The access mode: `tokens` with access control, otherwise `loopback`, or `insecure` if other machines can connect."""
         if self.admin_token or self.jwt_key is not None:
             return "tokens"
         return "loopback" if self.http.loopback and self.raft.loopback else "insecure"
 
     def to_native(self, http: str) -> bytes:
-        """The JSON that `_native.Node` takes; `http` is the address clients can reach."""
+        """Returns the JSON configuration for `_native.Node`. `http` is the address at which clients can reach the node."""
         return json.dumps(
             {
                 "snapshot_rate_mib": self.snapshot_rate_mib,
@@ -146,66 +155,102 @@ class Config:
         return {"tls": {"ca": str(self.tls_ca), "certificate": str(self.tls_cert), "key": str(self.tls_key)}}
 
     def validate(self) -> None:
-        """Checks each setting against the others. Raises ConfigError that names the option."""
-        if not _NODE_ID.fullmatch(self.node_id):
-            raise ConfigError("--node-id: 1 to 255 letters, digits, '.', '_' or '-'")
+        """Checks that the settings are valid and consistent. Raises a ConfigError that names the option."""
+        if not NODE_ID.fullmatch(self.node_id):
+            raise ConfigError(f"--node-id: must have 1 to 255 letters, digits, '.', '_' or '-', got {self.node_id!r}")
         if self.role not in _ROLES:
-            raise ConfigError(f"--role: {self.role!r} is neither {' nor '.join(_ROLES)}")
+            raise ConfigError(f"--role: must be {' or '.join(_ROLES)}, got {self.role!r}")
         if self.role == "observer" and (not self.cluster or self.node_id in self.cluster):
-            raise ConfigError(f"--cluster: an observer names nodes of the cluster to follow, and not itself ({self.node_id})")
+            raise ConfigError(
+                f"--cluster: for an observer, list the nodes that it should follow, without the observer itself ({self.node_id})"
+            )
         if self.role == "voter" and self.cluster and self.node_id not in self.cluster:
-            raise ConfigError(f"--cluster: this node, {self.node_id}, is not in it ({', '.join(self.cluster)})")
+            raise ConfigError(
+                f"--cluster: the list ({', '.join(self.cluster)}) does not include this node, {self.node_id}. Add it, or "
+                "correct --node-id."
+            )
         if len(self.cluster) > NODES_MAX:
-            raise ConfigError(f"--cluster: at most {NODES_MAX} nodes")
+            raise ConfigError(f"--cluster: must list at most {NODES_MAX} nodes, got {len(self.cluster)}")
         if len(set(self.cluster.values())) != len(self.cluster):
-            raise ConfigError("--cluster: two nodes have the same address")
+            raise ConfigError("--cluster: two nodes have the same address. Give each node its own host or port.")
         if self.http.port and self.http.port == self.raft.port and self.http.host == self.raft.host:
-            raise ConfigError("--http and --raft: the same address")
+            raise ConfigError(f"--http and --raft: both are set to {self.http}. Use a different port for one of them.")
         if self.log_format not in LOG_FORMATS:
-            raise ConfigError(f"--log-format: {self.log_format!r} is neither {' nor '.join(LOG_FORMATS)}")
+            raise ConfigError(f"--log-format: must be {' or '.join(LOG_FORMATS)}, got {self.log_format!r}")
         for option, url in (("--alert-webhook", self.alert_webhook), ("--otlp-endpoint", self.otlp_endpoint)):
-            if url and not re.match(r"https?://[^/]", url):
-                raise ConfigError(f"{option}: must be a URL that begins with http:// or https://")
+            if url and not _is_http_url(url):
+                # The value is not shown, because it may hold a secret.
+                raise ConfigError(f"{option}: must be a URL that begins with http:// or https:// and has a valid host and port")
         if self.blob_bucket and not _BUCKET.fullmatch(self.blob_bucket):
-            raise ConfigError("--blob-bucket: must be s3://BUCKET or s3://BUCKET/PREFIX; AWS_ENDPOINT_URL_S3 names the server")
+            raise ConfigError(
+                "--blob-bucket: must be s3://BUCKET or s3://BUCKET/PREFIX. To choose the server, set AWS_ENDPOINT_URL_S3."
+            )
         if self.blob_bucket and find_spec("boto3") is None:
-            raise ConfigError("--blob-bucket: needs boto3: pip install 'taskquorum[s3]'")
+            raise ConfigError("--blob-bucket: boto3 is not installed. Install it with: pip install 'taskquorum[s3]'")
+        if self.blob_bucket:
+            from taskquorum_server.features.blobs import bucket  # Imported late because it loads the native module.
+
+            bucket.check_settings()
         if bool(self.alert_webhook) != bool(self.alert_secret):
-            raise ConfigError("--alert-webhook and --alert-secret (better TASKQUORUM_ALERT_SECRET): set both or neither")
+            raise ConfigError(
+                "--alert-webhook and --alert-secret: set both or neither. Prefer TASKQUORUM_ALERT_SECRET for the secret."
+            )
         check_admin_tokens(self.admin_token)
         if (self.tls_cert is None) != (self.tls_key is None):
             raise ConfigError("--tls-cert and --tls-key: set both or neither")
         if self.tls_ca is not None and self.tls_cert is None:
-            raise ConfigError("--tls-ca: needs the node's own certificate too, --tls-cert and --tls-key")
+            raise ConfigError("--tls-ca: requires this node's own certificate. Set --tls-cert and --tls-key too.")
+        if self.jwt_issuer and self.jwt_key is None:
+            raise ConfigError("--jwt-issuer: has no effect without the issuer's public keys; set --jwt-key too")
+        # Check that the node ids can be used in TLS certificates. This is only an error if there are peers. A single node just
+        # gets a warning, because it connects to no one and an existing node cannot change its id.
+        if self.tls_ca is not None and self.cluster.keys() - {self.node_id}:
+            for name in (self.node_id, *self.cluster):
+                if problem := tls_problem(name):
+                    raise ConfigError(f"{'--node-id' if name == self.node_id else '--cluster'}: {problem}")
         if self.insecure or self.access == "tokens":
             return
         for option, address in (("--http", self.http), ("--raft", self.raft)):
             if not address.loopback:
                 raise ConfigError(
-                    f"{option}: {address} is reachable from other machines and there is no access control: "
-                    "set --admin-token-file (docs/access.md), use a loopback address, or --insecure (TASKQUORUM_INSECURE=1) in "
-                    "a network that you trust"
+                    f"{option}: {address} is reachable from other machines and there is no access control. Set "
+                    "--admin-token-file (see docs/operations/access.md) or use a loopback address. In a trusted network, "
+                    "you can pass --insecure (TASKQUORUM_INSECURE=1) instead."
                 )
 
 
+def _is_http_url(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        return (
+            url.startswith(("http://", "https://")) and parts.port != 0 and re.fullmatch(r"\S+", parts.hostname or "") is not None
+        )
+    except ValueError:
+        return False
+
+
 def check_admin_tokens(text: str) -> None:
-    """Raises ConfigError unless each line is a token."""
+    """Raises ConfigError unless each line is a valid token."""
     if not all(len(token) >= SECRET_MIN and _SECRET.fullmatch(token) for token in text.splitlines()):
         raise ConfigError(
-            f"--admin-token-file: {SECRET_MIN} printable characters or more on each line, as `openssl rand -hex 32` makes them"
+            f"--admin-token-file: each line must have at least {SECRET_MIN} printable characters and no spaces. Generate a "
+            "token with `openssl rand -hex 32`."
         )
 
 
 def load_config(flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None = None) -> Config:
-    """The configuration of one node. Raises ConfigError."""
+    """Builds and validates a node's configuration from flags, the environment and the file. Raises ConfigError."""
     if file is None and environ.get("TASKQUORUM_CONFIG", "").strip():
         file = Path(environ["TASKQUORUM_CONFIG"].strip())
     config_file = ConfigFile(file, SETTINGS, _TABLES)
+    _check_file(config_file)
+    if (level := environ.get("TASKQUORUM_LOG", "INFO")).upper() not in LOG_LEVELS:
+        raise ConfigError(f"TASKQUORUM_LOG must be debug, info, warning or error, got {level!r}")
     settings = dict(config_file.settings)
     for name in VARIABLES:
         value = environ.get(f"TASKQUORUM_{name.upper()}")
         if value is not None:
-            # An environment file that was saved on Windows leaves a carriage return at each end.
+            # An environment file saved on Windows leaves a carriage return at the end of each value.
             settings[name] = value.strip()
     settings.update(flags)
     try:
@@ -222,10 +267,34 @@ def load_config(flags: Mapping[str, str], environ: Mapping[str, str], file: Path
     return config
 
 
+def _check_file(config_file: ConfigFile) -> None:
+    """Raises a ConfigError with a line number if a value has the wrong type, is in the wrong table or is out of range."""
+    for name, value in config_file.settings.items():
+        if name in _TABLES:
+            continue
+        containers = {"cluster": dict, "allowed_hosts": list, "jwt_issuer": list}.get(name, str)
+        is_number = isinstance(value, int) and not isinstance(value, bool) and name in ("node_id", "snapshot_rate_mib")
+        is_switch = name in ("insecure", "json", "small", "allow_skip_time")
+        if not (isinstance(value, str | containers) or is_number or is_switch):
+            wanted = {"cluster": "a table [cluster] with one line per node", "snapshot_rate_mib": "a whole number"}
+            problem = f"{name} must be {wanted.get(name, 'a string in quotes')}, got a value of type {type(value).__name__}"
+            raise config_file.error_at("", name, problem)
+    for table in (*_TABLES, "cluster"):
+        members = config_file.settings.get(table)
+        for name, value in members.items() if isinstance(members, dict) else ():
+            # Detect top-level settings that were put inside a table by mistake. There are two exceptions: `snapshot_rate_mib` is
+            # also valid in `[node]`, and a node in `[cluster]` may have the same name as a setting.
+            is_node_address = table == "cluster" and isinstance(value, str) and name not in ("http", "raft") and ":" in value
+            if name in SETTINGS and name != "snapshot_rate_mib" and not is_node_address:
+                raise config_file.error_at(table, name, f"{name} does not belong in this table; move it above the first table")
+            if table in _TABLES and (wrong := setting_ranges.problem(table, name, value)):
+                raise config_file.error_at(table, name, wrong)
+
+
 def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: ConfigFile) -> Config:
     _apply_container_variables(settings, environ)
     cluster = parse_cluster(settings.get("cluster", ""))
-    node_id = str(settings.get("node_id") or "node-1")
+    node_id = str(settings.get("node_id", "")) or "node-1"
     raft_port = _port(environ.get("RAFT_PORT", str(DEFAULT_RAFT_PORT)), "RAFT_PORT")
     files = ("jwt_key", "tls_cert", "tls_key", "tls_ca", "admin_token_file")
     return Config(
@@ -247,6 +316,8 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
         allow_skip_time=_boolean(settings.get("allow_skip_time", False), "--allow-skip-time"),
         blob_bucket=str(settings.get("blob_bucket") or ""),
         otlp_endpoint=str(settings.get("otlp_endpoint") or ""),
+        jwt_issuer=_items(settings.get("jwt_issuer", "")),
+        allowed_hosts=tuple(map(allowed_entry, _items(settings.get("allowed_hosts", "")))),
         node=settings.get("node", {}),
         admin_token=_read_admin_tokens(settings),
         **{name: Path(str(settings[name])) for name in files if settings.get(name)},
@@ -254,7 +325,7 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
 
 
 def _check_node(config: Config, config_file: ConfigFile) -> None:
-    """Raises ConfigError for a member of `[node]` that the node would refuse, with its line."""
+    """Raises a ConfigError with a line number if the native node would reject a setting in `[node]`."""
     from taskquorum_server import _native
 
     text = config.to_native("127.0.0.1:1")
@@ -266,25 +337,28 @@ def _check_node(config: Config, config_file: ConfigFile) -> None:
 
 
 def _read_admin_tokens(settings: Mapping[str, Any]) -> str:
-    """The first administrator's token, which stands in the environment or in a file: arguments can be seen by all users."""
+    """Returns the initial administrator tokens from a file or a setting.
+
+    There is no command-line flag for them, because other users of the machine can see a process's arguments.
+    """
     file = settings.get("admin_token_file")
     return read_admin_tokens(Path(str(file))) if file else str(settings.get("admin_token") or "")
 
 
 def read_admin_tokens(file: Path) -> str:
-    """The tokens in a file, one a line. Raises ConfigError."""
+    """Returns the tokens in a file, one per line. Raises ConfigError."""
     try:
         lines = [line.strip() for line in read_text(file).splitlines()]
     except (OSError, ValueError) as error:
-        raise ConfigError(f"--admin-token-file: {file} cannot be read: {error}") from error
+        raise ConfigError(f"--admin-token-file: {file} cannot be read: {error}. Check the path and its permissions.") from error
     tokens = "\n".join(line for line in lines if line)
     if not tokens:
-        raise ConfigError(f"--admin-token-file: {file} is empty")
+        raise ConfigError(f"--admin-token-file: {file} is empty. Write a token to it, for example with `openssl rand -hex 32`.")
     return tokens
 
 
 def _apply_container_variables(settings: dict[str, Any], environ: Mapping[str, str]) -> None:
-    """The variables for containers: host names are node ids, and each listens on `RAFT_PORT`."""
+    """Applies the container variables. Host names become node ids, and every node listens on `RAFT_PORT`."""
     if "node_id" not in settings and environ.get("NODE_ID"):
         settings["node_id"] = environ["NODE_ID"]
     port = _port(environ.get("RAFT_PORT", str(DEFAULT_RAFT_PORT)), "RAFT_PORT")
@@ -295,22 +369,34 @@ def _apply_container_variables(settings: dict[str, Any], environ: Mapping[str, s
     if "cluster" not in settings and names:
         settings["cluster"] = ",".join(name if "=" in name else f"{_label(name)}={_with_port(name, port)}" for name in names)
         if len(names) > 1 or size:
-            settings.setdefault("raft", f"0.0.0.0:{port}")
+            settings.setdefault("raft", str(Address(_all_interfaces(), port)))
+
+
+def _all_interfaces() -> str:
+    """Returns `::` if a socket bound to it accepts both IPv6 and IPv4, and `0.0.0.0` otherwise."""
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            return "0.0.0.0" if probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY) else "::"
+    except OSError:
+        return "0.0.0.0"
 
 
 def _stateful_set_nodes(settings: dict[str, Any], size: str) -> list[str]:
-    """The `size` first pods of a Kubernetes StatefulSet, from this pod's host name: `name-0.service…`.
+    """Returns the host names of the first `size` pods of a Kubernetes StatefulSet, derived from this pod's host name.
 
-    They bootstrap the cluster together. A later pod lists them and itself, and waits until it is added, so `size` need not change
-    when the StatefulSet is scaled.
+    Those pods bootstrap the cluster together. A later pod appends its own name and waits to be added, so `size` does not have to
+    change when the StatefulSet is scaled.
     """
     if not size.isdigit() or not 0 < int(size) <= NODES_MAX:
-        raise ConfigError(f"CLUSTER_SIZE: a number from 1 to {NODES_MAX}")
+        raise ConfigError(f"CLUSTER_SIZE: must be a number from 1 to {NODES_MAX}, got {size!r}")
     host = socket.getfqdn()
     label, _, domain = host.partition(".")
     match = _STATEFUL.fullmatch(label)
     if match is None:
-        raise ConfigError(f"CLUSTER_SIZE: the host name {label!r} does not end in a number as in a StatefulSet; use --cluster")
+        raise ConfigError(
+            f"CLUSTER_SIZE: only works in a StatefulSet, but the host name {label!r} does not end in a number. Use "
+            "--cluster instead."
+        )
     settings.setdefault("node_id", label)
     suffix = f".{domain}" if domain else ""
     founders = [f"{match.group(1)}-{number}{suffix}" for number in range(int(size))]
@@ -327,7 +413,7 @@ def _with_port(host: str, port: int) -> str:
 
 
 def parse_cluster(value: Any) -> dict[str, str]:
-    """`a=host:port,b=host:port`, or a TOML table."""
+    """Parses `a=host:port,b=host:port` or a TOML table into addresses by node id."""
     if isinstance(value, dict):
         pairs = [(str(name), str(address)) for name, address in value.items()]
     else:
@@ -336,37 +422,44 @@ def parse_cluster(value: Any) -> dict[str, str]:
             if item.strip():
                 name, separator, address = item.strip().partition("=")
                 if not separator:
-                    raise ConfigError(f"--cluster: {item.strip()!r} is not NODE=HOST:PORT")
+                    raise ConfigError(f"--cluster: each entry must have the form NODE=HOST:PORT, got {item.strip()!r}")
                 pairs.append((name.strip(), address.strip()))
     cluster: dict[str, str] = {}
     for name, address in pairs:
         if name in cluster:
-            raise ConfigError(f"--cluster: {name} is listed twice")
-        if not _NODE_ID.fullmatch(name):
-            raise ConfigError(f"--cluster: {name!r} is not a node id")
+            raise ConfigError(f"--cluster: {name} is listed twice. Give each node its own id.")
+        if not NODE_ID.fullmatch(name):
+            raise ConfigError(f"--cluster: a node id must have 1 to 255 letters, digits, '.', '_' or '-', got {name!r}")
         if _address(address, "--cluster").port == 0:
-            raise ConfigError(f"--cluster: {name} needs a port")
+            raise ConfigError(f"--cluster: {name} needs a port other than 0, so that the other nodes can connect to it")
         cluster[name] = address
     return cluster
+
+
+def _items(value: Any) -> tuple[str, ...]:
+    """Parses a TOML array or a comma-separated string."""
+    items = value if isinstance(value, list) else str(value).split(",")
+    return tuple(filter(None, (str(item).strip() for item in items)))
 
 
 def _number(value: Any, option: str, low: int, high: int) -> int:
     text = str(value)
     if not (text.isascii() and text.isdigit()) or not low <= int(text) <= high:
-        raise ConfigError(f"{option}: {text!r} is not a number from {low} to {high}")
+        raise ConfigError(f"{option}: must be a whole number from {low} to {high}, got {text!r}")
     return int(text)
 
 
 def _port(text: str, option: str) -> int:
     if not (text.isascii() and text.isdigit()) or int(text) > 65_535:
-        raise ConfigError(f"{option}: {text!r} is not a port")
+        raise ConfigError(f"{option}: {text!r} is not a port; use a number from 0 to 65535")
     return int(text)
 
 
 def _address(text: str, option: str) -> Address:
     host, found, port = text.rpartition(":")
-    if not found or not host:
-        raise ConfigError(f"{option}: {text!r} is not HOST:PORT")
+    if not found or not host or "/" in host or "@" in host:
+        text = re.sub(r"[^/]*@", "***@", text)
+        raise ConfigError(f"{option}: {text!r} is not HOST:PORT; write it without a scheme, such as 127.0.0.1:8080 or [::]:8080")
     return Address(host.removeprefix("[").removesuffix("]"), _port(port, option))
 
 
@@ -376,4 +469,4 @@ def _boolean(value: Any, option: str) -> bool:
     text = str(value).lower()
     if text in _TRUE or text in _FALSE:
         return text in _TRUE
-    raise ConfigError(f"{option}: {value!r} is neither true nor false")
+    raise ConfigError(f"{option}: must be true or false, got {value!r}")

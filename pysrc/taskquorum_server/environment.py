@@ -1,6 +1,6 @@
-"""Environment variables that look like misspelled settings of taskquorum, which would be ignored silently.
+"""Detects environment variables that look like misspelled taskquorum settings and would otherwise be silently ignored.
 
-They cause a warning only: Kubernetes sets the addresses of services as variables in every container, also for a service called
+They only cause a warning, because Kubernetes adds variables with the same prefix to every container if a service is called
 `taskquorum`.
 """
 
@@ -13,17 +13,19 @@ from typing import Final
 
 PREFIX: Final = "TASKQUORUM_"
 OTHER_VARIABLES: Final = (
-    "CONFIG", "LOG", "SERVER", "TOKEN", "CA", "DSN", "LOCK_TOKEN", "PARENT_PID", "FAILPOINTS", "IMAGE",
+    "CONFIG", "LOG", "SERVER", "TOKEN", "CA", "PROXY", "DSN", "LOCK_TOKEN", "PARENT_PID", "FAILPOINTS", "IMAGE",
 )  # fmt: skip
-"""Beside a node's settings: what clients, the mirror, commands under a lock and tests read."""
+"""Valid variables that are not node settings. Clients, the mirror, commands run under a lock, and tests read them."""
 _KUBERNETES_SERVICE: Final = re.compile(r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)")
 _SIMILARITY_MIN: Final = 0.6
 _PREFIX_SIMILARITY_MIN: Final = 0.9
-"""Least similarity to the name of a setting: behind the correct prefix, or with a misspelled prefix."""
+"""How similar a variable without the exact `TASKQUORUM_` prefix must be to a known variable to be reported as a typo. Variables
+with the prefix use the lower threshold _SIMILARITY_MIN.
+"""
 
 
 def unknown_variables(environ: Mapping[str, str], settings: Collection[str]) -> dict[str, str]:
-    """Variables that are passed over, each with the setting that was probably meant ("" for none)."""
+    """Returns the unrecognised variables, each mapped to the variable that was probably intended, or to ""."""
     names = [*map(str.upper, settings), *OTHER_VARIABLES]
     known = [PREFIX + name for name in names]
     unknown = {}

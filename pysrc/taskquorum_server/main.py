@@ -1,8 +1,9 @@
-"""One node as a process: Rust threads, the event loop with the HTTP API, and the leader's policy thread.
+"""Runs a node process: the Rust threads, the event loop with the HTTP API, and the policy thread.
 
-Order of life: bind HTTP → open the node → start it → serve → SIGTERM: not ready, stop accepting, end
-what waits, hand leadership over, finish answers, flush, exit 0. A node that cannot go on exits 1; one that the cluster has
-removed exits 3, and starting it again is of no use.
+The process binds the HTTP port, opens and starts the native node, and serves requests. On SIGTERM it reports that it is not
+ready, stops accepting connections, ends waiting requests, finishes pending responses, transfers leadership, flushes and exits
+with code 0. A node that cannot continue exits with code 1. A node that was removed from the cluster exits with code 3 and should
+not be restarted.
 """
 
 from __future__ import annotations
@@ -36,47 +37,46 @@ from taskquorum_server import (
     startup,
 )
 from taskquorum_server._http import Limits, Server
-from taskquorum_server.alerts.monitor import CHECK_S, AlertMonitor
-from taskquorum_server.app import App
-from taskquorum_server.auth.authenticator import FRESH_S, configure_access
+from taskquorum_server.alerts.monitor import AlertMonitor
+from taskquorum_server.assembly import Assembly
+from taskquorum_server.auth.authenticator import configure_access
 from taskquorum_server.config import Address, Config
-from taskquorum_server.features.agents.heartbeats import CONNECTED_S
 from taskquorum_server.features.blobs.service import BlobService
-from taskquorum_server.http import damaged_node
 from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.problems import refuse
 from taskquorum_server.http.tracing import Tracing, provider
 from taskquorum_server.metrics import Metrics
 from taskquorum_server.node.node import Node
 from taskquorum_server.policy_thread import PolicyThread
-from taskquorum_server.services import Services
 
 LOG = logging.getLogger("taskquorum.server")
 CONSOLE = logging.getLogger("taskquorum.say")
-"""Messages for the operator who started the process: written at every log level."""
+"""Logger for messages to the operator who started the process. They are written regardless of the log level."""
 
 CLIENTS: Final = {"connections_max": 10_000, "connections_per_address_max": 2_500, "idle_connection_s": 75}
-"""Limits for clients by default; the table `[node]` of the configuration overrides them. Idle connections are kept for longer
-than the minute for which load balancers usually keep theirs."""
+"""Default limits for client connections, which the `[node]` table can override. The idle timeout is longer than the 60 seconds
+that load balancers typically use.
+"""
 HANDSHAKE_S: Final = 10.0
-"""For the TLS handshake: the connection counts, and has the other limits, only afterwards."""
+"""Timeout for the TLS handshake. The other connection limits only apply after the handshake."""
 SWEEP_S: Final = 0.5
 SWEEP_NEXT_S: Final = 0.005
-"""Pause between two portions of expired connections."""
+"""Pause between two batches when many expired connections must be closed."""
 BACKLOG: Final = 4096
+AIRPLAY_PORT: Final = 5000
 FINISH_S: Final = 5.0
-"""After SIGTERM, how long pending responses may take."""
+"""Time allowed for pending responses after SIGTERM."""
 STOP_MS: Final = 10_000
 NOT_READY_WARNING_S: Final = 5.0
-"""Without a leader for so long after the start, the process logs what it waits for."""
+"""If there is no leader this long after startup, the process logs the reason."""
 REMOVED_CODE: Final = 3
-"""Exit code of a node that the cluster has removed: a supervisor need not start it again."""
+"""Exit code of a node that was removed from the cluster. A supervisor should not restart it."""
 SWITCH_INTERVAL_S: Final = 5e-4
-"""The policy thread must not hold the loop for longer."""
+"""Python's thread switch interval. It limits how long the policy thread can keep the GIL from the event loop."""
 
 
 def serve(config: Config) -> int:
-    """Runs one node until SIGTERM or SIGINT; returns the exit code. Raises ConfigError for what cannot be used."""
+    """Runs one node until SIGTERM or SIGINT and returns the exit code. Raises ConfigError if the configuration is unusable."""
     level = os.environ.get("TASKQUORUM_LOG", "INFO")
     logs.set_up(level, config.log_format, node_id=config.node_id)
     _native.log_as_node(level, config.node_id if config.log_format == "json" else None)
@@ -87,22 +87,35 @@ def serve(config: Config) -> int:
     if config.tls_cert is not None and config.tls_key is not None:
         certificate = Certificate(config.tls_cert, config.tls_key)
     config, limits = _fit_file_limit(config, file_limits.raise_limit())
-    tracing = Tracing(provider(config.otlp_endpoint, config.node_id)) if config.otlp_endpoint else None
+    tracing = Tracing()
+    if config.otlp_endpoint:
+        tracing.start(provider(config.otlp_endpoint, config.node_id))
     listener = _bind(config.http)
     try:
         http = _advertised_address(config, listener)
         native = _native.Node(config.to_native(http))
     except _native.NativeError as error:
         listener.close()
-        raise ConfigError(str(error)) from error
+        raise ConfigError(f"{error}{_port_advice(config.raft, str(error))}") from error
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_Process(config, native, listener, http, certificate, certificates, tracing, limits).run())
 
 
-def _fit_file_limit(config: Config, files_max: int) -> tuple[Config, Limits]:
-    """The configuration with as many open tables as `files_max` files allow, and the limits for clients.
+def _port_advice(raft: Address, error: str) -> str:
+    """Returns advice to append to `error` if it means that the Raft port is in use, and "" otherwise."""
+    if os.strerror(errno.EADDRINUSE) not in error:
+        return ""
+    advice = ". Choose another port with --raft or RAFT_PORT"
+    if raft.port == AIRPLAY_PORT:
+        advice += f". On macOS, AirPlay Receiver uses port {AIRPLAY_PORT} unless it is turned off in the system settings"
+    return advice
 
-    Values of a wrong type are refused by name where the node is opened.
+
+def _fit_file_limit(config: Config, files_max: int) -> tuple[Config, Limits]:
+    """Limits the database's open files and the client connections so that they stay within `files_max` file descriptors.
+
+    Returns the adjusted configuration and connection limits. Settings of the wrong type are left alone here, because opening the
+    node rejects them with a better message.
     """
     connections_wanted, per_address, idle_s = (config.node.get(name, usual) for name, usual in CLIENTS.items())
     if not all(isinstance(number, int) for number in (connections_wanted, per_address, idle_s)):
@@ -110,7 +123,8 @@ def _fit_file_limit(config: Config, files_max: int) -> tuple[Config, Limits]:
     connections, tables = file_limits.allocate(files_max, connections_wanted)
     if connections < connections_wanted:
         CONSOLE.warning(
-            "%s: client connections limited to %d, not %d: the process may open only %d files (ulimit -n, LimitNOFILE)",
+            "%s: client connections limited to %d instead of %d, because the process may open only %d files. Raise the "
+                "limit with ulimit -n or LimitNOFILE.",
             config.node_id, connections, connections_wanted, files_max,
         )  # fmt: skip
     fitted = replace(config, node={"open_files_max": tables, **config.node})
@@ -118,29 +132,35 @@ def _fit_file_limit(config: Config, files_max: int) -> tuple[Config, Limits]:
 
 
 def _bind(address: Address) -> socket.socket:
-    """A listening socket; `[::]` accepts IPv4 as well, and is IPv4 alone on a system without IPv6. Raises ConfigError when the
-    address is not available."""
+    """Returns a listening socket. Raises ConfigError if the address is not available.
+
+    `[::]` also accepts IPv4 connections, and falls back to IPv4 on a system without IPv6.
+    """
     try:
         family, kind, protocol, _, target = socket.getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )[0]
         listener = socket.socket(family, kind, protocol)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if address.host == "::":
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listener.bind(target)
         listener.listen(BACKLOG)
     except OSError as error:
         if address.host == "::" and error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
             return _bind(Address("0.0.0.0", address.port))
-        raise ConfigError(f"--http: cannot listen on {address}: {error.strerror or error}") from error
+        raise ConfigError(
+            f"--http: cannot listen on {address}: {error.strerror or error}. Choose another address or port."
+        ) from error
     listener.setblocking(False)
     return listener
 
 
 def _advertised_address(config: Config, listener: socket.socket) -> str:
-    """The bound address with the real port; a wildcard is replaced by the host in the Raft address of this node, else by this
-    machine's name.
+    """Returns the HTTP address to advertise, with the port that was actually bound.
 
-    The name of a pod or container may not resolve elsewhere.
+    A wildcard host is replaced by the host of this node's Raft address. The machine's name is only a fallback, because the name
+    of a pod or container may not resolve elsewhere.
     """
     host, port = config.http.host, listener.getsockname()[1]
     if host in ("0.0.0.0", "::"):
@@ -149,7 +169,7 @@ def _advertised_address(config: Config, listener: socket.socket) -> str:
 
 
 class _Process:
-    """The event loop's side of one node."""
+    """Starts, runs and shuts down the parts of a node that live on the event loop."""
 
     def __init__(
         self,
@@ -159,7 +179,7 @@ class _Process:
         http: str,
         certificate: Certificate | None,
         certificates: Ends,
-        tracing: Tracing | None,
+        tracing: Tracing,
         limits: Limits,
     ) -> None:
         self._config = config
@@ -183,15 +203,12 @@ class _Process:
         node.on_stopped = self._on_stopped
         node.on_leader_known = self._announce_ready
         metrics = Metrics(self._native)
-        services = Services(node, loop, metrics)
-        app = App(services, self._config.allow_skip_time)
-        disk = Disk(self._config.data_dir)
-        services.disk_full = disk.full
-        configure_access(services, self._config)
-        services.alerts = AlertMonitor(services, self._config.alerts)
-        services.alerts.disk_free, services.alerts.certificates = disk.free_share, self._certificates
-        services.alerts.expected = tuple(self._config.cluster)
-        services.alerts.export(metrics)
+        config = self._config
+        access = configure_access(config, self._native.document)
+        parts = Assembly(node, loop, metrics, access, Disk(config.data_dir), self._tracing, config.alerts, config.allow_skip_time)
+        app, alerts = parts.app, parts.alerts
+        alerts.certificates, alerts.expected = self._certificates, tuple(config.cluster)
+        alerts.export(app.router.routes)
         metrics.process = lambda: {
             "start_seconds": self._start_s,
             "election_failures": node.elections.failed,
@@ -200,22 +217,21 @@ class _Process:
             "open_files": file_limits.open_files(),
             "open_files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "http_connections_max": self._limits.connections_max,
-            **{f"blobs_{name}": value for name, value in msgspec.structs.asdict(services.blob_totals()).items()},
+            **{f"blobs_{name}": value for name, value in msgspec.structs.asdict(parts.blobs.totals()).items()},
         }
-        delivery = self._start_webhook(services)
-        services.tracing = self._tracing
+        delivery = self._start_webhook(alerts)
         server = Server(app.admit, app.dispatch, refuse, time.monotonic, self._limits)
         metrics.server = server
-        services.alerts.files = lambda: (file_limits.open_files(), resource.getrlimit(resource.RLIMIT_NOFILE)[0])
-        services.alerts.connections = lambda: (server.open_connections, self._limits.connections_max)
+        alerts.files = lambda: (file_limits.open_files(), resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        alerts.connections = lambda: (server.open_connections, self._limits.connections_max)
         try:
             self._native.start()
         except _native.NativeError as error:
             CONSOLE.error("%s: %s", self._config.node_id, error)
             return 1
-        services.started_blobs = BlobService(node, self._native.blobs(), self._config.data_dir, self._config.blob_bucket)
+        parts.blobs.started = BlobService(node, self._native.blobs(), self._config.data_dir, self._config.blob_bucket)
         loop.add_reader(self._native.notify_fd(), node.on_notify)
-        policy = PolicyThread(self._native, services, self._on_policy_failed, self._config.small)
+        policy = PolicyThread(self._native, node, loop, parts.policy, metrics, alerts, small=self._config.small)
         policy.start()
         tls = None if self._certificate is None else self._certificate.context
         listening = await loop.create_server(
@@ -227,21 +243,19 @@ class _Process:
         )
         periodic = [
             _repeat(loop, SWEEP_S, server.sweep),
-            _repeat(loop, SWEEP_S, lambda: damaged_node.sweep(services)),
-            _repeat(loop, FRESH_S, services.authenticator.sweep) if services.authenticator is not None else _no_op,
-            _repeat(loop, CHECK_S, services.alerts.check),
-            reload.poll_files(loop, reload.refreshers(self._config, services, self._native, self._certificate)),
-            _repeat(loop, CONNECTED_S, services.heartbeats.report_connected),
+            *(_repeat(loop, seconds, function) for seconds, function in parts.periodic),
+            reload.poll_files(
+                loop, reload.refreshers(config, access.authenticator, self._native, self._certificate, self._certificates)
+            ),
         ]
         waiting = loop.call_later(NOT_READY_WARNING_S, self._warn_not_ready)
         await self._stop.wait()
         waiting.cancel()
-        services.stopping = True
         listening.close()
-        services.stop()
+        parts.stop()
         server.drain()
         code = await self._shut_down(server, policy)
-        services.blobs.stop()
+        parts.blobs.service.stop()
         for stop in periodic:
             stop()
         if delivery is not None:
@@ -250,14 +264,14 @@ class _Process:
         loop.remove_reader(self._native.notify_fd())
         return code
 
-    def _start_webhook(self, services: Services) -> asyncio.Task[None] | None:
-        """Starts notifying the webhook, if one is configured; its client is imported only then, as it loads slowly."""
+    def _start_webhook(self, alerts: AlertMonitor) -> asyncio.Task[None] | None:
+        """Starts the alert webhook if one is configured. Its HTTP client is slow to import, so it is only imported here."""
         if not self._config.alert_webhook:
             return None
         from taskquorum_server.alerts.webhook import Webhook
 
         webhook = Webhook(self._config.alert_webhook, self._config.alert_secret, self._config.node_id)
-        services.alerts.notify = webhook.notify
+        alerts.notify = webhook.notify
         return asyncio.create_task(webhook.run())
 
     def _warn_not_ready(self) -> None:
@@ -267,7 +281,7 @@ class _Process:
             CONSOLE.warning("%s is not ready: %s", self._config.node_id, reason)
 
     def _announce_ready(self) -> None:
-        """Once, with the first leader that is known."""
+        """Prints the ready line the first time that a leader is known."""
         if self._announced:
             return
         self._announced = True
@@ -283,10 +297,6 @@ class _Process:
         self._failure = detail
         self._stop.set()
 
-    def _on_policy_failed(self) -> None:
-        self._failure = "policy thread failed, stopping the node"
-        os.kill(os.getpid(), signal.SIGTERM)
-
     async def _shut_down(self, server: Server, policy: PolicyThread) -> int:
         """Finishes pending responses, then stops the native node, which transfers leadership and flushes."""
         loop = asyncio.get_running_loop()
@@ -301,19 +311,15 @@ class _Process:
             CONSOLE.error(
                 "%s: native threads did not stop within %d s, exiting without them", self._config.node_id, STOP_MS // 1000
             )
-            # An orderly exit would wait for them. Nothing is lost: what was acknowledged is in the log.
+            # A normal exit would wait for the stuck threads. No data is lost, because every acknowledged write is in the log.
             os._exit(REMOVED_CODE if removed else 1)
         if removed:
             return REMOVED_CODE
         return 0 if stopped and self._failure is None else 1
 
 
-def _no_op() -> None:
-    """Ends what was not begun."""
-
-
 def _repeat(loop: asyncio.AbstractEventLoop, seconds: float, function: Callable[[], bool | None]) -> Callable[[], None]:
-    """Calls a function again and again, and soon if it returns true; returns what ends that."""
+    """Calls `function` every `seconds`, or sooner when it returns True. Returns a function that stops the calls."""
     handle: asyncio.TimerHandle
 
     def run() -> None:

@@ -1,6 +1,6 @@
-"""Metrics of one node process: its HTTP side here, its Rust threads through `Native.counters`.
+"""Collects the metrics of a node process, from the HTTP server and from the Rust threads (`Native.counters`).
 
-One registry a process, rendered for Prometheus and, in short, for `/coordination/stats`.
+Each process has one registry. It is rendered in full for Prometheus, and as a summary for `/coordination/stats`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from prometheus_client.registry import Collector
 
 from taskquorum.common.protocol import API_BASE
 from taskquorum_server._http import Request, Server
+from taskquorum_server.features.usage.exposition import exposition
+from taskquorum_server.metric_help import HELP
 from taskquorum_server.node.protocol import Native
 
 PREFIX: Final = "taskquorum_"
@@ -31,16 +33,31 @@ GAUGES: Final = frozenset(
      "start_seconds", "open_files", "open_files_max", "http_connections_max", "log_write_stopped", "policy_machine_code",
      "output_watchers", "blobs_count", "blobs_bytes", "blobs_missing"}
 )  # fmt: skip
-"""Of the node's plain numbers those that can fall; so can all with the beginnings and endings of `_is_gauge`."""
+"""Names of the node's metrics that are gauges and not counters. `_is_gauge` recognises further ones by prefix or suffix."""
+RENAMED: Final = {
+    "slots_total": "slots",
+    "blobs_count": "blobs",
+    "certificate_end_seconds": "certificate_end_timestamp_seconds",
+    "http_body_bytes_held": "http_body_held_bytes",
+    "log_write_limit_bytes": "log_write_limit_bytes_per_second",
+    "net_bytes_received": "net_received_bytes",
+    "net_bytes_sent": "net_sent_bytes",
+    "output_bytes_evicted": "output_evicted_bytes",
+    "output_bytes_received": "output_received_bytes",
+    "proposal_bytes_pending": "proposal_pending_bytes",
+    "snapshot_bytes_received": "snapshot_received_bytes",
+    "snapshot_bytes_sent": "snapshot_sent_bytes",
+}
+"""Maps metric names that break the Prometheus conventions to their replacements. Both names are exported."""
 STAGES: Final = {
     "consensus": "commit_us", "assignment": "assignment_us", "propagation": "propagation_us", "recovery": "recovery_us",
 }  # fmt: skip
-"""The stages of a task and the node's histograms that measure them; each is described at `runtime::Counters`."""
+"""Maps each stage of a task to the histogram that measures it. The histograms are described in `runtime::Counters`."""
 RECOVERY: Final = {
     "leader_known": "recovery_us", "leader_serves": "takeover_us",
     "agent_lost": "agent_loss_us", "task_reassigned": "reassignment_us",
 }  # fmt: skip
-"""The steps from a fault to its recovery, and the node's histograms of how long each took."""
+"""Maps each stage of recovery from a fault to the histogram that measures its duration."""
 NOT_COUNTED: Final = frozenset({429, 507})
 PROBES: Final = frozenset(base + path for base in ("", API_BASE) for path in ("/healthz", "/readyz"))
 _HITS: Final = "_cache_hits"
@@ -49,7 +66,7 @@ PERCENTILES: Final = (0.5, 0.9, 0.99, 0.999)
 
 
 class _Latency:
-    """Counts by upper bound, in µs."""
+    """A latency histogram with the bucket bounds BOUNDS_US."""
 
     __slots__ = ("counts", "sum_us", "total")
 
@@ -69,7 +86,7 @@ class _Latency:
         self.total += 1
 
     def buckets(self) -> list[tuple[int | None, int]]:
-        """(upper bound or None, how many are not above it)"""
+        """Returns the cumulative buckets as (upper bound or None for infinity, count)."""
         total, out = 0, []
         for bound, count in zip((*BOUNDS_US, None), self.counts, strict=True):
             total += count
@@ -78,8 +95,10 @@ class _Latency:
 
 
 def percentiles(count: int, buckets: Sequence[tuple[int | None, int]], largest: int | None = None) -> dict[str, int | None]:
-    """p50 … p999 as the upper bound of the bucket they fall into; None when nothing was counted. Above
-    the last bound it is `largest`."""
+    """Returns p50, p90, p99 and p999, each as the upper bound of its bucket, or None if the histogram is empty.
+
+    A percentile beyond the last bound is reported as `largest`.
+    """
     found: dict[str, int | None] = {}
     for share in PERCENTILES:
         name = "p" + f"{share * 100:g}".replace(".", "")
@@ -96,26 +115,29 @@ def percentiles(count: int, buckets: Sequence[tuple[int | None, int]], largest: 
 
 
 class Metrics(Collector):
-    """The collector of one node. `server` is set once it listens."""
+    """The Prometheus collector of one node. `server` is set when the HTTP server has been created."""
 
     def __init__(self, native: Native) -> None:
         self.server: Server | None = None
         self.policy: Callable[[], Mapping[str, Any]] = dict
-        """Counters of the policy thread; empty where there is none."""
+        """Returns the counters of the policy thread, which are empty until the policy is loaded."""
         self.process: Callable[[], Mapping[str, Any]] = dict
-        """Further counters of this process, by the names of the metrics."""
+        """Returns additional process counters, keyed by metric name."""
         self.output: Callable[[], Mapping[str, int]] = dict
-        """Counters of tasks' output."""
+        """Returns the counters for streamed task output."""
         self.alerts: Callable[[], Mapping[str, bool]] = dict
-        """By the alert's name whether it fires."""
+        """Returns whether each alert is firing, keyed by name."""
         self.nodes: Callable[[], Mapping[str, int]] = dict
-        """By status how many nodes have it."""
+        """Returns the number of nodes with each status."""
         self.tasks: Callable[[], Mapping[str, int]] = dict
-        """By status how many tasks have it."""
+        """Returns the number of tasks with each status."""
         self.unplaceable: Callable[[], int] = int
-        """Ready tasks that no live agent can take."""
+        """Returns the number of ready tasks that no live agent can run."""
         self.certificates: Callable[[], Mapping[str, float]] = dict
-        """By kind when a certificate ends, in seconds since 1970."""
+        """Returns the expiry time of each kind of certificate, as a Unix timestamp."""
+        self.count_demand: Callable[[Callable[[Mapping[str, int]], None]], None] = lambda then: then({})
+        """Passes the demand by task type to a callback, which may happen later because the policy thread counts it."""
+        self._demand: Mapping[str, int] = {}
         self._native = native
         self._routes: dict[tuple[str, str], _Latency] = {}
         self._statuses: dict[tuple[str, str, int], int] = {}
@@ -127,13 +149,15 @@ class Metrics(Collector):
         GCCollector(registry=self._registry)
 
     def declare_responses(self, answers: Iterable[tuple[str, str, int]]) -> None:
-        """Initializes the counters of answers (method, path, status) with 0: `increase()` ignores the first value of a series,
-        and so the first burst of failures."""
+        """Initialises the response counters for these (method, path, status) combinations to 0.
+
+        Prometheus's `increase()` ignores the first value of a series, so it would otherwise miss the first burst of failures.
+        """
         for key in answers:
             self._statuses.setdefault(key, 0)
 
     def record_response(self, request: Request) -> None:
-        """Counts an answer; its time is up to the first byte. Long waits are part of it."""
+        """Counts a response and records its time to the first byte, which includes any long-poll wait."""
         route = request.route
         name = (request.method, route.path) if route is not None else ("other", "unknown")
         key = (*name, request.status)
@@ -144,8 +168,10 @@ class Metrics(Collector):
         latency.record(int((time.monotonic() - request.started) * 1_000_000))
 
     def availability_counts(self) -> tuple[int, int]:
-        """(requests, those answered with a 5xx) for the availability: without refusals by a limit (429) or a full disk (507),
-        and without the probes, whose 503 is a valid answer."""
+        """Returns the numbers of requests and of 5xx responses for the availability alert.
+
+        Rejections for a limit (429) or a full disk (507) are excluded. So are health probes, for which 503 is a valid response.
+        """
         requests = errors = 0
         for (_, path, status), count in self._statuses.items():
             if status not in NOT_COUNTED and path not in PROBES:
@@ -154,11 +180,20 @@ class Metrics(Collector):
         return requests, errors
 
     def text(self) -> bytes:
-        """Prometheus' text format."""
-        return generate_latest(self._registry)
+        """Renders all metrics in the Prometheus text format."""
+        return generate_latest(self._registry) + exposition(self._native.usage(None), PREFIX)
+
+    def render(self, then: Callable[[bytes], None]) -> None:
+        """Counts the current demand, and then passes the result of `text` to `then`."""
+
+        def counted(demand: Mapping[str, int]) -> None:
+            self._demand = demand
+            then(self.text())
+
+        self.count_demand(counted)
 
     def stats(self) -> dict[str, Any]:
-        """Counters, rates since the call before (or the start), and percentiles, as JSON."""
+        """Returns the counters, percentiles, and rates since the previous call (or since startup), ready for JSON encoding."""
         now, counters = time.monotonic(), self._counters()
         before, last = self._last
         self._last = (now, counters)
@@ -223,24 +258,41 @@ class Metrics(Collector):
         }
 
     def collect(self) -> Iterator[Metric]:
-        """Called by the registry."""
+        """Yields all metrics, including renamed copies. The Prometheus registry calls this."""
+        for metric in self._families():
+            name = metric.name.removeprefix(PREFIX)
+            metric.documentation = HELP.get(RENAMED.get(name, name), metric.documentation)
+            yield metric
+            if name in RENAMED:
+                yield _renamed(metric, PREFIX + RENAMED[name])
+
+    def _families(self) -> Iterator[Metric]:
         for name, value in self._counters().items():
             metric = _family(name, value)
             if metric is not None:
                 yield metric
-        yield _by_label("alert", "Whether an alert fires at this node", "name", self.alerts())
-        yield _by_label("nodes", "Nodes as this one sees them", "status", self.nodes())
-        yield _by_label("tasks", "Tasks that are kept, as this node sees them", "status", self.tasks())
-        yield _by_label("certificate_end_seconds", "When a certificate ends, since 1970", "kind", self.certificates())
-        yield GaugeMetricFamily(f"{PREFIX}tasks_untaken", "Ready tasks that no living agent can take", value=self.unplaceable())
+        yield _by_label("alert", "Whether the alert is firing on this node (1) or not (0)", "name", self.alerts())
+        yield _by_label("nodes", "Number of nodes with each status, as seen by this node", "status", self.nodes())
+        yield _by_label("tasks", "Number of retained tasks with each status, as seen by this node", "status", self.tasks())
+        yield _by_label(
+            "demand_tasks", "Number of ready tasks of each type that nothing holds back (leader only)", "task_type", self._demand
+        )
+        yield _by_label(
+            "certificate_end_seconds", "Expiry time of the certificate, as a Unix timestamp", "kind", self.certificates()
+        )
+        yield GaugeMetricFamily(
+            f"{PREFIX}tasks_untaken", "Number of ready tasks that no available agent can run", value=self.unplaceable()
+        )
         for name, number in self._server_numbers().items():
             kind = GaugeMetricFamily if name in ("connections_open", "body_bytes_held") else CounterMetricFamily
             yield kind(f"{PREFIX}http_{name}", name.replace("_", " "), value=number)
-        answers = CounterMetricFamily(f"{PREFIX}http_answers", "Answers", labels=["method", "path", "status"])
+        answers = CounterMetricFamily(f"{PREFIX}http_answers", "Number of HTTP responses", labels=["method", "path", "status"])
         for (method, path, status), count in self._statuses.items():
             answers.add_metric([method, path, str(status)], count)
         yield answers
-        seconds = HistogramMetricFamily(f"{PREFIX}http_answer_seconds", "Time to the answer", labels=["method", "path"])
+        seconds = HistogramMetricFamily(
+            f"{PREFIX}http_answer_seconds", "Time from the start of a request to its response", labels=["method", "path"]
+        )
         for (method, path), latency in self._routes.items():
             buckets = [("+Inf" if bound is None else repr(bound / 1e6), float(total)) for bound, total in latency.buckets()]
             seconds.add_metric([method, path], buckets, latency.sum_us / 1e6)
@@ -248,8 +300,11 @@ class Metrics(Collector):
 
 
 def _prediction(numbers: Mapping[str, float]) -> dict[str, float | None]:
-    """How well durations were predicted on this node as a leader: share of attempts within their bound of 90 %, and the typical
-    factor between the predicted and the actual duration."""
+    """Summarises the accuracy of this node's duration predictions while it was the leader.
+
+    `coverage` is the fraction of attempts that finished within their predicted p90. `factor` is the typical ratio between the
+    predicted and the actual duration.
+    """
     judged = numbers.get("prediction_judged", 0)
     if not judged:
         return {"judged": 0, "coverage": None, "factor": None}
@@ -258,12 +313,18 @@ def _prediction(numbers: Mapping[str, float]) -> dict[str, float | None]:
 
 
 def _caches(numbers: Mapping[str, float]) -> dict[str, dict[str, float | None]]:
-    """By cache: hits, misses and their ratio."""
+    """Returns the hits, misses and hit rate of each cache."""
     found: dict[str, dict[str, float | None]] = {}
     for name in sorted(name.removesuffix(_HITS) for name in numbers if name.endswith(_HITS)):
         hits, misses = numbers[name + _HITS], numbers[name + _MISSES]
         found[name] = {"hits": hits, "misses": misses, "hit_rate": round(hits / (hits + misses), 4) if hits + misses else None}
     return found
+
+
+def _renamed(metric: Metric, name: str) -> Metric:
+    copy = Metric(name, metric.documentation, metric.type)
+    copy.samples = [sample._replace(name=name + sample.name.removeprefix(metric.name)) for sample in metric.samples]
+    return copy
 
 
 def _is_gauge(name: str) -> bool:
@@ -278,7 +339,9 @@ def _by_label(name: str, help: str, label: str, values: Mapping[str, float]) -> 
 
 
 def _family(name: str, value: Any) -> Metric | None:
-    """One of the node's counters: a number, or a histogram `{count, sum, max, buckets}`."""
+    """Converts one of the node's values, which is a number or a histogram `{count, sum, max, buckets}`, to a
+    Prometheus metric.
+    """
     if isinstance(value, bool):
         return GaugeMetricFamily(PREFIX + name, name.replace("_", " "), value=int(value))
     if isinstance(value, int | float):
@@ -286,7 +349,7 @@ def _family(name: str, value: Any) -> Metric | None:
         return kind(PREFIX + name, name.replace("_", " "), value=value)
     if not isinstance(value, dict):
         return None
-    if "buckets" not in value:  # Counted by status.
+    if "buckets" not in value:  # A dictionary without buckets holds counts by status.
         family = CounterMetricFamily(PREFIX + name, name.replace("_", " "), labels=["status"])
         for status, count in value.items():
             family.add_metric([status], count)

@@ -1,6 +1,7 @@
-"""Files of a node that may change while it serves: certificates, the first administrator's tokens and JWT keys.
+"""Reloads certificates, administrator tokens and JWT keys while the node is running.
 
-Checked every POLL_S, and at once after SIGHUP. An invalid file is logged, and what was loaded before stays in use.
+The files are checked every POLL_S, and immediately on SIGHUP. If a file is invalid, the error is logged and the previous contents
+stay in use.
 """
 
 from __future__ import annotations
@@ -17,16 +18,16 @@ from taskquorum.errors import ConfigError
 from taskquorum_server.config import Config, check_admin_tokens, read_admin_tokens
 
 if TYPE_CHECKING:
-    from taskquorum.common.tls import Certificate
+    from taskquorum.common.tls import Certificate, Ends
     from taskquorum_server import _native
-    from taskquorum_server.services import Services
+    from taskquorum_server.auth.authenticator import Authenticator
 
 LOG = logging.getLogger("taskquorum.reload")
 POLL_S: Final = 10.0
 
 
 class FileWatcher:
-    """Calls `read` when one of the files has changed since the last check, also behind a symbolic link."""
+    """Calls `read` when one of the files has changed since the last check. Symbolic links are followed."""
 
     def __init__(self, files: tuple[Path, ...], read: Callable[[], None]) -> None:
         self._files = files
@@ -45,7 +46,7 @@ class FileWatcher:
         try:
             self._read()
         except (ConfigError, OSError, ValueError) as error:
-            LOG.error("reload of %s failed, keeping what was loaded before: %s", names, error)
+            LOG.error("reload of %s failed, so the previous contents stay in use until the file is corrected: %s", names, error)
         else:
             LOG.info("reloaded %s", names)
 
@@ -59,16 +60,16 @@ def _stamp(file: Path) -> tuple[int, int, int] | None:
 
 
 def refreshers(
-    config: Config, services: Services, native: _native.Node, certificate: Certificate | None
+    config: Config, authenticator: Authenticator | None, native: _native.Node, certificate: Certificate | None, ends: Ends
 ) -> list[Callable[[], None]]:
-    """What is to be called to bring everything up to the files."""
+    """Returns a callback for each reloadable file. Each callback reloads its file if it has changed."""
     callbacks: list[Callable[[], None]] = []
     if certificate is not None:
-        callbacks += [certificate.refresh, services.alerts.certificates.refresh]
+        callbacks += [certificate.refresh, ends.refresh]
     ca, cert, key = config.tls_ca, config.tls_cert, config.tls_key
     if ca is not None and cert is not None and key is not None:
         callbacks.append(FileWatcher((ca, cert, key), lambda: native.reload_tls(str(ca), str(cert), str(key))).refresh)
-    authenticator, tokens = services.authenticator, config.admin_token_file
+    tokens = config.admin_token_file
     if authenticator is not None and tokens is not None:
 
         def reload_tokens() -> None:
@@ -83,7 +84,7 @@ def refreshers(
 
 
 def poll_files(loop: AbstractEventLoop, refresh: list[Callable[[], None]]) -> Callable[[], None]:
-    """Checks the files until the returned function is called."""
+    """Runs the `refresh` callbacks periodically and on SIGHUP. Returns a function that stops the polling."""
 
     def refresh_all() -> None:
         for refresh_file in refresh:

@@ -1,4 +1,4 @@
-"""What a node logs when it starts: its effective settings, and those that look like a mistake."""
+"""Logs a node's effective settings at startup, and warns about likely mistakes."""
 
 from __future__ import annotations
 
@@ -10,20 +10,25 @@ from typing import Any
 from taskquorum.common.logs import redacted
 from taskquorum.common.release import release
 from taskquorum.common.tls import Certificate, Ends, trusting
-from taskquorum_server import environment
+from taskquorum_server import environment, node_ids, secret_urls
 from taskquorum_server.config import SETTINGS, VARIABLES, Config
 
 LOG = logging.getLogger("taskquorum.server")
 _SECRET = ("admin_token", "alert_secret")
+_SECRET_URLS = ("alert_webhook", "otlp_endpoint")
 
 
 def effective_settings(config: Config) -> dict[str, str]:
-    """The effective settings, by name; secrets are masked, and what is not set is left out."""
+    """Returns the effective settings by name, with secrets masked and unset values omitted."""
     settings = {}
     for name in SETTINGS:
         value: Any = config.ready_as_json if name == "json" else getattr(config, name)
         if name == "cluster":
             value = ",".join(f"{node}={address}" for node, address in value.items())
+        if isinstance(value, tuple):
+            value = ",".join(value)
+        if name in _SECRET_URLS and value:
+            value = secret_urls.shown(value)
         if name == "alerts":
             value = {key: getattr(value, key) for key in value.__struct_fields__}
         if value not in (None, "", False) and value != {}:
@@ -32,26 +37,32 @@ def effective_settings(config: Config) -> dict[str, str]:
 
 
 def ends(config: Config) -> Ends:
-    """When the certificates end. Raises ConfigError for one that has."""
+    """Returns the expiry times of the configured certificates. Raises ConfigError if one has expired."""
     files = {"node": config.tls_cert, "authority": config.tls_ca}
     return Ends({kind: file for kind, file in files.items() if file is not None})
 
 
 def warnings(config: Config, environ: Mapping[str, str], certificates: Ends) -> list[str]:
-    """What is probably not as it was meant."""
+    """Returns warnings about settings that are probably mistakes."""
     texts = []
     for name, suggestion in environment.unknown_variables(environ, VARIABLES).items():
-        texts.append(f"environment variable {name} is no setting, ignored" + (f": was {suggestion} meant?" if suggestion else ""))
+        texts.append(
+            f"environment variable {name} is not a taskquorum setting and is ignored. "
+            + (f"Did you mean {suggestion}?" if suggestion else "Correct or unset it.")
+        )
+    if config.tls_ca is not None and (problem := node_ids.tls_problem(config.node_id)):
+        texts.append(f"no other node will be able to join: {problem}")
+    if config.jwt_key is not None and not config.jwt_issuer:
+        texts.append("JWTs of every issuer that uses the keys in jwt_key are accepted; set jwt_issuer to the issuer you trust")
     certificate, expires = certificates.first()
     days = (expires - time.time()) / 86_400
     if certificate and days < config.alerts.certificate_days:
-        texts.append(f"{certificate} expires in {days:.0f} days: renew it (docs/troubleshooting.md)")
+        texts.append(f"{certificate} expires in {days:.0f} days: renew it (docs/operations/troubleshooting.md)")
     return texts
 
 
 def check(config: Config, environ: Mapping[str, str]) -> list[str]:
-    """Reads every file that the node would read at its start; returns the warnings. Raises ConfigError for one that cannot be
-    used."""
+    """Reads every file that the node needs at startup and returns the warnings. Raises ConfigError if a file is unusable."""
     if config.tls_cert is not None and config.tls_key is not None:
         Certificate(config.tls_cert, config.tls_key)
     if config.tls_ca is not None:
@@ -64,7 +75,9 @@ def check(config: Config, environ: Mapping[str, str]) -> list[str]:
 
 
 def log_settings(config: Config, environ: Mapping[str, str], certificates: Ends) -> None:
-    """Logs the settings, once, and each warning."""
+    """Logs the settings and each warning, and keeps the secrets of the configured URLs out of later log lines."""
+    for handler in logging.getLogger().handlers:
+        handler.filters.insert(0, secret_urls.SecretUrlFilter(getattr(config, name) for name in _SECRET_URLS))
     settings = " ".join(f"{name}={value}" for name, value in effective_settings(config).items() if name != "alerts")
     LOG.info("taskquorum %s starts with %s", release(), settings)
     for warning in warnings(config, environ, certificates):

@@ -1,14 +1,14 @@
 //! Compiles `cython_ext/_http.pyx` into OUT_DIR, where maturin finds it (`include` in pyproject.toml).
 //!
-//! Only under maturin (feature `extension-module`): a test or a check of the workspace needs neither
-//! Cython nor Python's headers. Cython is taken from the build environment's PATH; the compiler and
-//! its flags are those of the interpreter the wheel is for (PYO3_PYTHON, set by maturin).
+//! This happens only under maturin (feature `extension-module`), so testing or checking the workspace needs neither Cython nor
+//! the Python headers. Cython comes from the build environment's PATH. The C compiler and its flags come from the interpreter
+//! that the wheel is built for (PYO3_PYTHON, set by maturin).
 
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Prints what a C compiler needs to know, one item a line.
+/// A Python script that prints the C compiler, the two include directories and the extension suffix, one per line.
 const PYTHON_FACTS: &str = "import sysconfig as s; print(s.get_config_var('CC') or 'cc'); print(s.get_paths()['include']); \
     print(s.get_paths()['platinclude']); print(s.get_config_var('EXT_SUFFIX'))";
 
@@ -30,7 +30,10 @@ fn compile_http() -> Result<(), String> {
     let python = env::var("PYO3_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let facts = run(Command::new(&python).args(["-c", PYTHON_FACTS]))?;
     let [compiler, include, platform_include, suffix] = facts.lines().collect::<Vec<_>>()[..] else {
-        return Err(format!("{python} does not say how it was compiled: {facts}"));
+        return Err(format!(
+            "cannot read the compiler settings of {python}: expected four lines, got {facts:?}. Set PYO3_PYTHON to a \
+             CPython interpreter"
+        ));
     };
     let c_file = out.join("_http.c");
     cython(&python, &sources.join("_http.pyx"), &c_file)?;
@@ -45,20 +48,23 @@ fn compile_http() -> Result<(), String> {
     run(cc.arg(&c_file).arg("-o").arg(out.join(format!("_http{suffix}")))).map(drop)
 }
 
-/// Runs the `cython` of the build environment, else the target interpreter's own.
+/// Runs `cython` from PATH, and falls back to the target interpreter's `cython` module.
 fn cython(python: &str, source: &Path, c_file: &Path) -> Result<(), String> {
     let arguments = ["-3".as_ref(), source.as_os_str(), "-o".as_ref(), c_file.as_os_str()];
     let on_path = run(Command::new("cython").args(arguments));
     let by_module = || run(Command::new(python).args(["-m", "cython"]).args(arguments));
-    let hint = |error| format!("{error} -- Cython 3.3 is needed to build the wheel: pip install cython");
+    let hint = |error| format!("{error}. Building the wheel requires Cython 3.3: pip install cython");
     on_path.or_else(|first| by_module().map_err(|second| hint(format!("{first}; {second}")))).map(drop)
 }
 
 fn variable(name: &str) -> Result<PathBuf, String> {
-    env::var_os(name).map(PathBuf::from).ok_or_else(|| format!("{name} is not set"))
+    env::var_os(name)
+        .map(PathBuf::from)
+        .ok_or_else(|| format!("the environment variable {name} is not set. Run this build script through cargo"))
 }
 
-/// What the command printed; its errors on one line, as cargo shows only lines.
+/// Runs a command and returns its output. On failure, joins its error output into one line, because a cargo warning is a single
+/// line.
 fn run(command: &mut Command) -> Result<String, String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.output().map_err(|error| format!("cannot run {name}: {error}"))?;

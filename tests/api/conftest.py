@@ -1,4 +1,4 @@
-"""The API on a fake node, one for each test."""
+"""Provides each test with its own HTTP API, served by a fake node."""
 
 from collections.abc import AsyncIterator
 

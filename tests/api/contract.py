@@ -1,6 +1,7 @@
-"""Answers against what /openapi.json says of them. `fake.Api` checks each one that a test gets, so that the document stays true.
+"""Validates responses against /openapi.json.
 
-A member that the schema does not name is a fault as well: clients that are generated from it drop such a member.
+`fake.Api` validates every response that a test receives, which keeps the OpenAPI document accurate. A field that is missing from
+the schema also counts as an error, because generated clients would drop it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def _is_moment(value: object) -> bool:
 
 
 def closed(schema: Any) -> Any:
-    """The schema with every object closed that names its members."""
+    """Returns a copy of the schema in which objects with declared properties allow no additional ones."""
     if isinstance(schema, list):
         return [closed(item) for item in schema]
     if not isinstance(schema, dict):
@@ -46,7 +47,11 @@ def _published() -> tuple[Router, Mapping[str, Any]]:
 
 @cache
 def _validator(method: str, path: str, status: str, media: str) -> Draft202012Validator | None:
-    """What checks such an answer; None where its text is free. Raises AssertionError where there is to be no such answer."""
+    """Returns the validator for a response, or None if its body is free-form text.
+
+    Raises:
+        AssertionError: If the OpenAPI document does not describe this status or media type.
+    """
     document = _published()[1]
     answers = document["paths"][path.replace(":path}", "}")][method.lower()]["responses"]
     answer = answers.get(status) or (answers["default"] if status >= "400" else None)
@@ -65,7 +70,10 @@ def ref(shape: str) -> Mapping[str, Any]:
 
 
 def filled(shape: str | Mapping[str, Any], given: Any = None) -> Any:
-    """A value of a shape in /openapi.json (or of that name): members that `given` lacks are as empty as they may be."""
+    """Builds a value that matches a schema, using empty values for the required fields that `given` lacks.
+
+    `shape` is a schema or the name of a schema in /openapi.json.
+    """
     schemas = _published()[1]["components"]["schemas"]
     schema = schemas[shape] if isinstance(shape, str) else shape
     while "$ref" in schema:
@@ -88,19 +96,19 @@ def filled(shape: str | Mapping[str, Any], given: Any = None) -> Any:
 
 
 def completed(shape: str, text: bytes) -> bytes:
-    """JSON text of an object with the members that it lacks before its own, which stay byte for byte."""
+    """Prepends the missing required fields to a JSON object and leaves the existing fields unchanged, byte for byte."""
     given = json.loads(text)
     missing = json.dumps({name: value for name, value in filled(shape).items() if name not in given})[1:-1].encode()
     return b"{" + missing + (b"," if missing and given else b"") + text.strip()[1:]
 
 
 def faults(method: str, path: str, status: int, content_type: str, body: bytes) -> Iterator[str]:
-    """What is wrong with an answer to a request for `path`, which has no query."""
+    """Yields each way in which a response violates the OpenAPI document. `path` must not include a query string."""
     method = "GET" if method == "HEAD" else method
     try:
         match = _published()[0].match(path)
     except ProblemError:
-        return  # Not a path that could be described.
+        return  # The path is malformed, so the OpenAPI document cannot describe it.
     route = None if match is None else match[0].get(method)
     if route is None:
         return

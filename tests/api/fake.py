@@ -1,4 +1,4 @@
-"""The whole HTTP side over loopback, on the `Native` of fake_native.py."""
+"""Runs the complete HTTP API on loopback, backed by the fake node from fake_native.py."""
 
 from __future__ import annotations
 
@@ -6,37 +6,54 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from typing import Any
+from pathlib import Path
+from typing import Any, TypeVar
 
 from taskquorum.common.protocol import API_BASE
 from taskquorum_server._http import Limits, Server
-from taskquorum_server.app import App
+from taskquorum_server.assembly import Assembly
 from taskquorum_server.auth import access
-from taskquorum_server.auth.authenticator import Authenticator
+from taskquorum_server.auth.authenticator import AccessControl, Authenticator
+from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.problems import refuse
+from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.metrics import Metrics
 from taskquorum_server.node.node import Node
-from taskquorum_server.services import Services
 
 from . import contract
 from .fake_native import FakeNative
 
 ADMIN_TOKEN = "a" * 64
+T = TypeVar("T")
 
 
 class Clock:
-    """The loop's time, which a test puts forward."""
+    """The event loop's clock, plus an offset that tests can increase to skip ahead."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
+        self._time = loop.time
         self.ahead_s = 0.0
 
     def __call__(self) -> float:
-        return self._loop.time() + self.ahead_s
+        return self._time() + self.ahead_s
+
+    def stop(self) -> None:
+        """Stops the clock, so that only `ahead_s` moves it."""
+        now = self._time()
+        self._time = lambda: now
+
+
+class FakeDisk(Disk):
+    """A disk whose free share a test can set."""
+
+    free = 1.0
+
+    def free_share(self) -> float:
+        return self.free
 
 
 class Answer:
-    """What came back."""
+    """An HTTP response."""
 
     def __init__(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
         self.status = status
@@ -52,32 +69,38 @@ class Answer:
 
 
 def below_base(path: str) -> str:
-    """A path as a request has it: most are written without their base."""
+    """Prefixes a path with the API base, unless it already has the prefix or is served from the root."""
     return path if path.startswith(("/api", "/healthz", "/readyz", "/metrics", "/openapi", "/docs", "/ui")) else API_BASE + path
 
 
 class Api:
-    """The whole HTTP side over loopback, on a fake node."""
+    """An HTTP client for the API under test, with access to the node and the components behind it."""
 
-    def __init__(self, native: FakeNative, clock: Clock, port: int, node: Node, services: Services) -> None:
+    def __init__(self, native: FakeNative, clock: Clock, port: int, node: Node, assembly: Assembly, disk: FakeDisk) -> None:
         self.native = native
         self.clock = clock
         self.port = port
         self.node = node
-        self.services = services
+        self.assembly = assembly
+        self.disk = disk
         self.token = ""
         self.tokens: dict[str, bytes] = {}
 
+    def component(self, kind: type[T]) -> T:
+        """Returns the component that handlers get for a parameter of this class."""
+        found: T = self.assembly.app.components[kind]
+        return found
+
     def guard(self) -> None:
-        """Turns access control on; calls are the first administrator's until `token` is another."""
+        """Enables access control. Requests use the bootstrap admin token until the test sets `token`."""
         self.token = ADMIN_TOKEN
-        self.services.authenticator = Authenticator(self._token, ADMIN_TOKEN, clock=self.clock)
+        self.component(AccessControl).authenticator = Authenticator(self._token, ADMIN_TOKEN, clock=self.clock)
 
     def _token(self, kind: str, tenant: str, name: str) -> tuple[int, bytes | None, int]:
         return (9, self.tokens[name], 1) if name in self.tokens else self.native.document(kind, tenant, name)
 
     def make_token(self, *scopes: str, tenant: str = "*", **more: Any) -> str:
-        """A token that the cluster has."""
+        """Creates a token that the fake cluster accepts."""
         name, token = access.new_token()
         self.tokens[name] = json.dumps({"hash": access.digest(token), "scopes": scopes, "tenant": tenant, **more}).encode()
         return token
@@ -86,8 +109,10 @@ class Api:
         del self.tokens[access.token_id(token) or ""]
 
     async def call(self, method: str, path: str, body: Any = None, **headers: str) -> Answer:
-        """One request on a connection of its own; `body` as JSON unless it is bytes. A path from `/tasks` on is
-        below the base."""
+        """Sends a request on a new connection and validates the response against the OpenAPI document.
+
+        `body` is encoded as JSON unless it is bytes. Paths such as `/tasks` are relative to the API base.
+        """
         reader, writer = await self.open(method, path, body, **headers)
         try:
             async with asyncio.timeout(10):
@@ -103,7 +128,7 @@ class Api:
     async def open(
         self, method: str, path: str, body: Any = None, **headers: str
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Sends a request and leaves the answer to be read."""
+        """Sends a request and returns the connection without reading the response."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
         raw = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
         named = {name.replace("_", "-").lower(): value for name, value in headers.items()}
@@ -118,7 +143,7 @@ class Api:
 
 
 async def read_head(reader: asyncio.StreamReader) -> tuple[int, dict[str, str]]:
-    """Status and headers of an answer."""
+    """Reads the status and headers of a response."""
     head = (await reader.readuntil(b"\r\n\r\n")).decode()
     first, *lines = head.strip().split("\r\n")
     return int(first.split(" ")[1]), {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
@@ -126,22 +151,26 @@ async def read_head(reader: asyncio.StreamReader) -> tuple[int, dict[str, str]]:
 
 @asynccontextmanager
 async def serve_api(native: Any = None) -> AsyncIterator[Api]:
-    """The API on a free port, ended on exit: of a fake node, or of a real one that is given before it starts."""
+    """Serves the API on a free port until the context exits.
+
+    The API uses a fake node, unless `native` is a real node that has not been started yet.
+    """
     loop = asyncio.get_running_loop()
     fake, clock = FakeNative(), Clock(loop)
     native = native or fake
     node = Node(native, loop, clock)
     fake.wake = lambda: loop.call_soon(node.on_notify)  # type: ignore[assignment,return-value]
     metrics = Metrics(native)
-    services = Services(node, loop, metrics)
-    app = App(services)
+    disk = FakeDisk(Path())
+    assembly = Assembly(node, loop, metrics, AccessControl(), disk, Tracing())
+    app = assembly.app
     server = Server(app.admit, app.dispatch, refuse, loop.time, Limits())
     metrics.server = server
     if native is fake:
         fake.tell((7, "node-1", 1, True))
     listening = await loop.create_server(server.protocol, "127.0.0.1", 0)
     try:
-        yield Api(native, clock, listening.sockets[0].getsockname()[1], node, services)
+        yield Api(native, clock, listening.sockets[0].getsockname()[1], node, assembly, disk)
     finally:
         listening.close()
         server.abort()

@@ -1,6 +1,7 @@
-"""A `Native` small enough to read: rows in dicts, outcomes at once, notices on the next loop turn.
+"""A minimal in-memory replacement for the Rust node (`Native`).
 
-It has no rules of its own but what the tests need; `proposed` keeps every command it was given.
+It stores rows in dicts, decides outcomes immediately and delivers notifications on the next event loop iteration. It implements
+only the rules that tests need, and records every command in `proposed`.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import asyncio
 import json
 import threading
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from taskquorum.common.ids import uuid_bytes, uuid_text
@@ -23,8 +25,8 @@ READY, ASSIGNED, COMPLETED = STATUSES.index("ready"), STATUSES.index("assigned")
 SETTLED = [STATUSES.index(name) for name in SETTLED_STATUSES]
 
 
-def outcome(**given: Any) -> tuple[Any, ...]:
-    """An outcome's tuple, as `Node.drain` gives it."""
+def outcome(**given: Any) -> SimpleNamespace:
+    """Builds an object with the attributes of `_native.Outcome`."""
     fields = {
         "refusal": 0, "revision": 7, "status": READY, "epoch": 0, "agent_id": "", "agent_epoch": 0, "ids": [], "names": [],
         "replayed": False, "field": "", "detail": "", "key_revision": 0, "create_revision": 0, "key_version": 0,
@@ -33,12 +35,15 @@ def outcome(**given: Any) -> tuple[Any, ...]:
         "step": None,
     }  # fmt: skip
     assert set(given) <= set(fields)
-    return tuple((fields | given).values())
+    return SimpleNamespace(**(fields | given))
 
 
 class FakeNative:
-    """Tests set `decide` for outcomes other than accepted, `failure` for proposals that fail, `hold` to keep
-    completions back until `release`."""
+    """A fake Rust node that accepts every command by default.
+
+    Set `decide` to return other outcomes, `failure` to make proposals fail, or `hold` to delay completions until `release` is
+    called.
+    """
 
     node_id = "node-1"
     is_fenced = False
@@ -70,6 +75,7 @@ class FakeNative:
         self.work: tuple[bytes, bytes] = (b"[]", b"[]")
         self.called = b"[]"
         self.streams: list[FakeAgentStream] = []
+        self.machine_version = 7
         self.questions: dict[bytes, bytes] = {}
         self.held_seen: list[Any] = []
         self.watched: dict[Any, int] = {}
@@ -89,14 +95,14 @@ class FakeNative:
         self._called = asyncio.Event()
 
     async def until(self, wanted: Callable[[], object]) -> None:
-        """Waits until calls of this node have made `wanted` true: looks after each."""
+        """Waits until `wanted` returns true, checking it again after each call to this fake node."""
         async with asyncio.timeout(5):
             while not wanted():
                 self._called.clear()
                 await self._called.wait()
 
     async def heard(self) -> None:
-        """Waits until what was told has been taken and handled."""
+        """Waits until the server has handled all pending notifications."""
         await self.until(lambda: not self.notices)
 
     # ---- completions
@@ -167,7 +173,7 @@ class FakeNative:
         self.backups.append(FakeBackup())
         return self.backups[-1]
 
-    # ---- interest
+    # ---- watches
     def _watch(self, name: Any, watch: bool) -> None:
         self.watched[name] = self.watched.get(name, 0) + (1 if watch else -1)
         self._called.set()
@@ -189,12 +195,12 @@ class FakeNative:
         self.statuses[uuid_bytes(task_id)] = (status, epoch)
         self.shown[uuid_bytes(task_id)] = json.dumps({"id": task_id, "status": STATUSES[status]}).encode()
 
-    def task(self, task_id: bytes, children: bool, events: bool) -> tuple[int, bytes | None]:
+    def task(self, task_id: bytes, children: bool, events: bool, cursor: str | None = None) -> tuple[int, bytes | None]:
         self.queries.append((children, events))
         return 9, contract.completed("Task", self.shown[task_id]) if task_id in self.shown else None
 
     def _page(self, query: bytes, shape: str) -> tuple[int, bytes, str | None, int | None]:
-        """One item, and another page."""
+        """Returns a page with one item and a cursor to a further page."""
         self.queries.append(json.loads(query))
         if b"broken" in query:
             raise ValueError("a cursor of another list")
@@ -203,8 +209,12 @@ class FakeNative:
     def tasks(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         return self._page(query, "Task")
 
+    def task_tally(self, query: bytes, by_error: bool) -> tuple[int, bytes]:
+        self.queries.append(json.loads(query))
+        return 9, b'{"items":[],"count":0,"last_created_at":null,"next_cursor":null}'
+
     def agents(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        """One agent for all types, or one for each of `agent_types`."""
+        """Returns one agent for each entry in `agent_types`, or by default a single agent that accepts every task type."""
         self.queries.append(json.loads(query))
         return (
             9,
@@ -214,7 +224,7 @@ class FakeNative:
         )
 
     def outlook(self, tenant: str, kinds: bytes) -> tuple[int, bytes]:
-        """Of each type what `kinds` says; of others, that one agent with four slots can do it."""
+        """Returns the entry in `kinds` for each task type. The default is one capable agent with four slots."""
         known = [self.kinds.get(task_type, {"agents": 1, "at_once": 4, "runs": []}) for task_type, _ in json.loads(kinds)]
         return 9, json.dumps(known).encode()
 
@@ -222,12 +232,12 @@ class FakeNative:
         status, _ = self.statuses.get(task_id, (-1, 0))
         return 9, status, b'{"r": 1}' if status == COMPLETED else None
 
-    def unsettled(self, task_ids: bytes) -> tuple[int, bytes]:
+    def unsettled(self, task_ids: bytes, bytes_max: int) -> tuple[int, tuple[int, bytes, int]]:
         statuses = [self.task_status(task_ids[at : at + 16])[1] for at in range(0, len(task_ids), 16)]
         left = max((at + 1 for at, status in enumerate(statuses) if status not in (-1, *SETTLED)), default=0)
-        return left, bytes(status == COMPLETED for status in statuses[left:])
+        return left, self.completed(task_ids, 0 if left else bytes_max)
 
-    def completed(self, task_ids: bytes, passed: bytes, bytes_max: int) -> tuple[int, int, bytes]:
+    def completed(self, task_ids: bytes, bytes_max: int) -> tuple[int, bytes, int]:
         items: list[bytes] = []
         for at in range(0, len(task_ids), 16):
             _, status, result = self.task_result(task_ids[at : at + 16])
@@ -235,7 +245,7 @@ class FakeNative:
                 break
             shown = b'{"id":"%b","status":"completed","result":%b}'
             items.append(shown % (uuid_text(task_ids[at : at + 16]).encode(), result or b"null"))
-        return 9, len(items), b",".join(items)
+        return 9, b",".join(items), len(items)
 
     def task_events(self, task_id: bytes) -> tuple[int, bytes | None]:
         return 9, b"[]" if task_id in self.statuses else None
@@ -243,7 +253,13 @@ class FakeNative:
     def task_logs(self, task_id: bytes, attempt: int) -> tuple[int, bytes | None]:
         return 9, b'{"text":"a"}\n' if task_id in self.statuses and attempt < 2 else None
 
-    def task_graph(self, task_id: bytes) -> tuple[int, bytes | None]:
+    def troubles(self) -> bytes:
+        return b"{}"
+
+    def budget_questions(self) -> tuple[int, list[tuple[str, str, str, int]]]:
+        return 0, []
+
+    def task_graph(self, task_id: bytes, cursor: str | None = None) -> tuple[int, bytes | None]:
         return 9, json.dumps(contract.filled("Graph")).encode() if task_id in self.statuses else None
 
     def task_placement(self, task_id: bytes) -> tuple[int, bytes | None]:
@@ -260,21 +276,24 @@ class FakeNative:
     def agent_epoch(self, agent_id: str) -> tuple[int, int, int]:
         return 9, self.agent_epochs.get(agent_id, 0), 0
 
-    def assignments(self, agent_id: str, held: bytes, limit: int) -> tuple[int, bytes, bytes]:
-        self.held_seen.append(json.loads(held))
-        assignments = contract.filled({"type": "array", "items": contract.ref("Assignment")}, json.loads(self.work[0]))
-        return 9, json.dumps(assignments).encode(), self.work[1]
-
     def agent_stream(self, agent_id: str, agent_epoch: int, held: bytes, tenant: str) -> FakeAgentStream:
-        self.streams.append(FakeAgentStream(self._called, json.loads(held), tenant))
+        self.streams.append(FakeAgentStream(self, self._called, json.loads(held), tenant))
         return self.streams[-1]
 
-    def calls(self, agent_id: str) -> bytes:
-        calls = contract.filled({"type": "array", "items": contract.ref("Call")}, json.loads(self.called))
-        return json.dumps(calls).encode()
-
-    def task_question(self, task_id: bytes) -> tuple[int, bytes | None]:
+    def task_question(self, task_id: bytes, named: int | None) -> tuple[int, bytes | None]:
         return 9, self.questions.get(task_id)
+
+    def task_questions(self, task_id: bytes) -> tuple[int, bytes | None]:
+        return 9, None
+
+    def askers(self, tenant: str, created_us: int, task_id: bytes, limit: int) -> list[tuple[int, bytes]]:
+        return []
+
+    def usage(self, tenant: str | None) -> bytes:
+        return b'{"bounds_ms":[],"tenants":{}}' if tenant is None else b'{"day":0,"is_partial":false,"types":{}}'
+
+    def has_journal(self) -> bool:
+        return self.machine_version >= 7
 
     def negotiation(self, task_id: bytes) -> tuple[int, bytes | None]:
         shown = contract.filled("Negotiation", {"state": "bidding"})
@@ -296,7 +315,7 @@ class FakeNative:
         return 9, json.dumps(contract.filled("LeaseShown", {"id": "l"})).encode() if id == "l" else None
 
     def document(self, kind: str, tenant: str, name: str) -> tuple[int, bytes | None, int]:
-        """The newest that was put, if any was."""
+        """Returns the most recently proposed version of the document, if there is one."""
         for command, fields in reversed(self.proposed):
             place = [fields.get(name, "") for name in ("kind", "tenant", "name")]
             if not command.endswith("_document") or place != [kind, tenant, name]:
@@ -327,12 +346,15 @@ class FakeNative:
         return self.turn
 
     def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
-        """The newest that was put, if any was."""
+        """Returns the most recently proposed version of the budget or quota, if there is one."""
         for command, fields in reversed(self.proposed):
             if command == f"put_{kind}" and (fields["tenant"], fields["id"]) == (tenant, id):
                 shown = {name: value for name, value in fields.items() if name not in ("limits", "condition")}
                 return 9, json.dumps(contract.filled(kind.capitalize() + "Shown", shown)).encode(), 7
         return 9, None, 0
+
+    def task_cost(self, task_id: bytes) -> tuple[int, bytes | None]:
+        return 9, None
 
     def task_budget(self, task_id: bytes) -> tuple[str, str]:
         return self.owners.get(task_id, "default"), self.budgets.get(task_id, "")
@@ -344,12 +366,12 @@ class FakeNative:
         return self._page(query, "Audit")
 
     def conflict(self, tenant: str, conflict_id: str) -> tuple[int, bytes | None]:
-        """Every tenant has the conflict 17-0, and no other."""
+        """Returns the conflict with id 17-0 for any tenant. No other conflict exists."""
         shown = contract.filled("Conflict", {"id": "17-0"})
         return 9, json.dumps(shown).encode() if conflict_id == "17-0" else None
 
     def due_schedules(self, wall_us: int, limit: int) -> tuple[bytes, int]:
-        if limit <= SCHEDULES_FIRED_MAX:  # All are looked through by another thread.
+        if limit <= SCHEDULES_FIRED_MAX:  # A larger limit means a scan of all schedules, which runs on another thread.
             self.looked_us.append(wall_us)
             self._called.set()
         due = [item for item in self.schedules if item["due_us"] <= wall_us][:limit]
@@ -366,7 +388,7 @@ class FakeNative:
 
     def status(self) -> bytes:
         seen = {name: value for name, value in self.view.items() if name != "alerts"}
-        # The API puts its own in the place of these texts.
+        # The alerts stay plain strings here, because the API converts them into alert objects.
         return json.dumps(contract.filled("ClusterStatus", seen) | {"alerts": self.view.get("alerts", [])}).encode()
 
     def counters(self) -> bytes:
@@ -377,9 +399,10 @@ class FakeNative:
 
 
 class FakeAgentStream:
-    """Tells what a test puts into `lines` once, then that it is `over`."""
+    """A fake agent stream that returns each entry of `lines` once and then ends with the reason in `over`."""
 
-    def __init__(self, called: asyncio.Event, held: list[Any], tenant: str) -> None:
+    def __init__(self, native: FakeNative, called: asyncio.Event, held: list[Any], tenant: str) -> None:
+        self._native = native
         self.held = held
         self.tenant = tenant
         self.noted: list[tuple[bool, bytes | None]] = []
@@ -392,6 +415,22 @@ class FakeAgentStream:
     def note(self, agent: bool, tasks: bytes | None) -> None:
         self.noted.append((agent, tasks))
 
+    def poll(self, assignments_max: int, calls: bool) -> tuple[int, bytes, bytes, bytes, list[bytes]]:
+        """Returns the node's `work` and `called`, without the tasks of other tenants."""
+        native = self._native
+        native.held_seen.append(self.held)
+
+        def is_foreign(item: dict[str, Any]) -> bool:
+            return self.tenant not in ("", native.task_budget(uuid_bytes(item["task_id"]))[0])
+
+        def shown(shape: str, items: list[dict[str, Any]]) -> bytes:
+            own = [item for item in items if not is_foreign(item)]
+            return json.dumps(contract.filled({"type": "array", "items": contract.ref(shape)}, own)).encode()
+
+        assigned, called = json.loads(native.work[0]), json.loads(native.called) if calls else []
+        foreign = [uuid_bytes(item["task_id"]) for item in assigned if is_foreign(item)]
+        return 9, shown("Assignment", assigned[:assignments_max]), native.work[1], shown("Call", called), foreign
+
     def read(self, bytes_max: int) -> tuple[bytes, bool, list[bytes], str]:
         self.reads += 1
         self._called.set()
@@ -401,12 +440,12 @@ class FakeAgentStream:
 
 
 class FakeBackup:
-    """Three pieces and an end."""
+    """A fake backup that consists of three chunks."""
 
     def __init__(self) -> None:
         self.pieces = [b"head", b"x" * 300_000, b"tail"]
         self.closed = threading.Event()
-        """A worker thread closes it."""
+        """Set when a worker thread closes the backup."""
 
     def manifest(self) -> bytes:
         return b'{"revision": 12, "bytes": 300000}'

@@ -1,4 +1,4 @@
-"""Tokens at the API: every call asks for one with its scope, and a revoked one stops whatever goes on by it."""
+"""Tests token authentication: every route requires a scope, and revoking a token ends the requests that use it."""
 
 import asyncio
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from taskquorum_server.auth import access
-from taskquorum_server.auth.authenticator import FRESH_S
+from taskquorum_server.auth.authenticator import FRESH_S, AccessControl
 from taskquorum_server.http.routing import Route
 from taskquorum_server.routes import ROUTES
 
@@ -16,12 +16,12 @@ ID = "0193e5a0-0000-7000-8000-000000000001"
 
 
 def concrete(route: Route) -> str:
-    """A path of the route that names a task, or anything else."""
+    """Returns the route's path with its parameters replaced by sample values."""
     return route.path.replace("{id}", ID).replace("{name}", "n").replace("{key:path}", "k")
 
 
 async def ask(api: Api, route: Route, token: str) -> Answer:
-    """An empty request: whoever is let in is told what is missing in it, or gets an answer."""
+    """Sends a request without a body. An authorized caller gets either a normal response or a validation error."""
     reader, writer = await api.open(route.method, concrete(route), **({"Authorization": f"Bearer {token}"} if token else {}))
     try:
         async with asyncio.timeout(10):
@@ -32,15 +32,15 @@ async def ask(api: Api, route: Route, token: str) -> Answer:
         writer.close()
 
 
-async def test_no_call_is_reachable_without_its_scope(api: Api) -> None:
-    """Every route of the table with no token, a wrong one, and one token for each scope."""
+async def test_no_route_is_reachable_without_its_scope(api: Api) -> None:
+    """Requests every route without a token, with an unknown token, and with a token for each scope."""
     api.guard()
     api.token = ""
     tokens = {scope: api.make_token(scope) for scope in access.SCOPES}
     stranger = access.new_token()[1]
     for route in ROUTES:
         where = f"{route.method} {route.path}"
-        assert route.permission is not access.ADMIN_ONLY, f"{where}: auth/permissions.py says nothing of it"
+        assert route.permission is not access.ADMIN_ONLY, f"{where} has no entry in auth/permissions.py"
         for token in ("", stranger):
             answer = await ask(api, route, token)
             assert (answer.status == 401) != route.permission.open, where
@@ -57,7 +57,7 @@ async def test_no_call_is_reachable_without_its_scope(api: Api) -> None:
                 assert len(api.native.proposed) == before, where
 
 
-async def test_what_concerns_all_tenants_is_closed_to_tokens_of_one(api: Api) -> None:
+async def test_cluster_wide_routes_reject_tenant_tokens(api: Api) -> None:
     api.guard()
     token = api.make_token("admin", tenant="a")
     for route in ROUTES:
@@ -66,13 +66,14 @@ async def test_what_concerns_all_tenants_is_closed_to_tokens_of_one(api: Api) ->
         assert (answer.status == 403) == expected, f"{route.method} {route.path}: {answer}"
 
 
-def test_only_these_are_open() -> None:
+def test_only_probes_docs_and_the_dashboard_need_no_token() -> None:
     shown = {route.path for route in ROUTES if route.permission.open}
     below = {"/healthz", "/readyz", "/openapi.json", "/docs"}
     assert shown == below | {f"/api/v1{path}" for path in below} | {"/ui", "/ui/{file:path}"}
 
 
-async def test_a_token_is_made_shown_once_and_revoked(api: Api) -> None:
+async def test_a_token_is_created_shown_once_and_revoked(api: Api) -> None:
+    api.clock.stop()  # Otherwise the rate limit refills between the requests.
     api.guard()
     body = {"scopes": ["submit", "submit"], "tenant": "a", "note": "ci", "requests_per_s": 2}
     api.native.decide = lambda name, fields: {"key_revision": 7}
@@ -91,7 +92,8 @@ async def test_a_token_is_made_shown_once_and_revoked(api: Api) -> None:
     assert (await api.call("POST", "/tasks/distributed", task, Authorization=f"Bearer {token}")).status == 401
 
 
-async def test_too_many_requests_say_when_to_come_again(api: Api) -> None:
+async def test_a_rate_limited_response_has_retry_after(api: Api) -> None:
+    api.clock.stop()  # Otherwise the rate limit refills between the requests.
     api.guard()
     api.token = api.make_token("read", requests_per_s=1)
     assert (await api.call("GET", "/cluster/status")).status == 200
@@ -107,14 +109,14 @@ async def test_too_many_requests_say_when_to_come_again(api: Api) -> None:
         ({"scopes": ["read"], "requests_per_s": 0}, "/requests_per_s"),
     ],
 )  # fmt: skip
-async def test_a_bad_token_is_refused_by_field(api: Api, body: dict[str, Any], field: str) -> None:
+async def test_an_invalid_token_definition_is_rejected_with_its_field(api: Api, body: dict[str, Any], field: str) -> None:
     api.guard()
     answer = await api.call("POST", "/tokens", body)
     assert (answer.status, answer.json["field"]) == (422, field)
 
 
-async def test_a_token_made_elsewhere_a_moment_ago_is_waited_for(api: Api) -> None:
-    """The node does not know the token; once it has caught up, it does."""
+async def test_a_token_just_created_on_another_node_is_accepted(api: Api) -> None:
+    """The node does not know the token yet, so it catches up with the leader before it decides."""
     api.guard()
     token = api.make_token("read")
     tokens, api.tokens = api.tokens, {}
@@ -126,7 +128,7 @@ async def test_a_token_made_elsewhere_a_moment_ago_is_waited_for(api: Api) -> No
     assert (await asked).status == 404
 
 
-async def test_an_expired_token_is_none(api: Api) -> None:
+async def test_an_expired_token_is_rejected(api: Api) -> None:
     api.guard()
     api.token = api.make_token("read", expires_at="2020-01-01T00:00:00Z")
     assert (await api.call("GET", "/cluster/status")).status == 401
@@ -141,13 +143,13 @@ async def test_an_expired_token_is_none(api: Api) -> None:
         ("GET", "/cluster/raft-log?follow=true", None),
     ],
 )
-async def test_what_waits_ends_with_its_token(api: Api, method: str, path: str, body: Any) -> None:
-    """A wait, a poll and two streams; the token is revoked → 401 or the stream's end, at the next sweep."""
+async def test_revoking_a_token_ends_its_long_polls_and_streams(api: Api, method: str, path: str, body: Any) -> None:
+    """At the first sweep after the revocation, a long poll returns 401 and a stream ends."""
     api.guard()
     api.native.put_task(ID, 5)
     api.native.agent_epochs["a"] = 3
     api.token = api.make_token("read", "work")
-    gate = api.services.authenticator
+    gate = api.component(AccessControl).authenticator
     assert gate is not None
     reader, writer = await api.open(method, path, body)
     await api.native.until(lambda: any(api.native.watched.values()))
@@ -167,21 +169,21 @@ async def test_what_waits_ends_with_its_token(api: Api, method: str, path: str, 
     writer.close()
 
 
-async def test_a_stranger_cannot_fill_the_room_for_bodies(api: Api) -> None:
+async def test_a_large_body_with_an_unknown_token_is_rejected(api: Api) -> None:
     api.guard()
     large = {"task_type": "t", "task_data": "x" * 20_000}
     assert (await api.call("POST", "/tasks/distributed", large)).status == 202
     api.token = "b" * 64
-    assert (await api.call("POST", "/tasks/distributed", large)).status == 413
+    assert (await api.call("POST", "/tasks/distributed", large)).status == 401
     assert (await api.call("POST", "/tasks/distributed", {"task_type": "t"})).status == 401
 
 
-async def test_without_access_control_nobody_is_asked_and_a_token_does_no_harm(api: Api) -> None:
+async def test_tokens_are_ignored_without_access_control(api: Api) -> None:
     api.token = "whatever"
     assert (await api.call("GET", "/cluster/status")).json["access"] == "loopback"
 
 
-async def test_the_first_administrators_token_is_compared_whole(api: Api) -> None:
+async def test_the_bootstrap_admin_token_must_match_exactly(api: Api) -> None:
     api.guard()
     for wrong in (ADMIN_TOKEN[:-1], ADMIN_TOKEN + "a", access.digest(ADMIN_TOKEN), ""):
         assert (await api.call("GET", "/settings", Authorization=f"Bearer {wrong}")).status == 401
@@ -189,8 +191,8 @@ async def test_the_first_administrators_token_is_compared_whole(api: Api) -> Non
     assert (await api.call("GET", "/cluster/status", Authorization=f"bearer {ADMIN_TOKEN}")).status == 200
 
 
-async def test_what_takes_an_operators_rights_is_recorded_with_who_did_it(api: Api) -> None:
-    """A document, a reschedule, and a hand-over, which is no command; submits and reads are not recorded."""
+async def test_operator_actions_are_audited_with_the_token_id(api: Api) -> None:
+    """A leadership transfer is audited even though it is not a log command. Submits and reads are not audited."""
     api.guard()
     api.token = api.make_token("operate", "submit", "read")
     name = access.token_id(api.token)
@@ -206,7 +208,7 @@ async def test_what_takes_an_operators_rights_is_recorded_with_who_did_it(api: A
         command, fields = api.native.proposed[-1]
         assert command == "audit" and {"subject": "", "detail": "", **fields} == expected
     assert api.native.groups == [2, 2, 1]
-    # No header that a client can send keeps it out.
+    # A client cannot avoid the audit record by marking its request as forwarded.
     await api.call("POST", "/cluster/transfer-leader", {"to": "node-1"}, taskquorum_forwarded="1")
     assert api.native.groups == [2, 2, 1, 1]
     await api.call("POST", "/tasks/distributed", {"task_type": "t"})

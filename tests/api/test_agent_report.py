@@ -1,4 +1,4 @@
-"""What an agent reports, over HTTP: each item is judged alone."""
+"""Tests the agent's report endpoint, which accepts or rejects each item separately."""
 
 import json
 import logging
@@ -10,6 +10,7 @@ import pytest
 
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum_server._http import json_parts
+from taskquorum_server.turns import RUN_ITEMS
 
 from .fake import Answer, Api
 from .fake_native import ASSIGNED, READY
@@ -28,7 +29,7 @@ def names(api: Api) -> list[tuple[str, str]]:
     return [(name, fields["task_id"]) for name, fields in api.native.proposed]
 
 
-async def test_everything_goes_to_the_log_together(api: Api) -> None:
+async def test_all_items_of_a_report_are_proposed_together(api: Api) -> None:
     api.native.put_task(ID, ASSIGNED, 1)
     api.native.decide = lambda name, fields: {"refusal": 5} if fields["task_id"] == THIRD else {"revision": 12}
     answer = await report(
@@ -49,6 +50,17 @@ async def test_everything_goes_to_the_log_together(api: Api) -> None:
     assert answer.headers["taskquorum-revision"] == "12"
 
 
+async def test_the_answers_of_a_long_report_keep_the_order_of_its_results(api: Api) -> None:
+    """Every seventh result is invalid and becomes no command. The state machine rejects every fifth."""
+    api.native.decide = lambda name, fields: {"refusal": 0 if fields["epoch"] % 5 else 5}
+    epochs = range(1, 3 * RUN_ITEMS)
+    results = [{"task_id": ID, "epoch": epoch, "status": "completed" if epoch % 7 else "failed"} for epoch in epochs]
+    answers = (await report(api, results=results)).json["results"]
+    expected = [(epoch, "missing_field" if epoch % 7 == 0 else "stale_epoch" if epoch % 5 == 0 else None) for epoch in epochs]
+    assert [(item["epoch"], item.get("problem", {}).get("code")) for item in answers] == expected
+    assert answers[139]["problem"]["field"] == "/results/139/error"
+
+
 GOOD = b'{"task_id":"%b","epoch":1,"checkpoint":{"saved":true}}' % OTHER.encode()
 
 
@@ -66,7 +78,7 @@ GOOD = b'{"task_id":"%b","epoch":1,"checkpoint":{"saved":true}}' % OTHER.encode(
         (b'"percent":2', 422, "unknown_field", "/progress/0/percent"),
     ],
 )
-async def test_a_bad_item_costs_its_neighbour_nothing(
+async def test_an_invalid_item_does_not_affect_the_other_items(
     api: Api, caplog: pytest.LogCaptureFixture, bad: bytes, status: int, code: str, field: str
 ) -> None:
     api.native.agent_epochs["a"] = 3
@@ -81,7 +93,7 @@ async def test_a_bad_item_costs_its_neighbour_nothing(
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-async def test_a_report_without_one_good_item_is_answered(api: Api) -> None:
+async def test_a_report_with_only_invalid_items_gets_an_error_for_each(api: Api) -> None:
     answer = await report(api, results=[{"task_id": ID, "epoch": 1, "status": "failed"}, 5])
     missing, unreadable = answer.json["results"]
     assert (missing["task_id"], missing["problem"]["field"]) == (ID, "/results/0/error")
@@ -89,7 +101,7 @@ async def test_a_report_without_one_good_item_is_answered(api: Api) -> None:
     assert api.native.proposed == []
 
 
-async def test_a_broken_frame_is_the_whole_reports_fault(api: Api) -> None:
+async def test_a_malformed_envelope_rejects_the_whole_report(api: Api) -> None:
     for body, status, code in (
         (b'{"agent_epoch":3,"results":[]', 400, "malformed_json"),
         (b'{"agent_epoch":-1}', 422, "invalid"),
@@ -101,7 +113,7 @@ async def test_a_broken_frame_is_the_whole_reports_fault(api: Api) -> None:
         assert (answer.status, answer.json["code"]) == (status, code), body
 
 
-async def test_only_the_newest_registration_reports(api: Api) -> None:
+async def test_only_the_newest_registration_can_report(api: Api) -> None:
     for agent_epoch in (0, 3):
         unknown = await api.call("POST", "/agents/a/report", {"agent_epoch": agent_epoch})
         assert (unknown.status, unknown.json["code"]) == (404, "unknown_agent")
@@ -110,7 +122,7 @@ async def test_only_the_newest_registration_reports(api: Api) -> None:
     assert (stale.status, stale.json["code"]) == (409, "stale_agent")
 
 
-async def test_what_was_fetched_ahead_follows_the_result_that_made_room(api: Api) -> None:
+async def test_a_prefetched_task_starts_after_the_result_that_frees_its_slot(api: Api) -> None:
     api.native.put_task(ID, ASSIGNED, 1)
     api.native.put_task(OTHER, READY, 4)
     begun = [{"task_id": OTHER, "epoch": 5}, {"task_id": ID, "epoch": 1}]
@@ -124,7 +136,7 @@ async def test_what_was_fetched_ahead_follows_the_result_that_made_room(api: Api
     assert names(api)[-3:] == [("start", OTHER), ("progress", OTHER), ("complete", OTHER)]
 
 
-async def test_bids_go_together_and_are_read_apart(api: Api) -> None:
+async def test_bids_are_validated_separately_and_proposed_together(api: Api) -> None:
     answer = await report(api, bids=[{"task_id": ID, "round": 1, "p90_ms": 5}, {"task_id": OTHER, "round": 1}])
     [(name, fields)] = api.native.proposed
     assert (name, [bid["task_id"] for bid in fields["bids"]]) == ("place_bids", [ID])
@@ -134,8 +146,8 @@ async def test_bids_go_together_and_are_read_apart(api: Api) -> None:
     ]
 
 
-async def test_an_agent_of_one_tenant_reports_its_own_alone(api: Api) -> None:
-    """The token is of tenant t: another's task is as unknown to it as one that never was, and its neighbour counts."""
+async def test_a_tenants_agent_can_only_report_on_that_tenants_tasks(api: Api) -> None:
+    """Another tenant's task is reported as not found, and the other item in the report is still accepted."""
     api.guard()
     api.native.agent_labels["a"] = {"taskquorum.tenant": "t"}
     api.native.owners = {bytes.fromhex(ID.replace("-", "")): "t"}
@@ -148,8 +160,8 @@ async def test_an_agent_of_one_tenant_reports_its_own_alone(api: Api) -> None:
     assert names(api) == [("start", ID)]
 
 
-def test_json_is_parted_without_being_read() -> None:
-    """Brackets and commas in strings belong to them; a part may be no JSON at all."""
+def test_json_is_split_into_items_without_being_parsed() -> None:
+    """Brackets and commas inside strings are not separators, and an item does not have to be valid JSON."""
     for text, parts in (
         (b' [1, "a,]\\"" ,{"b":[2,3]}, NaN] ', [b"1", b'"a,]\\""', b'{"b":[2,3]}', b"NaN"]),
         (b'{"a": [1], "b":{"c":2}}', [b'"a": [1]', b'"b":{"c":2}']),
@@ -163,7 +175,7 @@ def test_json_is_parted_without_being_read() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_parts_are_what_a_decoder_finds(seed: int) -> None:
+def test_split_items_match_those_of_a_json_decoder(seed: int) -> None:
     random_ = random.Random(seed)
 
     def value(depth: int) -> Any:

@@ -1,13 +1,16 @@
-"""An agent's stream over HTTP. What its lines say is tested where they are made: `query/agent_stream.rs`."""
+"""Tests the agent stream over HTTP. The content of its lines is tested in `query/agent_stream.rs`, which produces them."""
 
 import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, cast
+from typing import Any
+
+import pytest
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum_server.features.agents import stream
+from taskquorum_server.http.tracing import Tracing
 
 from .fake import Api, read_head
 
@@ -18,14 +21,14 @@ PING = {"ping": 1}
 
 
 class Lines:
-    """The lines of an open stream."""
+    """Reads JSON lines from an open stream."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader = reader
         self._buffer = b""
 
     async def next(self) -> Any:
-        """The next line; None at the end."""
+        """Returns the next line, or None at the end of the stream."""
         async with asyncio.timeout(5):
             while b"\n" not in self._buffer:
                 size = int(await self._reader.readline(), 16)
@@ -39,7 +42,7 @@ class Lines:
 
 @asynccontextmanager
 async def streaming(api: Api, **body: Any) -> AsyncIterator[Lines]:
-    """An open stream behind its first line, which says that the connection carries."""
+    """Opens a stream and consumes the initial ping, which confirms that the connection works."""
     reader, writer = await api.open("POST", "/agents/a/stream", {"agent_epoch": 3, **body})
     try:
         status, headers = await read_head(reader)
@@ -51,7 +54,7 @@ async def streaming(api: Api, **body: Any) -> AsyncIterator[Lines]:
         writer.close()
 
 
-async def test_news_come_as_they_are_told(api: Api) -> None:
+async def test_assignments_and_commands_are_streamed_as_they_occur(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     async with streaming(api, held=[{"task_id": OTHER, "epoch": 2}]) as lines:
         [told] = api.native.streams
@@ -65,7 +68,7 @@ async def test_news_come_as_they_are_told(api: Api) -> None:
     await api.native.until(lambda: api.native.watched["a"] == 0)
 
 
-async def test_a_newer_stream_ends_the_one_before(api: Api) -> None:
+async def test_a_newer_stream_ends_the_previous_stream(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     async with streaming(api, seq=1) as old, streaming(api, seq=2) as new:
         assert await old.next() == {"end": "superseded"}
@@ -79,8 +82,8 @@ async def test_a_newer_stream_ends_the_one_before(api: Api) -> None:
         assert "assign" in await new.next()
 
 
-async def test_a_stream_says_why_it_ends(api: Api) -> None:
-    """Registered again, lost, no leader, a node that stops: the agent registers, or asks another node."""
+async def test_a_stream_reports_why_it_ends(api: Api) -> None:
+    """The agent uses the reason to decide whether to register again or to connect to another node."""
     api.native.agent_epochs["a"] = 3
     for over in ("stale_agent", "unknown_agent"):
         async with streaming(api) as lines:
@@ -92,12 +95,12 @@ async def test_a_stream_says_why_it_ends(api: Api) -> None:
         assert [await lines.next(), await lines.next()] == [{"end": "stopping"}, None]
     api.native.tell((7, "node-2", 2, False))
     async with streaming(api) as lines:
-        api.services.stop()
+        api.assembly.stop()
         assert [await lines.next(), await lines.next()] == [{"end": "stopping"}, None]
     assert api.native.watched["a"] == 0
 
 
-async def test_an_agent_that_may_not_have_a_stream_is_told_so(api: Api) -> None:
+async def test_a_stream_is_rejected_for_an_unknown_or_stale_agent_or_without_a_leader(api: Api) -> None:
     unknown = await api.call("POST", "/agents/a/stream", {"agent_epoch": 3})
     assert (unknown.status, unknown.json["code"]) == (404, "unknown_agent")
     api.native.agent_epochs["a"] = 4
@@ -109,14 +112,14 @@ async def test_an_agent_that_may_not_have_a_stream_is_told_so(api: Api) -> None:
     assert (await api.call("POST", "/agents/a/stream", {"agent_epoch": 4})).status == 503
 
 
-async def test_a_silent_stream_pings(api: Api, monkeypatch: Any) -> None:
+async def test_an_idle_stream_sends_pings(api: Api, monkeypatch: Any) -> None:
     monkeypatch.setattr(stream, "_LINES", stream._LINES._replace(keepalive_s=0.01))
     api.native.agent_epochs["a"] = 3
     async with streaming(api) as lines:
         assert [await lines.next(), await lines.next()] == [PING, PING]
 
 
-async def test_an_agent_of_one_tenant_gives_others_tasks_back(api: Api) -> None:
+async def test_another_tenants_task_is_rescheduled_instead_of_streamed(api: Api) -> None:
     api.guard()
     api.native.agent_epochs["a"] = 3
     api.native.agent_labels["a"] = {"taskquorum.tenant": "t"}
@@ -129,15 +132,17 @@ async def test_an_agent_of_one_tenant_gives_others_tasks_back(api: Api) -> None:
     assert api.native.proposed == [("reschedule", {"task_id": ID, "exclude_agents": ["a"]})]
 
 
-async def test_assignments_carry_their_trace(api: Api) -> None:
-    """Only assignments are looked at; users' JSON may hold what looks like the end of a line."""
+async def test_assignments_carry_their_trace(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only assignments get a trace context, even when the task's data contains something that resembles a line ending."""
 
     class Traced:
         def trace_assignments(self, assignments: bytes, native: object) -> bytes:
             [assignment] = json.loads(assignments)
             return json.dumps([{**assignment, "traceparent": "00-1"}]).encode()
 
-    api.services.tracing = cast(Any, Traced())
+    tracing = api.component(Tracing)
+    monkeypatch.setattr(tracing, "is_on", True)
+    monkeypatch.setattr(tracing, "trace_assignments", Traced().trace_assignments)
     api.native.agent_epochs["a"] = 3
     async with streaming(api) as lines:
         drain = b'{"command":{"kind":"drain","reason":"node"}}\n'

@@ -1,4 +1,4 @@
-"""Agents over HTTP: registration, beats, and what a poll carries and answers."""
+"""Tests the agent endpoints: registration, heartbeats and polls."""
 
 import asyncio
 import json
@@ -22,11 +22,11 @@ def poll(api: Api, **body: Any) -> "asyncio.Task[Answer]":
 
 
 async def watched(api: Api) -> None:
-    """Until a poll of the agent waits."""
+    """Waits until the server is holding a long poll for agent `a`."""
     await api.native.until(lambda: api.native.watched.get("a"))
 
 
-async def test_registering_names_the_beat(api: Api) -> None:
+async def test_registration_returns_the_lease_and_heartbeat_interval(api: Api) -> None:
     api.native.decide = lambda name, fields: {"agent_epoch": 3}
     body = {"id": "a", "capabilities": {"nlp": 0.8}, "resources": {"slots": 4}, "task_types": ["b", "a", "b"]}
     first = await api.call("POST", "/agents", body)
@@ -56,13 +56,13 @@ async def test_a_poll_without_work_waits_and_is_woken(api: Api) -> None:
     assert api.native.watched["a"] == 0
 
 
-async def test_a_poll_answers_empty_when_its_time_is_over(api: Api) -> None:
+async def test_a_poll_returns_empty_after_its_timeout(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     answer = await poll(api, wait_ms=1)
     assert answer.json == {"assignments": [], "commands": [], "results": [], "lease_ms": 4000}
 
 
-async def test_results_are_answered_as_soon_as_they_are_applied(api: Api) -> None:
+async def test_a_poll_with_results_returns_as_soon_as_they_are_applied(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     api.native.decide = lambda name, fields: {"refusal": 5} if name == "fail" else {"revision": 12}
     results = [
@@ -76,11 +76,11 @@ async def test_results_are_answered_as_soon_as_they_are_applied(api: Api) -> Non
     assert (refused["accepted"], refused["problem"]["code"]) == (False, "stale_epoch")
     assert [name for name, _ in api.native.proposed] == ["complete", "fail"]
     assert api.native.groups == [2]
-    assert api.native.held_seen[-1] == []  # What was delivered is not held any more.
+    assert api.native.held_seen[-1] == []  # An attempt is no longer held once its result is delivered.
     assert answer.headers["taskquorum-revision"] == "12"
 
 
-async def test_what_is_held_starts_once(api: Api) -> None:
+async def test_a_held_attempt_is_started_only_once(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     api.native.put_task(ID, ASSIGNED, 1)
     held = [{"task_id": ID, "epoch": 1}]
@@ -92,7 +92,7 @@ async def test_what_is_held_starts_once(api: Api) -> None:
     assert api.native.proposed[-1][1]["epoch"] == 2
 
 
-async def test_a_newer_poll_ends_the_one_before(api: Api) -> None:
+async def test_a_newer_poll_ends_the_previous_poll(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     old = poll(api, wait_ms=30_000, poll_seq=1)
     await watched(api)
@@ -106,7 +106,7 @@ async def test_a_newer_poll_ends_the_one_before(api: Api) -> None:
     assert (await new).json["assignments"]
 
 
-async def test_polls_close_together_share_a_beat(api: Api) -> None:
+async def test_polls_in_quick_succession_share_a_heartbeat(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     first = await poll(api)
     second = await poll(api)
@@ -114,7 +114,7 @@ async def test_polls_close_together_share_a_beat(api: Api) -> None:
     assert 0 < second.json["lease_ms"] < first.json["lease_ms"]
 
 
-async def test_an_unknown_and_a_stale_agent(api: Api) -> None:
+async def test_polls_from_unknown_and_stale_agents_are_rejected(api: Api) -> None:
     unknown = await poll(api)
     assert (unknown.status, unknown.json["code"]) == (404, "unknown_agent")
     api.native.agent_epochs["a"] = 4
@@ -127,8 +127,8 @@ async def test_an_unknown_and_a_stale_agent(api: Api) -> None:
     assert (await poll(api, wait_ms=30_000)).status == 404
 
 
-async def test_without_a_leader_polls_end(api: Api) -> None:
-    """A poll waits; the leader is lost for one election timeout → 503, at once for the next."""
+async def test_polls_end_when_there_is_no_leader(api: Api) -> None:
+    """After one election timeout without a leader, the waiting poll returns 503 and new polls are rejected immediately."""
     api.native.agent_epochs["a"] = 3
     waiting = poll(api, wait_ms=30_000)
     await watched(api)
@@ -140,7 +140,7 @@ async def test_without_a_leader_polls_end(api: Api) -> None:
     assert (await poll(api)).status == 200
 
 
-async def test_bad_polls(api: Api) -> None:
+async def test_an_invalid_poll_is_rejected_with_its_field(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     for body, code, field in (
         ({"results": [{"task_id": ID, "epoch": 1, "status": "failed"}]}, "missing_field", "/results/0/error"),
@@ -155,7 +155,7 @@ async def test_bad_polls(api: Api) -> None:
     assert api.native.proposed == []
 
 
-async def test_a_heartbeat_lists_what_stands(api: Api) -> None:
+async def test_a_heartbeat_returns_the_attempts_that_are_still_valid(api: Api) -> None:
     api.native.work = (b"[]", json.dumps([{"kind": "revoke", "task_id": ID, "epoch": 1, "reason": "lost"}]).encode())
     held = [{"task_id": ID, "epoch": 1}, {"task_id": OTHER, "epoch": 2}]
     answer = await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3, "held": held})
@@ -164,12 +164,12 @@ async def test_a_heartbeat_lists_what_stands(api: Api) -> None:
     assert answer.json["lease_ms"] == 4000
 
 
-async def test_a_heartbeat_that_nobody_extends_is_a_503(api: Api) -> None:
+async def test_a_heartbeat_returns_503_if_the_lease_was_not_extended(api: Api) -> None:
     api.native.beat_answer = (0, 0, False, False)
     assert (await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})).status == 503
 
 
-async def test_the_other_calls(api: Api) -> None:
+async def test_agents_can_be_read_listed_drained_removed_and_reset(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     assert (await api.call("GET", "/agents/a")).json.items() >= {"agent_id": "a", "learned": None}.items()
     assert (await api.call("GET", "/agents/b")).status == 404
@@ -185,8 +185,11 @@ async def test_the_other_calls(api: Api) -> None:
         assert api.native.proposed[-1] == command
 
 
-async def test_what_was_fetched_ahead_starts_behind_the_result_that_made_room(api: Api) -> None:
-    """A poll that lists it under `ahead` starts nothing. Begun, it starts as the next attempt, and again until state shows it."""
+async def test_a_prefetched_task_starts_after_the_result_that_frees_its_slot(api: Api) -> None:
+    """Listing a task under `ahead` does not start it.
+
+    Once the agent lists the task under `held`, each poll proposes the start until the state shows the new attempt.
+    """
     api.native.agent_epochs["a"] = 3
     api.native.put_task(OTHER, READY, 4)
     following = {"task_id": OTHER, "epoch": 5}
@@ -202,7 +205,7 @@ async def test_what_was_fetched_ahead_starts_behind_the_result_that_made_room(ap
     assert [name for name, _ in api.native.proposed] == ["complete", "start", "start"]
 
 
-async def test_an_agent_says_whether_it_can_fetch_ahead(api: Api) -> None:
+async def test_an_agent_declares_prefetch_support_when_it_registers(api: Api) -> None:
     await api.call("POST", "/agents", {"id": "a", "prefetch": 1})
     await api.call("POST", "/agents", {"id": "b"})
     assert [fields.get("prefetch") for _, fields in api.native.proposed] == [1, None]
@@ -210,19 +213,19 @@ async def test_an_agent_says_whether_it_can_fetch_ahead(api: Api) -> None:
     assert (refused.status, refused.json["field"]) == (422, "/prefetch")
 
 
-async def test_a_refused_poll_waits_no_more(api: Api, caplog: pytest.LogCaptureFixture) -> None:
-    """A result is too large: the poll is refused, and what comes later ends it no second time."""
+async def test_a_rejected_poll_does_not_stay_registered_as_waiting(api: Api, caplog: pytest.LogCaptureFixture) -> None:
+    """A poll is rejected for an oversized result. Neither the next poll nor the shutdown may try to end it again."""
     api.native.agent_epochs["a"] = 3
     large = {"task_id": ID, "epoch": 1, "status": "completed", "result": "x" * PAYLOAD_BYTES_MAX}
     refused = await poll(api, poll_seq=1, results=[large])
     assert (refused.status, refused.json["field"]) == (413, "/results/0/result")
     assert (await poll(api, poll_seq=2)).status == 200
-    api.services.stop()
+    api.assembly.stop()
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
-async def test_one_id_registers_again_and_again(api: Api) -> None:
-    """Two agents without a `process` run under one id and void each other's registration: they are slowed down."""
+async def test_repeated_registrations_of_one_id_are_rate_limited(api: Api) -> None:
+    """Two agents that share an id and send no `process` would otherwise replace each other's registration in a tight loop."""
     statuses = [(await api.call("POST", "/agents", {"id": "a"})).status for _ in range(3)]
     assert statuses == [201, 201, 201]
     refused = await api.call("POST", "/agents", {"id": "a"})

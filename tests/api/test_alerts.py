@@ -1,4 +1,4 @@
-"""The alerts: when each fires and clears, how the API shows them, and how the webhook is told."""
+"""Tests when each alert fires and clears, how the API shows alerts, and how they are sent to the webhook."""
 
 import asyncio
 import json
@@ -31,13 +31,13 @@ CALM = Sample(members=3)
 
 
 def run(samples: Sequence[tuple[float, Sample]], given: Limits | None = None) -> list[list[str]]:
-    """The names that fire after each (moment, sample)."""
+    """Returns the names of the alerts that are firing after each (time, sample) pair."""
     alerts = Alerts(given or Limits())
     return [[a.name for a in alerts.observe(sample, at, START + timedelta(seconds=at))] for at, sample in samples]
 
 
 def placements(fast: int, slow: int) -> list[tuple[int | None, int]]:
-    """So many assignments below 500 ms, and so many above."""
+    """Builds histogram buckets with `fast` assignments below 500 ms and `slow` assignments above."""
     return [(100_000, fast), (500_000, fast), (1_000_000, fast + slow), (None, fast + slow)]
 
 
@@ -58,14 +58,14 @@ def placements(fast: int, slow: int) -> list[tuple[int | None, int]]:
         ("budget_questions", Sample(), Sample(budget_questions=1)),
     ],
 )
-def test_each_fires_above_its_threshold_and_not_at_it(name: str, below: Sample, above: Sample) -> None:
-    # Buckets are there from the start at a node; counts of before it are no growth.
+def test_each_alert_fires_above_its_threshold_and_not_at_it(name: str, below: Sample, above: Sample) -> None:
+    # A node has histogram buckets from startup, and the first sample only sets the baseline for measuring growth.
     first = (0.0, Sample(placements=placements(0, 0)))
     assert run([first, (1.0, below)]) == [[], []]
     assert run([first, (1.0, above)]) == [[], [name]]
 
 
-def test_blobs_are_missed_when_a_node_has_lacked_some_for_ten_minutes_without_a_break() -> None:
+def test_blobs_missing_fires_after_ten_continuous_minutes() -> None:
     lacking = Sample(blobs_missing=2)
     samples = [(0.0, lacking), (500.0, CALM), (501.0, lacking), (1_101.0, lacking), (1_102.0, lacking)]
     assert run(samples) == [[], [], [], [], ["blobs_missing"]]
@@ -74,12 +74,12 @@ def test_blobs_are_missed_when_a_node_has_lacked_some_for_ten_minutes_without_a_
 @pytest.mark.parametrize(
     ("mild", "severe", "told"),
     [
-        (Sample(disk_free=0.1, disk_free_min=0.05), Sample(disk_free=0.04, disk_free_min=0.05), "4.0% .* refuses submits"),
-        (Sample(certificate="c", certificate_s=9 * DAY_S), Sample(certificate="c", certificate_s=-5), "c has ended"),
-        (Sample(unknown=["b"]), Sample(unknown=["b", "c"], alone=True), "a cluster of its own, .* names b, c too"),
+        (Sample(disk_free=0.1, disk_free_min=0.05), Sample(disk_free=0.04, disk_free_min=0.05), "4.0% .* rejects submits"),
+        (Sample(certificate="c", certificate_s=9 * DAY_S), Sample(certificate="c", certificate_s=-5), "c has expired"),
+        (Sample(unknown=["b"]), Sample(unknown=["b", "c"], alone=True), "a cluster by itself .* also lists b, c"),
     ],
 )
-def test_what_gets_worse_becomes_critical_and_stays_one_alert(mild: Sample, severe: Sample, told: str) -> None:
+def test_a_worsening_alert_becomes_critical_and_keeps_its_start_time(mild: Sample, severe: Sample, told: str) -> None:
     alerts = Alerts(Limits())
     (first,), (second,) = alerts.observe(mild, 0, START), alerts.observe(severe, 1, START + timedelta(seconds=1))
     assert (first.severity, second.severity, second.since) == ("warning", "critical", START)
@@ -98,34 +98,34 @@ def test_replicas_may_differ_for_ten_seconds() -> None:
     assert run([(0, apart), (9, CALM), (10, apart), (20, apart)]) == [[], [], [], []]
 
 
-def test_what_hovers_around_a_threshold_is_one_alert() -> None:
-    """Down, up, down within 30 s → one alert with its first moment; it clears 30 s after the last time."""
+def test_a_flapping_condition_raises_a_single_alert() -> None:
+    """A node goes down, up and down again. The alert keeps its start time and clears 30 s after the last bad sample."""
     alerts = Alerts(Limits())
     down = Sample(members=3, down=["node-2"])
     for at, sample in ((0, down), (20, CALM), (40, down), (69, CALM)):
         (alert,) = alerts.observe(sample, at, START + timedelta(seconds=at))
-        assert (alert.since, alert.summary) == (START, "1 of 3 nodes down: node-2")
+        assert (alert.since, alert.summary) == (START, "1 of 3 nodes down: node-2. Restart or replace them.")
     assert alerts.observe(CALM, 70, START) == []
 
 
-def test_windows_forget() -> None:
-    """Four failures in five minutes fire; once one of them is older, it is over after `clear_s`."""
+def test_failures_outside_the_window_do_not_count() -> None:
+    """Four failures within five minutes fire the alert. It clears `clear_s` after the oldest failure leaves the window."""
     grown = [(at, Sample(election_failures=count)) for at, count in ((0, 0), (10, 2), (200, 4), (309, 4), (311, 4), (342, 4))]
     assert [bool(names) for names in run(grown)] == [False, False, True, True, True, False]
 
 
-def test_a_few_requests_say_nothing() -> None:
+def test_the_availability_alert_needs_at_least_ten_requests() -> None:
     assert run([(0, CALM), (1, Sample(requests=9, errors=9))]) == [[], []]
     assert run([(0, CALM), (1, Sample(requests=10, errors=10))]) == [[], ["availability"]]
 
 
-def test_the_quantile_is_that_of_prometheus() -> None:
+def test_quantiles_are_computed_as_in_prometheus() -> None:
     buckets = [(100, 10), (200, 20), (None, 20)]
     assert (quantile(0.5, buckets), quantile(0.75, buckets), quantile(1.0, buckets)) == (100, 150, 200)
     assert quantile(0.99, [(100, 0), (None, 5)]) == 100 and quantile(0.99, []) == 0
 
 
-def test_elections_fail_by_the_second_but_not_while_a_cluster_starts() -> None:
+def test_each_timeout_without_a_leader_counts_as_a_failed_election_except_at_startup() -> None:
     now = 0.0
     elections = Elections(lambda: now, 1.0)
     elections.record_leader(False)
@@ -141,7 +141,7 @@ def test_elections_fail_by_the_second_but_not_while_a_cluster_starts() -> None:
     assert elections.failed == 3
 
 
-def test_limits_are_checked_by_name() -> None:
+def test_an_invalid_alert_limit_is_rejected_with_its_name() -> None:
     assert limits_from({"availability": 0.5, "clear_s": 2}) == Limits(availability=0.5, clear_s=2)
     for table, named in (
         ({"clear": 1}, "clear"),
@@ -152,7 +152,7 @@ def test_limits_are_checked_by_name() -> None:
             limits_from(table)
 
 
-def test_the_nodes_own_remarks_get_names_and_keep_their_moment() -> None:
+def test_messages_from_the_node_become_named_alerts_that_keep_their_start_time() -> None:
     remarks = NodeAlerts()
     told = lambda ms, at: remarks.classify([f"clock of n2 is {ms} ms away", "gone", "new words"], "gone", None, at)  # noqa: E731
     told(600, START)
@@ -163,26 +163,29 @@ def test_the_nodes_own_remarks_get_names_and_keep_their_moment() -> None:
     assert again[0].summary == "clock of n2 is 700 ms away"
 
 
-# ---- at a node -----------------------------------------------------------------------------------
+# ---- alerts on a node ----------------------------------------------------------------------------
 
 
 async def judged(api: Api) -> list[str]:
-    """What this node says to the webhook after its next look."""
-    told: asyncio.Future[list[str]] = api.services.loop.create_future()
-    api.services.alerts.notify = lambda cluster_id, alerts: told.set_result([alert.name for alert in alerts])
-    api.services.alerts.check()
+    """Runs an alert check and returns the names of the alerts that this node would send to the webhook."""
+    told: asyncio.Future[list[str]] = asyncio.get_running_loop().create_future()
+    api.assembly.alerts.notify = lambda cluster_id, alerts: told.set_result([alert.name for alert in alerts])
+    api.assembly.alerts.check()
     async with asyncio.timeout(5):
         return await told
 
 
 async def test_alerts_are_shown_as_objects_and_as_a_gauge(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node is down and a clock is off → both stand in the status and the counters; the probes' 503 are no failures. A node
-    that has just started has heard of nobody yet."""
+    """A down node and a skewed clock both appear in the cluster status and in the statistics.
+
+    A 503 from a health probe does not count against availability. A node that has just started does not report its peers as down,
+    because it has not been in contact with them yet.
+    """
     nodes = [{"node_id": "node-1", "status": "healthy"}, {"node_id": "node-2", "status": "down"}]
     api.native.view |= {"nodes": nodes, "alerts": ["clock of node-3 is 900 ms away from this node's"], "leader": None}
     for _ in range(20):
         assert (await api.call("GET", "/readyz")).status == 503
-    api.services.alerts.export(api.services.metrics)
+    api.assembly.alerts.export(api.assembly.app.router.routes)
     assert await judged(api) == ["clock_skew"]
     monkeypatch.setattr(alerts_monitor, "START_S", 0.0)
     assert await judged(api) == ["node_failures", "clock_skew"]
@@ -196,36 +199,44 @@ async def test_alerts_are_shown_as_objects_and_as_a_gauge(api: Api, monkeypatch:
     assert 'taskquorum_alert{name="node_failures"} 1.0' in text and 'taskquorum_alert{name="availability"} 0.0' in text
 
 
-async def test_a_node_tells_of_its_own_machine_whoever_leads(
+async def test_a_follower_reports_alerts_about_its_own_machine(
     api: Api, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """This node follows. Its disk is nearly full, and `--cluster` names two nodes that the cluster does not have → it tells both
-    itself, logs each once, and goes on being ready, which says so."""
+    """The follower's disk is nearly full, and its `--cluster` option lists two nodes that are not members.
+
+    The follower sends both alerts itself and logs each once. It stays ready, and /readyz mentions the disk.
+    """
     monkeypatch.setattr(alerts_monitor, "START_S", 0.0)
     api.native.view |= {"cluster_id": "c1", "leader": "node-2", "nodes": [{"node_id": "node-1"}, {"node_id": "node-2"}]}
     api.native.tell((7, "node-2", 2, False))
     await api.native.heard()
-    api.services.alerts.disk_free = lambda: 0.03
-    api.services.alerts.expected = ("node-1", "node-2", "node-7", "node-8")
+    api.disk.free = 0.03
+    api.assembly.alerts.expected = ("node-1", "node-2", "node-7", "node-8")
     caplog.set_level("INFO", "taskquorum.alerts")
     for _ in range(2):
         assert await judged(api) == ["disk_full", "unknown_members"]
-    assert caplog.text.count("alert disk_full: 3.0%") == 1 and "names node-7, node-8" in caplog.text
+    assert caplog.text.count("alert disk_full: only 3.0%") == 1 and "not members of the cluster: node-7, node-8" in caplog.text
     ready = await api.call("GET", "/readyz")
     assert ready.status == 200 and "3.0%" in ready.json["detail"]
-    api.services.alerts.expected = ("node-1", "node-8", "node-9")
+    api.assembly.alerts.expected = ("node-1", "node-8", "node-9")
     await judged(api)
-    assert "a cluster of its own" in (await api.call("GET", "/cluster/status")).json["alerts"][1]["summary"]
+    assert "a cluster by itself" in (await api.call("GET", "/cluster/status")).json["alerts"][1]["summary"]
 
 
-async def test_tasks_by_status_and_answers_that_were_never_given_are_exported(api: Api) -> None:
-    """The first burst of 503s must be seen to rise from 0."""
+async def test_task_counts_and_zero_valued_response_counters_are_exported(api: Api) -> None:
+    """The 503 counter must be exported as 0, or Prometheus would miss the first burst of errors."""
     api.native.view["tasks"] = {"ready": 3, "failed": 2}
-    api.services.alerts.export(api.services.metrics)
+    api.assembly.alerts.export(api.assembly.app.router.routes)
     await judged(api)
     text = (await api.call("GET", "/metrics")).body.decode()
     assert 'taskquorum_tasks{status="ready"} 3.0' in text and 'taskquorum_tasks_ended_total{status="failed"} 2.0' in text
     assert 'method="POST",path="/api/v1/tasks/distributed",status="503"} 0.0' in text
+
+
+async def test_the_alert_for_a_fenced_node_warns_about_the_quorum(api: Api) -> None:
+    api.native.view["alerts"] = ["node-2 has fenced itself: a wrong checksum"]
+    [alert] = (await api.call("GET", "/cluster/status")).json["alerts"]
+    assert alert["name"] == "node_fenced" and "losing one more node stops all writes" in alert["summary"]
 
 
 async def test_a_node_that_cannot_read_its_budgets_still_raises_alerts(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -233,12 +244,12 @@ async def test_a_node_that_cannot_read_its_budgets_still_raises_alerts(api: Api,
         raise NativeError("a block of the state is damaged")
 
     monkeypatch.setattr(api.native, "events", damaged)
-    api.services.alerts.disk_free = lambda: 0.03
+    api.disk.free = 0.03
     assert await judged(api) == ["disk_full"]
 
 
-async def test_one_node_speaks_for_the_cluster(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The leader; without one the first by name that is not down; everybody else says only how it is served itself."""
+async def test_only_one_node_sends_cluster_wide_alerts(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader sends cluster-wide alerts. Without a leader, the first node by name that is not down sends them."""
     api.native.view["nodes"] = [{"node_id": name, "status": status} for name, status in (("node-0", "down"), ("node-1", ""))]
     monkeypatch.setattr(alerts_monitor, "START_S", 0.0)
     for leader, is_self, told in (("node-1", True, ["node_failures"]), ("node-2", False, []), (None, False, ["node_failures"])):
@@ -251,7 +262,7 @@ async def test_one_node_speaks_for_the_cluster(api: Api, monkeypatch: pytest.Mon
 
 
 class Receiver:
-    """Keeps what was posted; answers with the statuses given, then with 204."""
+    """A webhook receiver that records requests. It responds with each status in `statuses`, and then with 204."""
 
     def __init__(self) -> None:
         self.url = ""
@@ -280,10 +291,10 @@ async def receiver() -> AsyncIterator[Receiver]:
     await runner.cleanup()
 
 
-async def test_the_webhook_hears_of_beginning_and_end_signed_until_it_answers(
+async def test_the_webhook_gets_signed_firing_and_resolved_notifications_with_retries(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Told once however often it is judged, again after a 503 and after REPEAT_S, and of the end."""
+    """An alert is sent once, however often it is checked. It is sent again after a 5xx, after REPEAT_S, and when it resolves."""
     monkeypatch.setattr(webhook, "BACKOFF_S", 0.001)
     now = 0.0
     (alert,) = Alerts(Limits()).observe(Sample(members=1, down=["a"]), 0, START)

@@ -1,4 +1,4 @@
-"""Budgets and quotas over HTTP: what is written, what a task says of its costs, and what is refused with the field named."""
+"""Tests budgets and quotas over HTTP: the proposed commands, the cost estimates of tasks, and validation errors."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_a_bad_body_names_its_field(api: Api, path: str, body: Any, field:
     assert api.native.proposed == []
 
 
-async def test_a_task_without_an_estimate_is_given_what_its_type_has_cost(api: Api) -> None:
+async def test_a_missing_cost_estimate_is_filled_in_from_the_task_types_history(api: Api) -> None:
     api.native.kinds["t"] = LEARNED
     await api.call("POST", "/tasks/distributed", {"task_type": "t", "budget": "b", "cost_estimate": {"tokens": 5}})
     [task] = api.native.proposed[-1][1]["tasks"]
@@ -58,14 +58,14 @@ async def test_a_task_without_an_estimate_is_given_what_its_type_has_cost(api: A
 
 
 @pytest.mark.parametrize(("budget", "cost"), [("", None), ("b", LEARNED["cost"])])
-async def test_what_an_attempt_adds_spends_from_its_budget(api: Api, budget: str, cost: Any) -> None:
+async def test_tasks_added_by_an_attempt_get_a_cost_estimate_if_it_has_a_budget(api: Api, budget: str, cost: Any) -> None:
     api.native.kinds["t"] = LEARNED
     api.native.budgets[uuid_bytes(TASK)] = budget
     await api.call("POST", f"/tasks/{TASK}/expand", {"agent_id": "a", "epoch": 1, "tasks": [{"task_type": "t"}]})
     assert api.native.proposed[-1][1]["tasks"][0].get("cost_estimate") == cost
 
 
-async def test_an_attempt_reserves_more_under_a_key(api: Api) -> None:
+async def test_an_attempt_reserves_more_budget_with_an_idempotency_key(api: Api) -> None:
     body = {"agent_id": "a", "epoch": 3, "cost": {"tokens": 9}}
     assert (await api.call("POST", f"/tasks/{TASK}/spend", body, Idempotency_Key="k")).json["id"] == TASK
     name, fields = api.native.proposed[-1]
@@ -81,7 +81,7 @@ async def test_an_attempt_reserves_more_under_a_key(api: Api) -> None:
         (58, 422, "unknown_quota"),
     ],
 )
-async def test_refusals_have_their_codes(api: Api, refusal: int, status: int, code: str) -> None:
+async def test_budget_and_quota_rejections_have_their_own_error_codes(api: Api, refusal: int, status: int, code: str) -> None:
     api.native.decide = lambda name, fields: {"refusal": refusal, "field": "/cost_estimate/tokens", "detail": "so it is"}
     answer = await api.call("POST", "/tasks/distributed", {"task_type": "t"})
     assert (answer.status, answer.json["code"], answer.json["field"]) == (status, code, "/cost_estimate/tokens")

@@ -1,4 +1,4 @@
-"""One action on many tasks: what is looked for, what is proposed, and what stays as it is."""
+"""Tests bulk actions: which tasks are selected, which commands are proposed, and which requests change nothing."""
 
 import json
 from typing import Any
@@ -12,13 +12,13 @@ IDS = [f"0193e5a0-0000-7000-8000-{number:012}" for number in range(7)]
 
 @pytest.fixture
 def stored(api: Api) -> Api:
-    """Five tasks run and two are ready, in pages of three rows."""
+    """Provides an API with five running and two ready tasks, listed in pages of three."""
     tasks = [{"id": task_id, "status": "running" if at < 5 else "ready"} for at, task_id in enumerate(IDS)]
 
     def page(query: bytes) -> tuple[int, bytes, str | None, int | None]:
         asked = json.loads(query)
         api.native.queries.append(asked)
-        fits = [task for task in tasks if task["status"] == asked["status"]]
+        fits = [task for task in tasks if task["status"] in asked["status"].split(",")]
         start = int(asked.get("cursor", 0))
         end = min(start + 3, start + asked["limit"], len(fits))
         return 9, json.dumps(fits[start:end]).encode(), str(end) if end < len(fits) else None, None
@@ -27,7 +27,7 @@ def stored(api: Api) -> Api:
     return api
 
 
-async def test_what_matches_is_cancelled_page_by_page(stored: Api) -> None:
+async def test_matching_tasks_are_cancelled_page_by_page(stored: Api) -> None:
     refused = {"refusal": 4, "detail": "it has ended"}
     stored.native.decide = lambda name, fields: refused if fields["task_id"] == IDS[1] else {"status": 12}
     answer = await stored.call("POST", "/tasks/bulk", {"action": "cancel", "filter": {"task_type": "t", "label": "a=b"}})
@@ -39,11 +39,13 @@ async def test_what_matches_is_cancelled_page_by_page(stored: Api) -> None:
     assert stored.native.queries[0]["task_type"] == "t" and stored.native.queries[0]["label"] == ["a", "b"]
 
 
-async def test_a_limit_and_a_dry_run_are_kept(stored: Api) -> None:
+async def test_limit_and_dry_run_are_respected(stored: Api) -> None:
     body = {"action": "reschedule", "filter": {"task_type": "t"}, "limit": 4, "dry_run": True}
     shown = (await stored.call("POST", "/tasks/bulk", body)).json
     assert [item["id"] for item in shown["items"]] == IDS[:4]
     assert (shown["done"], shown["more"], stored.native.proposed) == (0, True, [])
+    rest = (await stored.call("POST", "/tasks/bulk", body | {"cursor": shown["next_cursor"]})).json
+    assert ([item["id"] for item in rest["items"]], rest["more"], rest["next_cursor"]) == (IDS[4:], False, None)
 
 
 @pytest.mark.parametrize(
@@ -51,15 +53,17 @@ async def test_a_limit_and_a_dry_run_are_kept(stored: Api) -> None:
     [
         ({"filter": {}}, "/filter"), ({"filter": {"status": "completed"}}, "/filter/status"), ({"limit": 1001}, "/limit"),
         ({"action": "retry", "filter": {"status": "running"}}, "/filter/status"), ({"action": "delete"}, "/action"),
+        ({"filter": {"top_level": True}}, "/filter"), ({"count": True}, "/count"),
+        ({"filter": {"status": ["ready", "failed"]}}, "/filter/status"),
     ],
 )  # fmt: skip
-async def test_what_makes_no_sense_changes_nothing(stored: Api, change: dict[str, Any], field: str) -> None:
+async def test_an_invalid_bulk_request_changes_nothing(stored: Api, change: dict[str, Any], field: str) -> None:
     body = {"action": "cancel", "filter": {"task_type": "t"}, **change}
     answer = await stored.call("POST", "/tasks/bulk", body)
     assert (answer.status, answer.json["field"], stored.native.proposed) == (422, field, [])
 
 
-async def test_each_action_needs_the_scope_of_its_call(stored: Api) -> None:
+async def test_each_bulk_action_needs_the_same_scope_as_its_single_task_route(stored: Api) -> None:
     stored.guard()
     stored.token = stored.make_token("submit")
     statuses = {
@@ -69,7 +73,15 @@ async def test_each_action_needs_the_scope_of_its_call(stored: Api) -> None:
     assert statuses == {"cancel": 200, "retry": 200, "reschedule": 403}
 
 
-async def test_the_log_says_who_used_an_operators_rights(stored: Api) -> None:
+async def test_a_cursor_needs_the_read_scope(stored: Api) -> None:
+    stored.guard()
+    body = {"action": "cancel", "filter": {"task_type": "t"}, "dry_run": True, "cursor": "3"}
+    for scopes, status in ((("submit",), 403), (("submit", "read"), 200)):
+        stored.token = stored.make_token(*scopes)
+        assert (await stored.call("POST", "/tasks/bulk", body)).status == status
+
+
+async def test_bulk_actions_that_need_the_operate_scope_are_audited(stored: Api) -> None:
     stored.guard()
     stored.token = stored.make_token("operate", "submit")
     for action, recorded in (("cancel", False), ("reschedule", True)):

@@ -1,4 +1,4 @@
-"""A failed graph says which task began it."""
+"""Tests that the error of a failed graph names the task that caused the failure."""
 
 import json
 from typing import Any
@@ -14,7 +14,7 @@ def failed(task_id: str, code: str, message: str = "", **more: Any) -> dict[str,
 
 
 async def test_a_failed_graph_names_the_task_that_failed_first(api: Api) -> None:
-    """root ← inner graph ← [optional one, one behind a failed dependency, the cause]"""
+    """The root contains an inner graph with three failed tasks: an optional task, a dependent task and the actual cause."""
     children = {
         ROOT: [failed(INNER, "child_failed", name="inner")],
         INNER: [

@@ -1,4 +1,4 @@
-"""The stream of tasks as they are after each change."""
+"""Tests the /tasks/changes stream, which sends the current state of each task that changes."""
 
 import asyncio
 import json
@@ -14,14 +14,14 @@ COLUMNS = dict.fromkeys(TaskRow.__struct_fields__) | TEXTS | {"dependencies": []
 
 
 def put(api: Api, *task_ids: str, **columns: Any) -> None:
-    """Tasks as the node shows them, with a member that is no column."""
+    """Stores tasks in the fake node. Each has a `result` field, which the stream must omit."""
     for task_id in task_ids:
         shown = COLUMNS | {"id": task_id, "result": [1]} | columns
         api.native.shown[uuid_bytes(task_id)] = json.dumps(shown).encode()
 
 
 def change(api: Api, revision: int, *events: tuple[str, str]) -> None:
-    """A revision with events (type, task id)."""
+    """Appends a revision with the given (event type, task id) pairs."""
     rows = [
         {"kind": "task", "type": kind, "id": task_id, "at": "then", "object": {"status": "failed"}} for kind, task_id in events
     ]
@@ -29,7 +29,7 @@ def change(api: Api, revision: int, *events: tuple[str, str]) -> None:
 
 
 async def messages(reader: asyncio.StreamReader, count: int) -> list[tuple[int, Any]]:
-    """The next messages with their ids."""
+    """Reads the next `count` messages and returns them with their event ids."""
     found: list[tuple[int, Any]] = []
     async with asyncio.timeout(5):
         while len(found) < count:
@@ -40,8 +40,8 @@ async def messages(reader: asyncio.StreamReader, count: int) -> list[tuple[int, 
     return found
 
 
-async def test_a_changed_task_is_shown_as_it_is_now_once(api: Api) -> None:
-    """two revisions about a task, one about a key → one row with the columns alone; another change → the row again"""
+async def test_a_changed_task_is_sent_once_in_its_current_state(api: Api) -> None:
+    """Two revisions of a task produce a single row, and a key event produces none. A later change sends the row again."""
     task = new_task_id()
     put(api, task, status="running")
     change(api, 3, ("submitted", task), ("ready", task))
@@ -59,8 +59,8 @@ async def test_a_changed_task_is_shown_as_it_is_now_once(api: Api) -> None:
     writer.close()
 
 
-async def test_an_id_stands_for_a_whole_revision(api: Api) -> None:
-    """a graph of 40 tasks in revision 7 → the first message has the id before it, the last one its own"""
+async def test_an_event_id_advances_only_when_the_whole_revision_was_sent(api: Api) -> None:
+    """The 40 tasks of revision 7 need two messages. The first has the id 6 and the second has the id 7."""
     tasks = [new_task_id() for _ in range(40)]
     put(api, *tasks)
     change(api, 7, *(("submitted", task) for task in tasks))
@@ -71,7 +71,7 @@ async def test_an_id_stands_for_a_whole_revision(api: Api) -> None:
     writer.close()
 
 
-async def test_of_a_forgotten_task_the_last_event_is_told(api: Api) -> None:
+async def test_a_deleted_task_is_reported_with_its_last_event(api: Api) -> None:
     task = new_task_id()
     change(api, 3, ("failed", task))
     change(api, 4, ("forgotten", task))
@@ -82,7 +82,7 @@ async def test_of_a_forgotten_task_the_last_event_is_told(api: Api) -> None:
     writer.close()
 
 
-async def test_what_is_compacted_is_told_also_on_the_way(api: Api) -> None:
+async def test_compaction_is_reported_at_the_start_and_in_the_middle_of_a_stream(api: Api) -> None:
     api.native.oldest = 4
     gone = await api.call("GET", "/tasks/changes?from_revision=3")
     assert (gone.status, gone.json["oldest"]) == (410, 4)
@@ -100,12 +100,12 @@ async def test_what_is_compacted_is_told_also_on_the_way(api: Api) -> None:
     writer.close()
 
 
-async def test_a_follower_of_the_log_is_told_that_it_was_overtaken(api: Api) -> None:
+async def test_a_raft_log_stream_reports_when_compaction_overtakes_it(api: Api) -> None:
     reader, writer = await api.open("GET", "/cluster/raft-log?from=4&follow=true")
     async with asyncio.timeout(5):
         await reader.readuntil(b"id: 5\n")
     api.native.raft_log = lambda start, limit: (9, 12, [])  # type: ignore[method-assign]
     api.native.tell((5, 12))
     async with asyncio.timeout(5):
-        assert b"the log begins at 9" in await reader.readuntil(b"begins at 9")
+        assert b"has been compacted" in await reader.readuntil(b"the oldest available index, 9")
     writer.close()

@@ -1,4 +1,4 @@
-"""Keys, watch, the cluster's calls and the process's own."""
+"""Tests the endpoints for keys, watches, cluster administration, health and backups."""
 
 import asyncio
 import json
@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from taskquorum_server.features.cluster.probes import ApplyLag
+from taskquorum_server.metrics import Metrics
 from taskquorum_server.node.node import ELECTION_TIMEOUT_S
 from taskquorum_server.scheduling.query_queue import PolicyQueryQueue
 from taskquorum_server.scheduling.runner import Stats
@@ -30,7 +32,7 @@ async def test_a_key_is_written_read_and_deleted(api: Api) -> None:
     assert (await api.call("DELETE", "/state/a")).json == {"key": "a", "revision": 7}
 
 
-async def test_conditions(api: Api) -> None:
+async def test_conditional_headers_become_conditions_on_the_key(api: Api) -> None:
     await api.call("PUT", "/state/a", {"value": 1}, If_Match='"12"')
     assert api.native.proposed[-1][1]["condition"] == {"revision": 12}
     await api.call("DELETE", "/state/a", If_Match='"12"')
@@ -52,13 +54,13 @@ async def test_conditions(api: Api) -> None:
         ({"If_Match": '"1"', "If_None_Match": "*"}, "If-None-Match"),
     ],
 )
-async def test_conditions_that_cannot_be_kept(api: Api, headers: dict[str, str], field: str) -> None:
+async def test_unsupported_conditional_headers_are_rejected(api: Api, headers: dict[str, str], field: str) -> None:
     answer = await api.call("PUT", "/state/a", {"value": 1}, **headers)
     assert (answer.status, answer.json["field"]) == (422, field)
     assert api.native.proposed == []
 
 
-async def test_bad_keys(api: Api) -> None:
+async def test_an_invalid_key_request_is_rejected_with_its_field(api: Api) -> None:
     for method, path, body, status, field in (
         ("PUT", "/state/a", {"value": 1, "lease": 2}, 422, "/lease"),
         ("PUT", "/state/a", {}, 422, "/value"),
@@ -80,7 +82,7 @@ def row(revision: int, kind: str = "task", id: str = "t1", **object: Any) -> tup
 
 
 async def messages(reader: asyncio.StreamReader, count: int) -> list[Any]:
-    """The next messages of a stream, comments left out."""
+    """Reads the next `count` messages of an event stream, skipping comments."""
     found: list[Any] = []
     async with asyncio.timeout(5):
         while len(found) < count:
@@ -90,7 +92,7 @@ async def messages(reader: asyncio.StreamReader, count: int) -> list[Any]:
     return found
 
 
-async def test_watch_streams_from_a_revision_and_goes_on(api: Api) -> None:
+async def test_watch_replays_from_a_revision_and_then_streams_new_events(api: Api) -> None:
     api.native.rows = [row(3), row(5, value="a")]
     reader, writer = await api.open("GET", "/watch?from_revision=3")
     status, headers = await read_head(reader)
@@ -103,7 +105,7 @@ async def test_watch_streams_from_a_revision_and_goes_on(api: Api) -> None:
     await api.native.until(lambda: not api.native.watched["events"])
 
 
-async def test_watch_goes_on_after_the_last_id_and_starts_now_without_one(api: Api) -> None:
+async def test_watch_resumes_after_last_event_id_and_otherwise_starts_at_the_present(api: Api) -> None:
     api.native.rows = [row(3), row(5)]
     reader, after = await api.open("GET", "/watch", Last_Event_ID="3")
     assert [message["revision"] for message in await messages(reader, 1)] == [5]
@@ -111,13 +113,13 @@ async def test_watch_goes_on_after_the_last_id_and_starts_now_without_one(api: A
     await read_head(reader)
     api.native.rows.append(row(9))
     api.native.tell((5, 9))
-    # The first says where the stream begins: who loses it at once goes on from there.
+    # The first message carries the starting revision, so that a client that disconnects right away can resume from it.
     assert [(message["revision"], len(message["events"])) for message in await messages(reader, 2)] == [(5, 0), (9, 1)]
     after.close()
     now.close()
 
 
-async def test_a_watch_on_a_node_that_a_snapshot_took_past_what_is_kept_is_told_so(api: Api) -> None:
+async def test_a_watch_reports_compaction_when_a_snapshot_skips_its_events(api: Api) -> None:
     api.native.rows = [row(5)]
     reader, writer = await api.open("GET", "/watch")
     assert [message["revision"] for message in await messages(reader, 1)] == [5]
@@ -128,7 +130,7 @@ async def test_a_watch_on_a_node_that_a_snapshot_took_past_what_is_kept_is_told_
     writer.close()
 
 
-async def test_watch_tells_what_is_compacted(api: Api) -> None:
+async def test_watch_rejects_a_compacted_revision_and_invalid_parameters(api: Api) -> None:
     api.native.oldest = 4
     answer = await api.call("GET", "/watch?from_revision=3")
     assert (answer.status, answer.json["code"], answer.json["oldest"]) == (410, "compacted", 4)
@@ -137,8 +139,8 @@ async def test_watch_tells_what_is_compacted(api: Api) -> None:
 
 
 @pytest.mark.parametrize("path", ["/watch", "/tasks/changes"])
-async def test_who_comes_from_another_cluster_is_told_where_this_one_is(api: Api, path: str) -> None:
-    """a revision that no answer of this cluster can have named; the next one is waited for"""
+async def test_a_future_revision_is_rejected_with_the_newest_revision(api: Api, path: str) -> None:
+    """A future revision can only come from another cluster. Starting at the very next revision is allowed."""
     api.native.rows = [row(5)]
     for query, headers, field in (("?from_revision=7", {}, "from_revision"), ("", {"Last_Event_ID": "6"}, "Last-Event-ID")):
         answer = await api.call("GET", path + query, **headers)
@@ -176,7 +178,7 @@ async def test_watch_filters(api: Api, query: str, revisions: list[int]) -> None
 # ---- the cluster ---------------------------------------------------------------------------------
 
 
-async def test_views_never_wait_for_a_quorum(api: Api) -> None:
+async def test_status_endpoints_never_wait_for_a_quorum(api: Api) -> None:
     api.native.hold = True
     for path in ("/cluster/status", "/cluster/nodes", "/coordination/stats", "/healthz", "/metrics"):
         assert (await api.call("GET", path)).status == 200
@@ -186,9 +188,11 @@ async def test_views_never_wait_for_a_quorum(api: Api) -> None:
     assert stats["http"]["routes_us"]["GET /api/v1/cluster/status"]["count"] == 1
 
 
-async def test_a_node_that_is_cut_off_refuses_at_once_what_needs_a_leader(api: Api) -> None:
-    """The leader is lost for one election timeout → writes and linearizable reads are refused without being handed on, local
-    reads are answered; a leader is known again → all are taken."""
+async def test_an_isolated_node_immediately_rejects_requests_that_need_a_leader(api: Api) -> None:
+    """After one election timeout without a leader, writes and linearizable reads are rejected without being forwarded.
+
+    Local reads still succeed. All requests are accepted again once a leader is known.
+    """
     task, submit = "/tasks/distributed", {"task_type": "t"}
     api.native.tell((7, None, 1, False))
     await api.native.heard()
@@ -204,14 +208,13 @@ async def test_a_node_that_is_cut_off_refuses_at_once_what_needs_a_leader(api: A
     assert (await api.call("GET", task)).status == 200
 
 
-async def test_a_node_whose_leader_is_silent_refuses_at_once_until_it_is_answered(api: Api) -> None:
-    """A leader is known, but nothing is answered: for one election timeout writes wait, then further ones are refused; the
-    answer comes → all are taken."""
+async def test_a_node_rejects_requests_while_its_leader_is_unresponsive(api: Api) -> None:
+    """Writes wait for one election timeout. Further requests are then rejected until the leader responds."""
     path, submit = "/tasks/distributed", {"task_type": "t"}
     api.native.hold = True
     first = asyncio.create_task(api.call("POST", path, submit))
     await api.native.until(lambda: api.native.proposed)
-    assert not api.services.node.is_cut_off
+    assert not api.node.is_cut_off
     api.clock.ahead_s += ELECTION_TIMEOUT_S
     proposed = len(api.native.proposed)
     for method, body in (("POST", submit), ("GET", None)):
@@ -224,8 +227,8 @@ async def test_a_node_whose_leader_is_silent_refuses_at_once_until_it_is_answere
     assert (await api.call("GET", path)).status == 200
 
 
-async def test_the_silence_of_one_leader_is_not_held_against_the_next(api: Api) -> None:
-    """A read was given up while nobody led; another leader is known → the next read is taken at once, not refused."""
+async def test_an_unresponsive_leader_does_not_cause_rejections_under_the_next_leader(api: Api) -> None:
+    """A read fails for lack of a leader. Once another leader is known, the next read is accepted immediately."""
     api.native.readable = False
     assert (await api.call("GET", "/tasks/distributed")).json["code"] == "no_leader"
     api.clock.ahead_s += ELECTION_TIMEOUT_S
@@ -235,30 +238,30 @@ async def test_the_silence_of_one_leader_is_not_held_against_the_next(api: Api) 
     assert (await api.call("GET", "/tasks/distributed")).status == 200
 
 
-async def test_ready_needs_a_leader_that_assigns_and_little_lag(api: Api) -> None:
+async def test_readiness_needs_a_leader_with_a_running_scheduler_and_little_lag(api: Api) -> None:
     assert (await api.call("GET", "/readyz")).json["code"] == "starting"
-    # The node is told that it leads a moment after its view says so.
-    api.services.node.is_leader = False
+    # The leadership notification arrives shortly after the node's status already shows it as the leader.
+    api.node.is_leader = False
     assert (await api.call("GET", "/readyz")).json["code"] == "starting"
-    api.services.node.is_leader = True
-    api.services.policy_queries = PolicyQueryQueue(api.services.loop, lambda: None)
+    api.node.is_leader = True
+    api.assembly.policy.queue = PolicyQueryQueue(asyncio.get_running_loop(), lambda: None)
     assert (await api.call("GET", "/readyz")).status == 200
     api.native.view["leader"] = None
     assert (await api.call("GET", "/readyz")).json["code"] == "no_leader"
     api.native.view |= {"leader": "node-1", "commit_index": 9}
     assert (await api.call("GET", "/readyz")).status == 200
-    api.services.apply_lag._unapplied = [(api.services.loop.time() - 2, 6)]
+    api.component(ApplyLag)._unapplied = [(asyncio.get_running_loop().time() - 2, 6)]
     assert (await api.call("GET", "/readyz")).json["code"] == "lagging"
     api.native.view["applied_index"] = 9
     assert (await api.call("GET", "/readyz")).status == 200
-    api.services.stopping = True
+    api.assembly.app.host.lifetime.is_stopping = True
     assert (await api.call("GET", "/readyz")).json["code"] == "stopping"
     api.native.tell((8, "the disk is gone"))
     await api.native.heard()
     assert (await api.call("GET", "/healthz")).json["detail"] == "the disk is gone"
 
 
-async def test_drain_of_a_node(api: Api) -> None:
+async def test_a_node_drain_can_be_started_read_and_cancelled(api: Api) -> None:
     answer = await api.call("POST", "/cluster/nodes/node-2/drain", {"deadline_ms": 5})
     assert (answer.status, answer.json["state"], answer.json["revision"]) == (202, "draining", 7)
     assert api.native.proposed == [("drain_node", {"node_id": "node-2", "drain": True, "deadline_ms": 5})]
@@ -266,18 +269,18 @@ async def test_drain_of_a_node(api: Api) -> None:
     deadline = "2026-01-01T00:00:00.000000Z"
     api.native.view["nodes"] = [{"node_id": "node-2", "status": "down", "drain": "draining", "drain_deadline": deadline}]
     seen = (await api.call("GET", "/cluster/nodes/node-2/drain")).json
-    assert (seen["state"], seen["deadline"]) == ("draining", deadline), "it drains on while it is down"
+    assert (seen["state"], seen["deadline"]) == ("draining", deadline), "the drain must continue while the node is down"
     assert (await api.call("GET", "/cluster/nodes/node-3/drain")).status == 404
 
 
-async def test_leadership_and_snapshot(api: Api) -> None:
+async def test_leadership_transfer_and_snapshot_can_be_requested(api: Api) -> None:
     assert (await api.call("POST", "/cluster/transfer-leader", {"to": "node-9"})).json["field"] == "/to"
     assert (await api.call("POST", "/cluster/transfer-leader")).json["done"] is True
     assert (await api.call("POST", "/cluster/snapshot")).json["done"] is True
 
 
 async def test_members_are_added_replaced_and_removed(api: Api) -> None:
-    """Made in time → 200; under way at the deadline → 202 with how far it has come; refused → the code by name."""
+    """A change returns 200 if it finishes in time, 202 with its progress if it does not, and an error code if it is rejected."""
     api.native.member_end = (True, "voter")
     answer = await api.call("POST", "/cluster/members", {"node_id": "node-4", "address": "host:5000", "role": "learner"})
     assert (answer.status, answer.json) == (200, {"node_id": "node-4", "done": True, "progress": "voter", "revision": 7})
@@ -297,7 +300,7 @@ async def test_members_are_added_replaced_and_removed(api: Api) -> None:
         assert (answer.status, answer.json["code"], answer.json["detail"]) == (status, code, "why")
 
 
-async def test_a_member_that_cannot_be_is_refused_with_the_field(api: Api) -> None:
+async def test_an_invalid_member_is_rejected_with_its_field(api: Api) -> None:
     for change, field in (
         ({"address": "nowhere"}, "/address"),
         ({"role": "king"}, "/role"),
@@ -311,7 +314,7 @@ async def test_a_member_that_cannot_be_is_refused_with_the_field(api: Api) -> No
     assert api.native.proposed == []
 
 
-async def test_the_raft_log(api: Api) -> None:
+async def test_the_raft_log_can_be_listed_and_followed(api: Api) -> None:
     shown = (await api.call("GET", "/cluster/raft-log?limit=2")).json
     assert ([item["log_index"] for item in shown["items"]], shown["next_index"]) == ([3, 4], 5)
     assert (shown["first_index"], shown["commit_index"]) == (3, 5)
@@ -322,7 +325,7 @@ async def test_the_raft_log(api: Api) -> None:
     writer.close()
 
 
-async def test_a_follower_of_the_log_goes_on_where_it_was(api: Api) -> None:
+async def test_a_raft_log_stream_resumes_after_last_event_id(api: Api) -> None:
     reader, writer = await api.open("GET", "/cluster/raft-log?follow=true", Last_Event_ID="4")
     assert [item["log_index"] for item in await messages(reader, 1)] == [5]
     writer.close()
@@ -338,17 +341,17 @@ async def test_stopping_ends_streams_and_polls(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     waiting = asyncio.create_task(api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "wait_ms": 30_000}))
     await api.native.until(lambda: api.native.watched.get("a"))
-    api.services.stop()
+    api.assembly.stop()
     assert (await waiting).json["assignments"] == []
     assert (await reader.readuntil(b"\r\n0\r\n\r\n")).endswith(b"0\r\n\r\n")
     writer.close()
 
 
-async def test_caches_show_how_often_they_were_enough(api: Api) -> None:
-    """Those of the node's threads, and those of the policy while it leads; one that was never asked has no rate."""
+async def test_cache_hit_rates_are_reported(api: Api) -> None:
+    """The statistics cover the node's caches and, on the leader, the scheduler's. An unused cache has no hit rate."""
     stats = Stats()
     stats.caches = {"match": (1000, 10), "score": (0, 0)}
-    api.services.metrics.policy = stats.counters
+    api.component(Metrics).policy = stats.counters
     caches = (await api.call("GET", "/coordination/stats")).json["caches"]
     assert caches == {
         "entry": {"hits": 3, "misses": 1, "hit_rate": 0.75},
@@ -359,7 +362,7 @@ async def test_caches_show_how_often_they_were_enough(api: Api) -> None:
     assert "taskquorum_match_cache_hits_total 990.0" in text and "taskquorum_entry_cache_misses_total 1.0" in text
 
 
-async def test_metrics_are_what_prometheus_reads(api: Api) -> None:
+async def test_metrics_parse_as_prometheus_text(api: Api) -> None:
     from prometheus_client.parser import text_string_to_metric_families
 
     await api.call("GET", "/tasks/distributed")
@@ -372,8 +375,8 @@ async def test_metrics_are_what_prometheus_reads(api: Api) -> None:
     assert {"method": "GET", "path": "/api/v1/tasks/distributed", "status": "200"} in [sample.labels for sample in answers]
 
 
-async def test_leadership_is_handed_over_from_any_node(api: Api) -> None:
-    """A follower is asked → it asks the leader, which does it; a leader that is not one any more says so."""
+async def test_a_leadership_transfer_can_be_requested_from_any_node(api: Api) -> None:
+    """A follower forwards the request to the leader, and responds with `no_leader` if the leader is gone."""
     async with serve_api() as leader:
         api.native.tell((7, "node-2", 2, False))
         api.native.view["nodes"] = [{"node_id": "node-2", "http_address": f"127.0.0.1:{leader.port}"}]
@@ -385,11 +388,11 @@ async def test_leadership_is_handed_over_from_any_node(api: Api) -> None:
     assert (await api.call("POST", "/cluster/transfer-leader")).json["code"] == "no_leader"
 
 
-async def test_a_drained_node_that_is_elected_steps_aside(api: Api) -> None:
+async def test_a_drained_node_that_is_elected_transfers_leadership(api: Api) -> None:
     follower = {"node_id": "node-2", "status": "healthy", "node_role": "follower"}
     api.native.view["nodes"] = [{"node_id": "node-1", "status": "drained"}, follower | {"status": "down"}]
     api.native.tell((7, "node-1", 2, True))
-    # A whole request later, what the notice set going has ended.
+    # A full request gives the server time to finish handling the notification.
     assert (await api.call("GET", "/healthz")).status == 200
     assert api.native.transfers == []
     api.native.view["nodes"] = [{"node_id": "node-1", "status": "drained"}, follower]
@@ -418,7 +421,7 @@ async def test_a_backup_is_streamed_after_a_linearizable_read(api: Api) -> None:
     assert await asyncio.to_thread(made.closed.wait, 5)
 
 
-async def test_a_backup_that_cannot_be_made_is_a_503(api: Api) -> None:
+async def test_a_backup_that_cannot_start_returns_503(api: Api) -> None:
     make = api.native.backup
 
     def refuse() -> Any:

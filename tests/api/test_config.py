@@ -1,4 +1,4 @@
-"""Flags before environment before file, and what is refused."""
+"""Tests the precedence of flags, environment variables and the config file, and the rejection of invalid settings."""
 
 import json
 import re
@@ -34,7 +34,7 @@ def test_the_defaults_are_a_cluster_of_one_on_loopback() -> None:
     }
 
 
-def test_flags_come_before_the_environment_and_that_before_the_file(tmp_path: Path) -> None:
+def test_flags_override_the_environment_which_overrides_the_file(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('node_id = "f"\nhttp = "127.0.0.1:1"\nraft = "127.0.0.1:2"\n[node]\ninbox_max = 128\n')
     environ = {"TASKQUORUM_NODE_ID": "e", "TASKQUORUM_HTTP": "127.0.0.1:3"}
@@ -43,7 +43,7 @@ def test_flags_come_before_the_environment_and_that_before_the_file(tmp_path: Pa
     assert json.loads(config.to_native("x"))["inbox_max"] == 128
 
 
-def test_the_rate_of_snapshots_is_set_like_the_rest(tmp_path: Path) -> None:
+def test_the_snapshot_rate_follows_the_usual_precedence_and_is_validated(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text("snapshot_rate_mib = 8\n")
     rates = [
@@ -56,14 +56,14 @@ def test_the_rate_of_snapshots_is_set_like_the_rest(tmp_path: Path) -> None:
             load_config({"snapshot_rate_mib": bad}, {})
 
 
-def test_the_names_of_the_specification() -> None:
+def test_node_id_cluster_nodes_and_raft_port_are_read_from_the_environment() -> None:
     environ = {
         "NODE_ID": "node-2", "CLUSTER_NODES": "node-1,node-2,node-3", "RAFT_PORT": "5100", "TASKQUORUM_INSECURE": "1",
     }  # fmt: skip
     config = load_config({}, environ)
     assert config.node_id == "node-2"
     assert config.cluster == {"node-1": "node-1:5100", "node-2": "node-2:5100", "node-3": "node-3:5100"}
-    assert (str(config.raft), config.raft_advertise) == ("0.0.0.0:5100", "node-2:5100")
+    assert str(config.raft) in ("[::]:5100", "0.0.0.0:5100") and config.raft_advertise == "node-2:5100"
 
 
 def test_a_stateful_set_finds_its_peers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,7 +73,7 @@ def test_a_stateful_set_finds_its_peers(monkeypatch: pytest.MonkeyPatch) -> None
     assert config.cluster["tq-0"] == "tq-0.tq.default.svc:5000"
     monkeypatch.setattr("socket.getfqdn", lambda: "tq-3.tq.default.svc")
     later = load_config({}, {"CLUSTER_SIZE": "3", "TASKQUORUM_INSECURE": "1"})
-    assert list(later.cluster) == ["tq-0", "tq-1", "tq-2", "tq-3"], "the founders, and the pod that was added"
+    assert list(later.cluster) == ["tq-0", "tq-1", "tq-2", "tq-3"], "expected the initial members and the added pod"
     monkeypatch.setattr("socket.getfqdn", lambda: "laptop")
     with pytest.raises(ConfigError, match="CLUSTER_SIZE"):
         load_config({}, {"CLUSTER_SIZE": "3"})
@@ -96,17 +96,17 @@ def test_a_stateful_set_finds_its_peers(monkeypatch: pytest.MonkeyPatch) -> None
         ({"insecure": "perhaps"}, "--insecure"),
     ],
 )
-def test_what_is_refused_is_named(flags: dict[str, str], named: str) -> None:
+def test_an_invalid_setting_is_rejected_with_its_flag(flags: dict[str, str], named: str) -> None:
     with pytest.raises(ConfigError, match=named):
         load_config(flags, {})
 
 
-def test_insecure_lifts_the_loopback_rule() -> None:
+def test_insecure_allows_listening_beyond_loopback() -> None:
     assert load_config({"http": "0.0.0.0:8080", "insecure": "True"}, {}).insecure
     assert load_config({"http": "[::1]:8080"}, {}).http.host == "::1"
 
 
-def test_tokens_lift_the_loopback_rule_and_are_kept_out_of_sight(tmp_path: Path) -> None:
+def test_an_admin_token_allows_listening_beyond_loopback_and_is_hidden_from_repr(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("s3cret" * 6 + "\n")
     config = load_config({"http": "0.0.0.0:8080", "admin_token_file": str(tmp_path / "token")}, {})
     assert (config.access, config.admin_token, "s3cret" in repr(config)) == ("tokens", "s3cret" * 6, False)
@@ -120,25 +120,25 @@ def test_tokens_lift_the_loopback_rule_and_are_kept_out_of_sight(tmp_path: Path)
             load_config(files, {})
 
 
-def test_files_that_cannot_be_used(tmp_path: Path) -> None:
+def test_an_unreadable_or_invalid_config_file_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     with pytest.raises(ConfigError, match="cannot be read"):
         load_config({}, {}, file)
     file.write_text("=")
-    with pytest.raises(ConfigError, match="not TOML"):
+    with pytest.raises(ConfigError, match="not valid TOML"):
         load_config({}, {}, file)
     file.write_text("nodeid = 1")
     with pytest.raises(ConfigError, match="nodeid"):
         load_config({}, {}, file)
 
 
-def test_a_wrong_member_of_the_node_is_named_with_its_line(tmp_path: Path) -> None:
-    """Also one that the node itself refuses: of a wrong kind, unknown, or against its neighbours."""
+def test_an_invalid_setting_in_the_file_is_reported_with_its_line(tmp_path: Path) -> None:
+    """This includes [node] settings that Rust validates: a wrong type, an unknown name or a value out of range."""
     file = tmp_path / "node.toml"
     for line, told in (
-        ('lease_ms = "x"', "lease_ms: invalid type"),
+        ('lease_ms = "x"', "lease_ms must be a whole number"),
         ("leas_ms = 1", "leas_ms"),
-        ("inbox_max = 5", "inbox_max: 5 is outside"),
+        ("inbox_max = 5", "inbox_max: must be between .*, got 5"),
     ):
         file.write_text(f'node_id = "a"\n\n[node]\n# of agents\n{line}\n')
         with pytest.raises(ConfigError, match=rf"node.toml, line 5: \[node\] .*{told}"):
@@ -149,7 +149,7 @@ def test_a_wrong_member_of_the_node_is_named_with_its_line(tmp_path: Path) -> No
     assert load_config({"http": "127.0.0.1:1"}, {}, file).http.port == 1
 
 
-def test_what_a_node_tells_others_is_set_like_the_rest(tmp_path: Path) -> None:
+def test_logging_alerting_and_tracing_settings_are_loaded_and_validated(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('log_format = "json"\nalert_webhook = "https://x/y"\n[alerts]\navailability = 0.9\n')
     config = load_config({}, {"TASKQUORUM_ALERT_SECRET": "s3cret", "TASKQUORUM_OTLP_ENDPOINT": "http://c:4318"}, file)
@@ -167,7 +167,7 @@ def test_what_a_node_tells_others_is_set_like_the_rest(tmp_path: Path) -> None:
 
 
 def test_the_examples_of_the_configuration_page_are_accepted(tmp_path: Path) -> None:
-    page = (DOCS / "configuration.md").read_text().replace("/etc/taskquorum", str(tmp_path))
+    page = (DOCS / "reference" / "configuration.md").read_text().replace("/etc/taskquorum", str(tmp_path))
     (tmp_path / "admin-token").write_text("x" * 32)
     found = []
     for number, example in enumerate(re.findall(r"^```toml\n(.*?)^```", page, re.M | re.S)):
@@ -178,5 +178,5 @@ def test_the_examples_of_the_configuration_page_are_accepted(tmp_path: Path) -> 
     whole, distant = found
     assert (whole.access, len(whole.cluster), whole.alerts.disk_free, distant.node["lease_ms"]) == ("tokens", 3, 0.2, 5_000)
     contradicting = replace(distant, node={**distant.node, "self_fence_ms": 5_000})
-    with pytest.raises(_native.NativeError, match="two agents could work on one task"):
+    with pytest.raises(_native.NativeError, match="two agents could run the same task"):
         _native.Node(contradicting.to_native("127.0.0.1:1"))

@@ -1,4 +1,4 @@
-"""What tasks read and write, and the conflicts that come of it: what is passed on, and what is refused with its field."""
+"""Tests the HTTP API for the read and write claims of tasks and for the conflicts between them."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from .fake import Api
 TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 
 
-async def test_claims_and_the_policy_reach_the_machine(api: Api) -> None:
+async def test_claims_and_the_conflict_policy_reach_the_state_machine(api: Api) -> None:
     policy = {"prefer": "newest", "loser": "cancel"}
     body = {"task_type": "t", "reads": ["doc:*"], "writes": ["doc:42", "state/k"], "conflict_policy": policy}
     assert (await api.call("POST", "/tasks/distributed", body)).status == 202
@@ -34,13 +34,13 @@ async def test_claims_and_the_policy_reach_the_machine(api: Api) -> None:
         ({"conflict_policy": {"prefer": "best"}}, "/conflict_policy/prefer"),
     ],
 )
-async def test_what_could_not_hold_is_refused(api: Api, given: dict[str, Any], field: str) -> None:
+async def test_invalid_claims_and_conflict_policies_are_rejected(api: Api, given: dict[str, Any], field: str) -> None:
     answer = await api.call("POST", "/tasks/distributed", {"task_type": "t", **given})
     assert (answer.status, answer.json["field"]) == (422, field)
     assert api.native.proposed == []
 
 
-async def test_a_result_that_rests_on_an_old_value_names_its_conflict(api: Api) -> None:
+async def test_a_result_based_on_a_stale_read_returns_its_conflict_id(api: Api) -> None:
     api.native.decide = lambda name, fields: {"conflict": "17-0"} if name == "complete" else {}
     reads = {"k": 3, "none": 0}
     body = {"agent_id": "a", "epoch": 1, "result": 1, "read_revisions": reads}
@@ -51,7 +51,7 @@ async def test_a_result_that_rests_on_an_old_value_names_its_conflict(api: Api) 
     assert refused.status == 422
 
 
-async def test_conflicts_are_read_listed_and_decided(api: Api) -> None:
+async def test_conflicts_are_read_listed_and_resolved(api: Api) -> None:
     assert (await api.call("GET", "/conflicts/17-0")).json["id"] == "17-0"
     assert (await api.call("GET", "/conflicts/17-1")).status == 404
     assert (await api.call("GET", f"/conflicts?kind=resource&open=true&task={TASK}&limit=5")).status == 200
@@ -70,7 +70,7 @@ async def test_conflicts_are_read_listed_and_decided(api: Api) -> None:
     assert (answer.status, answer.json["code"]) == (409, "settled")
 
 
-async def test_conflicts_are_followed(api: Api) -> None:
+async def test_conflicts_can_be_streamed(api: Api) -> None:
     reader, writer = await api.open("GET", "/conflicts?follow=true")
     assert b" 200 " in await reader.readline()
     assert b"text/event-stream" in await reader.readuntil(b"\r\n\r\n")
@@ -78,7 +78,7 @@ async def test_conflicts_are_followed(api: Api) -> None:
     assert (await api.call("GET", "/conflicts?follow=true&kind=state")).json["field"] == "kind"
 
 
-async def test_settings_say_how_conflicts_are_settled(api: Api) -> None:
+async def test_conflict_policies_can_be_set_in_the_settings(api: Api) -> None:
     conflicts = {"keys": {"doc:*": "priority"}, "task_types": {"deploy": {"prefer": "newest", "loser": "cancel"}}}
     assert (await api.call("PUT", "/settings", {"conflicts": conflicts})).status == 200
     assert api.native.proposed[-1][1]["value"] == {"conflicts": conflicts}

@@ -1,4 +1,4 @@
-"""An agent that has lost too many leases gets no work for a while: its own log says so, and the command line, with what to do."""
+"""Tests that the agent's log and the command line explain why an agent is cordoned and how to reset it."""
 
 import json
 
@@ -15,10 +15,10 @@ AGENT = {
     "agent_id": "a", "status": "cordoned", "node_id": "node-1", "held": [], "resources": {"slots": 4}, "completed": 3,
     "failed": 1, "leases_lost": 7, "cordoned_ms": 290_000,
 }  # fmt: skip
-TOLD = "agent a gets no new tasks for 5 min: it was lost again and again while it worked."
+TOLD = "agent a gets no new tasks for 5 min because it repeatedly lost its lease while running tasks."
 
 
-async def test_the_agents_own_log_says_that_it_gets_no_work(
+async def test_a_cordoned_agent_logs_that_it_gets_no_work(
     api: Api, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shown = [AGENT | {"cordoned_ms": None}, AGENT]
@@ -29,11 +29,11 @@ async def test_the_agents_own_log_says_that_it_gets_no_work(
         await Registration(AgentConfig(id="a"), ["t"], link).warn_if_cordoned()
     await link.close()
     (line,) = caplog.messages
-    assert line.startswith(TOLD) and line.endswith("`taskquorum agents reset a` gives it work at once")
+    assert line.startswith(TOLD) and line.endswith("run `taskquorum agents reset a` to give it tasks again immediately.")
 
 
-async def test_the_command_line_lists_agents_and_lets_one_work_again(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two pages; the second has an agent that is well."""
+async def test_the_command_line_lists_agents_and_resets_a_cordoned_agent(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The list has two pages, with a cordoned agent on the first and a healthy agent on the second."""
     pages = {None: ([AGENT], "next"), "next": ([AGENT | {"agent_id": "b", "status": "up", "cordoned_ms": None}], None)}
 
     def agents(query: bytes) -> tuple[int, bytes, str | None, int | None]:

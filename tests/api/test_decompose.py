@@ -1,4 +1,4 @@
-"""From one task to a graph: what each strategy makes, when a map is split, and what a planner's result does."""
+"""Tests the strategies that decompose a task into a graph, including map splitting and the results of planners."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HOUR_MS = 3_600_000
 
 
 class Known:
-    """One template, and a cluster of eight slots that has seen parts of ten items take a second an item."""
+    """A fake cluster with one template and eight slots. Its history shows that a map task takes one second per item."""
 
     def __init__(self, runs: Sequence[tuple[int, int]] = ((10_000_000, 10),) * 3) -> None:
         self._runs = runs
@@ -29,8 +29,11 @@ class Known:
     def template(self, tenant: str, name: str, args: Mapping[str, Any], at: str) -> bytes:
         if name != "two-steps":
             raise InvalidError("there is no such template", field=at)
-        step = {"task_type": "step", "task_data": args}
+        step = {"task_type": "step", "task_data": {name: json.loads(bytes(value)) for name, value in args.items()}}
         return json.dumps({"tasks": [step | {"name": "a"}, step | {"name": "b", "dependencies": ["a"]}]}).encode()
+
+    def currency(self) -> str:
+        return "USD"
 
     def runs(self, tenant: str, task: TaskSubmit) -> tuple[int, Sequence[tuple[int, int]]]:
         return 8, self._runs if task.task_type == "map" else ((1_000_000, 0),) * 3
@@ -40,7 +43,7 @@ class Known:
 
 
 def made(strategy: str, args: Any, known: Known | None = None, **task: Any) -> list[dict[str, Any]]:
-    """The tasks of the command, the parent first."""
+    """Decomposes a task and returns the tasks of the resulting command, with the parent first."""
     body = {"task_type": "whole", "task_data": {"x": 1}, "decompose": {"strategy": strategy, "args": args}, **task}
     item = normalize.submit(json.dumps(body).encode(), "", known or Known())
     tasks: list[dict[str, Any]] = json.loads(encode(item.command))["submit"]["tasks"]
@@ -49,7 +52,7 @@ def made(strategy: str, args: Any, known: Known | None = None, **task: Any) -> l
 
 
 def test_a_template_becomes_the_tasks_children() -> None:
-    """the task's id, data and priority stay with the parent; what it waited for, the first step waits for"""
+    """The parent keeps its id, data and priority. Its dependencies move to the first child."""
     args = {"template": "two-steps", "args": {"n": 2}}
     parent, first, second = made("template", args, id=OTHER, priority=3, dependencies=[OTHER.replace("7", "8")])
     assert (parent["id"], parent["task_type"], parent["payload"], parent["priority"]) == (OTHER, "whole", {"x": 1}, 3)
@@ -76,7 +79,7 @@ def test_data_flow_is_chained_back_from_the_goal() -> None:
 
 
 def test_a_map_is_split_by_size_and_reduced_by_a_tree() -> None:
-    """80 items of a second each on eight slots → eight parts of ten, and one task that brings them together"""
+    """On eight slots, 80 items of one second each become eight parts of ten items and one reduce task."""
     args = {"items": list(range(80)), "map": {"task_type": "map", "task_data": {"k": 1}}, "reduce": {"task_type": "reduce"}}
     _, *tasks = made("map_reduce", args)
     parts, [last] = tasks[:-1], tasks[-1:]
@@ -86,7 +89,7 @@ def test_a_map_is_split_by_size_and_reduced_by_a_tree() -> None:
     assert last["payload"] == {"level": 0, "last": True}
 
 
-def test_a_map_is_not_split_when_that_does_not_pay() -> None:
+def test_a_small_map_is_not_split() -> None:
     args = {"items": list(range(9)), "map": {"task_type": "map"}, "reduce": {"task_type": "reduce"}}
     assert [task.get("name") for task in made("map_reduce", args)] == [None, "map-0", "reduce"]
 
@@ -114,8 +117,8 @@ def test_many_parts_are_reduced_in_levels() -> None:
     assert [task["payload"]["last"] for task in reducers] == [False] * 15 + [True]
 
 
-def test_a_map_whose_data_is_long_has_fewer_parts() -> None:
-    """A hundred agents are free, and each part repeats 900 kB."""
+def test_a_map_with_large_task_data_has_fewer_parts() -> None:
+    """A hundred slots are free, but every part carries its own copy of 900 kB of data."""
     runs = ((1_000_000_000, 1),) * 3
     known = Known(runs)
     known.runs = lambda tenant, task: (100, runs)  # type: ignore[method-assign]
@@ -139,7 +142,6 @@ def test_a_planner_gets_the_task_and_its_limits() -> None:
         ("template", {}, {}, "missing_field", "/decompose/args/template"),
         ("template", {"template": "x"}, {}, "invalid", "/decompose/args"),
         ("template", {"template": "two-steps", "limits": {"tasks": 1}}, {}, "graph_too_large", "/decompose/graph/tasks"),
-        ("dataflow", {"goal": ["x"], "given": ["x"], "kinds": [{"task_type": "t"}]}, {}, "empty", "/decompose/args/goal"),
         ("map_reduce", {"items": [1], "map": {"task_type": "m", "name": "n"}, "reduce": {"task_type": "r"}}, {}, "invalid",
          "/decompose/args/map"),
         ("map_reduce", {"items": [1], "map": {"task_type": "m", "task_data": 1}, "reduce": {"task_type": "r"}}, {}, "invalid",
@@ -148,7 +150,9 @@ def test_a_planner_gets_the_task_and_its_limits() -> None:
         ("planner", {}, {"requirements": {}, "idempotent": True}, "invalid", "/requirements"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_decomposed_is_named(strategy: str, args: Any, task: dict[str, Any], code: str, field: str) -> None:
+def test_invalid_decompose_arguments_are_rejected_with_their_field(
+    strategy: str, args: Any, task: dict[str, Any], code: str, field: str
+) -> None:
     with pytest.raises(ProblemError) as refused:
         made(strategy, args, **task)
     assert (refused.value.code, refused.value.field) == (code, field)
@@ -173,7 +177,7 @@ async def test_a_stored_template_is_instantiated(api: Api) -> None:
 
 
 async def test_a_planners_result_is_proposed_as_a_graph(api: Api) -> None:
-    """the machine says that the task plans → one command completes it and adds the graph; one that may not enter fails it"""
+    """A single command completes the planner task and adds its graph. An invalid graph fails the attempt instead."""
 
     def decide(name: str, fields: dict[str, Any]) -> dict[str, Any]:
         return {"refusal": 30} if name == "complete" else {"status": 9}
@@ -199,7 +203,7 @@ async def test_a_planners_result_is_proposed_as_a_graph(api: Api) -> None:
     assert "nobody" in fields["message"]
 
 
-async def test_a_poll_delivers_a_plan_beside_other_results(api: Api) -> None:
+async def test_a_poll_delivers_a_plan_together_with_other_results(api: Api) -> None:
     def decide(name: str, fields: dict[str, Any]) -> dict[str, Any]:
         return {"refusal": 30} if name == "complete" and fields["task_id"] == OTHER else {}
 

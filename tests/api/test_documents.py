@@ -1,12 +1,14 @@
-"""The operator's documents: what is stored, and what is refused with the field named."""
+"""Tests how settings, tenants, pauses, templates and schedules are stored and validated."""
 
+import json
 from typing import Any
 
+import msgspec
 import pytest
 
 from taskquorum.errors import InvalidError
-from taskquorum_server.features.documents.handlers import stored_template
 from taskquorum_server.features.documents.templates import instantiate
+from taskquorum_server.features.tasks.planning_context import stored_template
 
 from .fake import Api
 
@@ -30,13 +32,13 @@ async def test_a_document_is_written_whole_and_shown(api: Api) -> None:
     assert api.native.queries[-1] == {"kind": "template", "tenant": "t", "limit": 2, "count": False}
 
 
-async def test_settings_keep_only_what_was_said(api: Api) -> None:
+async def test_settings_store_only_the_given_fields(api: Api) -> None:
     answer = await put(api, "/settings", {"retention": {"tasks_max": 5}, "limits": {}})
     assert answer.status == 200
     assert api.native.proposed[-1][1]["value"] == {"retention": {"tasks_max": 5}, "limits": {}}
 
 
-async def test_a_tenant_at_its_limit_is_told_so(api: Api) -> None:
+async def test_a_tenant_at_its_limit_gets_429(api: Api) -> None:
     api.native.decide = lambda name, fields: {"refusal": 20, "field": "/tenant", "detail": "enough"}
     answer = await api.call("POST", "/tasks/distributed", {"task_type": "t"})
     assert (answer.status, answer.json["code"], answer.json["field"]) == (429, "tenant_limit", "/tenant")
@@ -57,7 +59,7 @@ GRAPH = {"tasks": [{"task_type": "t"}]}
         ("/pauses/a", {}, ""),
         ("/pauses/a", {"all": True, "task_type": "t"}, ""),
         ("/pauses/a", {"label": "a"}, "/label"),
-        ("/templates/a", {"graph": {"tasks": []}}, "/graph/tasks"),
+        ("/templates/a", {"graph": {"tasks": {}}}, "/graph/tasks"),
         ("/templates/a", {"graph": {"tasks": [{"task_type": "t", "other": 1}]}}, "/graph/tasks/0/other"),
         (
             "/templates/a",
@@ -76,23 +78,23 @@ GRAPH = {"tasks": [{"task_type": "t"}]}
         ("/schedules/a", {"every_ms": 1000, "task": 3}, "/task"),
     ],
 )
-async def test_what_is_not_valid_is_named(api: Api, path: str, body: Any, field: str) -> None:
+async def test_an_invalid_document_is_rejected_with_its_field(api: Api, path: str, body: Any, field: str) -> None:
     answer = await put(api, path, body)
     assert (answer.status, answer.json.get("field")) == (422, field), answer
     assert api.native.proposed == []
 
 
-async def test_a_stored_template_is_found_for_whoever_submits(api: Api) -> None:
+async def test_a_template_is_looked_up_in_the_submitters_tenant(api: Api) -> None:
     await put(api, "/templates/report", {"graph": GRAPH, "parameters": {"n": {"type": "integer"}}})
     api.native.proposed[-1][1]["value"] |= {"name": "report", "tenant": "default", "version": 3, "revision": 7}
     found = stored_template(api.native, "default", "report", "/decompose")
-    assert (found.version, instantiate(found, {"n": 1})) == (3, b'{"tasks":[{"task_type":"t"}]}')
+    assert (found.version, json.loads(instantiate(found, {"n": msgspec.Raw(b"1")}))) == (3, {"tasks": [{"task_type": "t"}]})
     with pytest.raises(InvalidError) as refused:
         stored_template(api.native, "other", "report", "/decompose")
     assert (refused.value.code, refused.value.field) == ("unknown_template", "/decompose")
 
 
-async def test_a_template_is_checked_with_something_in_each_place(api: Api) -> None:
+async def test_a_template_with_parameters_in_typed_fields_is_accepted(api: Api) -> None:
     parameters = {"who": {"type": "string"}, "n": {"type": "integer"}, "data": {}}
     task = {"task_type": {"$param": "who"}, "priority": {"$param": "n"}, "task_data": {"$param": "data"}, "name": "a"}
     later = {"task_type": "t", "not_before": {"$param": "who"}, "dependencies": ["a"]}

@@ -1,4 +1,4 @@
-"""`explain` over HTTP: the replicated part on any node, the policy's part from the leader."""
+"""Tests `explain` over HTTP. Any node can explain the replicated state, but only the leader has the scheduler's details."""
 
 import json
 from typing import Any
@@ -14,7 +14,7 @@ ID = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 
 
 def placement(status: str, **more: Any) -> dict[str, Any]:
-    """As `Native.task_placement` tells it."""
+    """Builds a placement in the format that `Native.task_placement` returns."""
     return {
         "id": ID, "task_type": "t", "status": status, "tenant": "default", "priority": 0, "epoch": 1,
         "requirements": {"capabilities": {}, "resources": {"slots": 1}, "labels": {}}, "excluded_agents": [],
@@ -34,7 +34,7 @@ async def explained(api: Api, query: str = "") -> dict[str, Any]:
     return dict(answer.json)
 
 
-async def test_an_ended_task_tells_its_decision_and_what_it_was_chosen_against(api: Api) -> None:
+async def test_a_finished_task_shows_the_chosen_agent_and_the_runner_up(api: Api) -> None:
     terms = [9000, 5000, 10000, 5000, 5000, 10000, 7000, 5000, 10000, 5000, 5000, 10000]
     put(api, placement("completed", agent_id="a", instead_of="b", score_terms=terms))
     told = await explained(api)
@@ -44,16 +44,16 @@ async def test_an_ended_task_tells_its_decision_and_what_it_was_chosen_against(a
     assert (decision["instead_of"]["agent_id"], decision["instead_of"]["terms"]["match"]) == ("b", 0.7)
 
 
-async def test_a_task_that_needed_no_decision_says_how_it_came_to_its_agent(api: Api) -> None:
+async def test_a_directly_assigned_task_explains_why_it_has_no_scores(api: Api) -> None:
     put(api, placement("completed", agent_id="a"))
     told = await explained(api)
-    way = "it went to a without a decision: there was room, and no other agent suits such tasks better"
+    way = "it was assigned directly to a, which had a free slot, and no other agent is better suited to such tasks"
     assert told["why"] == f"it has completed; {way}"
     assert told["decision"] == {"agent_id": "a", "terms": {}, "instead_of": None}
 
 
-async def test_without_the_leader_the_replicated_part_is_told(api: Api) -> None:
-    """Scenario: node-2 leads and cannot be reached → 503; read locally → what this node knows."""
+async def test_a_local_read_explains_a_task_without_the_leader(api: Api) -> None:
+    """With the leader unreachable, the request returns 503. A local read still explains the task from this node's state."""
     open_ones = [{"task_id": ID, "name": "first", "status": "running"}]
     put(api, placement("blocked", dependencies_open=1, dependencies=open_ones))
     api.native.tell((7, "node-2", 2, False))
@@ -64,14 +64,14 @@ async def test_without_the_leader_the_replicated_part_is_told(api: Api) -> None:
     assert told["why"] == "it waits for first (running)"
     assert told["agents"] is None
     put(api, placement("blocked", dependencies_open=0, dependencies=[]))
-    assert (await explained(api, "?consistency=local"))["why"].startswith("what it waited for has ended")
+    assert (await explained(api, "?consistency=local"))["why"].startswith("its dependencies have finished")
 
 
-async def test_who_has_fetched_it_ahead_is_named(api: Api) -> None:
+async def test_the_agent_that_prefetched_the_task_is_named(api: Api) -> None:
     put(api, placement("ready", fetched_ahead_by="a"))
     api.native.tell((7, "node-2", 2, False))
     await api.native.heard()
-    assert (await explained(api, "?consistency=local"))["why"].startswith("a has fetched it ahead")
+    assert (await explained(api, "?consistency=local"))["why"].startswith("a has prefetched it")
 
 
 async def test_a_pause_is_named(api: Api) -> None:
@@ -79,10 +79,10 @@ async def test_a_pause_is_named(api: Api) -> None:
     api.native.tell((7, "node-2", 2, False))
     await api.native.heard()
     told = await explained(api, "?consistency=local")
-    assert told["why"] == "it is held back: the pause 'night' holds it"
+    assert told["why"] == "it is held back: the pause 'night' applies to it"
 
 
-async def test_a_budget_that_is_short_is_named(api: Api) -> None:
+async def test_an_insufficient_budget_is_named(api: Api) -> None:
     put(api, placement("ready", held_back={"constraint": "budget", "name": "b1", "unit": "tokens", "needs": 2000, "has": 400}))
     api.native.tell((7, "node-2", 2, False))
     await api.native.heard()
@@ -91,9 +91,9 @@ async def test_a_budget_that_is_short_is_named(api: Api) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "detail"), [(ID, "agents are asked for bids"), ("a7", "it was awarded to a7, which has no room yet")]
+    ("name", "detail"), [(ID, "agents are bidding for it"), ("a7", "it was awarded to a7, which has no free slot yet")]
 )
-async def test_a_negotiation_says_how_far_it_is(api: Api, name: str, detail: str) -> None:
+async def test_the_progress_of_a_negotiation_is_explained(api: Api, name: str, detail: str) -> None:
     put(api, placement("ready", held_back={"constraint": "negotiation", "name": name}))
     api.native.tell((7, "node-2", 2, False))
     await api.native.heard()
@@ -101,23 +101,23 @@ async def test_a_negotiation_says_how_far_it_is(api: Api, name: str, detail: str
     assert told["why"] == f"it is held back: {detail}"
 
 
-@pytest.mark.parametrize(("kept", "more"), [("", ""), ("a7", ": a7 gets nothing new until it is")])
-async def test_a_task_that_is_to_run_alone_says_why_it_waits(api: Api, kept: str, more: str) -> None:
+@pytest.mark.parametrize(("kept", "more"), [("", ""), ("a7", "; a7 gets no new tasks until it is idle")])
+async def test_a_task_that_must_run_alone_explains_why_it_waits(api: Api, kept: str, more: str) -> None:
     put(api, placement("ready", held_back={"constraint": "isolation", "name": kept}))
     api.native.tell((7, "node-2", 2, False))
     await api.native.heard()
     told = await explained(api, "?consistency=local")
-    why = "agents were lost while they ran it, so it runs alone next, and none is free"
+    why = "it must run alone, because agents were lost while running it, and no agent is idle"
     assert told["why"] == f"it is held back: {why}{more}"
 
 
-def test_an_agent_that_is_not_up_says_why() -> None:
+def test_the_reason_why_an_agent_is_not_up_is_included() -> None:
     lack = {"constraint": "status", "name": None, "needs": "up"}
     assert phrase(lack) == "not up"
     assert phrase({**lack, "has": "it has lost too many leases, and rests"}) == "not up (it has lost too many leases, and rests)"
 
 
-async def test_who_has_what_the_task_writes_is_named(api: Api) -> None:
+async def test_the_task_that_holds_a_conflicting_claim_is_named(api: Api) -> None:
     detail = f"waits for task {ID}, which writes doc:42"
     put(api, placement("ready", waits_for={"constraint": "claim", "name": "doc:42", "detail": detail, "task_id": ID}))
     api.native.tell((7, "node-2", 2, False))
@@ -126,8 +126,8 @@ async def test_who_has_what_the_task_writes_is_named(api: Api) -> None:
     assert told["why"] == f"it is held back: {detail}"
 
 
-async def test_another_node_has_the_leader_answer(api: Api) -> None:
-    """Scenario: asked of node-1, which follows node-2 → node-2 answers, and sends nothing on."""
+async def test_a_follower_forwards_the_request_to_the_leader(api: Api) -> None:
+    """The follower node-1 forwards the request to node-2, which responds without forwarding it again."""
     put(api, placement("delayed", delayed_until="2030-01-01T00:00:00Z"))
     async with serve_api() as leader:
         put(leader, placement("ready"))
@@ -135,7 +135,7 @@ async def test_another_node_has_the_leader_answer(api: Api) -> None:
         api.native.view["nodes"] = nodes
         api.native.tell((7, "node-2", 2, False))
         await api.native.heard()
-        # That node leads and has no policy yet: it says so, and asks nobody.
+        # The leader's scheduler has not started yet, so the leader responds with `starting`.
         answer = await api.call("GET", f"/tasks/{ID}/explain")
         assert (answer.status, answer.json["code"]) == (503, "starting")
         put(leader, placement("parked"))

@@ -1,4 +1,4 @@
-"""Plan admission: what is wrong with a graph is told at once, each with its place; what is right becomes edges."""
+"""Tests graph validation. All errors are reported together with their fields, and a valid graph is turned into edges."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def faults(*tasks: dict[str, Any], **options: Any) -> list[tuple[str, str]]:
 
 
 def test_consumers_wait_for_producers() -> None:
-    """text → words, index → report, with one edge written twice → each once; what is given needs no producer"""
+    """An edge that is declared twice is stored once, and an input listed as available needs no producer."""
     graph = admit(
         {"name": "report", "consumes": ["words", "index"], "dependencies": ["count"]},
         {"name": "index", "consumes": ["text"], "produces": ["index"]},
@@ -42,7 +42,7 @@ def test_consumers_wait_for_producers() -> None:
     assert (graph.order[-1], graph.width, graph.depth) == (0, 2, 2)
 
 
-def test_every_fault_is_named_at_once() -> None:
+def test_all_errors_in_a_graph_are_reported_together() -> None:
     found = faults(
         {"name": "a", "produces": ["x"], "dependencies": ["nobody"]},
         {"name": "a", "produces": ["x"]},
@@ -63,22 +63,22 @@ def test_every_fault_is_named_at_once() -> None:
     ]
 
 
-def test_a_cycle_through_data_is_a_cycle() -> None:
+def test_a_cycle_through_produces_and_consumes_is_rejected() -> None:
     assert faults({"consumes": ["b"], "produces": ["a"]}, {"consumes": ["a"], "produces": ["b"]}) == [
         ("cycle", "/tasks/0/dependencies")
     ]
 
 
-def test_what_is_given_has_its_producer() -> None:
+def test_producing_an_input_that_is_already_available_is_rejected() -> None:
     assert faults({"produces": ["x"]}, available=["x"]) == [("two_producers", "/tasks/0/produces/0")]
 
 
-def test_the_input_of_a_task_that_waits_for_one_outside_may_come_from_there() -> None:
+def test_a_task_with_an_external_dependency_needs_no_producer_in_the_graph() -> None:
     assert admit({"consumes": ["x"], "dependencies": [OTHER]}).external == [[OTHER]]
 
 
 def test_size_and_cost_have_bounds() -> None:
-    """three side by side, then one; 5 tokens each"""
+    """The graph has three parallel tasks followed by a fourth, and each task costs 5 tokens."""
     fan = [{"name": name, "cost_estimate": {"tokens": 5}} for name in "abc"]
     tasks = [*fan, {"dependencies": ["a", "b", "c"], "cost_estimate": {"tokens": 5, "calls": 1}}]
     assert admit(*tasks, limits=Limits(4, 3, 2, {"tokens": 20})).cost == {"tokens": 20, "calls": 1}

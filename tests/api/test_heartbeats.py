@@ -1,6 +1,8 @@
-"""Beats over HTTP: how often, for whom the node vouches, and what they start."""
+"""Tests heartbeats: their interval, the idle agents that a node reports as connected, and the attempts that they start."""
 
 import asyncio
+
+from taskquorum_server.features.agents.heartbeats import Heartbeats
 
 from .fake import Api
 from .fake_native import ASSIGNED, READY
@@ -9,10 +11,13 @@ ID = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 OTHER = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f507"
 
 
-async def test_an_agent_that_holds_nothing_beats_seldom(api: Api) -> None:
-    """Two beats fit into the ¾ of its lease after which it stops; which moment is told has all agents beat at the same ones."""
+async def test_an_idle_agent_gets_a_longer_heartbeat_interval(api: Api) -> None:
+    """Two heartbeats fit into three quarters of the lease, after which the agent stops itself.
+
+    The returned interval is adjusted so that all agents send their heartbeats at the same moments.
+    """
     now = 7.125
-    api.services.heartbeats.clock = lambda: now
+    api.component(Heartbeats).clock = lambda: now
     answer = await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})
     assert answer.json == {"held": [], "commands": [], "lease_ms": 4000, "heartbeat_ms": 1375}
     now = 7.25
@@ -21,10 +26,10 @@ async def test_an_agent_that_holds_nothing_beats_seldom(api: Api) -> None:
     assert (await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3, "held": held})).json["heartbeat_ms"] == 500
 
 
-async def test_a_node_vouches_for_idle_agents_that_are_connected(api: Api) -> None:
-    """One waits in a poll, one is at work, one has closed its connection; then the first one's own beat is late."""
+async def test_a_node_reports_idle_agents_that_are_connected(api: Api) -> None:
+    """Of an idle, a busy and a disconnected agent, only the idle agent is reported, and only until its heartbeat is overdue."""
     now = 0.0
-    heartbeats = api.services.heartbeats
+    heartbeats = api.component(Heartbeats)
     heartbeats.clock = lambda: now
     api.native.agent_epochs.update(waits=3, works=3)
     polls = []
@@ -45,8 +50,8 @@ async def test_a_node_vouches_for_idle_agents_that_are_connected(api: Api) -> No
         one.cancel()
 
 
-async def test_a_heartbeat_starts_what_the_agent_holds_once(api: Api) -> None:
-    """The task blocks the agent's event loop, so that only the beat's thread speaks. What was fetched ahead has not begun."""
+async def test_a_heartbeat_starts_a_held_attempt_once(api: Api) -> None:
+    """A task that blocks the agent's event loop is reported only by the heartbeat thread. A prefetched task is not started."""
     api.native.put_task(ID, ASSIGNED, 1)
     api.native.put_task(OTHER, READY, 4)
     held = [{"task_id": ID, "epoch": 1}, {"task_id": OTHER, "epoch": 5}]
@@ -55,10 +60,10 @@ async def test_a_heartbeat_starts_what_the_agent_holds_once(api: Api) -> None:
     assert api.native.proposed == [("start", {"task_id": ID, "epoch": 1, "agent_id": "a"})]
 
 
-async def test_a_poll_lives_on_the_lease_of_a_beat_that_came_in_time(api: Api) -> None:
-    """A second after the beat, no more than what is left of the lease; once the next beat is late, the poll extends it itself."""
+async def test_a_poll_reuses_the_lease_of_a_recent_heartbeat(api: Api) -> None:
+    """One second after a heartbeat, a poll returns the remaining lease. If the next heartbeat is late, the poll renews it."""
     now = 0.0
-    api.services.heartbeats.clock = lambda: now
+    api.component(Heartbeats).clock = lambda: now
     api.native.agent_epochs["a"] = 3
     await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})
     now = 1.0

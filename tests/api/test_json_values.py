@@ -1,4 +1,4 @@
-"""What goes in comes out the same: any JSON that the server takes, every reader reads as the same value."""
+"""Tests that any JSON accepted by the server is stored unchanged and has the same value for every parser."""
 
 import json
 import re
@@ -43,7 +43,7 @@ documents = st.recursive(
     ),
     max_leaves=12,
 )
-"""JSON text rather than values: as any language may write it."""
+"""Generates JSON text rather than Python values, to cover the ways in which other languages may write it."""
 
 
 @seed(20)
@@ -52,8 +52,8 @@ documents = st.recursive(
 @example("18446744073709551616")
 @example("1e400")
 @example('{"a": 1, "a": 2}')
-def test_what_is_taken_is_read_alike(text: str) -> None:
-    """The SDK reads with orjson; Python's own json stands for readers of any other kind."""
+def test_accepted_json_has_the_same_value_for_every_parser(text: str) -> None:
+    """The SDK parses with orjson, and the standard json module represents all other parsers."""
     body = b'{"task_type":"t","task_data":' + text.encode() + b"}"
     try:
         command = encode(normalize.submit(body, "").command)
@@ -78,21 +78,23 @@ def test_what_is_taken_is_read_alike(text: str) -> None:
         ("PUT", "/schedules/s", b'{"every_ms":1000,"task":{"task_type":"t","task_data":1e400}}', "/task/task_data"),
     ],
 )
-async def test_every_way_in_refuses_what_readers_cannot_hold(api: Api, method: str, path: str, body: bytes, field: str) -> None:
+async def test_every_route_rejects_numbers_that_are_out_of_range(
+    api: Api, method: str, path: str, body: bytes, field: str
+) -> None:
     answer = await api.call(method, path, body)
     assert (answer.status, answer.json["code"], answer.json["field"]) == (422, "number_out_of_range", field)
     assert "1e400" in answer.json["detail"]
     assert api.native.proposed == []
 
 
-async def test_one_bad_item_of_an_array_leaves_the_others(api: Api) -> None:
+async def test_an_invalid_item_of_an_array_does_not_affect_the_others(api: Api) -> None:
     body = b'\xef\xbb\xbf[{"task_type":"a"},{"task_type":"b","task_data":1e400},{"task_type":"c"}]'
     answer = await api.call("POST", "/tasks/distributed", body)
     assert [item.get("error", {}).get("field") for item in answer.json["items"]] == [None, "/1/task_data", None]
 
 
-def test_what_serialisers_write_is_read_as_what_it_means() -> None:
-    """5.0 for 5, null for what is left out; a user's own data stays as it is."""
+def test_whole_floats_and_nulls_are_accepted_in_typed_fields() -> None:
+    """In the API's own fields, 5.0 means 5 and null means omitted. The user's task data is left unchanged."""
     body = (
         b'{"task_type":"t","priority":5.0,"deadline":null,"retry":{"max_attempts":2.0},"task_data":{"a":5.0,"b":null},"id":null}'
     )
@@ -104,33 +106,37 @@ def test_what_serialisers_write_is_read_as_what_it_means() -> None:
 @pytest.mark.parametrize(
     ("body", "field", "said"),
     [
-        (b'{"task_type":null}', "/task_type", "got `null`"),
-        (b'{"task_type":"t","priority":5.0,"deadline":"soon"}', "/deadline", "RFC3339"),
-        (b'{"type":"echo"}', "/type", "did you mean 'task_type'?"),
-        (b'{"task_type":"t","retry":{"initial_ms":1}}', "/retry/initial_ms", "there are backoff_ms, factor, max_attempts,"),
+        (b'{"task_type":null}', "/task_type", "must be a string, got null"),
+        (b'{"task_type":"t","priority":5.0,"deadline":"soon"}', "/deadline", "RFC 3339"),
+        (b'{"type":"echo"}', "/type", "Did you mean 'task_type'?"),
+        (
+            b'{"task_type":"t","retry":{"initial_ms":1}}',
+            "/retry/initial_ms",
+            "The valid fields are backoff_ms, factor, max_attempts,",
+        ),
         (
             b'{"tasks":[{"task_type":"t","requirements":{"capabilities":{"a":{"max":1}}}}]}',
             "/tasks/0/requirements/capabilities/max",
-            "there are min, weight",
+            "The valid fields are min, weight",
         ),
         (b'{"task_type":"t","id":"7"}', "/id", "UUID"),
         (b"{'task_type':'t'}", None, "double quotes"),
-        (b'{"task_type":"t",\n "task_data":NaN}', None, "line 2, column 14, at 'NaN}': JSON has no such number"),
+        (b'{"task_type":"t",\n "task_data":NaN}', None, "line 2, column 14, at 'NaN}': JSON does not allow NaN"),
         (b'{"task_type":"t","task_data":[1,2,]}', None, "comma"),
-        (b'{"task_type":"t"', None, "ends before"),
-        (b'{"task_type":"t","priority":5.0,"id":null', None, "ends before"),
+        (b'{"task_type":"t"', None, "the JSON is incomplete"),
+        (b'{"task_type":"t","priority":5.0,"id":null', None, "the JSON is incomplete"),
         (b'{"task_type":"t","priority":null,,}', None, "malformed"),
     ],
 )
-def test_a_refusal_says_what_is_wrong(body: bytes, field: str | None, said: str) -> None:
+def test_the_error_for_an_invalid_body_explains_the_mistake(body: bytes, field: str | None, said: str) -> None:
     with pytest.raises(ProblemError) as caught:
         normalize.submit(body, "")
     assert caught.value.field == field
     assert said in caught.value.detail
 
 
-def test_a_nul_character_may_stand_in_what_is_said_and_in_no_name() -> None:
-    """Tools' output often has one."""
+def test_a_nul_character_is_allowed_in_messages_but_not_in_names() -> None:
+    """The output of tools often contains NUL characters."""
     decoder = msgspec.json.Decoder(FailBody)
     said = bodies.decode(decoder, b'{"agent_id":"a","epoch":1,"error":{"code":"c","message":"a\\u0000b"}}')
     assert said.error.message == "a\0b"
@@ -151,7 +157,7 @@ pieces = st.sampled_from([b"", b"}", b"]", b'"', b",", b":", b"[", b"null", b"0.
 @settings(max_examples=500)
 @given(st.lists(st.tuples(st.integers(0, len(WHOLE)), st.integers(0, 8), pieces), min_size=1, max_size=4))
 @example([(3, 0, b"\xff")])
-def test_a_damaged_body_is_refused_with_a_problem(damages: list[tuple[int, int, bytes]]) -> None:
+def test_a_corrupted_body_is_accepted_or_rejected_without_a_crash(damages: list[tuple[int, int, bytes]]) -> None:
     text = WHOLE
     for at, cut, put in damages:
         text = text[:at] + put + text[at + cut :]

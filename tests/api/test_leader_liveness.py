@@ -1,4 +1,4 @@
-"""When silence counts as being cut off."""
+"""Tests when a node considers its leader unresponsive."""
 
 from taskquorum_server.node.leader_liveness import LeaderLiveness
 
@@ -11,11 +11,11 @@ class Clock:
         return self.now
 
 
-def test_silence_counts_from_the_first_thing_unanswered() -> None:
+def test_silence_is_measured_from_the_first_request_without_a_response() -> None:
     clock = Clock()
     contact = LeaderLiveness(clock, 1.0)
     clock.now += 50
-    assert not contact.is_silent, "nothing was asked"
+    assert not contact.is_silent, "no request has been sent yet"
     contact.on_request()
     clock.now += 0.5
     contact.on_request()
@@ -26,7 +26,7 @@ def test_silence_counts_from_the_first_thing_unanswered() -> None:
 
 
 def test_a_busy_cluster_is_not_silent() -> None:
-    """Every answer takes 5 s, but one comes every 0.9 s."""
+    """Each request takes about 5 s, but some response arrives every 0.9 s."""
     clock = Clock()
     contact = LeaderLiveness(clock, 1.0)
     for _ in range(6):
@@ -39,7 +39,7 @@ def test_a_busy_cluster_is_not_silent() -> None:
     assert contact.is_silent
 
 
-def test_only_an_answer_ends_the_silence() -> None:
+def test_only_a_successful_response_ends_the_silence() -> None:
     clock = Clock()
     contact = LeaderLiveness(clock, 1.0)
     contact.on_request()

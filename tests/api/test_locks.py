@@ -1,10 +1,12 @@
-"""Locks over HTTP: granted at once or by the event of the grant, and given up by whoever leaves."""
+"""Tests locks over HTTP. A lock is granted immediately or after a wait, and a client that disconnects gives up its request."""
 
 import asyncio
 import json
 from typing import Any
 
 import pytest
+
+from taskquorum_server.metrics import Metrics
 
 from .fake import Answer, Api
 
@@ -17,12 +19,12 @@ async def acquire(api: Api, body: Any, **headers: str) -> Answer:
 
 
 async def ask_and_leave(api: Api) -> None:
-    """The client is gone when the outcome comes."""
+    """Requests a lock and disconnects before the outcome arrives."""
     api.native.hold = True
     _, writer = await api.open("POST", "/locks/door/acquire", {"owner": "me"})
     await api.native.until(lambda: api.native.proposed)
     writer.close()
-    server = api.services.metrics.server
+    server = api.component(Metrics).server
     assert server is not None
     async with asyncio.timeout(5):
         while server.open_connections:
@@ -42,10 +44,10 @@ async def test_a_free_lock_is_granted_at_once(api: Api) -> None:
     task = "00000000-0000-0000-0000-000000000001"
     await acquire(api, {"task_id": task, "epoch": 2})
     fields = api.native.proposed[-1][1]
-    assert (fields["owner"], fields.get("ttl_ms")) == ({"task_id": task, "epoch": 2}, None), "it lasts as long as the attempt"
+    assert (fields["owner"], fields.get("ttl_ms")) == ({"task_id": task, "epoch": 2}, None), "a task's lock should have no TTL"
 
 
-async def test_a_wait_ends_with_the_event_of_the_grant(api: Api) -> None:
+async def test_a_wait_ends_when_the_lock_is_granted(api: Api) -> None:
     api.native.decide = lambda name, fields: QUEUED
     asking = asyncio.create_task(acquire(api, {"owner": "me", "wait_ms": 60_000, "ttl_ms": 500}))
     await api.native.until(lambda: api.native.watched.get(7) == 1)
@@ -54,7 +56,7 @@ async def test_a_wait_ends_with_the_event_of_the_grant(api: Api) -> None:
     assert api.native.watched[7] == 0
 
 
-async def test_a_grant_before_anybody_watched_is_not_missed(api: Api) -> None:
+async def test_a_grant_before_the_watch_starts_is_not_missed(api: Api) -> None:
     api.native.decide = lambda name, fields: QUEUED
     api.native.turn = 12
     assert (await acquire(api, {"owner": "me", "wait_ms": 60_000})).json["token"] == 12
@@ -67,7 +69,7 @@ async def test_a_wait_that_ends_without_the_lock_names_the_holder(api: Api) -> N
     assert (answer.status, answer.json["code"], answer.json["holder"]["owner"]) == (409, "lock_held", "b")
 
 
-async def test_who_leaves_keeps_no_place(api: Api) -> None:
+async def test_a_client_that_disconnects_leaves_the_queue(api: Api) -> None:
     api.native.decide = lambda name, fields: QUEUED if name == "acquire_lock" else {}
     _, writer = await api.open("POST", "/locks/door/acquire", {"owner": "me", "wait_ms": 60_000})
     await api.native.until(lambda: api.native.watched.get(7) == 1)
@@ -77,14 +79,14 @@ async def test_who_leaves_keeps_no_place(api: Api) -> None:
     assert api.native.watched[7] == 0
 
 
-async def test_who_leaves_before_the_outcome_does_not_keep_the_lock(api: Api) -> None:
+async def test_a_client_that_disconnects_before_the_outcome_does_not_keep_the_lock(api: Api) -> None:
     api.native.decide = lambda name, fields: GRANTED if name == "acquire_lock" else {}
     await ask_and_leave(api)
     await api.native.until(lambda: api.native.proposed[-1][0] == "leave_lock")
 
 
-async def test_a_late_copy_of_a_repeated_request_gives_nothing_back(api: Api) -> None:
-    """a server hears of an acquire only after its client got the lock from another one and has left this one"""
+async def test_a_late_duplicate_of_a_retried_acquire_does_not_release_the_lock(api: Api) -> None:
+    """This server processes the request only after the client has disconnected and acquired the lock through another server."""
     api.native.decide = lambda name, fields: {**GRANTED, "replayed": True} if name == "acquire_lock" else {}
     await ask_and_leave(api)
     await api.native.heard()
@@ -100,7 +102,9 @@ async def test_a_late_copy_of_a_repeated_request_gives_nothing_back(api: Api) ->
         (42, "deadlock", {"circle": [{"owner": "b", "wants": "x"}]}, {"circle": [{"owner": "b", "wants": "x"}]}),
     ],
 )
-async def test_refusals_say_why(api: Api, refusal: int, code: str, lock: Any, shown: Any) -> None:
+async def test_a_rejection_includes_the_holder_or_the_deadlock_cycle(
+    api: Api, refusal: int, code: str, lock: Any, shown: Any
+) -> None:
     api.native.decide = lambda name, fields: {"refusal": refusal, "detail": "no", "lock": json.dumps(lock).encode()}
     answer = await api.call("POST", "/locks/door/renew", {"token": 5})
     assert (answer.status, answer.json["code"]) == (409, code)
@@ -127,7 +131,7 @@ async def test_a_bad_acquire_changes_nothing(api: Api, body: Any, field: str) ->
     assert api.native.proposed == []
 
 
-async def test_locks_are_shown(api: Api) -> None:
+async def test_locks_can_be_read_and_listed(api: Api) -> None:
     assert (await api.call("GET", "/locks/door?tenant=t")).json["tenant"] == "t"
     listed = await api.call("GET", "/locks?limit=2")
     assert (len(listed.json["items"]), listed.json["next_cursor"], listed.json["revision"]) == (1, "next", 9)

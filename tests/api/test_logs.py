@@ -1,4 +1,4 @@
-"""Logs: one JSON object a line where that is asked for, and never a secret."""
+"""Tests the text and JSON log formats, the suppression of repeated messages, and the redaction of secrets."""
 
 import io
 import json
@@ -13,7 +13,7 @@ from taskquorum.common import logs
 
 @pytest.fixture
 def set_up(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str, str], io.StringIO]]:
-    """Sets the logs up and gives what they write; afterwards the root logger is as it was."""
+    """Provides a function that configures logging and returns the captured output. Restores the root logger afterwards."""
     root, stream = logging.getLogger(), io.StringIO()
     level = root.level
 
@@ -27,14 +27,14 @@ def set_up(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str, str], io.
     root.setLevel(level)
 
 
-def test_a_file_name_that_is_no_unicode_does_not_lose_its_line(set_up: Callable[[str, str], io.StringIO]) -> None:
+def test_a_message_with_invalid_unicode_is_still_logged(set_up: Callable[[str, str], io.StringIO]) -> None:
     written = set_up("warning", "json")
     logging.getLogger("taskquorum.test").warning("reading %s", "a\udcff", exc_info=OSError("b\udcff"))
     line = json.loads(written.getvalue())
     assert (line["message"], line["error"]) == ("reading a\\udcff", "OSError: b\\udcff")
 
 
-def test_each_line_is_an_object(set_up: Callable[[str, str], io.StringIO]) -> None:
+def test_the_json_format_writes_one_object_per_line(set_up: Callable[[str, str], io.StringIO]) -> None:
     written = set_up("warning", "json")
     log = logging.getLogger("taskquorum.test")
     log.info("not asked for")
@@ -51,7 +51,7 @@ def test_each_line_is_an_object(set_up: Callable[[str, str], io.StringIO]) -> No
     assert third["message"] == "node-1 says this at any level"
 
 
-def test_text_is_for_people(set_up: Callable[[str, str], io.StringIO]) -> None:
+def test_the_text_format_shows_time_level_and_message(set_up: Callable[[str, str], io.StringIO]) -> None:
     written = set_up("info", "text")
     logging.getLogger("taskquorum.test").info("hello")
     logging.getLogger("taskquorum.say").error("node-1: the disk is gone")
@@ -59,8 +59,8 @@ def test_text_is_for_people(set_up: Callable[[str, str], io.StringIO]) -> None:
     assert first.endswith("Z INFO hello") and second.endswith("Z ERROR node-1: the disk is gone")
 
 
-def test_a_standing_fault_is_told_ever_more_rarely() -> None:
-    """Once a second for an hour → six lines, each with how often it came meanwhile. Another text is written at once."""
+def test_a_repeated_message_is_logged_at_increasing_intervals() -> None:
+    """A message repeated every second for an hour produces six lines with repeat counts. Other messages are not delayed."""
     now = 0.0
     repeats, written = logs.Repeats(lambda: now), []
     for second in range(3_601):
@@ -83,5 +83,5 @@ def test_a_standing_fault_is_told_ever_more_rarely() -> None:
         ("the fencing token 17 is old", "the fencing token 17 is old"),
     ],
 )
-def test_secrets_are_left_out(text: str, kept: str) -> None:
+def test_secrets_are_redacted(text: str, kept: str) -> None:
     assert logs.redacted(text) == kept

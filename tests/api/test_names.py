@@ -1,4 +1,4 @@
-"""Names of any characters: every route keeps them apart, or refuses them by name."""
+"""Tests that names in paths can contain any character, and that invalid names are rejected with their field."""
 
 import re
 from typing import Any
@@ -24,7 +24,7 @@ TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 @example(name="..")
 @example(name="a%2Fb")
 @example(name="a?b#c+ d")
-def test_a_name_in_a_path_arrives_as_it_is(path: str, name: str) -> None:
+def test_a_name_in_a_path_is_decoded_unchanged(path: str, name: str) -> None:
     found = ROUTER.match(re.sub(r"\{\w+(:path)?\}", lambda _: quote(name, safe=""), path))
     assert found is not None
     methods, params = found
@@ -50,7 +50,7 @@ NAMED: list[tuple[str, str, Any]] = [
 
 
 @pytest.mark.parametrize(("method", "path", "body"), NAMED, ids=lambda value: str(value))
-async def test_empty_and_too_long_names_are_refused_with_their_place(api: Api, method: str, path: str, body: Any) -> None:
+async def test_empty_and_too_long_names_are_rejected_with_their_field(api: Api, method: str, path: str, body: Any) -> None:
     for name in ("", "x" * 1025):
         answer = await api.call(method, path.format(name), body)
         assert answer.status in (413, 422), answer
@@ -58,8 +58,8 @@ async def test_empty_and_too_long_names_are_refused_with_their_place(api: Api, m
     assert api.native.proposed == []
 
 
-async def test_what_is_no_task_id_says_so(api: Api) -> None:
+async def test_an_invalid_task_id_is_rejected_with_the_expected_format(api: Api) -> None:
     for path in ("/tasks/distributed/d3b1c2f0", "/tasks/7/graph", "/tasks/distributed/" + TASK[:-1]):
         answer = await api.call("GET", path)
         assert (answer.status, answer.json["field"]) == (422, "id")
-        assert "a task id is a UUID of 36 characters" in answer.json["detail"]
+        assert "the task id must be a UUID of 36 characters" in answer.json["detail"]

@@ -1,4 +1,4 @@
-"""Submits, as properties: what comes out of any DAG, and that nothing but a problem comes out of any bytes."""
+"""Property-based tests for submit bodies. Any input must produce either a valid command or a problem response."""
 
 import json
 from itertools import pairwise
@@ -23,7 +23,7 @@ from taskquorum_server.node.commands import encode
 
 @st.composite
 def dags(draw: st.DrawFn) -> list[dict[str, Any]]:
-    """Any tasks with names, and any dependencies between them, cycles included."""
+    """Generates named tasks with arbitrary dependencies, which may form cycles."""
     count = draw(st.integers(1, 12))
     names = [f"n{number}" for number in range(count)]
     edges = st.lists(st.sampled_from(names), max_size=4)
@@ -39,7 +39,7 @@ def has_cycle(tasks: list[dict[str, Any]]) -> bool:
 
 
 @given(dags())
-def test_a_dag_is_taken_exactly_if_it_has_no_cycle(tasks: list[dict[str, Any]]) -> None:
+def test_a_graph_is_accepted_exactly_if_it_has_no_cycle(tasks: list[dict[str, Any]]) -> None:
     body = json.dumps({"tasks": tasks}).encode()
     if not has_cycle(tasks):
         submit = normalize.submit(body, "")
@@ -72,7 +72,7 @@ json_values = st.recursive(
 
 
 @given(json_values)
-def test_any_json_is_taken_or_refused_with_a_problem(value: Any) -> None:
+def test_any_json_is_accepted_or_rejected_with_a_problem(value: Any) -> None:
     for body in (value, {"task_type": "t", "task_data": value}, {"tasks": value}, {"task_type": value}):
         try:
             submit = normalize.submit(json.dumps(body).encode(), "")
@@ -83,7 +83,7 @@ def test_any_json_is_taken_or_refused_with_a_problem(value: Any) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_taken_or_refused_with_a_problem(body: bytes) -> None:
+def test_any_bytes_are_accepted_or_rejected_with_a_problem(body: bytes) -> None:
     for text in (body, b'{"task_type":"t","task_data":' + body + b"}"):
         try:
             command = encode(normalize.submit(text, "").command)
@@ -101,7 +101,7 @@ def test_the_payload_passes_byte_for_byte(value: Any) -> None:
 
 
 @given(st.text(max_size=20))
-def test_the_hash_tells_bodies_apart(text: str) -> None:
+def test_the_body_hash_depends_on_content_but_not_on_trailing_whitespace(text: str) -> None:
     body = json.dumps({"task_type": "t", "task_data": text}).encode()
     assert normalize.body_hash(body) == normalize.body_hash(body + b"\n")
     assert normalize.body_hash(body) != normalize.body_hash(body.replace(b'"t"', b'"u"'))
@@ -116,11 +116,11 @@ def test_the_hash_tells_bodies_apart(text: str) -> None:
         ("$.a[...][0]", "/a"),
     ],
 )
-def test_pointers(path: str, wanted: str) -> None:
+def test_msgspec_paths_are_converted_to_json_pointers(path: str, wanted: str) -> None:
     assert pointer(path) == wanted
 
 
-def test_ids_grow_and_are_version_7() -> None:
+def test_task_ids_are_increasing_version_7_uuids() -> None:
     ids = [new_task_id() for _ in range(20_000)]
     assert ids == sorted(set(ids))
     assert {(task_id[14], task_id[19] in "89ab") for task_id in ids} == {("7", True)}
@@ -130,7 +130,7 @@ def test_ids_grow_and_are_version_7() -> None:
 
 
 def test_a_large_dag_is_quick_enough() -> None:
-    """10,000 tasks in one chain: linear work, no recursion."""
+    """A chain of 10,000 tasks must be validated in linear time and without recursion."""
     tasks = [{"task_type": "t", "name": f"n{at}", "dependencies": [f"n{at - 1}"] if at else []} for at in range(10_000)]
     submit = normalize.submit(msgspec.json.encode({"tasks": tasks}), "")
     assert len(submit.children or ()) == 10_000
@@ -140,8 +140,8 @@ def test_a_large_dag_is_quick_enough() -> None:
 
 
 @given(st.text(min_size=1, max_size=50), json_values, st.sampled_from(["", "k"]), st.booleans())
-def test_a_task_is_the_same_command_whether_defaults_are_written_out(task_type: str, data: Any, key: str, has_id: bool) -> None:
-    """`{task_type, task_data}` alone, as most are, and with a default written out: only the body's hash differs"""
+def test_writing_out_a_default_does_not_change_the_command(task_type: str, data: Any, key: str, has_id: bool) -> None:
+    """The commands for a minimal task and for the same task with an explicit default differ only in the body hash."""
     task = {"task_type": task_type, "task_data": data} | ({"id": new_task_id().upper()} if has_id else {})
     texts = [msgspec.json.encode(task), msgspec.json.encode({**task, "optional": False})]
     commands: list[str] = []
@@ -159,7 +159,7 @@ def test_a_task_is_the_same_command_whether_defaults_are_written_out(task_type: 
     assert commands[0] == commands[1]
 
 
-def test_an_array_is_what_its_items_are_alone() -> None:
+def test_each_item_of_an_array_is_validated_separately() -> None:
     texts = [b'{"task_type":"t"}', b'{"task_type":"t","priority":5}', b'{"task_type":""}', b'{"task_type":"t","id":"x"}', b"{"]
     taken = normalize.batch(texts)
     assert [getattr(item, "code", "") for item in taken] == ["", "", "invalid", "invalid", "malformed_json"]

@@ -1,4 +1,4 @@
-"""The router, OpenAPI and the docs page say the same."""
+"""Tests that the router, the OpenAPI document and the docs page agree."""
 
 import json
 import re
@@ -37,7 +37,7 @@ async def test_every_route_is_described_and_every_description_routed(api: Api) -
         assert found is not None and method.upper() in found[0], path
 
 
-async def test_a_token_is_needed_where_it_is_asked_for(api: Api) -> None:
+async def test_the_document_requires_a_token_only_with_access_control(api: Api) -> None:
     async def choices() -> set[bool]:
         shown = (await api.call("GET", "/openapi.json")).json
         return {{} in call["security"] for path, calls in shown["paths"].items() for call in calls.values() if "/tasks" in path}
@@ -47,8 +47,8 @@ async def test_a_token_is_needed_where_it_is_asked_for(api: Api) -> None:
     assert await choices() == {False}
 
 
-def test_every_array_says_what_it_holds() -> None:
-    """Generators of clients leave out what has an array without items."""
+def test_every_array_declares_its_item_type() -> None:
+    """Client generators omit anything that contains an array without an item type."""
 
     def arrays(value: Any) -> list[Any]:
         if isinstance(value, list):
@@ -70,7 +70,7 @@ def test_references_resolve_and_names_are_unique() -> None:
 
 
 def test_operations_keep_their_names() -> None:
-    """Programs call the functions of generated clients by them. A new call is added to the file; no line of it changes."""
+    """Generated clients use these names for their functions. Add new routes to operations.txt, but never change a line."""
     named = [f"{route.name} {route.method} {route.path.replace(':path', '')}" for route in ROUTES]
     assert sorted(named) == Path(__file__).with_name("operations.txt").read_text().splitlines()
     names = [route.name for route in ROUTES]
@@ -78,8 +78,8 @@ def test_operations_keep_their_names() -> None:
     assert all(re.fullmatch("[a-z]+(_[a-z0-9]+)*", name) for name in names)
 
 
-def test_times_and_enumerations_are_named_as_such() -> None:
-    """Generators of clients take all else for plain text."""
+def test_timestamps_and_enums_are_declared_in_the_schema() -> None:
+    """Client generators would otherwise treat these fields as plain strings."""
     schemas = document(ROUTES, "1")["components"]["schemas"]
     task = schemas["Task"]["properties"]
     assert task["created_at"] == {"type": "string", "format": "date-time"}
@@ -88,8 +88,8 @@ def test_times_and_enumerations_are_named_as_such() -> None:
     assert schemas["Negotiation"]["properties"]["state"]["type"] == "string"
 
 
-async def test_a_member_that_is_not_described_is_a_fault(api: Api) -> None:
-    """The test kit compares each answer: with one too many, one too few and one of another type it finds three faults."""
+async def test_the_contract_check_detects_responses_that_violate_the_schema(api: Api) -> None:
+    """A response with an extra field, a missing field and a field of the wrong type has three violations."""
     path = f"{API_BASE}/state/a"
     whole = {"key": "a", "value": 1, "revision": 5, "create_revision": 5, "version": 1, "lease": None}
     assert list(contract.faults("GET", path, 200, "application/json", json.dumps(whole).encode())) == []
@@ -135,6 +135,6 @@ async def test_the_docs_page_needs_no_network(api: Api) -> None:
         ("//api/v1/agents", None),
     ],
 )
-def test_matching(path: str, params: dict[str, str] | None) -> None:
+def test_the_router_extracts_path_parameters(path: str, params: dict[str, str] | None) -> None:
     found = Router(ROUTES).match(path)
     assert (None if found is None else found[1]) == params

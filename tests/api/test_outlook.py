@@ -1,4 +1,4 @@
-"""What a graph would come to: warnings, refusals for who is strict, and dry runs that take nothing."""
+"""Tests the forecasts for submitted graphs: warnings, rejections in strict mode, and dry runs."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from taskquorum_server.features.tasks.estimates import (
     Estimates,
     expected_ms,
 )
+from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.schema import TaskSubmit
 from taskquorum_server.node.node import ANY_AGENT
 
@@ -25,7 +26,7 @@ def soon(seconds: float) -> str:
     return (datetime.now(UTC) + timedelta(seconds=seconds)).isoformat()
 
 
-def test_durations_come_from_the_submit_then_from_what_was_seen_then_from_nowhere() -> None:
+def test_a_duration_comes_from_the_submit_then_from_history_then_from_a_default() -> None:
     task = TaskSubmit(task_type="t", size_hint=4)
     assert expected_ms(TaskSubmit(task_type="t", expected_ms=7), [(9_000, 1)] * 3) == (7, "submit")
     assert expected_ms(task, [(9_000, 1)] * 2) == (1_000, "assumed")
@@ -33,8 +34,8 @@ def test_durations_come_from_the_submit_then_from_what_was_seen_then_from_nowher
     assert expected_ms(task, [(10_000, 2), (20_000, 4), (40_000, 2)]) == (20, "history")
 
 
-async def test_a_dry_run_answers_with_the_plan_and_takes_nothing(api: Api) -> None:
-    """a 3 s → b 2 s, beside c 4 s, on two slots: 5 s along the path, 9 s of work"""
+async def test_a_dry_run_returns_the_plan_and_submits_nothing(api: Api) -> None:
+    """Task a (3 s) precedes b (2 s), and c (4 s) is independent. The critical path is 5 s and the total work is 9 s."""
     api.native.kinds["t"] = {"agents": 2, "at_once": 2, "runs": [(2_000_000, 0)] * 3}
     tasks: list[dict[str, Any]] = [
         {"task_type": "t", "name": "a", "expected_ms": 3_000, "cost_estimate": {"tokens": 5}},
@@ -52,14 +53,14 @@ async def test_a_dry_run_answers_with_the_plan_and_takes_nothing(api: Api) -> No
         ("submit", 4_000),
     ]
     api.native.kinds["t"]["at_once"] = 1
-    api.services.estimates = Estimates(api.native.outlook)
+    api.component(NodeContext).estimates = Estimates(api.native.outlook)
     assert (await api.call("POST", "/tasks/distributed?dry_run=true", {"tasks": tasks})).json["makespan_ms"] == 9_000
     alone = (await api.call("POST", "/tasks/distributed?dry_run=true", tasks[0])).json
     assert (alone["critical_path"], alone["makespan_ms"]) == (["a"], 3_000)
 
 
-async def test_the_way_to_the_agent_lengthens_the_path_and_not_the_work(api: Api) -> None:
-    """a → b → c of 1 s each, 50 ms from assignment to start: 3.15 s along the path, 3 s of work. A transfer is at most 1 s."""
+async def test_transfer_time_lengthens_the_critical_path_but_not_the_work(api: Api) -> None:
+    """A chain of three 1 s tasks with 50 ms between assignment and start takes 3.15 s. Transfer time is capped at 1 s."""
     kind = api.native.kinds["t"] = {"agents": 1, "at_once": 1, "runs": [], "transfer_us": 50_000}
     names = ["a", "b", "c"]
     tasks = [{"task_type": "t", "name": name, "dependencies": names[:at][-1:]} for at, name in enumerate(names)]
@@ -67,12 +68,12 @@ async def test_the_way_to_the_agent_lengthens_the_path_and_not_the_work(api: Api
     assert (plan["critical_path"], plan["critical_path_ms"], plan["work_ms"]) == (names, 3_150, 3_000)
     assert (plan["makespan_ms"], plan["tasks"][0]["transfer_ms"]) == (3_150, 50)
     kind["transfer_us"] = 60_000_000
-    api.services.estimates = Estimates(api.native.outlook)
+    api.component(NodeContext).estimates = Estimates(api.native.outlook)
     plan = (await api.call("POST", "/tasks/distributed?dry_run=true", {"tasks": tasks})).json
     assert plan["critical_path_ms"] == 6_000
 
 
-async def test_what_is_unlikely_is_a_warning_and_for_the_strict_a_refusal(api: Api) -> None:
+async def test_a_likely_failure_is_a_warning_or_in_strict_mode_a_rejection(api: Api) -> None:
     api.native.kinds["rare"] = NOBODY
     tasks = [{"task_type": "t"}, {"task_type": "rare"}, {"task_type": "t", "expected_ms": 60_000, "deadline": soon(30)}]
     body = {"tasks": tasks, "deadline": soon(40)}
@@ -90,7 +91,7 @@ async def test_what_is_unlikely_is_a_warning_and_for_the_strict_a_refusal(api: A
     assert len(api.native.proposed) == taken
 
 
-async def test_generated_graphs_are_judged_strictly_unless_told_otherwise(api: Api) -> None:
+async def test_generated_graphs_are_checked_strictly_by_default(api: Api) -> None:
     api.native.kinds["rare"] = NOBODY
     args = {"goal": ["x"], "kinds": [{"task_type": "rare", "produces": ["x"]}]}
     body = {"task_type": "whole", "decompose": {"strategy": "dataflow", "args": args}}
@@ -103,12 +104,12 @@ async def test_generated_graphs_are_judged_strictly_unless_told_otherwise(api: A
 
 
 @pytest.mark.parametrize("name", ["dry_run", "strict"])
-async def test_an_array_is_neither_tried_nor_strict(api: Api, name: str) -> None:
+async def test_an_array_does_not_support_dry_run_or_strict(api: Api, name: str) -> None:
     answer = await api.call("POST", f"/tasks/distributed?{name}=true", [{"task_type": "t"}])
     assert (answer.status, answer.json["field"]) == (422, name)
 
 
-def test_one_look_serves_many_graphs_of_a_kind_for_a_while() -> None:
+def test_a_forecast_is_cached_for_a_while() -> None:
     asked: list[bytes] = []
     now = 0.0
 
@@ -125,14 +126,14 @@ def test_one_look_serves_many_graphs_of_a_kind_for_a_while() -> None:
     assert len(asked) == 2
 
 
-async def test_a_single_task_that_nobody_takes_is_warned_of(api: Api) -> None:
-    """A misspelt type is named with the nearest that agents take; in an array every such item says so."""
+async def test_a_single_task_without_an_agent_gets_a_warning(api: Api) -> None:
+    """The warning for a misspelt type suggests the closest known type. In an array, each affected item gets a warning."""
     api.native.kinds["ecko"] = NOBODY
     api.native.agent_types = [["echo", "sleep"], ["fail"]]
     wanted = {
         "code": "no_agent",
         "field": "/task_type",
-        "detail": "no agent that is up takes tasks of type 'ecko': did you mean 'echo'?",
+        "detail": "no running agent handles tasks of type 'ecko': did you mean 'echo'?",
     }
     answer = await api.call("POST", "/tasks/distributed", {"task_type": "ecko"})
     assert (answer.status, answer.json["warnings"]) == (202, [wanted])
@@ -141,8 +142,8 @@ async def test_a_single_task_that_nobody_takes_is_warned_of(api: Api) -> None:
     assert [item.get("warnings", [{}])[0].get("field") for item in answer.json["items"]] == [None, "/1/task_type", "/2/task_type"]
 
 
-def test_looks_for_agents_take_little_time() -> None:
-    """Known kinds cost none; new ones wait while the last look is being paid off."""
+def test_agent_lookups_are_throttled() -> None:
+    """A cached task type needs no lookup. New types are skipped for a period proportional to the last lookup's duration."""
     now, asked = 0.0, 0
 
     def read(tenant: str, kinds: bytes) -> tuple[int, bytes]:
@@ -158,13 +159,12 @@ def test_looks_for_agents_take_little_time() -> None:
     assert (outlook.without_agent("default", [tasks[1]]), asked) == ([0], 2)
 
 
-async def test_an_agent_that_registers_or_leaves_counts_at_once(api: Api) -> None:
-    """Nobody for `t`, then an agent, then nobody again, all within a moment: a graph and a single task are warned of while that
-    is true, and no longer."""
+async def test_warnings_follow_agent_registrations_immediately(api: Api) -> None:
+    """An agent registers and leaves in quick succession. Graphs and single tasks get a warning only while there is no agent."""
     graph = {"tasks": [{"task_type": "t"}]}
-    # No look takes time here, so that each may follow at once.
-    api.services.estimates = Estimates(
-        api.native.outlook, lambda: 0.0, watch=lambda told: api.services.node.watch_agent(ANY_AGENT, told)
+    # With a frozen clock, lookups take no time and are never throttled.
+    api.component(NodeContext).estimates = Estimates(
+        api.native.outlook, lambda: 0.0, watch=lambda told: api.node.watch_agent(ANY_AGENT, told)
     )
     for agents in (0, 1, 0):
         api.native.kinds["t"] = {"agents": agents, "at_once": agents, "runs": []}
@@ -175,9 +175,12 @@ async def test_an_agent_that_registers_or_leaves_counts_at_once(api: Api) -> Non
             assert ("warnings" in answer.json) == (agents == 0), (agents, body)
 
 
-def test_while_agents_come_and_go_no_warning_rests_on_an_old_look() -> None:
-    """A look takes 10 ms, so the next is due after half a second: meanwhile the single task is told of nothing, and the graph has
-    a look of its own if there was no agent before."""
+def test_a_warning_is_never_based_on_an_outdated_lookup() -> None:
+    """A lookup takes 10 ms, so the next lookup is throttled for half a second.
+
+    If an agent registers during that time, a single task gets no warning. A graph triggers its own lookup if the cached result
+    has no agents.
+    """
     now, agents, told = 0.0, 0, []
 
     def read(tenant: str, kinds: bytes) -> tuple[int, bytes]:
@@ -194,13 +197,13 @@ def test_while_agents_come_and_go_no_warning_rests_on_an_old_look() -> None:
     assert outlook.forecasts("default", [task])[0].agents == 1
     agents = 2
     told[0](True, None)
-    assert outlook.forecasts("default", [task])[0].agents == 1, "some agent is there: the number may wait"
+    assert outlook.forecasts("default", [task])[0].agents == 1, "a nonzero agent count may stay cached"
     now += CHECK_COST_DIVISOR * 0.01
     assert outlook.forecasts("default", [task])[0].agents == 2
 
 
 async def test_a_running_task_adds_children(api: Api) -> None:
-    """one command with the attempt's fence; the answer names the children; a stale attempt gets the holder"""
+    """One command adds the children and carries the attempt's epoch. A stale attempt gets 409 with the current holder."""
     parent = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
     children: list[bytes] = []
 

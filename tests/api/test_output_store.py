@@ -1,4 +1,4 @@
-"""What a node keeps of tasks' output, and what a watcher's cursor makes of it: limits hold, and no byte is passed in silence."""
+"""Tests how a node buffers task output. Limits must hold, and a watcher must be notified of every byte that it misses."""
 
 import json
 import random
@@ -14,7 +14,7 @@ from taskquorum_server.features.output.store import AttemptOutput, Limits, Outpu
 
 
 def put(store: OutputStore, task_id: str, text: str, attempt: int = 1, now: float = 0.0, revision: int = 1) -> TaskOutput:
-    """The tenant is the id's first letter."""
+    """Appends output to a task. The first letter of the task id is used as the tenant."""
     task = store.open(task_id.encode(), task_id[0], "", attempt, AttemptOutput(attempt, "agent"), revision)
     store.write(task, task.attempts[attempt], task.attempts[attempt].tail.end, text.encode(), now)
     return task
@@ -25,7 +25,7 @@ def chunks(cursor: Cursor, task: TaskOutput | None, ended: int, sent_nothing: bo
     return [tuple(json.loads(message.partition(b"data: ")[2]).values()) for message in messages if b"data: " in message]
 
 
-def test_no_cut_falls_inside_a_character() -> None:
+def test_output_is_never_cut_inside_a_character() -> None:
     tail = Tail()
     tail.write(0, "a🌍é🌍".encode())
     assert tail.read(0, 4) == (0, b"a") and tail.read(2, 5) == (5, "é".encode())
@@ -33,7 +33,7 @@ def test_no_cut_falls_inside_a_character() -> None:
     assert tail.read(0, 100) == (5, "é🌍".encode()) and tail.read(50, 100)[1] == b""
 
 
-def test_a_full_tenant_evicts_its_own_and_a_full_node_the_largest_tenant() -> None:
+def test_a_full_tenant_evicts_its_own_output_and_a_full_node_evicts_from_the_largest_tenant() -> None:
     store = OutputStore(Limits(task_bytes=10, tenant_bytes=20, node_bytes=30))
     small = put(store, "b1", "x" * 4)
     tasks = [put(store, f"a{number}", "x" * 12) for number in range(3)]
@@ -44,7 +44,7 @@ def test_a_full_tenant_evicts_its_own_and_a_full_node_the_largest_tenant() -> No
     assert (store.bytes, store.bytes_received, store.bytes_evicted) == (30, 49, 19)
 
 
-def test_rates_defer_a_task_then_its_tenant_then_the_node() -> None:
+def test_rate_limits_apply_per_task_per_tenant_and_per_node() -> None:
     store = OutputStore(Limits(task_bytes_per_s=10, tenant_bytes_per_s=20, node_bytes_per_s=40))
     sibling, stranger = put(store, "a2", "x"), put(store, "b1", "x")
     loud = put(store, "a1", "x" * 15)
@@ -55,7 +55,7 @@ def test_rates_defer_a_task_then_its_tenant_then_the_node() -> None:
     assert store.wait_s(stranger, 0) == pytest.approx(0.1) and store.wait_s(loud, 0.5) == 0
 
 
-def test_attempts_whose_sizes_are_forgotten_are_one_gap_without_a_size() -> None:
+def test_evicted_attempts_are_reported_as_one_gap_of_unknown_size() -> None:
     store = OutputStore(Limits(task_attempts=2, tenant_attempts=3, node_attempts=4))
     store.complete_after = 0
     for attempt in (1, 2, 3, 5):
@@ -71,7 +71,7 @@ def test_attempts_whose_sizes_are_forgotten_are_one_gap_without_a_size() -> None
     assert chunks(Cursor(), None, 5, sent_nothing=False) == [(1, "", None)]
 
 
-def test_a_later_task_with_the_same_id_has_nothing_of_the_earlier() -> None:
+def test_a_new_task_with_a_reused_id_does_not_see_the_old_output() -> None:
     store = OutputStore()
     put(store, "a1", "secret")
     later = store.open(b"a1", "other", "", 1, AttemptOutput(1, "agent"), 2)

@@ -1,4 +1,4 @@
-"""People in the loop over HTTP: questions, answers checked at the edge, signals; calls and bids in polls."""
+"""Tests questions for people, the validation of their answers, signals, and bidding over HTTP."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_an_answer_is_checked_against_the_question_it_is_for(api: Api) -> 
     assert (late.status, late.json["code"]) == (409, "stale_epoch")
 
 
-async def test_any_json_answers_where_no_schema_is(api: Api) -> None:
+async def test_a_question_without_a_schema_accepts_any_json(api: Api) -> None:
     api.native.questions[uuid_bytes(ID)] = b'{"epoch": 4, "waits_for": {"schema": null}}'
     assert (await api.call("POST", f"/tasks/{ID}/input", b"false")).status == 200
     assert (await api.call("POST", f"/tasks/{ID}/input", b"")).status == 400
@@ -79,14 +79,14 @@ async def test_a_signal_carries_its_body(api: Api) -> None:
     assert api.native.proposed == [("send_signal", {"tenant": "b", "name": "paid", "value": {"amount": 5}})]
 
 
-async def test_a_call_ends_a_poll_once_and_its_bid_goes_with_the_next(api: Api) -> None:
+async def test_a_call_for_bids_ends_a_poll_once_and_the_next_poll_carries_the_bid(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     api.native.called = json.dumps([{"task_id": ID, "round": 1}]).encode()
     first = await api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "wait_ms": 30_000})
     assert [(call["task_id"], call["round"]) for call in first.json["calls"]] == [(ID, 1)]
     waiting = asyncio.create_task(api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "wait_ms": 30_000, "poll_seq": 1}))
     await api.native.until(lambda: api.native.watched.get("a"))
-    assert not waiting.done(), "the same call is no news"
+    assert not waiting.done(), "the same call for bids must not end a second poll"
     bid = {"task_id": ID, "round": 1, "cost": 5, "p90_ms": 100}
     answer = await api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "poll_seq": 2, "bids": [bid]})
     assert answer.status == 200, answer
@@ -95,7 +95,7 @@ async def test_a_call_ends_a_poll_once_and_its_bid_goes_with_the_next(api: Api) 
     assert api.native.proposed == [("place_bids", {"agent_id": "a", "agent_epoch": 3, "bids": [sent]})]
 
 
-async def test_a_bid_promises_a_time_or_refuses(api: Api) -> None:
+async def test_a_bid_needs_a_duration_or_a_refusal(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     answer = await api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "bids": [{"task_id": ID, "round": 1}]})
     assert (answer.status, answer.json["field"]) == (422, "/bids/0/p90_ms")
@@ -104,7 +104,7 @@ async def test_a_bid_promises_a_time_or_refuses(api: Api) -> None:
     assert api.native.proposed[0][1]["bids"] == [{"task_id": ID, "round": 1, "refusal": "busy"}]
 
 
-async def test_what_is_negotiated_is_part_of_the_submit(api: Api) -> None:
+async def test_negotiation_terms_are_part_of_the_submit(api: Api) -> None:
     terms = {"about": "deadline", "round_ms": 500}
     assert (await api.call("POST", "/tasks/distributed", {"task_type": "t", "negotiate": terms})).status == 202
     [spec] = api.native.proposed[0][1]["tasks"]
@@ -123,8 +123,8 @@ async def test_another_deadline_is_offered(api: Api) -> None:
     assert (await api.call("GET", f"/negotiations/{ID}")).status == 404
 
 
-async def test_a_kind_that_a_schema_names_twice_is_looked_at_once(api: Api) -> None:
-    """Each level would double what the one below it takes."""
+async def test_a_type_listed_twice_in_a_schema_is_checked_once(api: Api) -> None:
+    """Checking both copies would double the work at each of the 50 levels."""
     schema: dict[str, Any] = {"type": "string"}
     for _ in range(50):
         schema = {"type": ["array", "array"], "items": schema}

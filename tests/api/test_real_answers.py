@@ -1,101 +1,29 @@
-"""What a real node answers is what /openapi.json says: its calls are made on tasks that have lived, and the test kit compares.
+"""Tests that the responses of a real node match /openapi.json, for tasks in every stage of their life.
 
-The other tests of this folder have a fake node, whose rows are made up. Here Rust renders them; the test plays the policy.
+Most tests in this folder use a fake node with invented rows. Here Rust renders the rows, the test acts as the scheduler, and
+`fake.Api` validates each response.
 """
 
 from __future__ import annotations
 
-import asyncio
-import json
-import struct
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.protocol import SETTLED_STATUSES
-from taskquorum_server import _native
-
 from . import contract
-from .fake import Api, read_head, serve_api
-
-
-class Life:
-    """A node with one agent, `a`."""
-
-    def __init__(self, api: Api) -> None:
-        self.api = api
-        self.agent_epoch = 0
-
-    async def ok(self, method: str, path: str, body: Any = None, **headers: str) -> Any:
-        """The JSON of an answer that is no refusal."""
-        answer = await self.api.call(method, path, body, **headers)
-        assert answer.status < 400, (method, path, answer)
-        return answer.json
-
-    async def submit(self, **fields: Any) -> str:
-        return str((await self.ok("POST", "/tasks/distributed", {"task_type": "t", **fields}))["id"])
-
-    async def show(self, task_id: str) -> Any:
-        """The task by every call that only reads it."""
-        for what in ("events", "graph"):
-            await self.ok("GET", f"/tasks/{task_id}/{what}")
-        task = await self.ok("GET", f"/tasks/distributed/{task_id}?include=children,events")
-        if task["status"] in SETTLED_STATUSES:  # Of others only the policy can tell.
-            await self.ok("GET", f"/tasks/{task_id}/explain")
-        return task
-
-    async def join(self) -> None:
-        """Registers the agent, and waits until the policy knows it."""
-        agent = {"id": "a", "capabilities": {"nlp": 0.8}, "resources": {"slots": 9}, "labels": {"x": "y"}, "version": "1"}
-        self.agent_epoch = (await self.ok("POST", "/agents", agent))["agent_epoch"]
-        batch = None
-        while batch is None or not json.loads(batch.objects("agents")):
-            batch = await asyncio.to_thread(self.api.native.policy_wait, 5_000)
-        self.term, [self.agent] = batch.term, json.loads(batch.objects("agents"))
-
-    async def assign(self, task_id: str) -> dict[str, Any]:
-        """Gives a ready task to the agent: what reports on the attempt begin with."""
-        epoch = (await self.ok("GET", f"/tasks/distributed/{task_id}"))["epoch"]
-        columns = struct.pack("<I", epoch), struct.pack("<I", self.agent["agent"]), struct.pack("<Q", self.agent["agent_epoch"])
-        self.api.native.policy_assign(self.term, uuid_bytes(task_id), *columns, struct.pack("<6h", 1, 2, 3, 4, 5, -6))
-        task = await self.ok("GET", f"/tasks/distributed/{task_id}?wait_ms=5000&until=assigned")
-        assert task["status"] == "assigned", task
-        return {"agent_id": "a", "epoch": task["epoch"]}
+from .fake import read_head
+from .real_node import Life, real_node
 
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[Life]:
-    async with _life(tmp_path) as life:
+    async with real_node(tmp_path) as life:
         yield life
 
 
-@asynccontextmanager
-async def _life(directory: Path) -> AsyncIterator[Life]:
-    native = _native.Node(json.dumps({"node_id": "node-1", "data_dir": str(directory)}).encode())
-    loop, leads = asyncio.get_running_loop(), asyncio.Event()
-    async with serve_api(native) as api:
-        lead = api.node.on_elected
-
-        def leading() -> None:
-            lead()
-            leads.set()
-
-        api.node.on_elected = leading
-        native.start()
-        loop.add_reader(native.notify_fd(), api.node.on_notify)
-        try:
-            await asyncio.wait_for(leads.wait(), 30)
-            yield Life(api)
-        finally:
-            loop.remove_reader(native.notify_fd())
-            assert await asyncio.to_thread(native.stop, 10_000)
-
-
-async def test_tasks_from_submit_to_end(node: Life) -> None:
+async def test_task_lifecycle_responses_match_the_schema(node: Life) -> None:
     ok = node.ok
     await node.join()
     await ok("PUT", "/budgets/b", {"limits": {"tokens": 50}})
@@ -141,7 +69,7 @@ async def test_tasks_from_submit_to_end(node: Life) -> None:
         await ok("DELETE", path)
 
 
-async def test_graphs_failures_and_what_operators_do(node: Life) -> None:
+async def test_graph_failure_and_operator_responses_match_the_schema(node: Life) -> None:
     ok = node.ok
     await node.join()
     tasks = [{"name": "a", "task_type": "t"}, {"name": "b", "task_type": "t", "dependencies": ["a"]}]
@@ -164,6 +92,9 @@ async def test_graphs_failures_and_what_operators_do(node: Life) -> None:
     assert (await node.show(alone))["error"]["code"] == "broken"
     stale = await node.api.call("POST", f"/tasks/{alone}/complete", {**attempt, "result": 1})
     assert stale.status == 409
+    assert (await ok("GET", "/tasks/failures?error_code=broken"))["items"][0]["example"]["id"] == alone
+    await ok("GET", "/tasks/distributed?limit=1")
+    await ok("POST", "/tasks/bulk", {"action": "retry", "filter": {"error_code": "broken"}, "dry_run": True, "count": True})
     await ok("POST", f"/tasks/{alone}/retry")
     await ok("POST", "/tasks/bulk", {"action": "cancel", "filter": {"task_type": "t"}})
     bidding = await node.submit(negotiate={"about": "deadline"}, deadline="2100-01-01T00:00:00Z")
@@ -179,7 +110,7 @@ async def test_graphs_failures_and_what_operators_do(node: Life) -> None:
         await ok(method, path)
 
 
-async def test_what_agents_share(node: Life) -> None:
+async def test_key_lease_lock_and_transaction_responses_match_the_schema(node: Life) -> None:
     ok = node.ok
     await ok("POST", "/leases", {"id": "l", "ttl_ms": 60_000})
     written = await ok("PUT", "/state/a/b", {"value": {"v": 1}, "lease": "l"})
@@ -209,7 +140,7 @@ async def test_what_agents_share(node: Life) -> None:
     await ok("DELETE", "/leases/l")
 
 
-async def test_a_conflict_is_shown_and_lines_of_a_stream_are_described(node: Life) -> None:
+async def test_conflicts_and_agent_stream_lines_match_the_schema(node: Life) -> None:
     ok = node.ok
     await node.join()
     body = {"agent_epoch": node.agent_epoch}
@@ -232,7 +163,7 @@ async def test_a_conflict_is_shown_and_lines_of_a_stream_are_described(node: Lif
     assert (await ok("GET", "/conflicts?count=true"))["items"] == [conflict]
 
 
-async def test_the_cluster_and_its_documents(node: Life) -> None:
+async def test_cluster_and_document_responses_match_the_schema(node: Life) -> None:
     ok = node.ok
     graph = {"graph": {"tasks": [{"name": "a", "task_type": "t"}]}}
     documents: dict[str, Any] = {

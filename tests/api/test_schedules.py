@@ -1,4 +1,4 @@
-"""When schedules are due, and that the leader fires each due time with one command."""
+"""Tests when schedules are due, and that the leader fires each due time with a single command."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -13,7 +13,8 @@ from taskquorum.errors import InvalidError
 from taskquorum_server.features.documents.schema import Schedule
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.schedules.due_times import correct_due_times
-from taskquorum_server.features.schedules.runner import LATE_MS, ScheduleRunner
+from taskquorum_server.features.schedules.runner import FIRED_TASKS_MAX, LATE_MS, ScheduleRunner
+from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.node.units import wall_us
 
 from .fake import Api
@@ -28,7 +29,7 @@ def schedule(**fields: Any) -> Schedule:
 
 
 def due(expression: str, after: str, count: int, timezone: str = "Europe/Berlin") -> list[str]:
-    """The next due times in UTC."""
+    """Returns the next `count` due times, in UTC."""
     found, at = [], wall_us(datetime.fromisoformat(after))
     for _ in range(count):
         at = calendars.next_due_us(schedule(cron=expression, timezone=timezone), at)
@@ -37,15 +38,15 @@ def due(expression: str, after: str, count: int, timezone: str = "Europe/Berlin"
 
 
 def test_a_fixed_time_that_is_skipped_runs_right_after_the_gap() -> None:
-    """On 29 March 2026 Berlin goes from 02:00 to 03:00 (01:00 UTC)."""
+    """On 29 March 2026, clocks in Berlin jump from 02:00 to 03:00 (at 01:00 UTC)."""
     assert due("30 2 * * *", "2026-03-28T12:00:00Z", 2) == ["29 01:00", "30 00:30"]
     assert due("*/30 * * * *", "2026-03-29T00:15:00Z", 3) == ["29 00:30", "29 01:00", "29 01:30"]
 
 
 def test_a_fixed_time_that_is_repeated_runs_once() -> None:
-    """On 25 October 2026 Berlin goes from 03:00 back to 02:00 (01:00 UTC)."""
+    """On 25 October 2026, clocks in Berlin go back from 03:00 to 02:00 (at 01:00 UTC)."""
     assert due("30 2 * * *", "2026-10-24T12:00:00Z", 2) == ["25 00:30", "26 01:30"]
-    assert due("30 2 * * *", "2026-10-25T01:10:00Z", 1) == ["26 01:30"], "written in the repeated hour: its time has passed"
+    assert due("30 2 * * *", "2026-10-25T01:10:00Z", 1) == ["26 01:30"], "the time has already occurred once that day"
     assert due("*/30 * * * *", "2026-10-25T00:15:00Z", 4) == ["25 00:30", "25 01:00", "25 01:30", "25 02:00"]
 
 
@@ -55,7 +56,7 @@ def test_intervals_are_counted_from_1970() -> None:
     assert calendars.next_due_us(every, NOW_US + SECOND_US) == NOW_US + SECOND_US * 5 // 2
 
 
-async def test_cron_names_are_stored_as_what_they_mean(api: Api) -> None:
+async def test_cron_aliases_are_stored_as_expressions(api: Api) -> None:
     async def put(cron: str) -> str:
         answer = await api.call("PUT", "/schedules/s", {"cron": cron, "task": {"task_type": "t"}})
         return str(answer.json.get("field") or api.native.proposed[-1][1]["value"]["cron"])
@@ -64,7 +65,7 @@ async def test_cron_names_are_stored_as_what_they_mean(api: Api) -> None:
     assert await put("@reboot") == "/cron"
 
 
-def test_what_never_comes_is_0_or_refused() -> None:
+def test_a_cron_expression_that_never_matches_is_rejected() -> None:
     with pytest.raises(InvalidError):
         calendars.next_due_us(schedule(cron="0 0 31 2 *"), NOW_US)
 
@@ -81,7 +82,7 @@ def told(due_us: int, **fields: Any) -> dict[str, Any]:
 
 
 async def fired(api: Api, now_us: int = NOW_US, decide: Callable[..., dict[str, Any]] | None = None) -> list[dict[str, Any]]:
-    """What one look proposes, until nothing is due any more."""
+    """Runs the schedules until none is due, and returns the `fire_schedule` commands that were proposed."""
     firing = ScheduleRunner(api.node, asyncio.get_running_loop(), lambda: now_us)
     api.native.decide = decide or (lambda name, fields: api.native.schedules.clear() or {})  # type: ignore[func-returns-value]
     firing.wake()
@@ -102,17 +103,17 @@ async def test_a_due_time_is_proposed_with_its_task_and_the_next_due_time(api: A
     }  # fmt: skip
 
 
-async def test_due_times_that_are_too_late_are_passed_over_at_once(api: Api) -> None:
+async def test_due_times_that_are_too_late_are_skipped_with_one_command(api: Api) -> None:
     await api.native.heard()
     api.native.looked_us.clear()
     late_us = LATE_MS * 1000 + SECOND_US
     api.native.schedules = [told(NOW_US - late_us, catch_up_ms=0)]
     (command,) = await fired(api)
     assert "submit" not in command
-    assert command["next_wall_us"] == NOW_US - late_us + SECOND_US, "the first that may still be fired"
+    assert command["next_wall_us"] == NOW_US - late_us + SECOND_US, "expected the first due time that can still fire"
 
 
-async def test_a_refused_task_costs_its_due_time_and_no_other(api: Api) -> None:
+async def test_a_rejected_task_skips_only_its_own_due_time(api: Api) -> None:
     await api.native.heard()
     api.native.looked_us.clear()
     api.native.schedules = [told(NOW_US)]
@@ -126,8 +127,8 @@ async def test_a_refused_task_costs_its_due_time_and_no_other(api: Api) -> None:
     assert ["submit" in fields for fields in await fired(api, decide=decide)] == [True, False]
 
 
-async def test_a_task_whose_id_is_taken_gets_another(api: Api) -> None:
-    """Ids of scheduled tasks can be guessed: who submits something under one stops no schedule."""
+async def test_a_scheduled_task_whose_id_is_taken_gets_another_id(api: Api) -> None:
+    """The ids of scheduled tasks are predictable, so submitting a task with such an id must not block the schedule."""
     await api.native.heard()
     api.native.looked_us.clear()
     api.native.schedules = [told(NOW_US)]
@@ -144,7 +145,7 @@ async def test_a_task_whose_id_is_taken_gets_another(api: Api) -> None:
     assert ids[0] == calendars.task_id("default", "s", NOW_US) and len(set(ids)) == 2
 
 
-async def test_a_changed_schedule_wakes_the_leader_alone(api: Api) -> None:
+async def test_a_changed_schedule_wakes_only_the_leader(api: Api) -> None:
     await api.native.heard()
     api.native.looked_us.clear()
     api.native.tell((9,))
@@ -155,8 +156,8 @@ async def test_a_changed_schedule_wakes_the_leader_alone(api: Api) -> None:
     assert len(api.native.looked_us) == 1
 
 
-async def test_a_due_time_that_submits_nothing_leaves_the_reason(api: Api) -> None:
-    """Its tenant is full → the command that passes over the due time says why."""
+async def test_a_due_time_that_submits_nothing_records_the_reason(api: Api) -> None:
+    """The tenant is at its limit, so the command that skips the due time carries the error."""
     await api.native.heard()
     api.native.looked_us.clear()
     api.native.schedules = [told(NOW_US)]
@@ -170,14 +171,16 @@ async def test_a_due_time_that_submits_nothing_leaves_the_reason(api: Api) -> No
     assert "enough" in (await fired(api, decide=decide))[-1]["error"]
 
 
-async def test_a_schedule_whose_template_is_gone_is_told_until_it_is_put_again(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_schedule_with_a_missing_template_is_reported_until_it_is_updated(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await api.native.heard()
     api.native.looked_us.clear()
     decompose = {"strategy": "template", "args": {"template": "gone"}}
     api.native.schedules = [told(NOW_US, task={"task_type": "t", "decompose": decompose})]
     api.native.decide = lambda name, fields: api.native.schedules.clear() or {}  # type: ignore[func-returns-value]
     monkeypatch.setattr(api.native, "document", lambda *place: (9, None, 4))
-    firing = ScheduleRunner(api.node, asyncio.get_running_loop(), lambda: NOW_US, api.services.planning)
+    firing = ScheduleRunner(api.node, asyncio.get_running_loop(), lambda: NOW_US, api.component(NodeContext))
     firing.wake()
     await api.native.until(lambda: len(api.native.looked_us) >= 2 and not api.native.notices)
     (failure,) = firing.failures()
@@ -188,8 +191,8 @@ async def test_a_schedule_whose_template_is_gone_is_told_until_it_is_put_again(a
     firing.stop()
 
 
-async def test_a_new_leader_knows_which_schedules_submit_nothing(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another node has fired `s` without its template; this one begins to lead before the next due time."""
+async def test_a_new_leader_knows_which_schedules_are_failing(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Schedule `s` failed under the previous leader for lack of its template. This node is elected before the next due time."""
     await api.native.heard()
     api.native.schedules = [told(NOW_US + SECOND_US), told(NOW_US + SECOND_US) | {"name": "well"}]
     errors = {"s": "unknown_template: gone", "well": None}
@@ -206,7 +209,7 @@ async def test_a_new_leader_knows_which_schedules_submit_nothing(api: Api, monke
 
 
 class Clocked(FakeNative):
-    """Schedules of which some were found by a clock that was an hour ahead."""
+    """A fake node with two schedules. The due time of one was computed by a clock that was an hour ahead."""
 
     def __init__(self, last_at: str | None, skews: Sequence[int]) -> None:
         super().__init__()
@@ -221,20 +224,29 @@ class Clocked(FakeNative):
 @pytest.mark.parametrize(
     ("last_at", "skews", "moved"),
     [
-        ("2033-05-18T04:30:00Z", [0, 5], True),  # It was fired for a time that has not come.
-        (None, [], True),  # Put while the clock was ahead, at a node that is alone.
-        ("2033-05-18T04:30:00Z", [3_600 * SECOND_US, 3_600 * SECOND_US], False),  # All others say that this clock is behind.
+        ("2033-05-18T04:30:00Z", [0, 5], True),  # The schedule last fired for a time that is still in the future.
+        (None, [], True),  # The schedule was created on a single node while its clock was ahead.
+        # All other nodes report that this node's clock is behind.
+        ("2033-05-18T04:30:00Z", [3_600 * SECOND_US, 3_600 * SECOND_US], False),
     ],
 )
-def test_due_times_of_a_clock_that_was_ahead_are_put_back(last_at: str | None, skews: Sequence[int], moved: bool) -> None:
+def test_due_times_computed_by_a_fast_clock_are_corrected(last_at: str | None, skews: Sequence[int], moved: bool) -> None:
     commands = correct_due_times(Clocked(last_at, skews), NOW_US)
     assert [(one.name, one.next_wall_us) for one in commands] == [("s", NOW_US + SECOND_US)] * moved
     assert all(one.submit is None for one in commands)
 
 
 def test_a_due_time_that_was_fired_a_moment_early_is_not_fired_again() -> None:
-    """A daily schedule; the new leader's clock is 10 ms behind the one that fired it."""
+    """The new leader's clock is 10 ms behind the clock of the leader that just fired this daily schedule."""
     native = Clocked("2033-05-18T03:33:20Z", [0, 0])
     daily = told(NOW_US + 86_400 * SECOND_US, every_ms=None, cron="20 33 3 * * *")
     native.schedules = [daily]
     assert correct_due_times(native, NOW_US - 10_000) == []
+
+
+async def test_large_graphs_that_are_due_together_are_proposed_one_after_the_other(api: Api) -> None:
+    await api.native.heard()
+    api.native.looked_us.clear()
+    graph = {"tasks": [{"task_type": "t"}] * FIRED_TASKS_MAX}
+    api.native.schedules = [{**told(NOW_US, task=graph), "name": name} for name in ("first", "second")]
+    assert [command["name"] for command in await fired(api)] == ["first"]

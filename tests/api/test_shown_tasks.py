@@ -1,4 +1,4 @@
-"""`get`, `cancel` and the others find a task by what tables and pages show of its id, and say first how it is."""
+"""Tests that commands such as `get` find a task by the shortened id shown in tables, and print its status first."""
 
 from typing import Any
 
@@ -32,7 +32,7 @@ def tasks(api: Api) -> None:
         (IDS[1].upper(), 0, IDS[1]),
         ("019b4a3f", 1, f"2 tasks have an id that begins or ends with 019b4a3f: {', '.join(IDS)}"),
         ("0000cccc", 1, "no task has an id that begins or ends with 0000cccc"),
-        ("nightly", 1, "a task id is a UUID of 36 characters, and 'nightly' is none"),
+        ("nightly", 1, "the task id must be a UUID of 36 characters, got 'nightly'"),
     ],
 )
 async def test_a_task_is_found_by_a_part_of_its_id(api: Api, given: str, code: int, said: str) -> None:

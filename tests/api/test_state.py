@@ -1,4 +1,4 @@
-"""Ranges, reads of the past, leases and transactions: what reaches the node, and how its outcomes are told."""
+"""Tests key ranges, historical reads, leases and transactions: the commands sent to the node and the resulting responses."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from .fake_native import outcome
 TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 
 
-async def test_a_range_is_asked_for_as_given_and_pages_are_linked(api: Api) -> None:
+async def test_a_range_query_is_passed_on_and_returns_a_cursor(api: Api) -> None:
     answer = await api.call("GET", "/state?prefix=a/&limit=2&cursor=a/1&revision=5&tenant=t")
     assert (len(answer.json["items"]), answer.json["next_cursor"], answer.json["revision"]) == (1, "a/2", 5)
     assert answer.headers["taskquorum-revision"] == "5"
@@ -20,7 +20,7 @@ async def test_a_range_is_asked_for_as_given_and_pages_are_linked(api: Api) -> N
 
 
 @pytest.mark.parametrize("path", ["/state/a?revision=", "/state?prefix=a&revision="])
-async def test_the_past_is_read_as_far_as_it_is_kept(api: Api, path: str) -> None:
+async def test_past_revisions_can_be_read_until_they_are_compacted(api: Api, path: str) -> None:
     api.native.stored["default", "a"] = (b'{"key":"a"}', 3)
     assert (await api.call("GET", path + "3")).status == 200
     gone = await api.call("GET", path + "2")
@@ -28,7 +28,7 @@ async def test_the_past_is_read_as_far_as_it_is_kept(api: Api, path: str) -> Non
     assert (await api.call("GET", path + "10")).status == 422
 
 
-async def test_leases(api: Api) -> None:
+async def test_leases_are_granted_renewed_revoked_and_attached_to_keys(api: Api) -> None:
     granted = await api.call("POST", "/leases", {"ttl_ms": 5000, "id": "l"})
     assert (granted.status, granted.json) == (201, {"id": "l", "ttl_ms": 5000, "revision": 0})
     assert (await api.call("POST", "/leases", {"ttl_ms": 5000})).json["id"]
@@ -44,7 +44,7 @@ async def test_leases(api: Api) -> None:
     assert ((await api.call("GET", "/leases/l")).status, (await api.call("GET", "/leases/m")).status) == (200, 404)
 
 
-async def test_a_transaction_is_one_command_and_each_operation_has_its_answer(api: Api) -> None:
+async def test_a_transaction_is_one_command_and_each_operation_has_a_result(api: Api) -> None:
     results = [
         outcome(key_revision=7, create_revision=7, key_version=1),
         outcome(key_revision=3, create_revision=3, key_version=1, of_transaction=(False, 0, [], b"[1]", "l")),
@@ -85,7 +85,7 @@ async def test_a_transaction_is_one_command_and_each_operation_has_its_answer(ap
     assert fields["otherwise"] == [{"delete_key": {"tenant": "t", "key": "a", "condition": {"revision": 4}}}]
 
 
-async def test_a_refused_operation_is_named(api: Api) -> None:
+async def test_a_rejected_operation_is_reported_with_its_index_and_field(api: Api) -> None:
     refused = {"refusal": 8, "field": "/else/1/dependencies/0", "of_transaction": (False, 2, [], b"", "")}
     api.native.decide = lambda name, fields: refused
     task = {"submit": {"task_type": "t", "dependencies": [TASK]}}
@@ -130,7 +130,7 @@ async def test_a_submit_belongs_to_the_transactions_tenant(api: Api) -> None:
         ({"if": [{"key": "a", "field": "revision", "op": "is", "value": 1}]}, 422, "/if/0/op"),
     ],
 )
-async def test_a_bad_transaction_reaches_no_node(api: Api, body: Any, status: int, field: str) -> None:
+async def test_an_invalid_transaction_is_not_proposed(api: Api, body: Any, status: int, field: str) -> None:
     answer = await api.call("POST", "/txn", body)
     assert (answer.status, answer.json["field"]) == (status, field)
     assert api.native.proposed == []

@@ -1,4 +1,4 @@
-"""`taskquorum submit FILE` against the real API on a fake node: files as people save them, and files of many tasks."""
+"""Tests `taskquorum submit FILE` with different encodings and line endings, and with files that contain many tasks."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ GRAPH = '{\n  "tasks": [\n    {"task_type": "echo", "name": "é"}\n  ]\n}\n'
 
 
 async def run(api: Api, *arguments: str, stdin: bytes = b"") -> tuple[int, str, str]:
-    """Runs the command in a thread, as a process of its own takes a second to start: (exit code, stdout, stderr)."""
+    """Runs a command and returns its exit code, stdout and stderr. Uses a thread, because a process is slow to start."""
     environment = {"TASKQUORUM_SERVER": f"http://127.0.0.1:{api.port}"}
     done = await asyncio.to_thread(CliRunner().invoke, app, arguments, input=stdin, env=environment)
     failure = "" if done.exception is None or isinstance(done.exception, SystemExit) else str(done.exception)
@@ -27,7 +27,7 @@ async def run(api: Api, *arguments: str, stdin: bytes = b"") -> tuple[int, str, 
 
 
 def submitted(api: Api) -> list[tuple[Any, ...]]:
-    """Types and data of what was proposed since the last call."""
+    """Returns the type, name and data of each task that was proposed since the last call."""
     tasks = [task for name, fields in api.native.proposed if name == "submit" for task in fields["tasks"]]
     api.native.proposed.clear()
     return [(task["task_type"], task.get("name"), task["payload"]) for task in tasks]
@@ -63,20 +63,20 @@ async def test_a_file_means_the_same_however_it_is_saved(api: Api, tmp_path: Pat
         ('{"task_type": "é"}'.encode("cp1252"), "column 16: the byte 0xE9 is not UTF-8: save the file as UTF-8"),
         (b'{"task_type": "a",}', "trailing comma"),
         (b"{'task_type': 'a'}", "double quotes"),
-        (b'{"task_type": "a", "task_data": NaN}', "JSON has no such number"),
-        (b'{"type": "a"}', "did you mean 'task_type'?"),
+        (b'{"task_type": "a", "task_data": NaN}', "JSON does not allow NaN"),
+        (b'{"type": "a"}', "Did you mean 'task_type'?"),
         (b'{"task_data": 1}', "'task_type' is missing"),
         (b'{"task_type": 7}', "at /task_type"),
-        (b"", "the body is missing"),
+        (b"", "the request body is missing"),
     ],
 )
-async def test_what_cannot_be_read_is_refused_with_its_place(api: Api, raw: bytes, said: str) -> None:
+async def test_unreadable_input_is_rejected_with_its_location(api: Api, raw: bytes, said: str) -> None:
     code, out, err = await run(api, "submit", "-", stdin=raw)
     assert (code, out, submitted(api)) == (1, "", [])
     assert said in err
 
 
-async def test_refused_lines_are_named_also_when_the_others_are_waited_for(api: Api) -> None:
+async def test_rejected_lines_are_reported_even_with_wait(api: Api) -> None:
     def decide(name: str, fields: dict[str, Any]) -> dict[str, Any]:
         api.native.put_task(fields["tasks"][0]["id"], COMPLETED)
         return {}
@@ -86,21 +86,24 @@ async def test_refused_lines_are_named_also_when_the_others_are_waited_for(api: 
     lines = b'{"task_type":"ecko"}\n\n{"task_type":"t","task_data":{"a":1e400}}\n{"task_type":"t"},\n'
     code, out, err = await run(api, "submit", "-", "--wait", stdin=lines)
     assert (code, out.count("completed")) == (1, 1)
-    assert "no agent that is up can do it (ecko)" in err
-    assert "line 3 was refused: number_out_of_range at /task_data/a: 1e400" in err
-    assert "line 4 was refused: malformed_json" in err
+    assert "no running agent can run this task (ecko)" in err
+    assert "line 3 was rejected: number_out_of_range at /task_data/a: the number 1e400" in err
+    assert "line 4 was rejected: malformed_json" in err
 
 
-async def test_a_task_type_that_nobody_takes_is_one_line(api: Api) -> None:
+async def test_a_task_type_without_an_agent_is_reported_once(api: Api) -> None:
     api.native.kinds["ecko"] = {"agents": 0, "at_once": 0, "runs": []}
     graph = json.dumps({"tasks": [{"task_type": "ecko", "name": f"t{at}"} for at in range(3)]}).encode()
     for text in (graph, graph + b"\n" + graph):
         _, _, err = await run(api, "submit", "-", stdin=text)
-        assert err == "no agent that is up can do t0 (ecko); the same holds for other tasks of this type\n"
+        assert err == (
+            "no running agent can run t0 (ecko). Start an agent that handles this type and meets its requirements "
+            "(this also applies to other tasks of this type)\n"
+        )
 
 
-async def test_many_tasks_are_sent_in_batches_and_again_under_the_same_keys(api: Api) -> None:
-    """2,500 lines are three requests; the same idempotency key gives each line the same key again, whatever it has of its own"""
+async def test_many_tasks_are_sent_in_batches_with_stable_idempotency_keys(api: Api) -> None:
+    """Each of 2,500 lines gets the same derived idempotency key on every run, unless it has a key of its own."""
     lines = [{"task_type": "t", "task_data": number} for number in range(2500)]
     lines[7]["idempotency_key"] = "own"
     text = "\n".join(map(json.dumps, lines)).encode()
@@ -113,7 +116,7 @@ async def test_many_tasks_are_sent_in_batches_and_again_under_the_same_keys(api:
         assert [fields["idempotency_key"] for fields in proposed[6:9]] == ["k/7", "own", "k/9"]
 
 
-def test_what_a_file_holds_is_seen_by_its_text() -> None:
+def test_the_file_format_is_detected_from_its_content() -> None:
     assert split(b'{"task_type": "a"}') is None
     assert split(b'{\n"task_type": "a"}\n') is None
     assert split(b'[{"task_type":\n"a"}]') == [("item 1", b'{"task_type": "a"}')]

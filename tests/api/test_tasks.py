@@ -1,9 +1,11 @@
-"""Tasks over HTTP: what is proposed, what is answered, and every refusal of bad input."""
+"""Tests the task endpoints: the proposed commands, the responses, and the rejection of invalid input."""
 
 import asyncio
 from typing import Any
 
 import pytest
+
+from taskquorum_server.turns import RUN_ITEMS
 
 from .fake import Api
 from .fake_native import ASSIGNED, COMPLETED, READY
@@ -24,7 +26,7 @@ async def test_a_submit_is_one_command_with_defaults_and_the_payload_as_it_was_s
     assert len(fields["body_hash"]) == 32
 
 
-async def test_everything_a_task_can_say_reaches_the_command(api: Api) -> None:
+async def test_every_field_of_a_task_reaches_the_command(api: Api) -> None:
     body = {
         "id": ID.upper(), "name": "n", "task_type": "t", "priority": -3,
         "requirements": {"capabilities": {"nlp": 0.7, "vision": {"min": 0.2, "weight": 2}, "code": {"weight": 0.5}},
@@ -71,7 +73,7 @@ async def test_a_dag_is_one_command_with_its_parent_first(api: Api) -> None:
     assert answer.json["tasks"] == [{"name": "late", "id": late["id"]}, {"name": "early", "id": early["id"]}]
 
 
-async def test_an_array_answers_each_item_in_order(api: Api) -> None:
+async def test_an_array_gets_a_result_for_each_item_in_order(api: Api) -> None:
     def decide(name: str, fields: dict[str, Any]) -> dict[str, Any]:
         return {"refusal": 2, "field": "/tasks/0/id"} if fields["tasks"][0].get("name") == "taken" else {}
 
@@ -84,16 +86,26 @@ async def test_an_array_answers_each_item_in_order(api: Api) -> None:
     assert (empty["error"]["status"], empty["error"]["field"]) == (422, "/1/task_type")
     assert (taken["error"]["code"], taken["error"]["field"]) == ("exists", "/2/id")
     assert len(dag["tasks"]) == 1
-    assert api.native.groups == [3]
+    assert api.native.groups == [3, 1]  # The item with the taken id is proposed again with the other body hash format.
 
 
-async def test_ndjson_is_an_array_too(api: Api) -> None:
+async def test_the_answers_of_a_long_array_keep_the_order_of_its_items(api: Api) -> None:
+    """Every seventh item is invalid and becomes no command. The state machine rejects every fifth."""
+    api.native.decide = lambda name, fields: {"refusal": 0 if fields["tasks"][0]["payload"] % 5 else 2}
+    ids = [f"{ID[:24]}{number:012}" for number in range(3 * RUN_ITEMS - 1)]
+    items = [{"task_type": "t" if number % 7 else "", "id": task_id, "task_data": number} for number, task_id in enumerate(ids)]
+    answers = (await api.call("POST", "/tasks/distributed", items)).json["items"]
+    expected = ["invalid" if number % 7 == 0 else "exists" if number % 5 == 0 else task_id for number, task_id in enumerate(ids)]
+    assert [item.get("id") or item["error"]["code"] for item in answers] == expected
+
+
+async def test_ndjson_is_handled_like_an_array(api: Api) -> None:
     body = b'{"task_type":"a"}\n\n{"task_type":\n{"task_type":"b"}\n'
     answer = await api.call("POST", "/tasks/distributed", body, Content_Type="application/x-ndjson")
     assert [item.get("error", {}).get("code") for item in answer.json["items"]] == [None, "malformed_json", None]
 
 
-async def test_what_a_task_asks_for_its_start_is_proposed(api: Api) -> None:
+async def test_concurrency_rate_limit_and_gang_rules_are_proposed(api: Api) -> None:
     rules = {"concurrency": {"key": "k", "max": 4}, "rate_limit": {"key": "r", "per_minute": 100}, "gang": {"id": "g", "size": 2}}
     answer = await api.call("POST", "/tasks/distributed", {"task_type": "t", **rules})
     assert answer.status == 202
@@ -107,7 +119,7 @@ async def test_an_array_where_every_item_failed_is_still_a_202(api: Api) -> None
     assert api.native.groups == []
 
 
-async def test_submits_of_one_loop_turn_cross_together(api: Api) -> None:
+async def test_submits_in_one_loop_iteration_are_proposed_together(api: Api) -> None:
     api.native.hold = True
     pending = [asyncio.create_task(api.call("POST", "/tasks/distributed", {"task_type": "t"})) for _ in range(20)]
     await api.native.until(lambda: len(api.native.proposed) == 20)
@@ -155,7 +167,7 @@ BAD_BODIES: list[tuple[bytes, int, str, str | None]] = [
     (b'{"task_type":"t","concurrency":{"key":"k"}}', 422, "missing_field", "/concurrency/max"),
     (b'{"task_type":"t","rate_limit":{"key":"","per_minute":1}}', 422, "invalid", "/rate_limit/key"),
     (b'{"task_type":"t","reads":["doc:1","*.txt"]}', 422, "invalid", "/reads/1"),
-    (b'{"tasks":[]}', 422, "invalid", "/tasks"),
+    (b'{"tasks":{}}', 422, "invalid", "/tasks"),
     (b'{"tasks":[{"task_type":"t"},{"task_type":"t","priority":"x"}]}', 422, "invalid", "/tasks/1/priority"),
     (b'{"tasks":[{"task_type":"t","writes":["*"]}]}', 422, "invalid", "/tasks/0/writes/0"),
     (b'{"tasks":[{"task_type":"t","name":"' + ID.encode() + b'"}]}', 422, "invalid", "/tasks/0/name"),
@@ -220,18 +232,18 @@ async def test_a_cycle_is_named(api: Api) -> None:
         ("GET", "/state/a%00b", {}, 400, "nul_character", None),
     ],
 )
-async def test_bad_targets(
+async def test_invalid_paths_and_queries_are_rejected(
     api: Api, method: str, path: str, headers: dict[str, str], status: int, code: str, field: str | None
 ) -> None:
     answer = await api.call(method, path, **headers)
     assert (answer.status, answer.json["code"], answer.json.get("field")) == (status, code, field)
 
 
-async def test_a_wrong_method_is_told_the_right_ones(api: Api) -> None:
+async def test_a_wrong_method_gets_the_allow_header(api: Api) -> None:
     assert (await api.call("DELETE", "/tasks/distributed")).headers["allow"] == "GET, POST"
 
 
-async def test_the_media_type_counts(api: Api) -> None:
+async def test_unsupported_media_types_and_encodings_are_rejected(api: Api) -> None:
     for given in ("text/plain", "application/x-www-form-urlencoded", "application/json; charset=latin-1", "application/x-ndjson"):
         answer = await api.call("POST", f"/tasks/{ID}/cancel", b"{}", Content_Type=given)
         assert (answer.status, answer.json["field"]) == (415, "Content-Type")
@@ -242,8 +254,8 @@ async def test_the_media_type_counts(api: Api) -> None:
     assert (await api.call("GET", "/tasks/distributed", b"{}")).status == 400
 
 
-async def test_waiting_ends_with_the_task(api: Api) -> None:
-    """GET with wait_ms on a running task; it completes → the answer, and no interest is left."""
+async def test_a_wait_returns_when_the_task_finishes(api: Api) -> None:
+    """The request returns when the task completes, and its watch on the task is removed."""
     api.native.put_task(ID, ASSIGNED)
     raw = bytes.fromhex(ID.replace("-", ""))
     waiting = asyncio.create_task(api.call("GET", f"/tasks/distributed/{ID}?wait_ms=9000"))
@@ -257,7 +269,7 @@ async def test_waiting_ends_with_the_task(api: Api) -> None:
     assert api.native.watched[raw] == 0
 
 
-async def test_waiting_until_a_status(api: Api) -> None:
+async def test_a_wait_returns_when_the_task_reaches_the_given_status(api: Api) -> None:
     api.native.put_task(ID, READY)
     raw = bytes.fromhex(ID.replace("-", ""))
     waiting = asyncio.create_task(api.call("GET", f"/tasks/distributed/{ID}?wait_ms=9000&until=assigned"))
@@ -266,7 +278,7 @@ async def test_waiting_until_a_status(api: Api) -> None:
     assert (await waiting).status == 200
 
 
-async def test_waiting_runs_out_with_the_task_as_it_is(api: Api) -> None:
+async def test_a_wait_that_times_out_returns_the_current_task(api: Api) -> None:
     api.native.put_task(ID, READY)
     answer = await api.call("GET", f"/tasks/distributed/{ID}?wait_ms=1")
     assert (answer.status, answer.json["status"]) == (200, "ready")
@@ -274,7 +286,7 @@ async def test_waiting_runs_out_with_the_task_as_it_is(api: Api) -> None:
     assert api.native.watched[raw] == 0
 
 
-async def test_a_submit_that_waits_answers_200_with_the_task_or_202(api: Api) -> None:
+async def test_a_submit_that_waits_returns_200_if_the_task_finished_and_otherwise_202(api: Api) -> None:
     api.native.put_task(ID, COMPLETED)
     ended = await api.call("POST", "/tasks/distributed?wait_ms=1000", {"task_type": "t", "id": ID})
     assert (ended.status, ended.json["id"], ended.json["status"]) == (200, ID, "completed")
@@ -283,7 +295,7 @@ async def test_a_submit_that_waits_answers_200_with_the_task_or_202(api: Api) ->
     assert (still.status, still.json["status"]) == (202, "ready")
 
 
-async def test_a_client_that_left_leaves_no_interest(api: Api) -> None:
+async def test_a_disconnect_removes_the_watch(api: Api) -> None:
     api.native.put_task(ID, READY)
     raw = bytes.fromhex(ID.replace("-", ""))
     _, writer = await api.open("GET", f"/tasks/distributed/{ID}?wait_ms=60000")
@@ -306,13 +318,13 @@ async def test_reads_are_linearizable_unless_local(api: Api) -> None:
 
 
 @pytest.mark.parametrize(("failure", "status", "code"), [(1, 503, "outcome_unknown"), (2, 503, "no_leader")])
-async def test_proposals_that_fail(api: Api, failure: int, status: int, code: str) -> None:
+async def test_a_failed_proposal_returns_503(api: Api, failure: int, status: int, code: str) -> None:
     api.native.failure = failure
     answer = await api.call("POST", "/tasks/distributed", {"task_type": "t"})
     assert (answer.status, answer.json["code"], answer.headers["retry-after"]) == (status, code, "1")
 
 
-async def test_a_full_queue_pushes_back(api: Api) -> None:
+async def test_a_full_queue_returns_429(api: Api) -> None:
     api.native.full = True
     for method, path, body in (
         ("POST", "/tasks/distributed", {"task_type": "t"}), ("GET", "/tasks/distributed", None),
@@ -341,7 +353,7 @@ async def test_every_refusal_has_a_status_and_a_code(api: Api, refusal: int, sta
         assert answer.json["holder"] == {"agent_id": "b", "epoch": 4}
 
 
-async def test_calls_on_one_task(api: Api) -> None:
+async def test_each_task_action_proposes_its_command(api: Api) -> None:
     api.native.decide = lambda name, fields: {"status": ASSIGNED, "epoch": 2}
     finished = {"agent_id": "a", "epoch": 2}
     for call, body, command in (
@@ -362,7 +374,7 @@ async def test_calls_on_one_task(api: Api) -> None:
         assert api.native.proposed[-1] == (call, command)
 
 
-async def test_what_is_shown_of_a_task(api: Api) -> None:
+async def test_events_results_logs_and_task_lists_can_be_read(api: Api) -> None:
     api.native.put_task(ID, READY)
     api.native.put_task(OTHER, COMPLETED)
     assert (await api.call("GET", f"/tasks/{ID}/events")).json == {"items": [], "next_cursor": None, "revision": 9}
@@ -375,18 +387,18 @@ async def test_what_is_shown_of_a_task(api: Api) -> None:
     shown = listed.json
     assert (len(shown.pop("items")), shown) == (1, {"next_cursor": "next", "revision": 9, "count": 1})
     assert api.native.queries[-1] == {
-        "tenant": "default", "limit": 5, "count": True, "status": "ready", "parent": ID, "label": ["a", "b"],
+        "tenant": "default", "limit": 5, "count": True, "status": "ready", "parent": ID, "label": ["a", "b"], "scan_ms": 180,
     }  # fmt: skip
 
 
-async def test_labels_that_every_task_of_a_graph_would_repeat_have_a_bound(api: Api) -> None:
-    """190 KB became a command of 84 MB."""
+async def test_labels_copied_to_every_task_of_a_graph_are_limited(api: Api) -> None:
+    """Without this limit, a request of 190 KB can expand into a command of 84 MB."""
     labels = {f"{number:0255}": "v" * 255 for number in range(16)}
     answer = await api.call("POST", "/tasks/distributed", {"labels": labels, "tasks": [{"task_type": "a"}] * 2_000})
     assert (answer.status, answer.json["code"], answer.json["field"]) == (413, "payload_too_large", "/labels")
     assert api.native.proposed == []
 
 
-async def test_the_name_of_an_unknown_field_costs_no_more_than_its_length(api: Api) -> None:
+async def test_a_very_long_unknown_field_name_is_handled_in_linear_time(api: Api) -> None:
     answer = await api.call("POST", "/tasks/distributed", {" - at `" * 30_000 + "\nx": 1})
     assert (answer.status, answer.json["code"]) == (422, "unknown_field")

@@ -1,4 +1,4 @@
-"""Templates become DAG submits: every placeholder is filled, and what cannot be is named."""
+"""Tests how templates are expanded into graph submits, and how invalid arguments are reported."""
 
 import json
 from typing import Any
@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from taskquorum.errors import InvalidError, ProblemError
-from taskquorum_server.features.documents.templates import Template, instantiate
+from taskquorum_server.features.documents import templates
+from taskquorum_server.features.documents.templates import Template
 
 REPORT = {
     "task_type": "report",
@@ -23,7 +24,11 @@ REPORT = {
 
 
 def template(**changes: Any) -> Template:
-    return msgspec.convert(REPORT | changes, Template)
+    return msgspec.json.decode(json.dumps(REPORT | changes), type=Template)
+
+
+def instantiate(stored: Template, args: dict[str, Any]) -> bytes:
+    return templates.instantiate(stored, msgspec.json.decode(json.dumps(args), type=dict[str, msgspec.Raw]))
 
 
 def test_arguments_and_defaults_take_the_place_of_placeholders() -> None:
@@ -48,13 +53,13 @@ def test_arguments_and_defaults_take_the_place_of_placeholders() -> None:
         ({"url": "x", "style": 1, "parts": 2.5}, "invalid", "/args/parts"),
     ],
 )
-def test_arguments_that_do_not_fit_are_named(args: dict[str, Any], code: str, field: str) -> None:
+def test_invalid_arguments_are_rejected_with_their_field(args: dict[str, Any], code: str, field: str) -> None:
     with pytest.raises(InvalidError) as refused:
         instantiate(template(), args)
     assert (refused.value.code, refused.value.field) == (code, field)
 
 
-def test_an_argument_in_many_places_cannot_outgrow_a_submit() -> None:
+def test_an_expanded_template_cannot_exceed_the_submit_size_limit() -> None:
     places = {"tasks": [{"task_type": "t", "task_data": [{"$param": "style"}] * 1000}]}
     with pytest.raises(ProblemError) as refused:
         instantiate(template(graph=places), {"url": "x", "style": "s" * 9000})

@@ -1,6 +1,6 @@
-"""A token of one tenant sees and touches what is that tenant's, and the rest does not exist for it.
+"""Tests that a tenant's token can only see and change that tenant's objects. Other objects appear not to exist.
 
-Tenant `a` asks; `b` has a task, an agent, and whatever a query may name. There is an agent for all tenants too.
+The caller belongs to tenant `a`. Tenant `b` has its own task and agent, and a third agent is shared by all tenants.
 """
 
 import inspect
@@ -17,7 +17,9 @@ from hypothesis import strategies as st
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import TENANT_LABEL
 from taskquorum_server.alerts.rules import Alerts, Limits, Sample
+from taskquorum_server.auth import access
 from taskquorum_server.auth.tenancy import NO_TASK_ID, Tenancy
+from taskquorum_server.auth.work_limits import FLEET_LABEL
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.routes import ROUTES
 
@@ -40,7 +42,7 @@ def populate(native: FakeNative) -> None:
 
 @pytest.fixture
 def bound(api: Api) -> Api:
-    """The API for a caller who may do everything in tenant `a`."""
+    """Provides the API with an admin token that is restricted to tenant `a`."""
     populate(api.native)
     api.guard()
     api.token = api.make_token("admin", tenant="a")
@@ -59,8 +61,8 @@ async def test_no_path_leads_to_another_tenants_task_or_agent(bound: Api) -> Non
     assert bound.native.proposed == [] and bound.native.beats == []
 
 
-async def test_a_wait_for_another_tenants_task_finds_none(bound: Api) -> None:
-    """However its id is written."""
+async def test_a_wait_reports_another_tenants_task_as_unknown(bound: Api) -> None:
+    """The task stays hidden whether its id is written in lower or upper case."""
     bound.native.put_task(MINE, COMPLETED)
     bound.native.put_task(THEIRS, COMPLETED)
     for theirs in (THEIRS, THEIRS.upper()):
@@ -68,8 +70,23 @@ async def test_a_wait_for_another_tenants_task_finds_none(bound: Api) -> None:
         assert ([item["id"] for item in answer["items"]], answer["unknown"]) == ([MINE], [THEIRS])
 
 
-async def test_every_call_with_a_tenant_takes_the_tokens_and_no_other(bound: Api) -> None:
-    """What reaches the node is `a`, said or not; `b` is refused."""
+async def test_a_report_looks_up_its_agent_once_and_checks_every_task(bound: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    looked_up: list[str] = []
+    agent_epoch = bound.native.agent_epoch
+    monkeypatch.setattr(bound.native, "agent_epoch", lambda agent_id: looked_up.append(agent_id) or agent_epoch(agent_id))
+
+    async def report(task_ids: list[str]) -> tuple[list[bool], int]:
+        looked_up.clear()
+        results = [{"task_id": task_id, "epoch": 1, "status": "completed"} for task_id in task_ids]
+        answer = await bound.call("POST", "/agents/mine/report", {"agent_epoch": 3, "results": results})
+        return [item["accepted"] for item in answer.json["results"]], len(looked_up)
+
+    _, lookups = await report([MINE])
+    assert await report([MINE, THEIRS, MINE]) == ([True, False, True], lookups)
+
+
+async def test_every_route_with_a_tenant_parameter_uses_the_tokens_tenant(bound: Api) -> None:
+    """A request without a tenant reaches the node as tenant `a`, and a request for tenant `b` is rejected."""
     for route in ROUTES:
         if "tenant" not in route.query:
             continue
@@ -90,7 +107,7 @@ async def test_every_call_with_a_tenant_takes_the_tokens_and_no_other(bound: Api
 
 TASK = {"task_type": "t"}
 REFUSED = [
-    # A body that names another tenant, a task of its, or an agent that is not the caller's.
+    # Each body names another tenant, another tenant's task, or an agent that does not belong to the caller.
     ("/tasks/distributed", {**TASK, "tenant": "b"}, 403),
     ("/tasks/distributed", {"tasks": [TASK], "tenant": "b"}, 403),
     ("/tasks/distributed", {**TASK, "dependencies": [THEIRS]}, 422),
@@ -131,17 +148,20 @@ async def test_no_body_leads_to_another_tenant(bound: Api, path: str, body: Any,
     assert bound.native.proposed == []
 
 
-async def test_the_same_bodies_are_taken_from_their_owners(bound: Api) -> None:
-    """The refusals above are about the tenant, not about the form. (The fake node's outcomes are not always an answer.)"""
+async def test_the_same_bodies_are_accepted_from_their_own_tenant(bound: Api) -> None:
+    """Shows that the bodies in REFUSED are rejected because of their tenant and not because they are malformed.
+
+    The fake node's outcomes do not always produce a successful response, so the test only excludes the rejection statuses.
+    """
     bound.native.agent_labels |= {name: {TENANT_LABEL: "a"} for name in ("theirs", "shared")}
-    bound.services.tenancy._agents.clear()
+    bound.assembly.app.host.tenancy._agents.clear()
     bound.native.owners[uuid_bytes(THEIRS)] = "a"
     for path, body, _ in REFUSED:
         answer = await bound.call("POST", path, json.loads(json.dumps(body).replace('"b"', '"a"')))
         assert answer.status not in (403, 404, 409, 422), f"{path} {body}: {answer}"
 
 
-async def test_each_item_of_an_array_is_judged_alone(bound: Api) -> None:
+async def test_each_item_of_an_array_is_authorized_separately(bound: Api) -> None:
     items = [TASK, {**TASK, "tenant": "b"}, {**TASK, "dependencies": [THEIRS]}, {**TASK, "dependencies": [MINE], "tenant": "a"}]
     for body, kind in (
         (items, "application/json"),
@@ -154,7 +174,7 @@ async def test_each_item_of_an_array_is_judged_alone(bound: Api) -> None:
         assert [fields["tenant"] for _, fields in bound.native.proposed] == ["a", "a"]
 
 
-async def test_a_condition_finds_another_tenants_task_to_be_none(bound: Api) -> None:
+async def test_a_condition_treats_another_tenants_task_as_missing(bound: Api) -> None:
     body = {"if": [{"task": task, "field": "status", "op": "eq", "value": "ready"} for task in (MINE, THEIRS)]}
     assert (await bound.call("POST", "/txn", body)).status == 200
     assert [condition["subject"]["task"] for condition in bound.native.proposed[0][1]["conditions"]] == [MINE, NO_TASK_ID]
@@ -174,7 +194,7 @@ async def test_the_operations_of_a_transaction_need_their_own_scopes(api: Api) -
             assert (answer.status == 403) == (name in refused), f"{name} by {scope}: {answer}"
 
 
-async def test_what_all_agents_can_do_is_shown_to_nobody_of_one_tenant(bound: Api) -> None:
+async def test_node_capabilities_are_hidden_from_tenant_tokens(bound: Api) -> None:
     bound.native.view["nodes"] = [{"node_id": "node-1", "capabilities": {"secret": 0.5}}]
     for path in ("/cluster/status", "/cluster/nodes"):
         (node,) = (await bound.call("GET", path)).json["nodes"]
@@ -187,7 +207,7 @@ async def test_alerts_name_no_task_type_or_schedule_to_a_tenant(bound: Api, monk
     sample = Sample(untaken=1, untaken_types=["secret"], schedules=["secret: there is no template"])
     alerts = Alerts(Limits())
     firing = [alerts.observe(sample, at, datetime.now(UTC)) for at in (0, 100)][-1]
-    monkeypatch.setattr(bound.services.alerts, "shown", lambda status: firing)
+    monkeypatch.setattr(bound.assembly.alerts, "shown", lambda status: firing)
     shown = await bound.call("GET", "/cluster/status")
     assert [alert["name"] for alert in shown.json["alerts"]] == ["tasks_untaken", "schedule_failures"]
     assert b"secret" not in shown.body
@@ -196,7 +216,7 @@ async def test_alerts_name_no_task_type_or_schedule_to_a_tenant(bound: Api, monk
 
 
 async def test_an_agent_of_a_tenant_gets_only_its_tasks(bound: Api) -> None:
-    """The scheduler gave it one of `b`, which goes back and never comes again; a call for bids of `b` is not told."""
+    """A task of tenant `b` that is assigned to the agent is rescheduled once. Calls for bids from `b` are not delivered."""
     native = bound.native
     native.work = (json.dumps([{"task_id": THEIRS, "epoch": 1}, {"task_id": MINE, "epoch": 1}]).encode(), b"[]")
     native.called = json.dumps([{"task_id": THEIRS, "round": 1}]).encode()
@@ -208,12 +228,12 @@ async def test_an_agent_of_a_tenant_gets_only_its_tasks(bound: Api) -> None:
 
 async def test_an_agent_that_registers_belongs_to_the_tokens_tenant(bound: Api) -> None:
     assert (await bound.call("POST", "/agents", {"id": "new", "labels": {"x": "y"}})).status in (200, 201)
-    assert bound.native.proposed[0][1]["labels"] == {"x": "y", TENANT_LABEL: "a"}
+    assert bound.native.proposed[0][1]["labels"] == {"x": "y", TENANT_LABEL: "a", FLEET_LABEL: access.token_id(bound.token)}
     await bound.call("GET", "/agents")
     assert bound.native.queries[-1]["label"] == [TENANT_LABEL, "a"]
 
 
-async def test_a_watch_tells_of_the_tenant_alone(bound: Api) -> None:
+async def test_a_watch_streams_only_the_tenants_events(bound: Api) -> None:
     def event(kind: str, **shown: Any) -> dict[str, Any]:
         return {"kind": kind, "type": "x", "id": "i", "object": shown}
 
@@ -230,7 +250,7 @@ async def test_a_watch_tells_of_the_tenant_alone(bound: Api) -> None:
 
 TASKS, AGENTS = {"a": MINE, "b": THEIRS}, {"a": "mine", "b": "theirs"}
 DATA = msgspec.Raw(json.dumps({"tenant": "b", "task_id": THEIRS}).encode())
-"""A payload says nothing."""
+"""A payload that names tenant `b`. Payloads must not affect authorization."""
 
 
 def spec(*dependencies: str) -> cmd.TaskSpec:
@@ -251,7 +271,7 @@ COMMANDS: dict[str, Callable[..., cmd.Command]] = {
 
 @st.composite
 def commands(draw: st.DrawFn, names: Collection[str] = COMMANDS) -> tuple[cmd.Command, bool]:
-    """A command that a handler may propose, and whether it touches `b`: tenants are drawn for each thing that it names."""
+    """Generates a command, picking a random tenant for each object that it names, and returns whether it involves tenant `b`."""
     make = COMMANDS[draw(st.sampled_from(sorted(names)))]
     owners = [draw(st.sampled_from("aab")) for _ in inspect.signature(make).parameters]
     return make(*owners), "b" in owners
@@ -267,7 +287,7 @@ def transactions(draw: st.DrawFn) -> tuple[cmd.Command, bool]:
 
 
 @given(commands() | transactions())
-def test_a_command_is_taken_exactly_when_all_it_names_is_the_tenants(drawn: tuple[cmd.Command, bool]) -> None:
+def test_a_command_is_authorized_exactly_when_all_its_objects_belong_to_the_tenant(drawn: tuple[cmd.Command, bool]) -> None:
     native = FakeNative()
     populate(native)
     command, foreign = drawn
@@ -275,6 +295,6 @@ def test_a_command_is_taken_exactly_when_all_it_names_is_the_tenants(drawn: tupl
     assert sure and (problem is not None) == foreign
 
 
-def test_a_command_that_names_nothing_of_a_tenant_is_not_for_tenants() -> None:
+def test_a_cluster_wide_command_is_not_authorized_for_a_tenant() -> None:
     problem, _ = Tenancy(FakeNative()).authorize("a", cmd.DrainNode("node-1"))
     assert problem is not None and problem.code == "wrong_tenant"

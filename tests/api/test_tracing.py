@@ -1,4 +1,4 @@
-"""One trace from a submit over the assignment into the agent and its result."""
+"""Tests that the submit, assignment, execution and completion of a task form a single trace."""
 
 import json
 import sys
@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
-pytest.importorskip("opentelemetry.sdk", reason="traces need the extra otel")
+from taskquorum_server.http.tracing import Tracing
+
+pytest.importorskip("opentelemetry.sdk", reason="tracing needs the `otel` extra")
 
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
@@ -19,7 +21,7 @@ from taskquorum.agent.context import Context
 from taskquorum.agent.tracing import delivering, running
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.lease import Lease
-from taskquorum_server.http.tracing import Tracing, provider
+from taskquorum_server.http.tracing import provider
 
 from .fake import Api
 
@@ -29,11 +31,11 @@ TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 
 @pytest.fixture
 def spans(api: Api, monkeypatch: pytest.MonkeyPatch) -> InMemorySpanExporter:
-    """What the node and the agent have exported."""
+    """Collects the spans that the node and the agent export."""
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
-    api.services.tracing = Tracing(provider)
+    api.component(Tracing).start(provider)
     return exporter
 
 
@@ -54,7 +56,7 @@ async def test_a_task_is_one_trace(api: Api, spans: InMemorySpanExporter) -> Non
     api.native.shown[uuid_bytes(TASK)] = stored(labels)
     api.native.agent_epochs["a"] = 3
     api.native.work = (json.dumps([{"task_id": TASK, "epoch": 1, "task_type": "t", "task_data": {"x": 1}}]).encode(), b"[]")
-    # An agent has two polls: both are told, and it is one assignment all the same.
+    # Two polls return the same assignment, which must produce only one span.
     for _ in range(2):
         (handed,) = (await api.call("POST", "/agents/a/poll", {"agent_epoch": 3})).json["assignments"]
     assert (handed["traceparent"], handed["task_data"]) == (labels["traceparent"], {"x": 1})
@@ -75,7 +77,7 @@ async def test_a_task_is_one_trace(api: Api, spans: InMemorySpanExporter) -> Non
     assert assign.end_time - assign.start_time == 1_000_000_000
 
 
-async def test_every_task_of_a_graph_and_of_an_array_carries_it(api: Api, spans: InMemorySpanExporter) -> None:
+async def test_every_task_of_a_graph_or_array_carries_the_trace_context(api: Api, spans: InMemorySpanExporter) -> None:
     one: dict[str, Any] = {"task_type": "t"}
     graph = {"tasks": [one | {"name": "a"}, one | {"name": "b", "dependencies": ["a"], "labels": {"traceparent": "own"}}]}
     await api.call("POST", "/tasks/distributed", [one, graph])
@@ -84,8 +86,7 @@ async def test_every_task_of_a_graph_and_of_an_array_carries_it(api: Api, spans:
     assert len(marks) == 4 and len(set(marks[:3])) == 1 and marks[3] == "own"
 
 
-def test_spans_reach_the_receiver_by_the_end() -> None:
-    """What a node has not exported yet when it ends still goes out."""
+def test_pending_spans_are_exported_at_shutdown() -> None:
     got: list[tuple[str, bytes]] = []
 
     class Receiver(BaseHTTPRequestHandler):
@@ -95,7 +96,7 @@ def test_spans_reach_the_receiver_by_the_end() -> None:
             self.end_headers()
 
         def log_message(self, format: str, *arguments: Any) -> None:
-            """Nothing."""
+            """Suppresses the request log."""
 
     with HTTPServer(("127.0.0.1", 0), Receiver) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -107,7 +108,7 @@ def test_spans_reach_the_receiver_by_the_end() -> None:
     assert path == "/v1/traces" and b"submit" in body and b"node-7" in body
 
 
-def test_a_program_without_opentelemetry_gets_the_mark_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_opentelemetry_the_context_still_has_the_traceparent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "opentelemetry.trace")
     context = Context({"task_id": TASK, "epoch": 1, "traceparent": CALLER}, {}, Lease(), lambda: None)
     with running(context):

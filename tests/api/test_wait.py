@@ -1,4 +1,4 @@
-"""One request that waits for many tasks."""
+"""Tests the endpoint that waits for many tasks in one request."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ IDS = [f"018f0000-0000-7000-8000-{number:012}" for number in range(3)]
 RAW = [bytes.fromhex(task_id.replace("-", "")) for task_id in IDS]
 
 
-async def test_all_are_waited_for_and_one_is_watched(api: Api) -> None:
-    """three tasks, ended from first to last → each time the last that is open is watched → all results, in the order asked for"""
+async def test_a_wait_for_many_tasks_watches_one_task_at_a_time(api: Api) -> None:
+    """The server always watches the last unfinished task, and returns the results in the requested order."""
     for task_id in IDS:
         api.native.put_task(task_id, ASSIGNED)
     waiting = asyncio.create_task(api.call("POST", "/tasks/wait", {"ids": IDS, "wait_ms": 9000}))
@@ -29,7 +29,7 @@ async def test_all_are_waited_for_and_one_is_watched(api: Api) -> None:
     assert (answer["left"], answer["unknown"], api.native.watched[RAW[1]]) == (0, [], 0)
 
 
-async def test_what_is_open_when_the_time_is_over_is_counted(api: Api) -> None:
+async def test_a_wait_that_times_out_counts_the_unfinished_tasks(api: Api) -> None:
     api.native.put_task(IDS[0], COMPLETED)
     api.native.put_task(IDS[1], READY)
     for wait_ms in (0, 1):
@@ -39,7 +39,7 @@ async def test_what_is_open_when_the_time_is_over_is_counted(api: Api) -> None:
     assert not any(api.native.watched.values())
 
 
-async def test_who_leaves_watches_no_longer(api: Api) -> None:
+async def test_a_disconnect_removes_the_watch(api: Api) -> None:
     api.native.put_task(IDS[0], READY)
     waiting = asyncio.create_task(api.call("POST", "/tasks/wait", {"ids": IDS[:1], "wait_ms": 60_000}))
     await api.native.until(lambda: api.native.watched.get(RAW[0]))
@@ -47,6 +47,6 @@ async def test_who_leaves_watches_no_longer(api: Api) -> None:
     await api.native.until(lambda: not api.native.watched[RAW[0]])
 
 
-async def test_a_list_has_its_bounds(api: Api) -> None:
+async def test_an_empty_invalid_or_too_long_id_list_is_rejected(api: Api) -> None:
     for ids in ([], ["x"], IDS * 400):
         assert (await api.call("POST", "/tasks/wait", {"ids": ids})).status == 422

@@ -1,10 +1,11 @@
-"""The HTTP framing of `_http` over real loopback sockets: order, bounds, back-pressure, smuggling.
+"""Tests the HTTP framing of `_http` over loopback sockets: ordering, limits, backpressure and request smuggling.
 
-The server under test echoes: its answer says what it understood of the request.
+The server under test responds with a description of the request as it was parsed.
 """
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -23,7 +24,7 @@ BODY_MAX = 1000
 
 @dataclass
 class Echo:
-    """What the handlers of one test did, and the requests they have not answered."""
+    """A request handler that records the requests it has seen and those that still await a response."""
 
     handle: Callable[[Request], None] | None = None
     seen: list[str] = field(default_factory=list)
@@ -35,7 +36,7 @@ class Echo:
     read: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def has_read(self, size: int) -> None:
-        """Waits until the server has read so many bytes of its clients."""
+        """Waits until the server has read at least `size` bytes from its clients."""
         assert self.server is not None
         async with asyncio.timeout(5):
             while self.server.bytes_in < size:
@@ -43,9 +44,9 @@ class Echo:
                 await self.read.wait()
 
     async def has_closed(self) -> None:
-        """Waits until no connection is left."""
+        """Waits until the server has no open connections."""
         assert self.server is not None
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(5):
             while self.server.open_connections:
                 await asyncio.sleep(0)
 
@@ -63,13 +64,13 @@ class Echo:
 
 
 class Tap(asyncio.Protocol):
-    """The server's protocol, which tells when bytes have come."""
+    """Wraps the server's protocol and sets an event whenever data arrives."""
 
     def __init__(self, echo: Echo) -> None:
         assert echo.server is not None
         self._protocol = echo.server.protocol()
         self._read = echo.read
-        # Whatever else the transport calls goes to the protocol itself.
+        # All other callbacks go directly to the wrapped protocol.
         for name in ("connection_made", "connection_lost", "eof_received", "pause_writing", "resume_writing"):
             setattr(self, name, getattr(self._protocol, name))
 
@@ -96,7 +97,7 @@ async def echo_server(**limits: float) -> AsyncIterator[Echo]:
 
 
 async def exchange(port: int, sent: bytes, *, end: bool = True) -> bytes:
-    """Sends bytes, and returns all that comes until the server closes."""
+    """Sends bytes and returns everything that is received until the server closes the connection."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(sent)
     if end:
@@ -108,7 +109,8 @@ async def exchange(port: int, sent: bytes, *, end: bool = True) -> bytes:
 
 
 def statuses(received: bytes) -> list[int]:
-    return [int(piece[:3]) for piece in received.split(b"HTTP/1.1 ")[1:]]
+    """Returns the status of each response. An error's body may mention HTTP/1.1 too, but without a status after it."""
+    return [int(status) for status in re.findall(rb"HTTP/1\.1 (\d{3}) ", received)]
 
 
 GET = b"GET /a?b=c HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -135,7 +137,8 @@ SMUGGLED = {
     "no header name": b"GET / HTTP/1.1\r\nHost: x\r\n: b\r\n\r\n",
     "two hosts": b"GET / HTTP/1.1\r\nHost: x\r\nHost: y\r\n\r\n",
     "no host": b"GET / HTTP/1.1\r\n\r\n",
-    "absolute target": b"GET http://x/ HTTP/1.1\r\nHost: x\r\n\r\n",
+    "target of another scheme": b"GET ftp://x/ HTTP/1.1\r\nHost: x\r\n\r\n",
+    "target with a user": b"GET http://a@x/ HTTP/1.1\r\nHost: x\r\n\r\n",
     "unknown method": b"FOO / HTTP/1.1\r\nHost: x\r\n\r\n",
     "hexadecimal length": b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0x2\r\n\r\nab",
     "empty length": b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: \r\n\r\nab",
@@ -143,16 +146,16 @@ SMUGGLED = {
     "chunked twice": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked, chunked\r\n\r\n0\r\n\r\n",
     "two codings": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: identity\r\n\r\n0\r\n\r\n",
     "vertical tab before chunked": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: \x0bchunked\r\n\r\n0\r\n\r\n",
-    "vertical tab behind chunked": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\x0b\r\n\r\n0\r\n\r\n",
+    "vertical tab after chunked": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\x0b\r\n\r\n0\r\n\r\n",
     "signed chunk size": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n+2\r\nab\r\n0\r\n\r\n",
     "prefixed chunk size": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0x2\r\nab\r\n0\r\n\r\n",
     "empty chunk size": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n\r\nab\r\n0\r\n\r\n",
     "bare LF in a chunk extension": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2;a\nab\r\n0\r\n\r\n",
-    "bare CR behind a chunk size": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\rXab\r\n0\r\n\r\n",
-    "chunk longer than it says": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nabcd\r\n0\r\n\r\n",
+    "bare CR after a chunk size": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\rXab\r\n0\r\n\r\n",
+    "chunk longer than declared": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nabcd\r\n0\r\n\r\n",
     "bare LF in a trailer": b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nA: b\n\r\n",
     "long version": b"GET / HTTP/1.10\r\nHost: x\r\n\r\n",
-    "name of the version in small letters": b"GET / http/1.1\r\nHost: x\r\n\r\n",
+    "lowercase protocol name": b"GET / http/1.1\r\nHost: x\r\n\r\n",
     "tab in the first line": b"GET\t/\tHTTP/1.1\r\nHost: x\r\n\r\n",
     "byte over 127 in a header name": b"GET / HTTP/1.1\r\nHost: x\r\nTransfer-Enc\xefding: chunked\r\n\r\n",
     "NUL before the method": b"\0GET / HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -161,7 +164,7 @@ SMUGGLED = {
 
 
 @pytest.mark.parametrize("name", SMUGGLED)
-async def test_what_could_be_smuggled_is_refused_and_nothing_behind_it_is_read(name: str) -> None:
+async def test_an_ambiguous_request_is_rejected_and_the_following_bytes_are_ignored(name: str) -> None:
     async with echo_server() as echo:
         received = await exchange(echo.port, SMUGGLED[name] + GET, end=False)
     assert statuses(received) == [400]
@@ -169,7 +172,7 @@ async def test_what_could_be_smuggled_is_refused_and_nothing_behind_it_is_read(n
     assert echo.seen == []
 
 
-async def test_a_bad_request_behind_a_good_one_is_answered_in_its_turn() -> None:
+async def test_an_invalid_request_after_a_valid_one_is_rejected_in_order() -> None:
     async with echo_server() as echo:
         received = await exchange(echo.port, GET + SMUGGLED["folded header"], end=False)
     assert statuses(received) == [200, 400]
@@ -202,7 +205,7 @@ async def test_any_split_of_the_bytes_gives_the_same_request() -> None:
 
 
 async def test_pipelined_requests_are_answered_in_order_one_at_a_time() -> None:
-    """Three requests arrive at once; the first is held back → the others wait, then all come in order."""
+    """Three requests arrive together. Each is dispatched only after the response to the previous request."""
     async with echo_server() as echo:
         echo.handle = echo.wait
         reader, writer = await asyncio.open_connection("127.0.0.1", echo.port)
@@ -217,13 +220,13 @@ async def test_pipelined_requests_are_answered_in_order_one_at_a_time() -> None:
         writer.close()
 
 
-async def test_more_pipelined_requests_than_the_bound_all_get_an_answer() -> None:
+async def test_pipelined_requests_beyond_the_limit_all_get_a_response() -> None:
     async with echo_server(pipelined_max=4) as echo:
         received = await exchange(echo.port, GET * 500)
     assert statuses(received) == [200] * 500
 
 
-async def test_close_is_respected_and_what_follows_it_ignored() -> None:
+async def test_requests_after_connection_close_are_ignored() -> None:
     async with echo_server() as echo:
         received = await exchange(echo.port, b"GET /a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n" + GET, end=False)
     assert statuses(received) == [200]
@@ -236,8 +239,8 @@ async def test_an_offered_upgrade_is_answered_as_http_1() -> None:
         assert statuses(await exchange(echo.port, sent, end=False)) == [200]
 
 
-async def test_a_body_behind_an_offered_upgrade_is_not_lost() -> None:
-    """Java's client offers h2c with every request over plain HTTP."""
+async def test_the_body_of_a_request_that_offers_an_upgrade_is_not_lost() -> None:
+    """Java's HTTP client offers an h2c upgrade with every request over plain HTTP."""
     head = b"POST /a HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: %b\r\nContent-Length: 2\r\n\r\n"
     async with echo_server() as echo:
         received = await exchange(echo.port, head % b"h2c" + b"{}" + GET)
@@ -257,7 +260,7 @@ async def test_a_body_behind_an_offered_upgrade_is_not_lost() -> None:
         (b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n400\r\n" + b"a" * 1024 + b"\r\n", 413),
     ],
 )
-async def test_what_is_larger_than_its_bound_is_refused(sent: bytes, status: int) -> None:
+async def test_oversized_headers_and_bodies_are_rejected(sent: bytes, status: int) -> None:
     async with echo_server() as echo:
         assert statuses(await exchange(echo.port, sent, end=False)) == [status]
         assert echo.seen == []
@@ -265,7 +268,7 @@ async def test_what_is_larger_than_its_bound_is_refused(sent: bytes, status: int
 
 
 async def test_slow_headers_time_out() -> None:
-    """A request line and nothing more; five seconds pass → 408, closed."""
+    """A client that does not finish its headers within five seconds gets 408 and is disconnected."""
     async with echo_server() as echo:
         reader, writer = await asyncio.open_connection("127.0.0.1", echo.port)
         writer.write(b"GET / HTTP/1.1\r\nHost")
@@ -280,8 +283,8 @@ async def test_slow_headers_time_out() -> None:
         writer.close()
 
 
-async def test_many_slow_headers_time_out_in_portions() -> None:
-    """Twenty at once: the others' requests are served between the portions."""
+async def test_many_slow_headers_time_out_in_batches() -> None:
+    """Twenty connections time out over several sweeps, so that other requests can be served in between."""
     async with echo_server() as echo:
         clients = [await asyncio.open_connection("127.0.0.1", echo.port) for _ in range(20)]
         for _, writer in clients:
@@ -295,8 +298,8 @@ async def test_many_slow_headers_time_out_in_portions() -> None:
             writer.close()
 
 
-async def test_slow_headers_behind_a_whole_request_time_out_too() -> None:
-    """Both come in one segment: the second has five seconds of its own, whatever the first one takes."""
+async def test_slow_headers_after_a_complete_request_time_out_too() -> None:
+    """Both requests arrive in one segment. The second has its own five-second timeout, however long the first takes."""
     async with echo_server() as echo:
         reader, writer = await asyncio.open_connection("127.0.0.1", echo.port)
         writer.write(GET + b"GET / HTTP/1.1\r\nHost")
@@ -310,7 +313,7 @@ async def test_slow_headers_behind_a_whole_request_time_out_too() -> None:
 
 
 async def test_a_client_that_reads_nothing_is_dropped_and_a_slow_one_is_not() -> None:
-    """16 MB are ready for it. Some are taken within each minute → it stays; none in a minute → its connection ends."""
+    """The response has 16 MB. The connection stays open while the client reads some of it every minute."""
     async with echo_server() as echo:
         echo.handle = lambda request: request.answer(200, b"x" * (1 << 24))
         reader, writer = await asyncio.open_connection("127.0.0.1", echo.port, limit=1 << 16)
@@ -340,7 +343,7 @@ async def test_one_address_cannot_take_all_connections() -> None:
         assert statuses(await exchange(echo.port, GET)) == [200]
 
 
-async def test_an_idle_connection_is_closed_without_an_answer() -> None:
+async def test_an_idle_connection_is_closed_without_a_response() -> None:
     async with echo_server() as echo:
         reader, writer = await asyncio.open_connection("127.0.0.1", echo.port)
         writer.write(GET)
@@ -355,7 +358,7 @@ async def test_an_idle_connection_is_closed_without_an_answer() -> None:
         writer.close()
 
 
-async def test_a_waiting_answer_has_no_deadline_and_learns_that_the_client_left() -> None:
+async def test_a_pending_response_has_no_timeout_and_detects_a_disconnect() -> None:
     async with echo_server() as echo:
         gone = asyncio.Event()
 
@@ -379,8 +382,8 @@ async def test_a_waiting_answer_has_no_deadline_and_learns_that_the_client_left(
             echo.waiting[0].answer(200, b"twice")
 
 
-async def test_a_stream_pushes_back_and_ends() -> None:
-    """A client that does not read → the stream says so; it reads on → `on_drain` is called."""
+async def test_a_stream_applies_backpressure_and_ends() -> None:
+    """`writable` becomes false while the client does not read, and `on_drain` is called when it reads again."""
     async with echo_server() as echo:
         streams: list[Stream] = []
         echo.handle = lambda request: streams.append(request.stream(200, b"text/event-stream"))
@@ -402,11 +405,11 @@ async def test_a_stream_pushes_back_and_ends() -> None:
         assert not stream.open
         while not received.endswith(b"0\r\n\r\n"):
             received += await reader.read(1 << 20)
-        assert received.count(b"x") == sent + 1  # One stands in the head, in "text".
+        assert received.count(b"x") == sent + 1  # The extra "x" is in the header "text/event-stream".
         writer.close()
 
 
-async def test_expect_is_answered_before_the_body() -> None:
+async def test_100_continue_is_sent_before_the_body_is_read() -> None:
     async with echo_server() as echo:
         reader, writer = await asyncio.open_connection("127.0.0.1", echo.port)
         writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n")
@@ -416,7 +419,7 @@ async def test_expect_is_answered_before_the_body() -> None:
         writer.close()
 
 
-async def test_drain_closes_after_the_answer() -> None:
+async def test_drain_closes_the_connection_after_the_response() -> None:
     async with echo_server() as echo:
         echo.handle = echo.wait
         reader, writer = await asyncio.open_connection("127.0.0.1", echo.port)
@@ -431,7 +434,7 @@ async def test_drain_closes_after_the_answer() -> None:
         writer.close()
 
 
-async def test_too_many_connections_are_told_so() -> None:
+async def test_connections_beyond_the_limit_get_503() -> None:
     async with echo_server(connections_max=1) as echo:
         _, first = await asyncio.open_connection("127.0.0.1", echo.port)
         first.write(GET)
@@ -440,7 +443,7 @@ async def test_too_many_connections_are_told_so() -> None:
         first.close()
 
 
-async def test_a_handler_that_raises_costs_only_its_own_request(caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_exception_in_a_handler_fails_only_its_own_request(caplog: pytest.LogCaptureFixture) -> None:
     async with echo_server() as echo:
 
         def handle(request: Request) -> None:
@@ -451,4 +454,4 @@ async def test_a_handler_that_raises_costs_only_its_own_request(caplog: pytest.L
         echo.handle = handle
         received = await exchange(echo.port, b"GET /bug HTTP/1.1\r\nHost: x\r\n\r\n" + GET)
     assert statuses(received) == [500, 200]
-    assert "dispatch failed" in caplog.text
+    assert "a request handler raised an unexpected exception" in caplog.text

@@ -1,8 +1,8 @@
-"""The HTTP parser against h11: what both take they read alike, and what h11 refuses is not taken here.
+"""Compares the HTTP parser with h11. Both must parse a request the same way, and `_http` must reject whatever h11 rejects.
 
-Requests are made valid, cut into pieces at random, and in half of the cases damaged at a few bytes. `_http` may be stricter
-than h11 and is in places (see `SMUGGLED` in `test_http.py`); it must never be laxer, and never read other bytes as a
-request than h11 does: two servers in a row that disagree about where a request ends can be made to smuggle one.
+The tests generate valid requests, split them at random positions, and in some cases corrupt a few bytes. `_http` may be stricter
+than h11 (see `SMUGGLED` in `test_http.py`), but never more lenient. If a proxy and a server disagree about where a request ends,
+an attacker can smuggle a request past the proxy.
 """
 
 import json
@@ -17,7 +17,7 @@ from taskquorum_server._http import Limits, Request, Server
 
 BODY_MAX = 1 << 16
 TOKEN = st.text("abcXYZ019-_.!", min_size=1, max_size=8)
-# Those that say where a body ends, or what follows, are put in on purpose.
+# Random header names exclude the headers that affect framing. The generator adds those explicitly.
 NAMES = TOKEN.filter(lambda name: name.lower() not in ("host", "te", "connection", "upgrade", "expect"))
 VALUE = st.text(st.characters(min_codepoint=0x21, max_codepoint=0x7E), max_size=12)
 PATH = st.text("abz09/%-._~!$&'()*+,;=:@", max_size=16).map(lambda rest: "/" + rest)
@@ -26,13 +26,13 @@ QUERY = st.none() | st.text("abz09/%-._~!$&'()*+,;=:@?", max_size=12)
 
 @st.composite
 def requests(draw: st.DrawFn) -> bytes:
-    """One or two valid requests, one behind the other."""
+    """Generates one or two consecutive valid requests."""
     return b"".join(draw(request()) for _ in range(draw(st.integers(1, 2))))
 
 
 @st.composite
 def request(draw: st.DrawFn) -> bytes:
-    """A valid request with a body of neither, one or the other framing."""
+    """Generates a valid request with no body, a Content-Length body or a chunked body."""
     query = draw(QUERY)
     target = draw(PATH) + (f"?{query}" if query is not None else "")
     headers = [("Host", "x"), *draw(st.lists(st.tuples(NAMES, VALUE), max_size=3, unique_by=lambda pair: pair[0].lower()))]
@@ -53,14 +53,14 @@ def request(draw: st.DrawFn) -> bytes:
 
 @st.composite
 def pieces(draw: st.DrawFn, whole: bytes) -> list[bytes]:
-    """The bytes in order, cut at random."""
+    """Splits the bytes at random positions."""
     cuts = sorted(draw(st.lists(st.integers(0, len(whole)), max_size=4)))
     return [whole[low:high] for low, high in zip([0, *cuts], [*cuts, len(whole)], strict=True)]
 
 
 @st.composite
 def damaged(draw: st.DrawFn) -> bytes:
-    """A request with a few bytes put in, left out or changed."""
+    """Generates requests with a few bytes inserted, removed or changed."""
     raw = bytearray(draw(requests()))
     alphabet = st.sampled_from(list(b"\r\n\t :;,?#0123456789aAfF+-\x00\x7f\x80\xff"))
     for _ in range(draw(st.integers(1, 3))):
@@ -73,7 +73,7 @@ def damaged(draw: st.DrawFn) -> bytes:
 
 
 class Transport:
-    """Takes what the server writes."""
+    """A fake transport that records the bytes that the server writes."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -104,11 +104,11 @@ class Transport:
 
 
 Read = tuple[str, str, str, bytes]
-"""Method, path, query, body."""
+"""The method, path, query and body of a parsed request."""
 
 
 def ours(parts: list[bytes]) -> tuple[list[Read], bool]:
-    """What `_http` hands to a handler, and whether it refused something."""
+    """Returns the requests that `_http` dispatches, and whether it rejected any input."""
     read: list[Read] = []
     refused: list[int] = []
 
@@ -130,10 +130,10 @@ def ours(parts: list[bytes]) -> tuple[list[Read], bool]:
 
 
 def theirs(raw: bytes) -> tuple[list[Read], bool]:
-    """What h11 reads, and whether it refused something.
+    """Returns the requests that h11 parses, and whether it rejected any input.
 
-    `_http` passes over empty lines before a request (RFC 9112 §2.2) and takes several spaces in its first line for one (§3),
-    which that leaves to the recipient; h11 does neither.
+    RFC 9112 allows a server to skip empty lines before a request (§2.2) and to treat several spaces in the request line as one
+    (§3). `_http` does both and h11 does neither, so the input is normalised first.
     """
     read: list[Read] = []
     left = raw.lstrip(b"\r\n")
@@ -162,7 +162,7 @@ def theirs(raw: bytes) -> tuple[list[Read], bool]:
 
 @settings(max_examples=400, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
-def test_valid_requests_are_read_alike_however_they_come(data: st.DataObject) -> None:
+def test_valid_requests_are_parsed_like_h11_however_they_are_split(data: st.DataObject) -> None:
     raw = data.draw(requests())
     read, refused = ours(data.draw(pieces(raw)))
     assert (read, refused) == theirs(raw)
@@ -170,7 +170,7 @@ def test_valid_requests_are_read_alike_however_they_come(data: st.DataObject) ->
 
 @settings(max_examples=1_000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
-def test_nothing_is_taken_that_h11_refuses_or_reads_otherwise(data: st.DataObject) -> None:
+def test_nothing_is_accepted_that_h11_rejects_or_parses_differently(data: st.DataObject) -> None:
     raw = data.draw(damaged())
     read, _ = ours(data.draw(pieces(raw)))
     expected, _ = theirs(raw)

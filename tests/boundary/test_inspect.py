@@ -1,4 +1,4 @@
-"""`taskquorum inspect` on directories that earlier releases wrote."""
+"""Tests `taskquorum inspect` on data directories written by earlier releases."""
 
 import fcntl
 import json
@@ -25,7 +25,7 @@ def data_dir(request: pytest.FixtureRequest, release: Path, tmp_path: Path) -> P
     return tmp_path / "node-1"
 
 
-def test_it_reads_a_stopped_nodes_files_and_changes_none(data_dir: Path, release: Path) -> None:
+def test_inspect_reads_a_stopped_nodes_files_without_changing_them(data_dir: Path, release: Path) -> None:
     before = {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")}
     found = read(data_dir, 1_000)
     assert {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")} == before
@@ -39,7 +39,7 @@ def test_it_reads_a_stopped_nodes_files_and_changes_none(data_dir: Path, release
     assert sum(state["tasks_by_status"].values()) <= state["rows"]["task"]
 
 
-def test_every_command_of_the_log_has_its_name(release: Path, tmp_path: Path) -> None:
+def test_inspect_names_the_commands_in_the_log(release: Path, tmp_path: Path) -> None:
     with tarfile.open(release / "killed.tar.gz") as tar:
         tar.extractall(tmp_path, filter="data")
     names = {name for entry in read(tmp_path / "node-1", 1_000)["log"]["entries"] for name in entry["commands"]}
@@ -55,6 +55,6 @@ def test_a_directory_in_use_is_refused(data_dir: Path) -> None:
             read(data_dir, 10)
 
 
-def test_other_directories_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(CannotInspect, match="no data directory"):
+def test_a_directory_without_node_data_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(CannotInspect, match="not the data directory"):
         read(tmp_path, 10)

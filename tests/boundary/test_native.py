@@ -1,6 +1,6 @@
-"""The Rust extension from Python: one real node on a disk, every kind of call once.
+"""Tests the Python interface of the Rust extension by making each kind of call on one real node.
 
-A group of three is the cluster tests' business; here it counts what crosses, and how.
+These tests check the values that cross the language boundary. The cluster tests cover groups of several nodes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from taskquorum_server.node import commands as cmd
 
 
 class Running:
-    """A started node whose notices are taken by whoever waits for one."""
+    """A running node, with helpers that wait for its notifications."""
 
     def __init__(self, data_dir: Path) -> None:
         self.native = _native.Node(json.dumps({"node_id": "n1", "data_dir": str(data_dir)}).encode())
@@ -33,7 +33,7 @@ class Running:
         self.until(lambda notice: notice[0] == Notice.LEADER and notice[3])
 
     def until(self, wanted: Callable[[tuple[Any, ...]], bool], seconds: float = 10) -> tuple[Any, ...]:
-        """The first notice that is wanted and was not taken yet; the others stay in `seen`."""
+        """Waits for the first notification that matches `wanted`. Other notifications are kept in `seen` for later calls."""
         for at, notice in enumerate(self.seen):
             if wanted(notice):
                 return self.seen.pop(at)
@@ -44,9 +44,9 @@ class Running:
             if taken and wanted(taken[0]):
                 return taken[0]
             self.seen += taken
-        raise AssertionError(f"no such notice among {self.seen}")
+        raise AssertionError(f"the expected notification did not arrive; received {self.seen}")
 
-    def propose(self, *commands: cmd.Command) -> list[tuple[Any, ...]]:
+    def propose(self, *commands: cmd.Command) -> list[_native.Outcome]:
         token = self.native.propose(b"[%b]" % b",".join(map(cmd.encode, commands)), 5_000)
         _, _, failure, _, outcomes = self.until(lambda notice: notice[:2] == (Notice.PROPOSED, token))
         assert failure == 0
@@ -61,21 +61,21 @@ def node(tmp_path: Path) -> Iterator[Running]:
 
 
 def register(node: Running, agent_id: str = "a") -> int:
-    """Registers an agent; returns its agent_epoch."""
+    """Registers an agent and returns its agent_epoch."""
     [outcome] = node.propose(cmd.RegisterAgent(agent_id, "n1", {"nlp": 8_000}))
-    return int(outcome[5])
+    return outcome.agent_epoch
 
 
 def submit(node: Running, payload: Any = None, **fields: Any) -> uuid.UUID:
     task_id = uuid.uuid4()
     task = cmd.TaskSpec(str(task_id), "t", msgspec.Raw(json.dumps(payload)), cmd.RetryPolicy(3), **fields)
     [outcome] = node.propose(cmd.Submit("default", [task], body_hash="00" * 16))
-    assert outcome[0] == 0 and outcome[6] == [task_id.bytes]
+    assert outcome.refusal == 0 and outcome.ids == [task_id.bytes]
     return task_id
 
 
 def assign(node: Running, task_id: uuid.UUID) -> _native.PolicyBatch:
-    """Plays the policy for one task; the batch that it decided on."""
+    """Assigns a task in place of the scheduler, and returns the batch that the scheduler would have received."""
     batch = node.native.policy_wait(5_000)
     assert batch is not None and batch.leader and len(batch) == len(batch.column("op")[1]) > 0
     [agent] = json.loads(batch.objects("agents"))
@@ -84,7 +84,12 @@ def assign(node: Running, task_id: uuid.UUID) -> _native.PolicyBatch:
     return batch
 
 
-def test_the_policy_is_told_limits_and_takes_an_attempt_back(node: Running) -> None:
+def poll(node: Running, agent_id: str, held: list[Any]) -> tuple[bytes, bytes]:
+    """Returns the assignments and commands that a poll by the agent would receive."""
+    return node.native.agent_stream(agent_id, 0, json.dumps(held).encode(), "").poll(10, True)[1:3]
+
+
+def test_the_scheduler_receives_limits_and_can_revoke_an_attempt(node: Running) -> None:
     register(node)
     node.native.watch_agent("a", True)
     task_id = submit(node, preemptible=True, start=cmd.StartRules(cmd.Concurrency("k", 2), gang=cmd.Gang("g", 1)))
@@ -96,10 +101,10 @@ def test_the_policy_is_told_limits_and_takes_an_attempt_back(node: Running) -> N
     epoch, agent = struct.pack("<I", 1), struct.pack("<I", 0)
     node.native.policy_revoke(batch.term, task_id.bytes, epoch, agent, b"\x00")
     node.until(lambda notice: notice[0] == Notice.AGENT)
-    _, assignments, commands = node.native.assignments("a", json.dumps([[str(task_id), 1]]).encode(), 10)
+    assignments, commands = poll(node, "a", [[str(task_id), 1]])
     assert json.loads(assignments) == []
     assert json.loads(commands) == [{"kind": "revoke", "task_id": str(task_id), "epoch": 1, "reason": "preempted"}]
-    with pytest.raises(ValueError, match="known reasons"):
+    with pytest.raises(ValueError, match="needs a valid reason"):
         node.native.policy_revoke(batch.term, task_id.bytes, epoch, agent, b"\x09")
 
 
@@ -119,14 +124,14 @@ def test_a_clone_gets_the_payload_of_its_task(node: Running) -> None:
     columns = struct.pack("<I", 1), struct.pack("<I", agent["agent"]), struct.pack("<Q", agent_epoch)
     node.native.policy_clone(batch.term, task_id.bytes, *columns, bytes(12))
     node.until(lambda notice: notice[:2] == (Notice.AGENT, "b") and notice[3])
-    _, assignments, _ = node.native.assignments("b", b"[]", 10)
+    assignments, _ = poll(node, "b", [])
     [clone] = json.loads(assignments)
     assert clone["task_id"] != str(task_id) and clone["task_data"] == {"n": 1}
     node.propose(cmd.Complete(clone["task_id"], 1, "b", msgspec.Raw(b"2")))
     assert node.native.task_result(task_id.bytes)[1:] == (TaskStatus.COMPLETED, b"2")
 
 
-def test_a_stream_tells_what_notices_name(node: Running) -> None:
+def test_an_agent_stream_sends_the_changes_named_in_notifications(node: Running) -> None:
     agent_epoch = register(node)
     stream = node.native.agent_stream("a", agent_epoch, b"[]", "")
     assert stream.read(1 << 20) == (b"", False, [], "")
@@ -148,7 +153,7 @@ def test_a_stream_tells_what_notices_name(node: Running) -> None:
 
 
 def until_status(node: Running, wanted: Callable[[dict[str, Any]], bool], seconds: float = 10) -> dict[str, Any]:
-    """The node's own view is renewed every 50 ms: asks until it holds what is wanted."""
+    """Polls the node's status, which is refreshed every 50 ms, until `wanted` returns true."""
     end = time.monotonic() + seconds
     while not wanted(status := json.loads(node.native.status())):
         assert time.monotonic() < end, status
@@ -162,18 +167,18 @@ def test_a_task_is_submitted_assigned_and_completed(node: Running) -> None:
     node.native.watch_task(task_id.bytes, True)
     assign(node, task_id)
     assert node.until(lambda notice: notice[0] == Notice.AGENT) == (Notice.AGENT, "a", False, task_id.bytes)
-    _, assignments, commands = node.native.assignments("a", b"[]", 10)
+    assignments, commands = poll(node, "a", [])
     [assignment] = json.loads(assignments)
     assert (assignment["task_id"], assignment["epoch"], assignment["task_data"]) == (str(task_id), 1, {"n": 1})
     assert json.loads(commands) == []
     [outcome] = node.propose(cmd.Complete(str(task_id), 1, "a", msgspec.Raw(b'{"ok": true}')))
-    assert outcome[2] == TaskStatus.COMPLETED
+    assert outcome.status == TaskStatus.COMPLETED
     node.until(lambda notice: notice == (Notice.TASK, task_id.bytes, TaskStatus.COMPLETED))
     assert node.native.task_result(task_id.bytes)[1:] == (TaskStatus.COMPLETED, b'{"ok": true}')
 
 
-def test_many_tasks_are_passed_over_and_read_together(node: Running) -> None:
-    """one completed, one unknown, one ready → the ready one is waited for; the first has its result, however it is asked for"""
+def test_the_statuses_and_results_of_many_tasks_are_read_in_one_call(node: Running) -> None:
+    """Of a completed, an unknown and a ready task, only the ready task is unfinished and only the completed task has a result."""
     register(node)
     done = submit(node)
     node.native.watch_agent("a", True)
@@ -181,16 +186,17 @@ def test_many_tasks_are_passed_over_and_read_together(node: Running) -> None:
     node.until(lambda notice: notice[0] == Notice.AGENT)
     node.propose(cmd.Complete(str(done), 1, "a", msgspec.Raw(b"[1]")))
     unknown, ready = uuid.uuid4().bytes, submit(node).bytes
-    assert node.native.unsettled(done.bytes + ready + unknown) == (Notice.BEATEN, b"\0")
-    assert node.native.unsettled(done.bytes + unknown) == (Notice.PROPOSED, b"\1\0")
-    for passed in (b"", b"\1"):
-        _, count, items = node.native.completed(done.bytes + ready, passed, 1 << 20)
-        assert (count, json.loads(items)) == (Notice.READABLE, {"id": str(done), "status": "completed", "result": [1]})
+    left, (_, items, count) = node.native.unsettled(done.bytes + ready + unknown, 1 << 20)
+    assert (left, items, count) == (2, b"", 0)
+    left, checked = node.native.unsettled(done.bytes + unknown, 1 << 20)
+    assert left == 0
+    for _, items, count in (checked, node.native.completed(done.bytes + ready, 1 << 20)):
+        assert (count, json.loads(items)) == (1, {"id": str(done), "status": "completed", "result": [1]})
     with pytest.raises(ValueError, match="16 bytes"):
-        node.native.unsettled(b"short")
+        node.native.unsettled(b"short", 0)
 
 
-def test_a_user_s_json_crosses_byte_for_byte(node: Running) -> None:
+def test_user_json_is_preserved_byte_for_byte(node: Running) -> None:
     task_id = uuid.uuid4()
     payload = b'{"kept" : [1.50, 1e400, "\\ud83d\\ude00"],  "deep":' + b"[" * 500 + b"]" * 500 + b"}"
     command = b'[{"submit":{"tenant":"default","tasks":[{"id":"%s","task_type":"t","payload":%s}]}}]'
@@ -203,7 +209,7 @@ def test_a_user_s_json_crosses_byte_for_byte(node: Running) -> None:
 
 
 def test_every_command_with_every_field_has_an_outcome(node: Running) -> None:
-    """Refused or not: the commands of `tests/test_commands.py`."""
+    """Proposes the sample commands of `tests/test_commands.py`. A rejection also counts as an outcome."""
     commands = (Path(__file__).resolve().parents[2] / "rust/codec/testdata/commands.json").read_bytes()
     token = node.native.propose(commands, 5_000)
     _, _, end, _, outcomes = node.until(lambda notice: notice[:2] == (Notice.PROPOSED, token))
@@ -222,17 +228,17 @@ def test_every_command_with_every_field_has_an_outcome(node: Running) -> None:
         b'[{"retry":{}}] x',
     ],
 )
-def test_what_is_no_array_of_commands_is_a_value_error(node: Running, commands: bytes) -> None:
+def test_anything_but_an_array_of_commands_raises_value_error(node: Running, commands: bytes) -> None:
     with pytest.raises(ValueError):
         node.native.propose(commands, 1_000)
 
 
-def test_a_refusal_says_why(node: Running) -> None:
+def test_a_rejection_includes_a_reason(node: Running) -> None:
     [outcome] = node.propose(cmd.Cancel(str(uuid.uuid4())))
-    assert outcome[0] == Refusal.NOT_FOUND and outcome[10]
+    assert outcome.refusal == Refusal.NOT_FOUND and outcome.detail
 
 
-def test_reads_of_what_is_unknown_have_no_answer(node: Running) -> None:
+def test_reads_of_unknown_objects_return_none(node: Running) -> None:
     native, nobody = node.native, uuid.uuid4().bytes
     for read in (native.task_events, native.task_graph):
         assert read(nobody)[1] is None
@@ -249,10 +255,10 @@ def test_reads_of_what_is_unknown_have_no_answer(node: Running) -> None:
         native.tasks(b'{"tenant":"default","limit":10,"cursor":"00"}')
 
 
-def test_a_key_and_its_events(node: Running) -> None:
+def test_a_written_key_can_be_read_and_produces_an_event(node: Running) -> None:
     node.native.watch_events(True)
     [outcome] = node.propose(cmd.PutKey("default", "k", msgspec.Raw(b"[1]")))
-    revision = outcome[11]
+    revision = outcome.key_revision
     node.until(lambda notice: notice[0] == Notice.EVENTS and notice[1] >= revision)
     _, key, key_revision = node.native.key("default", "k")
     assert key is not None and json.loads(key)["value"] == [1] and key_revision == revision
@@ -260,7 +266,7 @@ def test_a_key_and_its_events(node: Running) -> None:
     assert oldest <= revision <= newest and json.loads(dict(rows)[revision])[0]["type"] == "put"
 
 
-def test_reads_beats_and_snapshots_complete(node: Running) -> None:
+def test_reads_heartbeats_and_snapshots_complete(node: Running) -> None:
     agent_epoch = register(node)
     token = node.native.read_index(5_000)
     assert node.until(lambda notice: notice[:2] == (Notice.READABLE, token)) == (Notice.READABLE, token, True)
@@ -273,7 +279,7 @@ def test_reads_beats_and_snapshots_complete(node: Running) -> None:
     assert node.until(lambda notice: notice[:2] == (Notice.DONE, token))[2]
 
 
-def test_a_page_of_tasks_leads_to_the_next(node: Running) -> None:
+def test_the_cursor_of_a_task_page_leads_to_the_next_page(node: Running) -> None:
     ids = [str(submit(node)) for _ in range(5)]
     query = {"tenant": "default", "limit": 2, "count": True}
     seen: list[str] = []
@@ -303,7 +309,7 @@ def test_columns_of_different_lengths_are_refused(node: Running) -> None:
 def test_nothing_runs_before_start_and_a_directory_has_one_owner(tmp_path: Path) -> None:
     config = json.dumps({"node_id": "n1", "data_dir": str(tmp_path)}).encode()
     first = _native.Node(config)
-    with pytest.raises(_native.NativeError, match="not started"):
+    with pytest.raises(_native.NativeError, match="has not been started"):
         first.drain(1)
     with pytest.raises(_native.NativeError, match="in use"):
         _native.Node(config)
@@ -311,7 +317,7 @@ def test_nothing_runs_before_start_and_a_directory_has_one_owner(tmp_path: Path)
         _native.Node(b'{"no_such_field":1}')
 
 
-def test_stop_ends_a_policy_s_wait_and_a_restart_finds_everything(tmp_path: Path) -> None:
+def test_stop_ends_the_schedulers_wait_and_a_restart_keeps_the_tasks(tmp_path: Path) -> None:
     node = Running(tmp_path)
     task_id = submit(node)
     while node.native.policy_wait(0) is not None:
@@ -320,7 +326,7 @@ def test_stop_ends_a_policy_s_wait_and_a_restart_finds_everything(tmp_path: Path
 
     def wait(native: _native.Node) -> None:
         while native.policy_wait(60_000) is not None:
-            pass  # A delta may still be on its way when the wait begins.
+            pass  # A batch may still be in flight when the wait starts.
         ended.set()
 
     waiter = threading.Thread(target=wait, args=(node.native,))

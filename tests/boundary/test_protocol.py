@@ -1,4 +1,4 @@
-"""The SDK is installed without the server: its copy of names and bounds is that of the state machine."""
+"""Tests that the SDK's copies of names and limits match the state machine. The SDK cannot import them from the server."""
 
 import re
 from pathlib import Path
@@ -13,7 +13,7 @@ def test_statuses_are_numbered_as_in_the_state_machine() -> None:
     assert set(protocol.AGENT_STATUSES) == {status.name.lower() for status in _native.AgentStatus} | {"cordoned"}
 
 
-def test_bounds_are_those_of_the_state_machine() -> None:
+def test_the_sdks_limits_match_the_state_machine() -> None:
     same = {
         "PAYLOAD_BYTES_MAX": "KEY_VALUE_BYTES_MAX",
         "KEY_BYTES_MAX": "KEY_BYTES_MAX",
@@ -26,13 +26,14 @@ def test_bounds_are_those_of_the_state_machine() -> None:
     assert {name: getattr(protocol, name) for name in same} == {name: getattr(_native, there) for name, there in same.items()}
 
 
-def test_the_live_page_filters_by_every_status() -> None:
-    page = Path(taskquorum_server.__file__).parent / "features" / "dashboard" / "ui" / "views" / "tasks.js"
-    listed = re.search(r"const STATUSES = \[(.*?)\]", page.read_text(), re.DOTALL)
-    assert listed is not None and tuple(re.findall(r'"(\w+)"', listed[1])) == protocol.STATUSES
+def test_the_dashboard_filters_by_every_status() -> None:
+    page = Path(taskquorum_server.__file__).parent / "features" / "dashboard" / "ui" / "search" / "filter.js"
+    lists = dict(re.findall(r"const (\w+) = \[(.*?)\]", page.read_text(), re.DOTALL))
+    listed = lists["STATUSES"].replace("...UNFINISHED", lists["UNFINISHED"])
+    assert sorted(re.findall(r'"(\w+)"', listed)) == sorted(protocol.STATUSES)
 
 
-def test_the_live_page_knows_which_statuses_end_a_task() -> None:
+def test_the_dashboard_knows_which_statuses_are_final() -> None:
     page = Path(taskquorum_server.__file__).parent / "features" / "dashboard" / "ui" / "parts.js"
     listed = re.search(r"const ENDED = new Set\(\[(.*?)\]", page.read_text())
     assert listed is not None and set(re.findall(r'"(\w+)"', listed[1])) == protocol.END_STATUSES

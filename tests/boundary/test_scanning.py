@@ -1,4 +1,4 @@
-"""What `_http` reads out of bytes without parsing them whole: marks in JSON, and ids."""
+"""Tests the scanners in `_http` that check JSON and task ids without fully parsing them."""
 
 import uuid
 
@@ -41,11 +41,11 @@ from taskquorum_server._http import json_path, pack_uuids, scan_json
         (b'"1e999"', None),
     ],
 )
-def test_scan_json(text: bytes, found: tuple[int, int] | None) -> None:
+def test_scan_json_finds_the_first_unsupported_value(text: bytes, found: tuple[int, int] | None) -> None:
     assert scan_json(text, 64) == found
 
 
-def test_json_path() -> None:
+def test_json_path_finds_the_path_to_an_offset() -> None:
     text = b'{"a,{": 1, "b" :[{}, [1,2], {"c\\"d":"]", "e": 3}]}'
     assert json_path(text, text.index(b"3")) == [b'"b"', 2, b'"e"']
     assert json_path(text, text.index(b"2")) == [b'"b"', 1, 1]
@@ -55,8 +55,8 @@ def test_json_path() -> None:
 
 
 @given(st.uuids(), st.text("0123456789abcdefABCDEF-g\0é", max_size=2), st.integers(0, 36), st.integers(0, 2))
-def test_pack_uuids_takes_what_is_a_uuid(value: uuid.UUID, put: str, at: int, dropped: int) -> None:
-    """a UUID in either case → its 16 bytes; with some characters replaced, dropped or put in → what the pattern says"""
+def test_pack_uuids_accepts_exactly_the_valid_uuids(value: uuid.UUID, put: str, at: int, dropped: int) -> None:
+    """A UUID in upper or lower case becomes 16 bytes. A mutated string is accepted only if `is_uuid` accepts it."""
     assert pack_uuids([str(value), str(value).upper()]) == value.bytes * 2
     text = str(value)[:at] + put + str(value)[at + dropped :]
     assert pack_uuids([str(value), text]) == (value.bytes + uuid_bytes(text) if is_uuid(text) else None)

@@ -10,32 +10,42 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from taskquorum import Agent
-from testkit.cluster import Cluster
-from testkit.fleet import agent_in_thread
+from tests.support.cluster import Cluster
+from tests.support.fleet import agent_in_thread
+from tests.support.replaying import local_node, site  # noqa: F401 — they are fixtures.
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Cluster]:
-    """One cluster for the tests of a module that break nothing."""
-    with Cluster(3) as cluster:
+def node_settings(request: pytest.FixtureRequest) -> str:
+    """Returns the node configuration for `shared` and `cluster`, which a test module can set in NODE_SETTINGS."""
+    return getattr(request.module, "NODE_SETTINGS", "")
+
+
+@pytest.fixture(scope="module")
+def shared(node_settings: str) -> Iterator[Cluster]:
+    """A three-node cluster shared by all tests of a module. Tests that use it must not stop or damage a node."""
+    with Cluster(3, settings=node_settings) as cluster:
         yield cluster
 
 
 @pytest.fixture(autouse=True)
 def small_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes that live for one test load machine code only if they get busy: it costs two seconds of processor time a start.
-    Those of `shared` and of the fault suites always do."""
+    """Starts single-test nodes in small mode, where the compiled kernels are loaded only under load.
+
+    Loading the kernels costs two seconds of CPU time for each start. The nodes of `shared` and of the fault suites always load
+    them.
+    """
     monkeypatch.setenv("TASKQUORUM_SMALL", "1")
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    """A cluster of its own for a test that kills."""
-    with Cluster(3) as cluster:
+def cluster(node_settings: str) -> Iterator[Cluster]:
+    """A new three-node cluster, for a test that kills nodes or leaves state behind that would disturb other tests."""
+    with Cluster(3, settings=node_settings) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def serving() -> Callable[[Agent], AbstractContextManager[None]]:
-    """Runs an agent in a thread of its own for the length of a block."""
+    """Returns a context manager that runs an agent in a background thread."""
     return agent_in_thread

@@ -1,4 +1,4 @@
-"""An agent's stream on three real nodes: whatever breaks, an assignment reaches the agent, and a result counts once."""
+"""Tests an agent's stream on three real nodes. After any failure, the assignment arrives and the result is counted once."""
 
 import http.client
 import json
@@ -8,14 +8,17 @@ from typing import Any
 
 import pytest
 
-from testkit.cluster import Cluster, Node
-from trust.raw_agent import RawAgent
+from tests.fault_suites.raw_agent import RawAgent
+from tests.support.cluster import LONG_LEASES, Cluster, Node
 
 pytestmark = pytest.mark.cluster
 
+NODE_SETTINGS = LONG_LEASES + "heartbeat_ms = 20000\n"
+"""With the default interval, an agent is suspected and gets no new tasks 1.4 s after its last heartbeat."""
+
 
 class StreamAgent(RawAgent):
-    """An agent that says what it holds only when it opens its stream."""
+    """An agent that reports the attempts it holds only when it opens its stream."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         super().__init__(list(cluster.nodes.values()), name, name)
@@ -24,8 +27,13 @@ class StreamAgent(RawAgent):
     def beat(self) -> None:
         assert self.ask("POST", f"/agents/{self.name}/heartbeat", {"agent_epoch": self.agent_epoch}).status == 200
 
+    def start(self, given: dict[str, Any]) -> None:
+        """Reports the start of an attempt, because an assignment that is not started is revoked after two seconds."""
+        answer = self.ask("POST", f"/tasks/{given['task_id']}/start", {"agent_id": self.name, "epoch": given["epoch"]})
+        assert answer.status == 200, answer.raw
+
     def report(self, *results: dict[str, Any]) -> list[dict[str, Any]]:
-        """What came of each result."""
+        """Reports the results and returns the server's verdict on each of them."""
         done = [{"status": "completed", "result": 1, **one} for one in results]
         answer = self.ask("POST", f"/agents/{self.name}/report", {"agent_epoch": self.agent_epoch, "results": done})
         assert answer.status == 200, answer.raw
@@ -34,7 +42,7 @@ class StreamAgent(RawAgent):
 
     @contextmanager
     def stream(self, node: Node, *held: dict[str, Any]) -> Iterator[Iterator[dict[str, Any]]]:
-        """The stream's lines but pings, over a connection that is cut at the end of the block."""
+        """Opens the agent's stream and yields its lines, without pings. The connection is closed when the block ends."""
         self.seq += 1
         body = {"agent_epoch": self.agent_epoch, "seq": self.seq, "held": held}
         connection = http.client.HTTPConnection(node.host, node.http_port, timeout=10)
@@ -50,7 +58,7 @@ class StreamAgent(RawAgent):
 
 
 def attempt(line: dict[str, Any]) -> dict[str, Any]:
-    """The attempt that an assignment begins."""
+    """Returns the task id and epoch from an assignment line."""
     return {"task_id": line["assign"]["task_id"], "epoch": line["assign"]["epoch"]}
 
 
@@ -62,14 +70,16 @@ def submit(cluster: Cluster, task_type: str) -> str:
 
 
 def test_a_cut_connection_loses_no_assignment(shared: Cluster) -> None:
-    """The connection is cut behind an assignment. The next one, to another node, tells it again; the one after it, opened with
-    the attempt as held, does not. The result counts once, whichever node hears it how often."""
+    """An assignment is sent again on a new connection, unless the agent reports that it already holds the attempt.
+
+    A result that is reported twice is counted once.
+    """
     first, second, _ = shared.nodes.values()
     agent = StreamAgent(shared, "cut")
     agent.register()
     with agent.stream(first) as lines:
         task_id = submit(shared, "cut")
-        given = attempt(next(lines))
+        agent.start(given := attempt(next(lines)))
     assert given == {"task_id": task_id, "epoch": 1}
     agent.beat()
     with agent.stream(second) as lines:
@@ -82,14 +92,14 @@ def test_a_cut_connection_loses_no_assignment(shared: Cluster) -> None:
     assert shared.leader().call("GET", f"/tasks/distributed/{task_id}").body["status"] == "completed"
 
 
-def test_an_assignment_outlives_the_node_that_told_it(cluster: Cluster) -> None:
-    """The leader is killed behind an assignment, and the stream with it: another node tells it again."""
+def test_an_assignment_survives_the_node_that_sent_it(cluster: Cluster) -> None:
+    """The leader is killed after it has sent an assignment, which ends the stream. Another node sends the assignment again."""
     agent = StreamAgent(cluster, "killed")
     agent.register()
     leader = cluster.leader()
     with agent.stream(leader) as lines:
         submit(cluster, "killed")
-        given = attempt(next(lines))
+        agent.start(given := attempt(next(lines)))
         leader.kill()
         with pytest.raises((http.client.HTTPException, ConnectionError, StopIteration)):
             next(lines)

@@ -1,7 +1,7 @@
-"""The alerts of a whole cluster fired by real faults on a small one, shown, told to a webhook, and over once the fault is.
+"""Tests cluster alerts with real faults: each alert fires, is sent to a webhook, and resolves when the fault ends.
 
-Thresholds and windows are short here ([alerts] in the nodes' configuration file). What monitoring reads of a node is compared
-with this cluster too: the page docs/metrics.md, the rules and the dashboard.
+The nodes use short thresholds and windows (`[alerts]` in their configuration). The same cluster is used to check that
+docs/reference/metrics.md, the Prometheus rules and the Grafana dashboard match the exported metrics.
 """
 
 import json
@@ -21,17 +21,17 @@ import pytest
 from taskquorum import Agent, Client, Task
 from taskquorum_server.alerts.rules import NAMES, NODE_TWIN
 from taskquorum_server.alerts.webhook import signature
-from testkit.cluster import Cluster, Node, until
-from testkit.proxy import DelayProxy
+from taskquorum_server.metrics import PREFIX, RENAMED
+from tests.support.cluster import Cluster, Node, until
+from tests.support.proxy import DelayProxy
 
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).resolve().parents[2]
 MONITORING = ROOT / "docker" / "monitoring"
 SECRET = "of these tests"
-FIRED = {"assignment_latency", "node_failures", "availability", "election_failures", "state_inconsistent", "budget_questions"}
-WITH_TLS = {"taskquorum_certificate_end_seconds"}
-"""Metrics that this cluster does not export."""
+WITH_TLS = {"taskquorum_certificate_end_seconds", "taskquorum_certificate_end_timestamp_seconds"}
+"""Metrics that only a node with TLS exports, so the test cluster lacks them."""
 SETTINGS = """
 alert_webhook = "http://127.0.0.1:{port}/"
 snapshot_rate_mib = 1
@@ -47,7 +47,7 @@ clear_s = 1
 
 
 class Hook(BaseHTTPRequestHandler):
-    """Keeps (node, name, state) of every alert it is told, if the signature is right."""
+    """A webhook that records (node, name, state) for each alert it receives with a valid signature."""
 
     told: ClassVar[list[tuple[str, str, str]]] = []
 
@@ -62,33 +62,38 @@ class Hook(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, format: str, *arguments: Any) -> None:
-        """Nothing."""
+        """Suppresses the request log."""
 
 
 class Watched:
-    """The cluster, and the links between its nodes."""
+    """A cluster whose alerts are checked, together with the proxy that can delay traffic between its nodes."""
 
     def __init__(self, cluster: Cluster, links: DelayProxy) -> None:
         self.cluster = cluster
         self.links = links
+        self._fired: set[str] = set()
 
     def fires(self, name: str, meanwhile: Callable[[], object] = lambda: None) -> None:
-        """Does something again and again until a node shows the alert, in its status and as a metric."""
+        """Calls `meanwhile` repeatedly until a node shows the alert both in its status and in its metrics."""
+        gauge = f'taskquorum_alert{{name="{name}"}} 1.0'.encode()
 
-        def shows() -> Node | None:
+        def shows() -> bool:
             meanwhile()
-            return next((node for node in self.cluster.alive if name in alerts(node)), None)
+            return any(name in alerts(node) and gauge in node.call("GET", "/metrics").raw for node in self.cluster.alive)
 
-        node = until(shows, f"{name} fires")
-        assert f'taskquorum_alert{{name="{name}"}} 1.0' in node.call("GET", "/metrics").raw.decode()
+        until(shows, f"{name} fires")
+        self._fired.add(name)
 
     def is_well(self) -> None:
-        """Waits until no node shows an alert."""
+        """Waits until no node shows an alert, and the webhook has received the beginning and end of each one that fired."""
         until(lambda: not any(alerts(node) for node in self.cluster.nodes.values()), "all alerts are over")
+        expected = {(name, state) for name in self._fired for state in ("firing", "resolved")}
+        self._fired.clear()
+        until(lambda: {(name, state) for _, name, state in Hook.told} >= expected, f"the webhook has received {expected}")
 
 
 def alerts(node: Node) -> dict[str, Any]:
-    """By name what a node shows."""
+    """Returns the alerts that a node currently shows, by name."""
     answer = node.try_call("GET", "/cluster/status")
     return {} if answer is None else {alert["name"]: alert for alert in answer.body["alerts"]}
 
@@ -114,9 +119,11 @@ Serving = Callable[[Agent], AbstractContextManager[None]]
 
 
 def test_slow_links_make_assignments_late(watched: Watched, serving: Serving) -> None:
-    """An agent has room, but a majority is 160 ms away and back → assignments take longer than 100 ms. (Were it further, a leader
-    could hardly be elected: votes are asked for twice within an election timeout. What has a limit is assigned by a decision of
-    its own, not with the submit.)"""
+    """With a round trip of 160 ms between nodes, assignments exceed the alert threshold of 100 ms although the agent is idle.
+
+    A longer delay would prevent elections, which need two rounds of votes within one election timeout. The task has a concurrency
+    limit, so it is assigned by a separate log entry and not as part of the submit.
+    """
     servers = [node.url for node in watched.cluster.nodes.values()]
     agent = Agent(servers, slots=4)
     agent.add("wait", lambda context, data: None)
@@ -131,9 +138,11 @@ def test_slow_links_make_assignments_late(watched: Watched, serving: Serving) ->
     watched.is_well()
 
 
-def test_a_budget_waits_for_an_answer(watched: Watched) -> None:
-    """Budgets of two tenants without a document ask → every node counts both, also after a restart, and names them in its log
-    alone; one is granted, the other refused → the alert is over."""
+def test_an_alert_fires_while_a_budget_waits_for_an_answer(watched: Watched) -> None:
+    """The budgets of two unconfigured tenants ask for a raise, and every node counts both questions, even after a restart.
+
+    Budget names appear only in the log, not in the status. The alert resolves when one raise is granted and the other is denied.
+    """
     leader, follower = watched.cluster.leader(), watched.cluster.follower()
 
     def count_everywhere(count: int) -> None:
@@ -151,7 +160,7 @@ def test_a_budget_waits_for_an_answer(watched: Watched) -> None:
     watched.cluster.restart(follower)
     count_everywhere(2)
     assert "takeover" not in leader.call("GET", "/cluster/status").raw.decode()
-    assert "budget 'takeover' of tenant 'red' asks for 15 more of 'tokens'" in leader.log.read_text()
+    assert "budget 'takeover' of tenant 'red' is exhausted and asks for 15 more of 'tokens'" in leader.log.read_text()
     assert leader.call("POST", "/budgets/takeover/answer?tenant=red", {"raise_by": {"tokens": 15}}).status == 200
     count_everywhere(1)
     assert leader.call("POST", "/budgets/takeover/answer?tenant=blue", {"raise_by": {}}).status == 200
@@ -160,8 +169,8 @@ def test_a_budget_waits_for_an_answer(watched: Watched) -> None:
     watched.is_well()
 
 
-def test_dead_nodes_and_a_lost_majority(watched: Watched) -> None:
-    """One of three nodes dies → the failure rate is above 10 %; a second → no leader can be elected, and requests fail."""
+def test_alerts_fire_for_dead_nodes_and_a_lost_majority(watched: Watched) -> None:
+    """One dead node of three puts the failure rate above 10 %. With two dead nodes, elections and requests fail as well."""
     first, second = [node for node in watched.cluster.nodes.values() if node is not watched.cluster.leader()]
     survivor = watched.cluster.leader()
     first.kill()
@@ -175,13 +184,13 @@ def test_dead_nodes_and_a_lost_majority(watched: Watched) -> None:
     watched.is_well()
 
 
-def test_a_replica_with_damaged_state(watched: Watched) -> None:
-    """A byte of a node's state is wrong on its disk → the node is apart until it has all from the others, at 1 MiB a second."""
+def test_an_alert_fires_for_a_replica_with_damaged_state(watched: Watched) -> None:
+    """A node with a corrupt state file stays out of sync until it has fetched a snapshot, which is limited to 1 MiB/s here."""
     leader, victim = watched.cluster.leader(), watched.cluster.follower()
     for number in range(4):
         value = random.Random(number).randbytes(350_000).hex()
         until(lambda path=f"/state/large-{number}", body={"value": value}: leader.call("PUT", path, body).status < 300, "a write")
-    # Whatever is only in its memory is written.
+    # A snapshot flushes the state that is still in memory to the files that are damaged below.
     assert victim.call("POST", "/cluster/snapshot", {}).status == 200
     tables = (watched.cluster.directory / victim.name).glob("state-*/*.sst")
     largest = max(tables, key=lambda path: path.stat().st_size)
@@ -194,31 +203,47 @@ def test_a_replica_with_damaged_state(watched: Watched) -> None:
     watched.is_well()
 
 
-def test_the_webhook_was_told_of_every_beginning_and_end(watched: Watched) -> None:
-    for state in ("firing", "resolved"):
-        until(lambda state=state: {name for _, name, how in Hook.told if how == state} >= FIRED, f"all are told as {state}")
-
-
-# ---- what monitoring reads -----------------------------------------------------------------------
+# ---- metrics, Prometheus rules and the Grafana dashboard -----------------------------------------
 
 
 @pytest.fixture(scope="module")
 def exported(watched: Watched) -> set[str]:
-    """The names that a leader exports, with their suffixes."""
-    text = watched.cluster.leader().call("GET", "/metrics").raw.decode()
+    """The metric names that a leader exports, including suffixes such as `_bucket`."""
+    # The demand has a value only for task types with ready tasks, and only once the leader's policy is loaded.
+    watched.cluster.leader().call("POST", "/tasks/distributed", {"task_type": "counted_as_demand"})
+
+    def scraped() -> str | None:
+        text = watched.cluster.leader().call("GET", "/metrics").raw.decode()
+        return text if 'taskquorum_demand_tasks{task_type="counted_as_demand"}' in text else None
+
+    text = until(scraped, "the leader exports the demand", 90)
     return WITH_TLS | {name for name in re.findall(r"^(\w+)[{ ]", text, re.MULTILINE) if not name.endswith("_created")}
 
 
-def test_the_page_names_every_metric_and_no_other(exported: set[str]) -> None:
+def test_the_metrics_page_lists_exactly_the_exported_metrics(exported: set[str]) -> None:
     histograms = {name.removesuffix("_bucket") for name in exported if name.endswith("_bucket")}
     parts = {name + suffix for name in histograms for suffix in ("_bucket", "_count", "_sum")}
     there = {name for name in exported - parts | histograms if name.startswith("taskquorum_")}
-    page = set(re.findall(r"\btaskquorum_\w+", (ROOT / "docs" / "metrics.md").read_text()))
+    page = set(re.findall(r"\btaskquorum_\w+", (ROOT / "docs" / "reference" / "metrics.md").read_text()))
     assert page - parts == there
 
 
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is missing (Debian's package prometheus)")
+def test_only_legacy_metric_names_break_the_prometheus_conventions(watched: Watched) -> None:
+    text = watched.cluster.leader().call("GET", "/metrics").raw.decode()
+    linted = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, text=True, check=False)
+    criticized = set(re.findall(r"^(\w+) ", linted.stdout + linted.stderr, re.MULTILINE))
+    assert criticized == {"taskquorum_slots_total", "taskquorum_blobs_count"}
+    families = re.findall(r"^# TYPE (taskquorum_\w+?)(?:_total)? ", text, re.MULTILINE)
+    assert {name for name in families if re.search("_(bytes|seconds)_(?!per_second$)", name)} <= {
+        PREFIX + name for name in RENAMED
+    }
+    values = dict(re.findall(r"^(\w+) (\S+)$", text, re.MULTILINE))
+    assert values["taskquorum_net_sent_bytes_total"] == values["taskquorum_net_bytes_sent_total"] != "0.0"
+
+
 def expressions() -> list[str]:
-    """Those of the rules and of the dashboard, whose variables get values."""
+    """Returns the PromQL expressions of the Grafana dashboard, with its variables replaced by values."""
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
     shown = [target["expr"] for panel in panels for target in panel["targets"]]
     return [text.replace("$__rate_interval", "1m").replace("$job", ".*") for text in shown]
@@ -232,7 +257,7 @@ def test_rules_and_dashboard_name_metrics_that_exist(exported: set[str]) -> None
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is missing (Debian's package prometheus)")
-def test_prometheus_takes_rules_and_expressions(tmp_path: Path) -> None:
+def test_promtool_accepts_the_rules_and_dashboard_expressions(tmp_path: Path) -> None:
     recorded = [{"record": f"panel:{at}", "expr": text} for at, text in enumerate(expressions())]
     dashboard = tmp_path / "dashboard.yaml"
     dashboard.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": recorded}]}))

@@ -1,4 +1,4 @@
-"""Backup of a running cluster and restore into a new one, by the command line and over HTTP."""
+"""Tests backing up a running cluster and restoring the backup into a new cluster, using the command line."""
 
 import json
 import subprocess
@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskquorum.common.process import child_environment
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
@@ -35,7 +35,10 @@ def refused(*arguments: object) -> str:
 
 @pytest.fixture(scope="module")
 def backed_up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, Path, dict[str, Any], dict[str, str]]]:
-    """A cluster, a backup of it, the manifest, and tasks by name: done, running, ready; `later` came after the backup."""
+    """Yields a cluster, its backup file, the backup's manifest, and task ids by name.
+
+    The tasks `done`, `running` and `ready` are in the backup. The task `later` was submitted after the backup was taken.
+    """
     file = tmp_path_factory.mktemp("backup") / "state.tqb"
     with Cluster(3) as cluster:
         node = cluster.leader()
@@ -55,7 +58,7 @@ def backed_up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluste
         assert node.call("PUT", "/state/key", {"value": [1, 2]}).status == 201
         with ThreadPoolExecutor(1) as pool:
             backup = pool.submit(done, "backup", file, "--server", cluster.follower().url)
-            # On a busy machine the command takes longer than the agent's lease.
+            # Send heartbeats meanwhile, because on a busy machine the backup takes longer than the agent's lease.
             while wait([backup], timeout=0.25).not_done:
                 node.call("POST", "/agents/worker/heartbeat", {"agent_epoch": epoch})
         manifest = backup.result()
@@ -63,7 +66,7 @@ def backed_up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluste
         yield cluster, file, manifest, tasks
 
 
-def test_a_backup_is_one_checked_file_that_is_never_overwritten(
+def test_a_backup_is_a_single_file_that_is_never_overwritten(
     backed_up: tuple[Cluster, Path, dict[str, Any], dict[str, str]],
 ) -> None:
     cluster, file, manifest, _ = backed_up
@@ -73,10 +76,10 @@ def test_a_backup_is_one_checked_file_that_is_never_overwritten(
     assert [path.name for path in file.parent.iterdir()] == [file.name]
     for node in cluster.nodes.values():
         folder = cluster.directory / node.name / "backups"
-        assert not folder.exists() or list(folder.iterdir()) == [], "the copy on the disk is gone"
+        assert not folder.exists() or list(folder.iterdir()) == [], "the node must delete its temporary copy of the backup"
 
 
-def test_a_backup_becomes_a_new_cluster_with_what_was_there(
+def test_a_restored_cluster_has_the_state_of_the_backup(
     backed_up: tuple[Cluster, Path, dict[str, Any], dict[str, str]],
 ) -> None:
     old, file, manifest, tasks = backed_up
@@ -94,19 +97,21 @@ def test_a_backup_becomes_a_new_cluster_with_what_was_there(
             assert sorted(member["node_id"] for member in status["nodes"]) == sorted(names.split(","))
             assert_restored(node, tasks)
         node = new.leader()
-        # The agent of the old cluster is told to register again, and its attempt is over.
+        # The agent of the old cluster must register again, and the result of its old attempt is rejected.
         assert node.call("POST", "/agents/worker/heartbeat", {"agent_epoch": 1}).status == 409
         stale = {"agent_id": "worker", "epoch": 1, "result": 7}
         assert node.call("POST", f"/tasks/{tasks['running']}/complete", stale).status == 409
         assert node.call("POST", "/tasks/distributed", {"task_type": "x"}).status == 202
         until(lambda: node.call("GET", "/cluster/status").body["state_hash"]["agrees"], "the replicas agree")
-        # The old cluster did not notice.
+        # The restore does not affect the old cluster.
         assert old.leader().call("GET", f"/tasks/distributed/{tasks['later']}").status == 200
     finally:
         new.stop()
 
 
 def assert_restored(node: Node, tasks: dict[str, str]) -> None:
+    # A new cluster on a busy machine can lose its first leader, and responds with 503 until it has the next one.
+    until(lambda: node.call("GET", "/state/key", timeout_s=20).status != 503, "the node serves reads")
     found = {name: node.call("GET", f"/tasks/distributed/{task}", timeout_s=20) for name, task in tasks.items()}
     assert found["later"].status == 404
     assert (found["done"].body["status"], found["done"].body["result"]) == ("completed", 42)
@@ -117,18 +122,18 @@ def assert_restored(node: Node, tasks: dict[str, str]) -> None:
     assert node.call("GET", "/agents/worker").body["status"] == "lost"
 
 
-def test_what_is_not_whole_or_not_empty_is_refused(
+def test_restore_rejects_a_damaged_backup_and_a_non_empty_directory(
     backed_up: tuple[Cluster, Path, dict[str, Any], dict[str, str]], tmp_path: Path
 ) -> None:
     _, file, _, _ = backed_up
     raw = file.read_bytes()
     bad, target = tmp_path / "bad", tmp_path / "target"
     for content, words in (
-        (raw[: len(raw) // 2], "cut off"),
-        (raw[:-1], "cut off"),
+        (raw[: len(raw) // 2], "truncated"),
+        (raw[:-1], "truncated"),
         (raw[:5000] + bytes([raw[5000] ^ 1]) + raw[5001:], "damaged"),
         (raw[:8] + bytes([9]) + raw[9:], "version 9"),
-        (b"not a backup", "no backup"),
+        (b"not a backup", "not a taskquorum backup"),
     ):
         bad.write_bytes(content)
         assert words in refused("restore", bad, "--data-dir", target, "--node-id", "a")
@@ -138,10 +143,10 @@ def test_what_is_not_whole_or_not_empty_is_refused(
     assert "not empty" in refused("restore", file, "--data-dir", target, "--node-id", "a")
 
 
-def test_a_restored_node_is_not_taken_for_another(
+def test_a_restored_node_does_not_join_the_old_cluster(
     backed_up: tuple[Cluster, Path, dict[str, Any], dict[str, str]], tmp_path: Path
 ) -> None:
-    """Nor does it enter the old cluster when it is started with the old cluster's addresses."""
+    """The restored node is started with the old cluster's addresses, but it stays unready and causes no election there."""
     old, file, _, _ = backed_up
     new = Cluster(1)
     node = new.nodes["node-1"]
@@ -152,8 +157,10 @@ def test_a_restored_node_is_not_taken_for_another(
     node.command[node.command.index("--cluster") + 1] = ",".join([f"node-1={port}", *others])
     node.start()
     try:
-        until(lambda: "exists and does not know this directory" in node.log_tail(), "it says that it is not let in", 20)
-        assert node.try_call("GET", "/readyz").status == 503  # type: ignore[union-attr]
+        until(
+            lambda: "exists and does not know this data directory" in node.log_tail(), "the node logs that it is not a member", 20
+        )
+        assert until(lambda: node.try_call("GET", "/readyz"), "the node responds").status == 503
         before = old.leader().call("GET", "/cluster/status").body["term"]
         assert old.leader().call("POST", "/tasks/distributed", {"task_type": "x"}).status == 202
         assert old.leader().call("GET", "/cluster/status").body["term"] == before

@@ -1,4 +1,4 @@
-"""Blobs in an S3-compatible bucket: three real nodes and SeaweedFS, in a network namespace of their own."""
+"""Tests blob storage in an S3-compatible bucket, with three real nodes and SeaweedFS in a private network namespace."""
 
 import asyncio
 import os
@@ -10,10 +10,10 @@ import pytest
 
 from taskquorum import Agent, Client, ServerUnreachableError, Task
 from taskquorum_server.tools.backup import restore_backup, save_backup
-from testkit import seaweedfs
-from testkit.blobs import files, listed, replace, skip_hours
-from testkit.cluster import Cluster, until
-from testkit.skip import Skip
+from tests.support import seaweedfs
+from tests.support.blobs import files, listed, replace, skip_hours
+from tests.support.cluster import Cluster, until
+from tests.support.skip import Skip
 
 pytestmark = pytest.mark.cluster
 
@@ -51,11 +51,11 @@ def test_blobs_are_kept_in_a_bucket(
         assert not any(files(cluster, node) for node in cluster.alive)
 
         skip_hours(leader, 25)
-        until(lambda: not any(unused.sha256 in key for key in store.object_keys()), "the leader deletes what nothing refers to")
+        until(lambda: not any(unused.sha256 in key for key in store.object_keys()), "the leader deletes the unreferenced blob")
         left_behind = f"{folder}{'0' * 64}-1"
         store.client.put_object(Bucket=seaweedfs.BUCKET, Key=left_behind, Body=b"of a leader that died before it deleted it")
         replace(cluster, leader)
-        until(lambda: left_behind not in store.object_keys(), "the next leader deletes what is left")
+        until(lambda: left_behind not in store.object_keys(), "the next leader deletes the leftover object")
         assert len(store.object_keys()) == 6
         for node in cluster.alive:
             for blob, content in contents.items():
@@ -75,7 +75,7 @@ def test_blobs_are_kept_in_a_bucket(
 
 
 def run_isolated(request: pytest.FixtureRequest, tmp_path: Path) -> None:
-    """The test itself, in a pytest of its own."""
+    """Runs the current test in a separate pytest process inside a private network namespace."""
     try:
         seaweedfs.program()
         line = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}", request.node.nodeid]

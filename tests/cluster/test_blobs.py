@@ -1,4 +1,4 @@
-"""Values beyond 1 MiB and files, through the SDK, the command line and plain HTTP, on three real nodes."""
+"""Tests values over 1 MiB and files on three real nodes, through the SDK, the command line and plain HTTP."""
 
 import asyncio
 import dataclasses
@@ -16,9 +16,9 @@ import pytest
 from taskquorum import Agent, AsyncClient, Blob, Client, Dag, InvalidError, NotFoundError, Task
 from taskquorum.common.process import child_environment
 from taskquorum_server._native import BLOB_REFERENCE
-from testkit.blobs import listed, mirror, wait_copied
-from testkit.cluster import Cluster
-from testkit.fleet import fleet_of, sibling
+from tests.support.blobs import listed, mirror, wait_copied
+from tests.support.cluster import Cluster
+from tests.support.fleet import fleet_of, sibling
 
 pytestmark = pytest.mark.cluster
 
@@ -35,7 +35,7 @@ async def echo(ctx, data):
     return data
 
 
-# ---- what the SDK does by itself -----------------------------------------------------------------
+# ---- large values, which the SDK stores as blobs automatically -----------------------------------
 
 
 async def test_large_data_and_results_arrive_whole(shared: Cluster) -> None:
@@ -47,8 +47,10 @@ async def test_large_data_and_results_arrive_whole(shared: Cluster) -> None:
         assert await fleet.client.result(alone[1].id) == values[1]
         shown = await fleet.client.get(alone[0].id)
         assert (shown["task_data"], shown.result) == (values[0], values[0])
-        assert shown["requirements"]["labels"] == {"taskquorum.steps": "true"}, "no agent that would take the reference for data"
-    assert shared.leader().call("GET", f"/tasks/{alone[2].id}/result").body == values[2], "what fits stays inline"
+        assert shown["requirements"]["labels"] == {"taskquorum.steps": "true"}, (
+            "the task must not go to an agent without blob support"
+        )
+    assert shared.leader().call("GET", f"/tasks/{alone[2].id}/result").body == values[2], "a value that fits must stay inline"
 
 
 async def test_large_results_reach_dependents_parents_and_later_attempts(shared: Cluster) -> None:
@@ -73,7 +75,7 @@ async def test_large_results_reach_dependents_parents_and_later_attempts(shared:
         assert isinstance(steps[0]["result"], Blob) and await fleet.client.load(steps[0]["result"]) == text + "s"
 
 
-async def test_a_retry_takes_large_data(shared: Cluster) -> None:
+async def test_a_retry_accepts_large_data(shared: Cluster) -> None:
     async def picky(ctx, data):
         return data[-3:]
 
@@ -84,7 +86,7 @@ async def test_a_retry_takes_large_data(shared: Cluster) -> None:
         assert (await fleet.client.wait(failed.id)).result == text[-3:]
 
 
-def test_keys_hold_large_values_with_their_past(shared: Cluster) -> None:
+def test_keys_hold_large_values_including_earlier_revisions(shared: Cluster) -> None:
     first, second = large(), large()
     with Client(shared.servers) as client:
         revision = client.kv_put("book", first)["revision"]
@@ -96,7 +98,7 @@ def test_keys_hold_large_values_with_their_past(shared: Cluster) -> None:
         assert client.load(event.object["value"]) == first
 
 
-def test_a_large_submit_is_repeated_by_another_process(shared: Cluster) -> None:
+def test_a_large_submit_is_idempotent_across_processes(shared: Cluster) -> None:
     program = (
         "import sys, taskquorum as tq\n"
         "with tq.Client(sys.argv[1]) as c:\n"
@@ -112,7 +114,9 @@ def test_a_large_submit_is_repeated_by_another_process(shared: Cluster) -> None:
 
 @pytest.mark.parametrize("isolation", [None, "process"])
 @pytest.mark.parametrize("text", ["small", large()], ids=["inline", "offloaded"])
-def test_blobs_stand_in_data_steps_checkpoints_and_results(shared: Cluster, serving, text: str, isolation: str | None) -> None:
+def test_blobs_can_be_used_in_data_steps_checkpoints_and_results(
+    shared: Cluster, serving, text: str, isolation: str | None
+) -> None:
     kind, content = f"mirror-{isolation}-{len(text)}", os.urandom(1000)
     agent = Agent(shared.servers, drain_grace_s=0)
     agent.add(kind, mirror, **({} if isolation is None else {"isolation": isolation}))
@@ -134,7 +138,7 @@ class Packed(msgspec.Struct):
     image: Blob
 
 
-async def test_annotations_know_blobs(shared: Cluster, tmp_path: Path) -> None:
+async def test_typed_functions_accept_and_return_blobs(shared: Cluster, tmp_path: Path) -> None:
     async def pack(ctx, scan: Scan) -> Packed:
         await ctx.download_blob(scan.image, tmp_path / "scan")
         return Packed(await ctx.upload_blob(tmp_path / "scan"))
@@ -161,11 +165,11 @@ def test_the_command_line_stores_and_fetches_a_file(shared: Cluster, tmp_path: P
         assert f"{sha256}\t1\tstored\t1\tnode-" in run("blob", "list").stdout
         assert json.loads(run("kv", "get", "file-1").stdout) == {"$blob": sha256, "bytes": 1, "tenant": "default"}
         missing = run("blob", "download", "0" * 64, tmp_path / "none")
-        assert missing.returncode == 1 and "has no blob" in missing.stderr
+        assert missing.returncode == 1 and f"the blob {'0' * 64} was not found" in missing.stderr
         assert sorted(path.name for path in tmp_path.iterdir()) == ["in", "out"]
 
 
-async def test_the_same_bytes_are_uploaded_side_by_side(shared: Cluster) -> None:
+async def test_several_clients_can_upload_the_same_blob_concurrently(shared: Cluster) -> None:
     content = os.urandom(13 * MIB)
     clients = [AsyncClient(node.url) for node in shared.nodes.values()]
     blobs = await asyncio.gather(*(client.upload_blob(content) for client in clients))
@@ -173,10 +177,10 @@ async def test_the_same_bytes_are_uploaded_side_by_side(shared: Cluster) -> None
     await asyncio.gather(*(client.close() for client in clients))
 
 
-# ---- text stays text -----------------------------------------------------------------------------
+# ---- user data that looks like a blob reference --------------------------------------------------
 
 
-async def test_what_looks_like_a_reference_stays_text(shared: Cluster) -> None:
+async def test_data_that_looks_like_a_blob_reference_is_left_unchanged(shared: Cluster) -> None:
     node = shared.follower()
     async with fleet_of(shared, echo) as fleet:
         await fleet.client.kv_put("real", large())
@@ -188,10 +192,10 @@ async def test_what_looks_like_a_reference_stays_text(shared: Cluster) -> None:
             assert (await fleet.run("echo", [text, large(), Blob(copied["$blob"])])).result[0] == text
             by_hand = node.call("POST", "/tasks/distributed", {"task_type": fleet.prefix + "echo", "task_data": text}).body["id"]
             assert (await fleet.client.wait(by_hand)).result == node.call("GET", f"/tasks/{by_hand}/result").body == text
-    assert listed(node)[copied["$blob"]]["references"] == 1 + 5 * 2, "the key, and data and result with the real one"
+    assert listed(node)[copied["$blob"]]["references"] == 1 + 5 * 2, "only the key and the real references may be counted"
 
 
-async def test_a_reference_to_what_is_not_stored_is_refused(shared: Cluster) -> None:
+async def test_a_reference_to_a_blob_that_is_not_stored_is_rejected(shared: Cluster) -> None:
     async def invent(ctx, data):
         return Blob("1" * 64)
 
@@ -206,7 +210,7 @@ async def test_a_reference_to_what_is_not_stored_is_refused(shared: Cluster) -> 
         assert (await fleet.run("invent")).error["code"] == "unknown_blob"
 
 
-async def test_a_blob_that_is_no_json_fails_its_task_alone(shared: Cluster) -> None:
+async def test_a_blob_that_is_not_json_fails_only_its_own_task(shared: Cluster) -> None:
     async with fleet_of(shared, echo) as fleet:
         data = {"$blob": (await fleet.client.upload_blob(b"\xff")).sha256, "json": True, "bytes": "?", "holds": 1}
         body = {"task_type": fleet.prefix + "echo", "task_data": data}
@@ -217,7 +221,7 @@ async def test_a_blob_that_is_no_json_fails_its_task_alone(shared: Cluster) -> N
 # ---- HTTP ----------------------------------------------------------------------------------------
 
 
-def test_an_upload_by_hand_goes_on_through_any_node(shared: Cluster) -> None:
+def test_a_manual_upload_can_continue_through_any_node(shared: Cluster) -> None:
     content, (a, b, c) = os.urandom(30), shared.nodes.values()
     path = f"/blobs/{(sha256 := hashlib.sha256(content).hexdigest())}"
     assert a.call("PUT", f"{path}/parts/0", content, **OCTETS).body["code"] == "unknown_blob"
@@ -241,7 +245,7 @@ def test_an_upload_by_hand_goes_on_through_any_node(shared: Cluster) -> None:
     assert a.call("PUT", "/state/by-hand", spaced, Taskquorum_Blob_Member='"').status == 400
 
 
-def test_ranges_are_read_as_http_has_them(shared: Cluster) -> None:
+def test_range_requests_follow_the_http_standard(shared: Cluster) -> None:
     content, node = os.urandom(6 * MIB), shared.follower()
     with Client(shared.servers) as client:
         blob = client.upload_blob(content)
@@ -264,14 +268,14 @@ async def test_templates_and_schedules_keep_their_blobs(shared: Cluster) -> None
         await fleet.client.put_document("templates", "with-file", {"graph": {"tasks": [{**task, "name": "a"}]}})
         await fleet.client.put_document("schedules", "with-file", {"cron": "0 0 1 1 *", "task": task})
         assert listed(shared.leader())[blob.sha256]["references"] == 2
-        await fleet.run("echo")  # A template is refused while no agent can do its tasks.
+        await fleet.run("echo")  # Wait for the agent, because a template is rejected while no agent can run its tasks.
         decompose = {"strategy": "template", "args": {"template": "with-file"}}
         made = await fleet.run("graph", retry={}, extra={"decompose": decompose})
         assert made.result == {"a": blob}
 
 
-async def test_text_stays_text_in_a_template_and_its_arguments(shared: Cluster) -> None:
-    """The server decodes these and encodes them again."""
+async def test_data_that_looks_like_a_blob_reference_is_left_unchanged_in_templates(shared: Cluster) -> None:
+    """The server decodes and re-encodes a template and its arguments, which must not turn user data into references."""
     async with fleet_of(shared, echo) as fleet:
         blob = await fleet.client.upload_blob(os.urandom(9))
         name = BLOB_REFERENCE.split('"')[1]

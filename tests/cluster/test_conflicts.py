@@ -1,4 +1,4 @@
-"""Conflicts on three real nodes: who waits for whom, what an operator decides, and a result that rests on an old value."""
+"""Tests resource and deadline conflicts on three real nodes, including how an operator resolves them."""
 
 import asyncio
 import json
@@ -13,13 +13,13 @@ import pytest
 
 from taskquorum import Agent, Client, Context, Task
 from taskquorum.errors import ConflictError
-from testkit.cluster import Cluster
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 
 
-def test_who_waits_is_told_why_and_an_operator_decides(shared: Cluster) -> None:
-    """Scenario: no agent; `first` has the resource and `second` waits → an operator lets `second` pass → `first` waits."""
+def test_explain_names_the_blocking_task_and_an_operator_can_change_the_winner(shared: Cluster) -> None:
+    """`second` waits for a resource that `first` holds. After an operator makes `second` the winner, `first` waits instead."""
     urls = [node.url for node in shared.nodes.values()]
     with Client(urls) as client:
         since = client.conflicts().revision + 1
@@ -42,25 +42,27 @@ def test_who_waits_is_told_why_and_an_operator_decides(shared: Cluster) -> None:
         assert told == ["found", "found", "resolved", "resolved"]
 
 
-def test_a_deadline_is_a_conflict_as_soon_as_it_cannot_be_kept(
+def test_a_deadline_is_a_conflict_as_soon_as_it_cannot_be_met(
     shared: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]
 ) -> None:
-    """Scenario: the leader learns how long `brief` takes → one comes that would be in time, but its agent has left → when it
-    cannot be any more, it fails by its policy, before its deadline."""
+    """The leader learns how long `brief` takes, and then the only agent leaves.
+
+    The next task fails under its conflict policy before its deadline, as soon as it can no longer finish in time.
+    """
     urls = [node.url for node in shared.nodes.values()]
-    agent = Agent(urls)
+    agent = Agent(urls, slots=3)
 
     @agent.task("brief")
     async def brief(ctx: Context, data: object) -> None:
-        await asyncio.sleep(0.5)
+        # The leader learns this duration, so it has three seconds before the deadline to notice the conflict.
+        await asyncio.sleep(3)
 
     with Client(urls) as client:
         with serving(agent):
-            for _ in range(3):
-                client.submit(Task("brief"), wait=True)
-        deadline = datetime.now(UTC) + timedelta(seconds=3)
+            client.submit_many([Task("brief") for _ in range(3)], wait=True)
+        deadline = datetime.now(UTC) + timedelta(seconds=6)
         task = client.submit(Task("brief", deadline=deadline, conflict_policy="reject"), wait=True)
-        assert datetime.now(UTC) < deadline
+        assert datetime.fromisoformat(task["completed_at"]) < deadline
         assert task.error is not None and task.error["code"] == "conflict"
         [record] = client.conflicts(task=task.id).items
         assert (record["kind"], record["why"]) == ("timing", "what cannot be in time is not begun")

@@ -1,7 +1,7 @@
-"""Damaged directories of real nodes: one is repaired from the others, a majority stops the cluster safely.
+"""Tests damaged data directories. One damaged node is repaired from the others, and a damaged majority stops safely.
 
-What is damaged is the witness file, both of whose slots lose their checksums: then nobody can say how far the log had certainly
-come, so that the node must not vote with it.
+The tests break the checksums of both slots of the witness file. Without that file, a node cannot know how much of the log it has
+acknowledged, so it must not vote.
 """
 
 import shutil
@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.cluster import Cluster, Node, until
-from testkit.ports import free_ports
+from tests.support.cluster import Cluster, Node, until
+from tests.support.ports import free_ports
 
 KEYS = 30
 
@@ -31,7 +31,7 @@ def check_keys(node: Node) -> None:
 def damage_witness(data: Path) -> None:
     path = data / "witness"
     raw = bytearray(path.read_bytes())
-    # The first byte behind the header of each slot: a slot that was written once has but two.
+    # Flip the first byte after each slot's header. A slot that was written only once holds just two bytes.
     for at in (12, 4096 + 12):
         raw[at] ^= 1
     path.write_bytes(raw)
@@ -44,12 +44,12 @@ def fenced_or_waiting(node: Node) -> str:
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Its ports lie below the kernel's own range: nobody takes that of a node that is down."""
+    """A cluster with ports below the ephemeral range, so that no other process takes the port of a stopped node."""
     with Cluster(3, ports=free_ports(6, preferred=24_400)) as running:
         yield running
 
 
-def test_a_node_with_a_damaged_log_is_taken_in_again_by_itself(cluster: Cluster) -> None:
+def test_a_node_with_a_damaged_log_rejoins_automatically(cluster: Cluster) -> None:
     leader = cluster.leader()
     write_keys(leader)
     victim = cluster.follower()
@@ -58,7 +58,7 @@ def test_a_node_with_a_damaged_log_is_taken_in_again_by_itself(cluster: Cluster)
     damage_witness(data)
     cluster.restart(victim)
     said = victim.log.read_text()
-    assert "neither slot of the witness file is whole" in said
+    assert "both slots of the witness file are corrupted" in said
     status = victim.call("GET", "/cluster/status").body
     (kept,) = status["kept_aside"]
     assert (data / kept / "witness").exists() and (data / kept / "log" / "CURRENT").exists()
@@ -67,13 +67,14 @@ def test_a_node_with_a_damaged_log_is_taken_in_again_by_itself(cluster: Cluster)
             victim.call("GET", "/cluster/status").body["applied_index"]
             >= leader.call("GET", "/cluster/status").body["applied_index"]
         ),
-        "it caught up",
+        "the repaired node has caught up",
     )
     check_keys(victim)
-    answer = victim.call("POST", "/cluster/verify", {"timeout_ms": 10_000}).body
-    assert answer["complete"] and answer["agrees"] and len(answer["nodes"]) == 3
+    # A verification waits only for the members that this node can already reach.
     quorum = until(lambda: _quorum_of_three(victim), "three voters")
     assert quorum["healthy"] == 3
+    answer = victim.call("POST", "/cluster/verify", {"timeout_ms": 10_000}).body
+    assert answer["complete"] and answer["agrees"] and len(answer["nodes"]) == 3
 
 
 def _quorum_of_three(node: Node) -> "dict[str, int] | None":
@@ -98,7 +99,7 @@ def test_a_node_without_its_state_keeps_its_identity(cluster: Cluster) -> None:
     check_keys(victim)
 
 
-def test_damage_on_a_majority_stops_safely_and_the_original_files_bring_it_back(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_damaged_majority_stops_safely_and_recovers_from_its_original_files(cluster: Cluster, tmp_path: Path) -> None:
     write_keys(cluster.leader())
     damaged = list(cluster.nodes.values())[1:]
     for node in damaged:
@@ -108,11 +109,15 @@ def test_damage_on_a_majority_stops_safely_and_the_original_files_bring_it_back(
     for node in damaged:
         node.start()
     for node in damaged:
-        until(lambda node=node: "put their original files back" in fenced_or_waiting(node), f"{node.name} says what to do", 60)
+        until(
+            lambda node=node: "put their original files back" in fenced_or_waiting(node),
+            f"{node.name} reports how to recover",
+            60,
+        )
         assert node.call("GET", "/readyz").status == 503
-        assert list((cluster.directory / node.name).glob("damaged-*/log/CURRENT")), "its files are kept"
+        assert list((cluster.directory / node.name).glob("damaged-*/log/CURRENT")), "the damaged files must be kept"
     sound = cluster.nodes["node-1"]
-    until(lambda: sound.call("GET", "/cluster/status").body["leader"] is None, "nobody leads")
+    until(lambda: sound.call("GET", "/cluster/status").body["leader"] is None, "there is no leader")
     for node in damaged:
         node.kill()
         data = cluster.directory / node.name
@@ -122,5 +127,8 @@ def test_damage_on_a_majority_stops_safely_and_the_original_files_bring_it_back(
         node.start()
     cluster.wait_ready()
     for node in cluster.nodes.values():
-        until(lambda node=node: node.call("GET", f"/state/key-{KEYS - 1}?consistency=local").status == 200, "it has applied all")
+        until(
+            lambda node=node: node.call("GET", f"/state/key-{KEYS - 1}?consistency=local").status == 200,
+            "the node has applied all writes",
+        )
         check_keys(node)

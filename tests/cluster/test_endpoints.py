@@ -1,12 +1,13 @@
-"""The seven core paths on three real nodes: each answers alike on the leader and on a follower."""
+"""Tests the seven core endpoints on three real nodes. The leader and a follower must give the same responses."""
 
 import socket
 import uuid
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
@@ -33,8 +34,13 @@ def node(request: pytest.FixtureRequest, shared: Cluster) -> Node:
 
 @pytest.fixture(scope="module")
 def untouched() -> Iterator[Cluster]:
-    """Without tasks and agents, whose timers and leases would move its revision."""
+    """A cluster without tasks or agents, because their timers and leases would change its revision."""
     with Cluster(3) as cluster:
+        # Each node also takes a revision to open its session, and the leader takes one for a hash check up to 2 s after the last
+        # change. A write waits for the session, and a verification takes the place of that check.
+        for node in cluster.nodes.values():
+            assert node.call("PUT", f"/state/{node.name}", {"value": 1}).status == 201
+        assert cluster.leader().call("POST", "/cluster/verify", timeout_s=30).status == 200
         yield cluster
 
 
@@ -50,7 +56,7 @@ def test_a_submit_is_seen_at_once_on_every_node(shared: Cluster, node: Node) -> 
         assert (task.body["task_data"], task.body["priority"], task.body["retry_count"]) == ({"é": [1, 2.5, None]}, 3, 0)
 
 
-def test_a_dag_enters_whole_or_not_at_all(node: Node) -> None:
+def test_a_dag_is_submitted_atomically(node: Node) -> None:
     tasks = [{"name": "a", "task_type": "t"}, {"name": "b", "task_type": "t", "dependencies": ["a"]}]
     answer = node.call("POST", "/tasks/distributed", {"tasks": tasks})
     assert answer.status == 202, answer.raw
@@ -65,7 +71,11 @@ def test_a_dag_enters_whole_or_not_at_all(node: Node) -> None:
 
 
 def test_cluster_status_and_nodes(shared: Cluster, node: Node) -> None:
-    status = node.call("GET", "/cluster/status").body
+    def healthy_status() -> dict[str, Any] | None:
+        status = node.call("GET", "/cluster/status").body
+        return status if status["quorum"]["healthy"] == 3 else None
+
+    status = until(healthy_status, "the node sees all voters as healthy")
     assert status["leader"] == shared.leader().name
     assert status["quorum"] == {"voters": 3, "healthy": 3, "has_quorum": True}
     nodes = node.call("GET", "/cluster/nodes").body["nodes"]
@@ -74,13 +84,14 @@ def test_cluster_status_and_nodes(shared: Cluster, node: Node) -> None:
 
 
 def test_coordination_stats(node: Node) -> None:
+    assert node.call("PUT", "/state/measured", {"value": 1}).status in (200, 201)
     stats = node.call("GET", "/coordination/stats")
     assert stats.status == 200
 
-    def applied() -> bool:  # A node's own view is a few milliseconds old.
+    def applied() -> bool:  # The node's statistics lag by a few milliseconds.
         return int(node.call("GET", "/coordination/stats").body["node"]["counters"]["applied_index"]) > 0
 
-    until(applied, "the node's counters tell what it applied")
+    until(applied, "the node's counters show the applied index")
     stats = node.call("GET", "/coordination/stats")
     assert set(stats.body["latency_us"]) == {"consensus", "assignment", "propagation", "recovery"}
     assert stats.body["latency_us"]["propagation"]["count"] > 0
@@ -96,8 +107,8 @@ def test_reschedule_raises_priority_and_refuses_an_ended_task(node: Node) -> Non
     assert node.call("POST", f"/tasks/{task}/reschedule", {}).status == 409
 
 
-def test_drain_survives_in_the_log_until_it_is_deleted(shared: Cluster, node: Node) -> None:
-    """The node drained is the other one, so that the asked one need not give up its leadership under the test."""
+def test_a_drain_lasts_until_it_is_deleted(shared: Cluster, node: Node) -> None:
+    """The test drains a follower other than the node that gets the request, so the leader does not change meanwhile."""
     other = (
         shared.follower()
         if node is shared.leader()
@@ -130,7 +141,7 @@ def test_drain_survives_in_the_log_until_it_is_deleted(shared: Cluster, node: No
     ],
 )
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_bad_input_is_named_and_changes_nothing(
+def test_invalid_input_gets_an_error_with_the_field_and_changes_nothing(
     untouched: Cluster, role: str, method: str, path: str, body: object, status: int, field: str | None
 ) -> None:
     node = getattr(untouched, role)()
@@ -144,7 +155,7 @@ def test_bad_input_is_named_and_changes_nothing(
     assert node.call("GET", "/tasks/distributed?limit=1").body["revision"] == revision
 
 
-def test_what_only_the_state_can_refuse_is_a_problem_too(node: Node) -> None:
+def test_a_rejection_by_the_state_machine_is_also_a_problem_response(node: Node) -> None:
     assert node.call("POST", "/cluster/nodes/nobody/drain", {}).status == 404
     missing = node.call("POST", "/tasks/distributed", {"task_type": "t", "dependencies": [str(uuid.UUID(int=9))]})
     assert (missing.status, missing.body["field"]) == (422, "/dependencies/0")
@@ -160,7 +171,7 @@ def test_what_only_the_state_can_refuse_is_a_problem_too(node: Node) -> None:
     ],
 )
 def test_a_smuggled_request_is_refused_and_never_run(node: Node, head: bytes) -> None:
-    """The bytes after an ambiguous frame hold a second request; it must not be answered."""
+    """A second request is hidden after an ambiguously framed body. The server must not process it."""
     inner = b"0\r\n\r\nPOST /api/v1/tasks/distributed HTTP/1.1\r\nHost: x\r\nContent-Length: 17\r\n\r\n" + b'{"task_type":"s"}'
     with socket.create_connection(("127.0.0.1", node.http_port), timeout=10) as connection:
         connection.sendall(b"POST /api/v1/tasks/distributed HTTP/1.1\r\nHost: x\r\n" + head + b"\r\n" + inner)

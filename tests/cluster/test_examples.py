@@ -1,4 +1,4 @@
-"""The programs in `examples/` do what they say, started as a reader would start them, against three real nodes."""
+"""Runs the programs in `examples/` against three real nodes, as a reader would, and checks their output."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from testkit.cluster import Cluster
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 
@@ -23,19 +23,19 @@ def start(name: str, *arguments: object) -> "subprocess.Popen[str]":
 
 
 def printed(example: "subprocess.Popen[str]") -> str:
-    """What it printed, once it has ended well."""
+    """Waits for the example to exit successfully and returns its output."""
     output, errors = example.communicate(timeout=END_S)
     assert example.returncode == 0, errors
     return output
 
 
 def told(cluster: Cluster, name: str) -> Any:
-    """What an example prints as JSON."""
+    """Runs an example and returns its output parsed as JSON."""
     return json.loads(printed(start(name, cluster.servers)))
 
 
 def test_a_singleton_job_runs_once_at_a_time(shared: Cluster, tmp_path: Path) -> None:
-    """four start at once, at different nodes → four lines, none lost, in the order of their tokens"""
+    """Four jobs start at once on different nodes. They write four lines, in the order of their lock tokens."""
     report = tmp_path / "report"
     for job in [start("singleton.py", report, "--server", node.url) for node in [*shared.nodes.values(), shared.leader()]]:
         printed(job)
@@ -48,13 +48,13 @@ def test_a_singleton_job_runs_once_at_a_time(shared: Cluster, tmp_path: Path) ->
 def test_a_budgeted_fan_out_stops_in_time(shared: Cluster) -> None:
     survey = told(shared, "budgeted_fan_out.py")
     assert survey["answered"] + survey["stopped"] == 40
-    # An answer costs 800 to 1,400 tokens, and none begins with less than 900 left.
+    # Each answer costs 800 to 1,400 tokens, and no task starts when fewer than 900 tokens are left.
     assert 6 <= survey["answered"] <= 12
     assert survey["limit"] - 900 < survey["spent"] <= survey["limit"]
 
 
 def test_two_agents_edit_one_folder(shared: Cluster, tmp_path: Path) -> None:
-    """Every edit of a file is in it once, though two agents with four slots each worked on both files."""
+    """Each edit appears exactly once, although two agents with four slots each worked on both files."""
     output = printed(start("edit_folder.py", shared.leader().url, tmp_path))
     expected = sorted(["a heading for all", *(f"edit {number}" for number in range(6))])
     for file in ("intro.txt", "plan.txt"):

@@ -1,4 +1,4 @@
-"""Nodes on two continents: every message between them takes 80 ms."""
+"""Tests nodes that are far apart: every message between them takes 80 ms."""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
@@ -6,8 +6,8 @@ from contextlib import AbstractContextManager
 import pytest
 
 from taskquorum import Agent, Client, Context, Task
-from testkit.cluster import Cluster
-from testkit.proxy import DelayProxy
+from tests.support.cluster import Cluster
+from tests.support.proxy import DelayProxy
 
 pytestmark = pytest.mark.cluster
 
@@ -25,14 +25,14 @@ def far() -> Iterator[Cluster]:
 
 
 def test_every_node_reads_and_writes(far: Cluster) -> None:
-    """A follower's read is three ways long: to the leader, to a majority and back, and back."""
+    """A read on a follower is the slowest case. It needs a round trip to the leader and the leader's round trip to a majority."""
     for number, node in enumerate(far.nodes.values()):
         assert node.call("PUT", "/state/far", {"value": number}).status in (200, 201)
         assert node.call("GET", "/state/far").body["value"] == number
 
 
 def test_an_agent_keeps_its_lease(far: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]) -> None:
-    """The attempt is longer than a lease of 4 s: it ends as the first only if the lease was extended."""
+    """The task runs for longer than the 4 s lease, so it completes on its first attempt only if the lease is renewed."""
     servers = [node.url for node in far.nodes.values()]
     agent = Agent(servers)
 

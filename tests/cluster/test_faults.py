@@ -1,6 +1,6 @@
-"""Nodes and agents killed with SIGKILL under real work: nothing acknowledged is lost, everything goes on in time.
+"""Kills nodes and agents with SIGKILL under load, and checks that no acknowledged write is lost and that work resumes in time.
 
-The bounds are those of the issue with room for a loaded machine; what was measured is printed (`pytest -s`).
+The time limits leave room for a loaded machine. Run `pytest -s` to see the measured times.
 """
 
 import random
@@ -8,17 +8,18 @@ import sys
 import threading
 import time
 import uuid
+from functools import partial
 
 import pytest
 
-from testkit.cluster import Cluster, Node, until
-from testkit.process import Process
+from tests.support.cluster import Cluster, Node, until
+from tests.support.process import Process
 
 pytestmark = pytest.mark.cluster
 
 
 class Writer:
-    """Threads that submit without pause to whatever node answers, and remember what was acknowledged."""
+    """Submits tasks continuously to random nodes from several threads, and records which submits were acknowledged."""
 
     def __init__(self, cluster: Cluster, threads: int = 2) -> None:
         self.cluster = cluster
@@ -50,23 +51,29 @@ class Writer:
                     self.acked_at.append(time.monotonic())
 
     def wait_for(self, more: int) -> None:
-        """Waits until so many more writes were acknowledged."""
+        """Waits until `more` additional writes have been acknowledged."""
         wanted = len(self.acked) + more
         until(lambda: len(self.acked) >= wanted, f"{more} writes are acknowledged")
 
     def after(self, moment: float) -> float | None:
-        """The first acknowledgement later than a moment."""
+        """Returns the time of the first acknowledgement after `moment`, or None if there is none yet."""
         with self.lock:
             return min((at for at in self.acked_at if at > moment), default=None)
 
 
 def missing(node: Node, ids: list[str]) -> list[str]:
-    """The ids a node does not know (linearizable reads)."""
-    return [task for task in ids if node.call("GET", f"/tasks/distributed/{task}", timeout_s=20).status != 200]
+    """Returns the task ids that a linearizable read on the node does not find."""
+
+    def status_of(task: str) -> int | None:
+        """Returns None for a 503, which only means that an election is in progress."""
+        status = node.call("GET", f"/tasks/distributed/{task}", timeout_s=20).status
+        return None if status == 503 else status
+
+    return [task for task in ids if until(partial(status_of, task), f"{node.name} serves reads") != 200]
 
 
 def run_kills(cluster: Cluster, kills: int, seed: int) -> tuple[int, int]:
-    """Kills a random node `kills` times under load, each time after it recovered; (acknowledged, lost)."""
+    """Kills and restarts a random node `kills` times under load. Returns the numbers of acknowledged and of lost writes."""
     choice = random.Random(seed)
     with Writer(cluster) as writer:
         for _ in range(kills):
@@ -95,16 +102,16 @@ def test_fifty_random_kills_lose_nothing(cluster: Cluster) -> None:
     assert lost == 0, f"seed {seed}"
 
 
-def test_writes_go_on_after_the_leader_was_killed(cluster: Cluster) -> None:
+def test_writes_resume_after_the_leader_is_killed(cluster: Cluster) -> None:
     leader = cluster.leader()
     with Writer(cluster) as writer:
         until(lambda: len(writer.acked) > 20, "writes are acknowledged")
         killed = leader.kill()
-        # What was under way when it died may still be answered by its death; the new leader's first answer counts.
+        # Responses that were in flight at the kill can still arrive, so measure the first acknowledgement after the election.
         until(lambda: (successor := cluster.leader_now()) is not None and successor is not leader, "a new leader")
         elected = time.monotonic()
         first = until(lambda: writer.after(elected), "writes are accepted again")
-    print(f"leader kill -9 → writes accepted again: {first - killed:.2f} s")
+    print(f"writes are accepted again {first - killed:.2f} s after the leader was killed")
     assert first - killed < 5
     assert missing(cluster.alive[0], writer.acked) == []
 
@@ -124,37 +131,40 @@ def test_all_nodes_killed_at_once_keep_every_acknowledged_task(cluster: Cluster)
         hashes.update(item["state_hash"]["agrees"] for item in status)
         return len({item["applied_index"] for item in status}) == 1
 
-    until(agree, "all nodes applied the same")
+    until(agree, "all nodes have the same applied index")
     assert False not in hashes, "no replica may differ"
 
 
-def test_a_wiped_node_waits_and_says_so(cluster: Cluster) -> None:
-    """An empty directory that meets an existing cluster must not vote: it is not ready, and the rest goes on."""
+def test_a_wiped_node_waits_to_be_replaced_and_reports_it(cluster: Cluster) -> None:
+    """A node with an empty data directory must not vote in an existing cluster. It stays unready while the others serve."""
     node = cluster.follower()
     task = node.call("POST", "/tasks/distributed", {"task_type": "t"}).body["id"]
     node.kill()
     cluster.wipe(node)
     node.start()
-    until(lambda: (answer := node.try_call("GET", "/readyz")) and "replace" in answer.body["detail"], "it met the cluster")
+    until(
+        lambda: (answer := node.try_call("GET", "/readyz")) and "replace" in answer.body["detail"],
+        "the node has found the cluster",
+    )
     leader = cluster.leader()
     for _ in range(20):
         assert leader.call("POST", "/tasks/distributed", {"task_type": "t"}).status == 202
-    answer = node.try_call("GET", "/readyz")
-    assert answer is not None and answer.status == 503, "it must not become ready by itself"
-    assert f"taskquorum cluster replace {node.name}" in answer.body["detail"], "it names the command that takes it in"
+    answer = node.call("GET", "/readyz")
+    assert answer.status == 503, "the node must not become ready by itself"
+    assert f"taskquorum cluster replace {node.name}" in answer.body["detail"], "the message must name the remedy"
     assert leader.call("GET", f"/tasks/distributed/{task}").status == 200
-    until(lambda: f"{node.name} is not ready: cluster" in node.log_tail(), "the process says what it waits for")
+    until(lambda: f"{node.name} is not ready: cluster" in node.log_tail(), "the node logs why it is not ready")
 
 
 def agent_process(cluster: Cluster, name: str) -> Process:
-    """A real agent process that serves the types of `taskquorum.demo.basic`."""
+    """Returns an agent process that serves the task types of `taskquorum.demo.basic`."""
     command = [sys.executable, "-m", "taskquorum", "agent", "taskquorum.demo.basic:agent"]
     command += ["--id", name, "--slots", "1", "--capability", "basic=1", "--server", cluster.servers]
     return Process(command, cluster.directory / f"{name}.log")
 
 
 def test_a_killed_agents_task_runs_elsewhere(cluster: Cluster) -> None:
-    """The agent that holds a long task dies; the other takes it over with a higher epoch after the lease ran out."""
+    """The agent running a long task is killed. After its lease expires, the other agent runs the task with a higher epoch."""
     node = cluster.follower()
     with agent_process(cluster, "first") as first, agent_process(cluster, "second") as second:
         until(lambda: len(node.call("GET", "/agents").body["items"]) == 2, "both agents are registered")
@@ -168,21 +178,23 @@ def test_a_killed_agents_task_runs_elsewhere(cluster: Cluster) -> None:
         (first if before["assigned_agent_id"] == "first" else second).kill()
         killed = time.monotonic()
         other = "second" if before["assigned_agent_id"] == "first" else "first"
-        until(lambda: state()["assigned_agent_id"] == other and state()["status"] == "running", "it runs elsewhere")
-        print(f"agent kill -9 → its task runs elsewhere: {time.monotonic() - killed:.2f} s")
+        until(
+            lambda: state()["assigned_agent_id"] == other and state()["status"] == "running", "the task runs on the other agent"
+        )
+        print(f"the task runs on another agent {time.monotonic() - killed:.2f} s after its agent was killed")
         assert time.monotonic() - killed < 10
         assert state()["epoch"] > before["epoch"]
-        until(lambda: state()["status"] == "completed", "it completes")
+        until(lambda: state()["status"] == "completed", "the task completes")
         assert state()["retry_count"] == 1
 
 
-def test_a_stale_result_is_refused_with_the_holder(shared: Cluster) -> None:
-    """A result with an old epoch gets 409; the same result twice gets 200."""
+def test_a_result_with_the_wrong_epoch_is_rejected(shared: Cluster) -> None:
+    """A result with the wrong epoch gets 409. Reporting the same valid result twice gets 200 both times."""
     node, leader = shared.follower(), shared.leader()
     epoch = node.call("POST", "/agents", {"id": "manual", "task_types": ["manual"]}).body["agent_epoch"]
     task = leader.call("POST", "/tasks/distributed", {"task_type": "manual"}).body["id"]
     poll = {"agent_epoch": epoch, "poll_seq": 1, "held": [], "results": [], "progress": [], "max": 1, "wait_ms": 5000}
-    assigned = until(lambda: node.call("POST", "/agents/manual/poll", poll).body["assignments"], "it is assigned")[0]
+    assigned = until(lambda: node.call("POST", "/agents/manual/poll", poll).body["assignments"], "the task is assigned")[0]
     assert assigned["task_id"] == task
     done = {"agent_id": "manual", "epoch": assigned["epoch"], "result": {"ok": True}}
     stale = leader.call("POST", f"/tasks/{task}/complete", {**done, "epoch": assigned["epoch"] + 1})

@@ -1,4 +1,4 @@
-"""Graphs that grow, on three real nodes: children under their attempt's fence, and a plan that survives its leader."""
+"""Tests graphs that grow at run time on three real nodes, including stale attempts and a leader failure during planning."""
 
 from __future__ import annotations
 
@@ -6,13 +6,15 @@ from typing import Any
 
 import pytest
 
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
+NODE_SETTINGS = LONG_LEASES
+
 
 class Worker:
-    """An agent by hand: it takes what is assigned to it and reports when the test says so."""
+    """An agent that the test drives by hand over HTTP."""
 
     def __init__(self, node: Node, name: str, slots: int = 8) -> None:
         self.name = name
@@ -21,7 +23,7 @@ class Worker:
         self.sequence = 0
 
     def take(self, node: Node) -> dict[str, Any]:
-        """The next assignment, begun, as {task_id, epoch, …}."""
+        """Waits for the next assignment, starts the attempt and returns the assignment."""
 
         def poll() -> list[dict[str, Any]]:
             self.sequence += 1
@@ -38,13 +40,13 @@ class Worker:
 
 
 def children(node: Node, task: str) -> dict[str, str]:
-    """Status by name."""
+    """Returns the status of each child task, by name."""
     shown = node.call("GET", f"/tasks/distributed/{task}?include=children").body["children"]
     return {child["name"]: child["status"] for child in shown}
 
 
 def test_a_task_waits_for_the_children_it_added(shared: Cluster) -> None:
-    """book adds two and completes → waiting → both done → completed, with their results; a stale attempt adds nothing"""
+    """A task that adds two children waits until both are done and then returns their result. A stale attempt cannot add any."""
     node, leader = shared.follower(), shared.leader()
     worker = Worker(node, "book")
     book = leader.call("POST", "/tasks/distributed", {"task_type": "book", "priority": 4}).body["id"]
@@ -67,8 +69,8 @@ def test_a_task_waits_for_the_children_it_added(shared: Cluster) -> None:
     assert leader.call("GET", f"/tasks/distributed/{added.body['tasks'][0]['id']}").body["priority"] == 4
 
 
-def test_a_plan_is_there_once_whatever_happens_to_the_leader(cluster: Cluster) -> None:
-    """the leader is killed while the planner thinks; its graph is told to both others, and again → one graph"""
+def test_a_plan_is_added_once_even_if_the_leader_is_killed(cluster: Cluster) -> None:
+    """The leader is killed while the planner runs. The plan is then reported three times, but only one graph is created."""
     node = cluster.follower()
     worker = Worker(node, "think")
     decompose = {"strategy": "planner", "args": {"planner": {"task_type": "think"}}}
@@ -86,11 +88,11 @@ def test_a_plan_is_there_once_whatever_happens_to_the_leader(cluster: Cluster) -
             )
             return answer is not None and answer.status == 200
 
-        until(told, f"{other.name} takes the plan")
+        until(told, f"{other.name} accepts the plan")
     assert children(node, trip.body["id"]).keys() == {"plan", "pack", "go"}
 
 
-def test_a_dry_run_tells_the_plan_and_takes_nothing(shared: Cluster) -> None:
+def test_a_dry_run_returns_the_plan_and_submits_nothing(shared: Cluster) -> None:
     Worker(shared.leader(), "try", slots=2)
     tasks = [{"name": name, "task_type": "try", "expected_ms": 500} for name in "abc"]
     tasks.append({"name": "rare", "task_type": "try", "requirements": {"capabilities": {"magic": 1}}, "dependencies": ["a"]})
@@ -103,8 +105,8 @@ def test_a_dry_run_tells_the_plan_and_takes_nothing(shared: Cluster) -> None:
     assert shared.leader().call("GET", "/tasks/distributed?count=true&limit=1").body["count"] == before
 
 
-def test_an_agent_counts_at_every_node_as_soon_as_it_has_registered(shared: Cluster) -> None:
-    """Each node says that nobody can do the tasks; an agent registers at the first → none says so any more."""
+def test_every_node_knows_an_agent_as_soon_as_it_has_registered(shared: Cluster) -> None:
+    """Every node warns that no agent can run the tasks. Right after an agent registers at one node, no node warns any more."""
     first, *_ = nodes = list(shared.nodes.values())
     graph = {"tasks": [{"task_type": "latecomer"}] * 3}
 

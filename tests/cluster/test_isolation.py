@@ -1,14 +1,14 @@
-"""A task that was lost twice runs alone next, and is parked if it is lost again."""
+"""Tests that a task whose agent was lost twice next runs alone on an agent, and is parked if that agent is lost too."""
 
 import pytest
 
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
 
 def start_on_new_agent(node: Node, task: str, number: int) -> tuple[dict, dict]:
-    """The agent's registration, and the body of its polls."""
+    """Registers a new agent and starts the task on it. Returns the bodies of the agent's registration and poll requests."""
     agent = {"id": f"agent-{number}", "task_types": ["poison"], "resources": {"slots": 4}}
     poll = {"agent_epoch": node.call("POST", "/agents", agent).body["agent_epoch"], "wait_ms": 1000}
     [held] = until(lambda: node.call("POST", f"/agents/{agent['id']}/poll", poll).body["assignments"], "assigned")
@@ -17,13 +17,13 @@ def start_on_new_agent(node: Node, task: str, number: int) -> tuple[dict, dict]:
 
 
 def lose(node: Node, agent: dict) -> None:
-    node.call("POST", "/agents", agent)  # Starting over loses what it ran.
+    node.call("POST", "/agents", agent)  # Registering again makes the cluster treat the agent's running attempts as lost.
     node.call("DELETE", f"/agents/{agent['id']}")
 
 
-def test_an_agent_that_is_new_to_the_cluster_gets_it_and_nothing_beside_it() -> None:
-    """A process that is started again has a new id by default."""
-    with Cluster(1) as cluster:
+def test_a_task_that_was_lost_twice_runs_alone_even_on_a_new_agent() -> None:
+    """Each attempt uses a new agent id, because by default a restarted agent process gets a new id."""
+    with Cluster(1, settings=LONG_LEASES) as cluster:
         node = cluster.leader()
         task = node.call("POST", "/tasks/distributed", {"task_type": "poison"}).body["id"]
         for number in range(3):
@@ -38,7 +38,7 @@ def test_an_agent_that_is_new_to_the_cluster_gets_it_and_nothing_beside_it() -> 
 
 
 def test_new_data_for_a_parked_task_counts_against_its_tenants_bytes() -> None:
-    with Cluster(1) as cluster:
+    with Cluster(1, settings=LONG_LEASES) as cluster:
         node = cluster.leader()
         assert node.call("PUT", "/tenants/default", {"max_bytes": 100}).status == 201
         task = node.call("POST", "/tasks/distributed", {"task_type": "poison", "task_data": "x" * 60}).body["id"]

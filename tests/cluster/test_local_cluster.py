@@ -1,8 +1,7 @@
-"""`LocalCluster` and its fixture, skipped time, and typed functions on a real node."""
+"""Tests `LocalCluster`, its pytest fixture, skipping time, and typed task functions on a real node."""
 
 import asyncio
 import os
-import re
 import subprocess
 import sys
 import tempfile
@@ -17,8 +16,9 @@ import pytest
 from taskquorum import Agent, Client, ForbiddenError, InvalidError, NotFoundError, Task, TaskFailed
 from taskquorum.testing import LocalCluster, local_cluster
 from taskquorum_server._native import SKIP_MS_MAX
-from testkit.cluster import Cluster, until
-from testkit.process import Process
+from tests.manual.pages import read_blocks
+from tests.support.cluster import Cluster, until
+from tests.support.process import Process
 
 pytestmark = pytest.mark.cluster
 
@@ -51,30 +51,15 @@ class Bill(msgspec.Struct):
 """
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def local():
+    """Each test has its own cluster, so that no agent, task or skipped time is left over from an earlier test."""
     with LocalCluster() as cluster:
         yield cluster
 
 
 def skip(client, skip_ms):
     return client._run(client.aio.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms}, safe=False)).body
-
-
-def examples(page):
-    return re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.M | re.S)
-
-
-def test_the_page_on_types(local):
-    agent = Agent()
-    names = {"agent": agent, "client": local.client, "Task": Task, "__name__": __name__}
-    price, submit, total, convert = examples("types.md")
-    exec(price + total + convert, names)
-    local.start_agent(agent)
-    exec(submit, names)
-    assert local.client.submit(Task("total", [{"items": ["a"]}, {"items": [], "express": True}]), wait=True).result == 1300
-    message = local.client.submit(Task("price", {"items": ["a", 7]}), wait=True).error["message"]
-    assert f"`{message}`" in (ROOT / "docs/types.md").read_text()
 
 
 def test_sleeps_end_one_by_one_with_their_skips(local):
@@ -117,7 +102,7 @@ def test_a_sleep_beside_a_running_step_ends_with_a_skip(local):
     local.wait_for(task_id, "completed")
 
 
-def test_backoffs_and_timeouts_move(local):
+def test_skipping_time_advances_backoffs_and_timeouts(local):
     agent = Agent()
 
     @agent.task
@@ -132,11 +117,11 @@ def test_backoffs_and_timeouts_move(local):
     local.skip_time(2 * HOUR)
     assert [local.client.get(task_id).error["code"] for task_id in unserved] == ["deadline_exceeded"] * 2
     local.wait_for(retried, "completed")
-    with pytest.raises(AssertionError, match="is completed, not delayed"):
+    with pytest.raises(AssertionError, match="to become delayed, but it is completed"):
         local.wait_for(retried, "delayed")
 
 
-def test_a_quota_has_room_again(local):
+def test_skipping_time_refills_a_quota(local):
     agent = Agent()
     agent.add("limited", lambda ctx, data: None)
     local.start_agent(agent)
@@ -147,7 +132,7 @@ def test_a_quota_has_room_again(local):
     local.wait_for(second, "completed")
 
 
-def test_leases_move_and_dates_stay(local):
+def test_skipping_time_expires_leases_but_does_not_affect_absolute_dates(local):
     client, soon = local.client, datetime.now(UTC) + HOUR
     client.kv_put("held", 1, lease=client.grant_lease(600_000))
     client.acquire_lock("door", "owner", ttl=600)
@@ -161,18 +146,18 @@ def test_leases_move_and_dates_stay(local):
 
 def test_a_skip_is_bounded(local):
     assert timedelta(milliseconds=SKIP_MS_MAX) == local_cluster.SKIP_MAX
-    with pytest.raises(ValueError, match="0 to 366 days"):
+    with pytest.raises(ValueError, match="between 0 and 366 days"):
         local.skip_time(-1)
     with pytest.raises(InvalidError):
         skip(local.client, SKIP_MS_MAX + 1)
 
 
-def test_a_node_refuses_to_skip_unless_it_was_started_for_that():
+def test_a_node_skips_time_only_with_allow_skip_time():
     with Cluster(1) as cluster, Client(cluster.servers) as client, pytest.raises(ForbiddenError, match="--allow-skip-time"):
         skip(client, 1)
 
 
-def test_only_an_administrator_skips(monkeypatch):
+def test_only_an_administrator_can_skip_time(monkeypatch):
     admin = "a" * 64
     monkeypatch.setenv("TASKQUORUM_ALLOW_SKIP_TIME", "1")
     monkeypatch.setenv("TASKQUORUM_ADMIN_TOKEN", admin)
@@ -184,7 +169,7 @@ def test_only_an_administrator_skips(monkeypatch):
 
 
 @pytest.mark.parametrize("isolation", ["thread", "process"])
-def test_typed_functions(local, isolation, tmp_path, monkeypatch):
+def test_typed_functions_convert_and_validate_data_and_results(local, isolation, tmp_path, monkeypatch):
     (tmp_path / f"shop_{isolation}.py").write_text(SHOP)
     monkeypatch.syspath_prepend(tmp_path)
     shop, agent = __import__(f"shop_{isolation}"), Agent(typed=True, isolation=isolation)
@@ -201,16 +186,16 @@ def test_typed_functions(local, isolation, tmp_path, monkeypatch):
     local.stop_agent(agent)
 
 
-def test_the_command_takes_typed(local, tmp_path):
+def test_the_agent_command_accepts_the_typed_option(local, tmp_path):
     (tmp_path / "shop.py").write_text(SHOP)
     command = [sys.executable, "-m", "taskquorum", "agent", "shop:price", "--task-type", "bill", "--typed", "--server", local.url]
     with Process(command, tmp_path / "log", {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}):
         assert local.client.submit(Task("bill", {"lines": [{"cents": 3}]}), wait=True, timeout_s=60).result["cents"] == 3
 
 
-def test_an_agent_that_cannot_start_says_why_and_one_that_was_stopped_starts_again(local):
+def test_start_agent_raises_startup_errors_and_can_restart_a_stopped_agent(local):
     agent, begun = Agent(), threading.Event()
-    with pytest.raises(ValueError, match="at least one task function"):
+    with pytest.raises(ValueError, match="has no task functions"):
         local.start_agent(agent)
 
     @agent.task
@@ -255,16 +240,19 @@ def test_the_node_ends_with_a_test_process_that_is_killed(tmp_path):
     until(has_ended, "the node has ended")
 
 
-def test_the_page_on_tests_runs_with_the_fixture_of_the_entry_point(tmp_path):
-    """Settings in the environment do not reach the node, and its directory is deleted."""
+def test_the_unit_test_guide_runs_with_the_installed_pytest_plugin(tmp_path):
+    """Also checks that the node ignores settings in the environment and that its directory is deleted afterwards."""
     whole, client = (tomllib.loads((ROOT / name).read_text())["project"] for name in ("pyproject.toml", "client/pyproject.toml"))
     assert whole["entry-points"] == client["entry-points"] == {"pytest11": {PLUGIN: PLUGIN}}
     (tmp_path / "installed-1.dist-info").mkdir()
     (tmp_path / "installed-1.dist-info/METADATA").write_text("Name: installed\nVersion: 1\n")
     (tmp_path / "installed-1.dist-info/entry_points.txt").write_text(f"[pytest11]\n{PLUGIN} = {PLUGIN}\n")
-    (tmp_path / "test_it.py").write_text("\n".join(examples("unit-tests.md")))
+    for block in read_blocks(ROOT / "docs/guides/unit-tests.md"):
+        if block.title:
+            (tmp_path / block.title).write_text(block.code)
     (tmp_path / "temp").mkdir()
     settings = {"TASKQUORUM_ROLE": "observer", "CLUSTER_SIZE": "none", "TMPDIR": str(tmp_path / "temp")}
-    command = [sys.executable, "-m", "pytest", "-q", "test_it.py"]
+    command = [sys.executable, "-m", "pytest", "-q"]
     done = subprocess.run(command, cwd=tmp_path, env=os.environ | settings, capture_output=True, text=True, timeout=100)
-    assert "3 passed" in done.stdout and not list((tmp_path / "temp").glob("taskquorum-*")), done.stdout + done.stderr
+    assert done.returncode == 0 and "skipped" not in done.stdout, done.stdout + done.stderr
+    assert not list((tmp_path / "temp").glob("taskquorum-*"))

@@ -1,4 +1,4 @@
-"""Locks on three real nodes: tokens outlive the leader, waits end with the grant, a task's lock ends with its attempt."""
+"""Tests locks on three real nodes: waiting, deadlock detection, release at the end of an attempt, and leader failure."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ import pytest
 
 from taskquorum import Agent, AsyncClient, Client, Context, Task
 from taskquorum.errors import ConflictError
-from testkit.cluster import (
+from tests.support.cluster import (
     Answer,
     Cluster,
     Node,
@@ -49,18 +49,18 @@ def test_a_release_at_one_node_ends_the_wait_at_another(shared: Cluster) -> None
     assert [item["name"] for item in third.call("GET", "/locks").body["items"]] == []
 
 
-def test_a_client_that_leaves_makes_room(shared: Cluster) -> None:
-    """a has it, b waits and goes away → the queue is empty long before b's time is over"""
+def test_a_client_that_disconnects_leaves_the_queue(shared: Cluster) -> None:
+    """`b` waits for a lock that `a` holds, and then disconnects. It leaves the queue long before its wait would expire."""
     node = shared.follower()
     token = acquire(node, "gate", "a").body["token"]
     with pytest.raises(TimeoutError):
         node.call("POST", "/locks/gate/acquire", {"owner": "b", "wait_ms": 60_000}, timeout_s=1.0)
-    until(lambda: queue(node, "gate") == [], "b has no place any more", 10.0)
+    until(lambda: queue(node, "gate") == [], "b has left the queue", 10.0)
     assert node.call("POST", "/locks/gate/release", {"token": token}).status == 200
 
 
-def test_a_task_s_lock_ends_with_its_attempt(shared: Cluster) -> None:
-    """two tasks take turns with one lock; the first never gives it back, and ends → the second has it, with a newer token"""
+def test_a_tasks_lock_is_released_when_its_attempt_ends(shared: Cluster) -> None:
+    """The first task finishes without releasing the lock. The second task still acquires it, with a different token."""
     url = next(iter(shared.nodes.values())).url
     agent = Agent(url, id="locker", slots=2)
 
@@ -84,7 +84,7 @@ def test_a_task_s_lock_ends_with_its_attempt(shared: Cluster) -> None:
     assert shared.leader().call("GET", "/locks/vault").body["holders"] == []
 
 
-def test_who_would_close_a_circle_is_told_it(shared: Cluster) -> None:
+def test_an_acquire_that_would_deadlock_is_rejected_with_the_cycle(shared: Cluster) -> None:
     node = shared.leader()
     with Client(node.url) as client, ThreadPoolExecutor(1) as threads:
         one, two = client.acquire_lock("one", "a"), client.acquire_lock("two", "b")
@@ -120,7 +120,7 @@ def test_threads_that_share_a_lock_take_turns(shared: Cluster) -> None:
 
 
 async def test_a_cancelled_wait_leaves_no_lock_behind(shared: Cluster) -> None:
-    """cancelled at any moment between the request and the grant's answer → nobody has any of the locks"""
+    """Cancels acquires at various moments between the request and the response. Afterwards no lock is held."""
     names = [f"cancelled-{number}" for number in range(40)]
     async with AsyncClient(shared.follower().url) as client:
 
@@ -131,10 +131,11 @@ async def test_a_cancelled_wait_leaves_no_lock_behind(shared: Cluster) -> None:
         for position, name in enumerate(names):
             with suppress(TimeoutError):
                 await asyncio.wait_for(hold(name), 0.0003 * position)
-        assert (await client.locks()).items == []
+    # The node releases a lock that was granted after the client had left. No lock can expire during this wait.
+    until(lambda: shared.leader().call("GET", "/locks").body["items"] == [], "no lock is held", 20.0)
 
 
-def test_a_command_runs_one_at_a_time(shared: Cluster) -> None:
+def test_lock_run_passes_the_token_and_the_exit_code_and_releases_the_lock(shared: Cluster) -> None:
     servers = shared.servers
     command = [sys.executable, "-m", "taskquorum", "lock", "run", "nightly", "--server", servers, "--"]
     script = "import os, sys; sys.exit(3 if int(os.environ['TASKQUORUM_LOCK_TOKEN']) > 0 else 0)"
@@ -144,7 +145,7 @@ def test_a_command_runs_one_at_a_time(shared: Cluster) -> None:
 
 
 def test_a_lock_and_its_token_outlive_the_leader(cluster: Cluster) -> None:
-    """held → the leader is killed → still held, by the same token; after its time another gets it, with a larger one"""
+    """A lock keeps its token when the leader is killed. After the lock expires, the next owner gets a larger token."""
     leader = cluster.leader()
     held = acquire(leader, "door", "a", ttl_ms=6_000).body["token"]
     leader.kill()

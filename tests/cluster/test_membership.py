@@ -1,6 +1,6 @@
-"""Real processes that join, leave and are replaced under load: nothing acknowledged is lost, and the command line does it.
+"""Tests adding, removing and replacing real nodes under load. No acknowledged write may be lost.
 
-Every change goes through `taskquorum cluster …` as an operator would run it; what was measured is printed (`pytest -s`).
+Every change is made with `taskquorum cluster`, as an operator would make it. Run `pytest -s` to see the measured times.
 """
 
 import json
@@ -12,8 +12,8 @@ from collections.abc import Iterator
 import pytest
 
 from taskquorum.common.process import child_environment
-from testkit.cluster import Cluster, Node, until
-from trust.verify import Load, verify
+from tests.fault_suites.verify import Load, verify
+from tests.support.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 REMOVED_CODE = 3
@@ -21,13 +21,13 @@ REMOVED_CODE = 3
 
 @pytest.fixture
 def grown() -> Iterator[Cluster]:
-    """Three nodes of its own: the tests here leave other nodes behind."""
+    """A new three-node cluster for each test, because these tests change the membership."""
     with Cluster(3) as cluster:
         yield cluster
 
 
 def command(cluster: Cluster, *arguments: str, code: int = 0) -> dict[str, object]:
-    """`taskquorum cluster ARGUMENTS --json` against all nodes; its answer, or the error's text under `error`."""
+    """Runs `taskquorum cluster ARGUMENTS --json` and returns its parsed output, or `{"error": stderr}` if it prints nothing."""
     servers = cluster.servers
     line = [sys.executable, "-m", "taskquorum", "cluster", *arguments, "--json", "--server", servers]
     done = subprocess.run(line, capture_output=True, text=True, timeout=180, env=child_environment(), check=False)
@@ -47,7 +47,7 @@ def voters(cluster: Cluster) -> set[str]:
 
 
 def wait_removed(node: Node) -> None:
-    """The process ends by itself, with the code and the words that the documentation promises."""
+    """Checks that a removed node exits by itself with the documented exit code and message."""
     assert node.process is not None
     assert node.process.wait(30) == REMOVED_CODE
     assert "was removed from cluster" in node.log_tail()
@@ -86,7 +86,7 @@ def test_one_of_three_is_wiped_and_replaced_by_one_command(grown: Cluster) -> No
         lost.kill()
         grown.wipe(lost)
         lost.start()
-        until(lambda: "cluster replace" in lost.log_tail(), "it says what it waits for")
+        until(lambda: "cluster replace" in lost.log_tail(), "the node logs that it must be replaced")
         refused = lost.call("GET", "/readyz")
         assert refused.status == 503 and "cluster replace" in refused.body["detail"]
         began = time.monotonic()
@@ -98,14 +98,14 @@ def test_one_of_three_is_wiped_and_replaced_by_one_command(grown: Cluster) -> No
     counts = verify(grown, load.ledger, "replace")
     print(counts)
     assert counts["lost"] == 0
-    # Any two of the three are a quorum again, the new directory among them.
+    # The replaced node counts towards the quorum again, so the cluster survives the loss of another node.
     other = next(node for node in grown.nodes.values() if node is not lost and node is not grown.leader())
     other.kill()
     assert lost.call("PUT", "/state/after", {"value": 1}, timeout_s=20).status == 201
 
 
 @pytest.mark.timeout(300)
-def test_the_leader_is_removed_and_what_would_lose_the_quorum_is_not(grown: Cluster) -> None:
+def test_the_leader_can_be_removed_and_invalid_changes_are_rejected(grown: Cluster) -> None:
     leader = grown.leader()
     with Load(grown, "leader", clients=4, rate=100) as load:
         load.wait_for(20)
@@ -122,7 +122,7 @@ def test_the_leader_is_removed_and_what_would_lose_the_quorum_is_not(grown: Clus
     assert (answer.status, answer.body["code"]) == (404, "not_found")
     alive = left.call("POST", "/cluster/members", {"node_id": other.name, "replace": other.name})
     assert (alive.status, alive.body["code"]) == (409, "member_alive")
-    # The removed one starts again from its old directory: it is told, and stops.
+    # A removed node that restarts from its old directory learns that it was removed, and exits.
     leader.start()
     wait_removed(leader)
 
@@ -144,6 +144,6 @@ def test_a_spare_takes_the_place_of_a_voter_that_was_killed() -> None:
             print(f"the spare votes {time.monotonic() - killed:.1f} s after the kill")
             load.wait_for(20)
             cluster.restart(dead)
-            until(lambda: dead.name in membership(cluster.leader()).get("learners", []), "the dead one is a spare now")
+            until(lambda: dead.name in membership(cluster.leader()).get("learners", []), "the restarted node is a spare")
         assert len(voters(cluster)) == 3
         print(verify(cluster, load.ledger, "spare"))

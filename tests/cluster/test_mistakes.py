@@ -1,4 +1,4 @@
-"""Mistakes of whoever sets nodes up, on real processes: each is told, once, where it is looked for."""
+"""Tests that a real node reports configuration mistakes in its log and status, where an operator would look for them."""
 
 import re
 import shutil
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
@@ -16,7 +16,7 @@ LINE = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z (DEBUG|INFO|WARNING|E
 
 
 def replaced(command: list[str], **options: str) -> list[str]:
-    """A command line with other values for some options."""
+    """Returns a copy of the command line with new values for the given options."""
     changed = list(command)
     for name, value in options.items():
         changed[changed.index(f"--{name.replace('_', '-')}") + 1] = value
@@ -24,8 +24,11 @@ def replaced(command: list[str], **options: str) -> list[str]:
 
 
 def test_a_copied_data_directory_does_not_run_twice(cluster: Cluster) -> None:
-    """A machine is cloned with its disk → the copy says where the first process is, and ends; who refused it shows an alert;
-    the first goes on, and can be restarted."""
+    """Starts a second node from a copy of a data directory, as happens when a machine is cloned.
+
+    The copy logs that the node is already running and exits. The node that rejected the copy shows an alert. The original keeps
+    running and can be restarted.
+    """
     original = cluster.follower()
     original.kill(signal.SIGTERM)
     shutil.copytree(cluster.data[original.name], cluster.directory / "copy")
@@ -34,13 +37,13 @@ def test_a_copied_data_directory_does_not_run_twice(cluster: Cluster) -> None:
     options = {"data_dir": str(cluster.directory / "copy"), "http": f"127.0.0.1:{http}", "raft": f"127.0.0.1:{raft}"}
     copy = Node(original.name, http, replaced(original.command, **options), cluster.directory / "copy.log")
     copy.start()
-    until(lambda: not copy.alive, "the copy ends")
-    assert "this node runs already as another process" in copy.log.read_text()
+    until(lambda: not copy.alive, "the copy exits")
+    assert "this node is already running in another process" in copy.log.read_text()
 
     def told(node: Node) -> bool:
         return any(alert["name"] == "node_twin" for alert in node.call("GET", "/cluster/status").body["alerts"])
 
-    # The alert is of the node that refused the copy, and the copy ends at the first refusal.
+    # The copy exits at its first rejection, so only the node that rejected it shows the alert.
     others = [node for node in cluster.alive if node is not original]
     witness = until(lambda: next(filter(told, others), None), "another node shows an alert")
     assert f"{original.name} runs twice" in witness.log.read_text()
@@ -48,21 +51,24 @@ def test_a_copied_data_directory_does_not_run_twice(cluster: Cluster) -> None:
     cluster.restart(original)
 
 
-def test_every_line_has_a_time_and_a_level_and_the_leaders_are_told(cluster: Cluster) -> None:
+def test_every_log_line_has_a_time_and_a_level_and_leader_changes_are_logged(cluster: Cluster) -> None:
     first = cluster.leader()
     first.kill()
     second = until(lambda: next((node for node in [cluster.leader()] if node is not first), None), "another leader")
     for node in cluster.alive:
+        until(lambda node=node: f"{second.name} leads" in node.log.read_text(), f"{node.name} has logged the new leader")
+        # The members are logged by a periodic check, whose first run can come after the election.
+        until(lambda node=node: "members: voters" in node.log.read_text(), f"{node.name} has logged the members")
         lines = [line for line in node.log.read_text().splitlines() if " ready http=" not in line]
         assert [line for line in lines if not LINE.match(line)] == []
         text = "\n".join(lines)
-        assert f"{second.name} leads" in text and "begins a new cluster with 3 voters: node-1, node-2, node-3" in text
+        assert "starting a new cluster with 3 voters: node-1, node-2, node-3" in text
         assert text.count("starts with node_id=") == 1 and "members: voters: node-1, node-2, node-3" in text
 
 
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[Cluster]:
-    """A node whose environment was to name three."""
+    """A node that starts alone because the variable that lists its three-node cluster is misspelled."""
     cluster = Cluster(1)
     node = cluster.nodes["node-1"]
     at = node.command.index("--cluster")
@@ -72,7 +78,7 @@ def alone(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_misspelled_variable_is_named_beside_what_comes_of_it(alone: Cluster) -> None:
+def test_the_log_names_a_misspelled_variable_and_the_resulting_cluster(alone: Cluster) -> None:
     log = alone.nodes["node-1"].log.read_text()
-    assert "TASKQUORUM_CLUSTR is no setting" in log and "was TASKQUORUM_CLUSTER meant?" in log
-    assert "begins a new cluster with 1 voter: node-1" in log
+    assert "TASKQUORUM_CLUSTR is not a taskquorum setting" in log and "Did you mean TASKQUORUM_CLUSTER?" in log
+    assert "starting a new cluster with 1 voter: node-1" in log

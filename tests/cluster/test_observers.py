@@ -1,9 +1,4 @@
-"""Observers as real processes: they join by their flags, serve, take writes, and outlive their parents.
-
-Scenario of the first test: three voters, one observer with HTTP → it is listed with a parent → a submit through it, a
-linearizable and a local read on it, and an agent that only knows it gets the task and completes it. Of the second: the
-observer's parent is killed → it follows another one and goes on; it is killed itself → it resumes without a snapshot.
-"""
+"""Tests observers as real processes: they join, serve reads, forward writes, and survive the loss of their parent node."""
 
 import uuid
 from collections.abc import Iterator
@@ -13,7 +8,7 @@ from typing import Any
 import pytest
 
 from bench.observers import observer_node
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
@@ -31,7 +26,7 @@ def observing(cluster: Cluster, name: str) -> Iterator[Node]:
 
 
 def seen(cluster: Cluster, name: str) -> dict[str, Any] | None:
-    """The observer as the leader lists it, once that has its report."""
+    """Returns the leader's entry for the observer, or None until the leader has received the observer's report."""
     answer = cluster.leader().try_call("GET", "/cluster/nodes")
     nodes = answer.body["nodes"] if answer is not None and answer.status == 200 else []
     found = next((n for n in nodes if n["node_id"] == name), None)
@@ -44,19 +39,24 @@ def submit(node: Node) -> str | None:
     return task if answer is not None and answer.status == 202 else None
 
 
-def test_an_observer_serves_and_takes_work(cluster: Cluster) -> None:
+def test_an_observer_serves_clients_and_agents(cluster: Cluster) -> None:
     with observing(cluster, "observer-1") as observer:
-        shown = until(lambda: seen(cluster, "observer-1"), "the leader lists it")
+        shown = until(lambda: seen(cluster, "observer-1"), "the leader lists the observer")
         assert shown["node_role"] == "observer"
-        assert shown["parent"] in cluster.nodes
-        assert shown["parent"] != cluster.leader().name, "followers come before the leader"
+
+        def follows_a_follower() -> bool:
+            """A new observer may follow any voter until the leader has assigned its parent."""
+            entry = seen(cluster, "observer-1")
+            return entry is not None and entry["parent"] in cluster.nodes.keys() - {cluster.leader().name}
+
+        until(follows_a_follower, "a follower is the observer's parent")
         task = submit(observer)
         assert task is not None
         assert observer.call("GET", f"/tasks/distributed/{task}").body["status"] == "ready"
         assert observer.call("GET", f"/tasks/distributed/{task}?consistency=local").status == 200
         status = observer.call("GET", "/cluster/status").body
         assert status["leader"] == cluster.leader().name and status["quorum"]["has_quorum"]
-        assert observer.call("GET", "/cluster/raft-log").body["items"] == [], "it has no log to show"
+        assert observer.call("GET", "/cluster/raft-log").body["items"] == [], "an observer has no Raft log"
         assert "taskquorum_lag_entries" in observer.call("GET", "/metrics").raw.decode()
 
         agent = observer.call("POST", "/agents", {"id": "a", "resources": {"slots": 1}, "task_types": ["observed"]}).body
@@ -70,19 +70,19 @@ def test_an_observer_serves_and_takes_work(cluster: Cluster) -> None:
         assert ended["status"] == "completed"
 
 
-def test_it_outlives_its_parent_and_resumes_after_its_own_death(cluster: Cluster) -> None:
+def test_an_observer_finds_a_new_parent_and_resumes_after_a_restart(cluster: Cluster) -> None:
     with observing(cluster, "observer-1") as observer:
-        parent = until(lambda: seen(cluster, "observer-1"), "the leader lists it")["parent"]
+        parent = until(lambda: seen(cluster, "observer-1"), "the leader lists the observer")["parent"]
         cluster.nodes[parent].kill()
-        until(lambda: submit(observer), "a write through it without its parent")
+        until(lambda: submit(observer), "the observer accepts a write without its parent")
         other = until(lambda: (n := seen(cluster, "observer-1")) and n["parent"] != parent and n, "another parent")
         assert other["status"] == "healthy"
         observer.kill()
-        task = until(lambda: submit(cluster.leader()), "a write that it misses")
+        task = until(lambda: submit(cluster.leader()), "a write succeeds while the observer is down")
         observer.start()
         cluster.wait_ready(observer)
         assert observer.call("GET", f"/tasks/distributed/{task}").status == 200
         counters = observer.call("GET", "/metrics").raw.decode()
         received = next(line for line in counters.splitlines() if line.startswith("taskquorum_snapshots_received"))
-        assert float(received.split()[-1]) == 0, "it resumed by index"
+        assert float(received.split()[-1]) == 0, "the observer must catch up without a snapshot"
         observer.kill(15)

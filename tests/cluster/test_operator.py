@@ -1,4 +1,4 @@
-"""The operator's documents on three real nodes: limits and pauses hold, and schedules fire once over the death of leaders."""
+"""Tests settings, tenant limits, pauses and schedules on three real nodes, including schedules while leaders are killed."""
 
 from datetime import datetime
 
@@ -7,9 +7,11 @@ import pytest
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.scheduling.constants import WEIGHTS
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
+
+NODE_SETTINGS = LONG_LEASES
 
 
 def submit(node: Node, **fields: object) -> str:
@@ -22,11 +24,11 @@ def status_of(node: Node, task: str) -> str:
     return str(node.call("GET", f"/tasks/distributed/{task}").body["status"])
 
 
-def test_settings_are_the_same_everywhere_and_guarded(shared: Cluster) -> None:
+def test_settings_are_replicated_and_validated(shared: Cluster) -> None:
     leader, follower = shared.leader(), shared.follower()
     defaults = leader.call("GET", "/settings").body
     assert defaults["revision"] == 0
-    assert tuple(defaults["weights"].values()) == WEIGHTS, "what the policy starts with"
+    assert tuple(defaults["weights"].values()) == WEIGHTS, "the default weights must match the policy's"
     written = follower.call("PUT", "/settings", {"retention": {"tasks_max": 5}})
     assert (written.status, written.body["retention"]["tasks_max"]) == (201, 5)
     assert leader.call("GET", "/settings").body == written.body
@@ -37,7 +39,7 @@ def test_settings_are_the_same_everywhere_and_guarded(shared: Cluster) -> None:
     assert back["retention"] == defaults["retention"]
 
 
-def test_a_tenant_has_no_more_alive_than_it_may(shared: Cluster) -> None:
+def test_a_tenant_cannot_exceed_its_limit_on_live_tasks(shared: Cluster) -> None:
     node = shared.follower()
     assert node.call("PUT", "/tenants/small", {"max_live": 2, "weight": 2}).status == 201
     first = submit(node, tenant="small")
@@ -49,7 +51,7 @@ def test_a_tenant_has_no_more_alive_than_it_may(shared: Cluster) -> None:
     assert [item["id"] for item in node.call("GET", "/tenants").body["items"]] == ["small"]
 
 
-def test_a_pause_holds_what_it_names_until_it_ends(shared: Cluster) -> None:
+def test_a_pause_holds_back_matching_tasks_until_it_is_deleted(shared: Cluster) -> None:
     node = shared.leader()
     assert node.call("POST", "/agents", {"id": "a", "resources": {"slots": 100}}).status == 201
     assert node.call("PUT", "/pauses/night", {"task_type": "paused"}).status == 201
@@ -61,8 +63,8 @@ def test_a_pause_holds_what_it_names_until_it_ends(shared: Cluster) -> None:
     assert node.call("DELETE", "/agents/a").status == 200
 
 
-def test_each_due_time_has_one_task_though_leaders_die(cluster: Cluster) -> None:
-    """every 400 ms → the leader is killed at a due time, three times → one task for each due time, none twice, none lost."""
+def test_a_schedule_fires_once_for_each_due_time_while_leaders_are_killed(cluster: Cluster) -> None:
+    """The schedule fires every 400 ms, and the leader is killed right after a due time, three times in a row."""
     every_ms = 400
     node = cluster.leader()
     body = {"every_ms": every_ms, "overlap": "queue", "catch_up_ms": 60_000, "task": {"task_type": "tick"}}
@@ -81,7 +83,7 @@ def test_each_due_time_has_one_task_though_leaders_die(cluster: Cluster) -> None
         path = f"/tasks/distributed/{calendars.task_id('default', 'tick', next_us)}"
         until(lambda path=path, leader=leader: leader.call("GET", path).status == 200, "the next due time comes")
         leader.kill()
-        until(lambda before=before: (s := shown()) is not None and s["last_at"] > before, "another leader fires")
+        until(lambda before=before: (s := shown()) is not None and s["last_at"] > before, "the next leader fires the schedule")
         cluster.restart(leader)
     node = cluster.leader()
     assert node.call("DELETE", "/schedules/tick").status == 200

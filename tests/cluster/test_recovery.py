@@ -1,4 +1,4 @@
-"""What the cluster tells of its recoveries and drains while they go on."""
+"""Tests the statistics and progress that a cluster reports during recoveries and drains, and JSON logs from Rust."""
 
 import json
 import subprocess
@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, Context
-from testkit.cluster import Cluster, Node, until
-from testkit.ports import free_ports
+from tests.support.cluster import Cluster, Node, until
+from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.cluster
 
 LEASE_US = 4_000_000
 POLL_MS = 1_000
-"""Well within a lease: an agent that sends no heartbeats holds it by polling."""
+"""Duration of each poll. It is much shorter than the lease, so polling keeps the lease alive without heartbeats."""
 
 
 def register(node: Node, agent_id: str, **fields: object) -> dict[str, Any]:
@@ -33,7 +33,7 @@ def holder(node: Node, task: str) -> str | None:
 
 
 def counted(node: Node, step: str) -> dict[str, Any]:
-    """The step's latencies, once one was measured."""
+    """Waits until a recovery step has been measured at least once, and returns its latency statistics."""
     return until(
         lambda: (found := node.call("GET", "/coordination/stats").body["recovery_us"][step])["count"] and found,
         f"{step} is measured",
@@ -41,14 +41,14 @@ def counted(node: Node, step: str) -> dict[str, Any]:
 
 
 def test_every_step_from_a_fault_to_its_recovery_is_measured(cluster: Cluster) -> None:
-    """An agent falls silent with a task, another one is there → the task moves; the leader dies → another one serves."""
+    """First an agent stops responding and its task moves to another agent. Then the leader is killed and replaced."""
     leader = cluster.leader()
     poll = register(leader, "silent")
     task = leader.call("POST", "/tasks/distributed", {"task_type": "t"}).body["id"]
     held = until(lambda: leader.call("POST", "/agents/silent/poll", poll, 20).body["assignments"], "the task is assigned")[0]
     assert leader.call("POST", f"/tasks/{task}/start", {"agent_id": "silent", "epoch": held["epoch"]}).status == 200
     poll = register(leader, "other", task_types=["t"])
-    moved = until(lambda: leader.call("POST", "/agents/other/poll", poll, 20).body["assignments"], "the task is elsewhere")
+    moved = until(lambda: leader.call("POST", "/agents/other/poll", poll, 20).body["assignments"], "the task is reassigned")
     assert [item["task_id"] for item in moved] == [task]
     silent = counted(leader, "agent_lost")
     assert silent["mean"] >= LEASE_US
@@ -56,10 +56,10 @@ def test_every_step_from_a_fault_to_its_recovery_is_measured(cluster: Cluster) -
     leader.kill()
     follower = cluster.leader()
     serves, known = counted(follower, "leader_serves"), counted(follower, "leader_known")
-    assert serves["count"] <= known["count"], "a node serves only after a loss whose end it knows"
+    assert serves["count"] <= known["count"], "every recovery must first have found a new leader"
 
 
-def test_a_drain_tells_how_far_it_is(shared: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]) -> None:
+def test_a_drain_reports_its_progress(shared: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]) -> None:
     node, drained = shared.leader(), shared.follower()
     agent, finish = Agent(node.url, node_id=drained.name), threading.Event()
 
@@ -75,7 +75,7 @@ def test_a_drain_tells_how_far_it_is(shared: Cluster, serving: Callable[[Agent],
         until(lambda: holder(node, task), "the task is assigned")
         command = [sys.executable, "-m", "taskquorum", "cluster", "drain", drained.name, "--wait", "--server", node.url]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as waiting:
-            assert waiting.stderr is not None and "tasks left: 1;" in waiting.stderr.readline()
+            assert waiting.stderr is not None and "tasks left: 1\n" in waiting.stderr.readline()
             seen = progress()
             assert (seen["state"], seen["remaining"]) == ("draining", 1) and seen["deadline"] is not None
             finish.set()
@@ -86,14 +86,14 @@ def test_a_drain_tells_how_far_it_is(shared: Cluster, serving: Callable[[Agent],
     assert node.call("DELETE", f"/cluster/nodes/{drained.name}/drain").status == 200
 
 
-def test_the_rust_half_logs_json_lines_too(tmp_path: Path) -> None:
-    http, raft = free_ports(2)
-    command = [sys.executable, "-m", "taskquorum", "serve", "--node-id", "node-1", "--data-dir", str(tmp_path)]
-    command += ["--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}", "--log-format", "json"]
-    command += ["--cluster", f"node-1=127.0.0.1:{raft},node-2=nowhere.invalid:1"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as serving:
-        assert serving.stderr is not None
-        line = next(line for line in map(json.loads, serving.stderr) if line["logger"] == "runtime::net")
-        serving.terminate()
+def test_rust_code_also_logs_json_lines(tmp_path: Path) -> None:
+    with held_ports(2) as (http, raft):
+        command = [sys.executable, "-m", "taskquorum", "serve", "--node-id", "node-1", "--data-dir", str(tmp_path)]
+        command += ["--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}", "--log-format", "json"]
+        command += ["--cluster", f"node-1=127.0.0.1:{raft},node-2=nowhere.invalid:1"]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as serving:
+            assert serving.stderr is not None
+            line = next(line for line in map(json.loads, serving.stderr) if line["logger"] == "runtime::net")
+            serving.terminate()
     assert (line["level"], line["node_id"]) == ("warning", "node-1")
     assert "nowhere.invalid" in line["message"]

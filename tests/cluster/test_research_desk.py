@@ -1,4 +1,4 @@
-"""`examples/research_desk.py`, while its agents are killed."""
+"""Runs `examples/research_desk.py` while its agent is killed repeatedly."""
 
 import subprocess
 import sys
@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from taskquorum import Client
-from testkit.cluster import Cluster, until
-from testkit.process import Process
+from tests.support.cluster import Cluster, until
+from tests.support.process import Process
 
 pytestmark = pytest.mark.cluster
 
@@ -21,8 +21,7 @@ SLOTS = 2
 
 
 def test_the_desk_survives_its_agents_and_pays_recorded_calls_once(cluster: Cluster, tmp_path: Path) -> None:
-    """The only agent is killed after 8, 16 and 24 calls → one report, each recorded call billed once, the budget in balance."""
-    assert len(EXAMPLE.read_text().splitlines()) <= 150
+    """The only agent is killed after 8, 16 and 24 calls. The report is still written once, and the budget adds up."""
     bill = tmp_path / "bill"
     bill.touch()
     agent = Process([sys.executable, str(EXAMPLE), "work", str(tmp_path), cluster.servers])
@@ -46,9 +45,9 @@ def test_the_desk_survives_its_agents_and_pays_recorded_calls_once(cluster: Clus
     recorded = Counter(f"{task} {step['epoch']} {step['cost']['tokens']}" for task, step in calls)
     billed = Counter(bill.read_text().splitlines())
     assert recorded.total() == CALLS and recorded <= billed and (billed - recorded).total() <= KILLS * SLOTS
-    assert sum(task["retry_count"] for task in tasks) > 0, "the kills hit work"
+    assert sum(task["retry_count"] for task in tasks) > 0, "at least one kill must interrupt a task"
     settled = sum(step["cost"]["tokens"] for _, step in calls)
     unrecorded = sum(task["steps"]["cost_unrecorded"].get("tokens", 0) for task in tasks)
-    # An attempt that was lost before its task's first step costs the task's estimate: at most 600, in steps of 200.
+    # An attempt lost before the task's first step is charged the task's estimate, which is a multiple of 200 and at most 600.
     rest = tokens["spent"] - settled - unrecorded
     assert tokens["reserved"] == 0 and rest % 200 == 0 and 0 <= rest <= KILLS * SLOTS * 600

@@ -1,4 +1,4 @@
-"""All nodes are restarted one after the other while clients submit and an agent works: nobody notices."""
+"""Tests that restarting all nodes one at a time fails no request, while clients submit tasks and an agent runs them."""
 
 import asyncio
 import signal
@@ -10,25 +10,25 @@ from contextlib import AbstractContextManager
 import pytest
 
 from taskquorum import Agent, AsyncClient, Context, Task, TaskquorumError
-from testkit.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node, until
 
 pytestmark = pytest.mark.cluster
 
 RATE = 500
-"""Submits a second."""
+"""Submits per second."""
 BEAT_S = 0.02
 UNDER_WAY_MAX = 1000
-"""What a slow machine has not answered yet is not added to: the rate reached is printed."""
+"""Limit on submits in flight, so that they do not pile up on a slow machine. The test prints the rate that it reached."""
 WORKED_ONE_IN = 25
 
 
 class Load:
-    """Submits `RATE` tasks a second, whatever the answers take, and keeps what came of them."""
+    """Submits `RATE` tasks per second without waiting for responses, and records the outcome of each submit."""
 
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
         self.acked: list[tuple[str, str]] = []
-        """Id and type."""
+        """The id and type of each acknowledged task."""
         self.errors: list[TaskquorumError] = []
         self._under_way: set[asyncio.Task[None]] = set()
         self._sent = 0
@@ -37,7 +37,7 @@ class Load:
 
     def beat(self) -> None:
         loop = asyncio.get_running_loop()
-        # By the clock: a beat comes late by what the one before it took.
+        # Compute the number of submits from the clock, because each beat is delayed by the duration of the previous one.
         due = round(RATE * (time.monotonic() - self.began)) - self._sent
         for _ in range(min(due, UNDER_WAY_MAX - len(self._under_way))):
             submit = loop.create_task(self._submit("kept" if self._sent % WORKED_ONE_IN else "worked"))
@@ -53,7 +53,7 @@ class Load:
             self.errors.append(error)
 
     async def end(self) -> float:
-        """Waits for the last answers; submits acknowledged a second."""
+        """Stops submitting, waits for the outstanding responses, and returns the rate of acknowledged submits per second."""
         assert self._next is not None
         self._next.cancel()
         rate = len(self.acked) / (time.monotonic() - self.began)
@@ -62,7 +62,7 @@ class Load:
 
 
 def restart(cluster: Cluster, node: Node) -> None:
-    """Drain, stop, start, end the drain."""
+    """Drains the node, restarts it and ends the drain."""
     other = next(peer for peer in cluster.alive if peer is not node)
     assert other.call("POST", f"/cluster/nodes/{node.name}/drain", {"deadline_ms": 10_000}).status == 202
 
@@ -101,6 +101,6 @@ async def test_a_rolling_restart_fails_no_request_and_loses_no_task(
             expected = {task for task, kind in load.acked if kind == "worked"}
             for task in expected:
                 assert (await client.wait(task, timeout_s=60)).succeeded
-        assert runs == Counter(expected), "each ran once"
+        assert runs == Counter(expected), "each task must run exactly once"
         for task in [task for task, kind in load.acked if kind == "kept"][::20]:
             assert (await client.get(task)).status == "ready"

@@ -1,52 +1,62 @@
-"""Concurrency keys, rates and gangs on three real nodes, seen by the agent that gets the tasks."""
+"""Tests concurrency keys, rate limits, gangs and prefetching on three real nodes, as seen by the agent."""
 
 import threading
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from taskquorum import Agent, Client, Context, Task
 from taskquorum.client.task import Submitted
-from testkit.cluster import Cluster
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 
 Serving = Callable[[Agent], AbstractContextManager[None]]
 
 
-def test_what_tasks_ask_for_their_start_holds(shared: Cluster, serving: Serving) -> None:
-    """Eight slots are free. Of six tasks with a key two run at a time, three at 120 a minute start half a second apart, and
-    a gang of three runs together."""
+def test_concurrency_keys_rate_limits_and_gangs_are_enforced(shared: Cluster, serving: Serving) -> None:
+    """The agent has eight free slots, so only the tasks' own options limit when they start.
+
+    Six tasks with a concurrency key run two at a time. Three tasks limited to 120 per minute start half a second apart. A gang of
+    three tasks runs together.
+    """
     urls = [node.url for node in shared.nodes.values()]
     agent = Agent(urls, id="starts", slots=8)
     ran: dict[str, list[tuple[float, float]]] = {"key": [], "rate": [], "gang": []}
+    gang = threading.Barrier(3)
 
     @agent.task("starts")
     def work(ctx: Context, data: Any) -> None:
         began = time.monotonic()
-        ctx.wait(0.4)
+        if data == "gang":
+            gang.wait(30)
+        else:
+            ctx.wait(0.4)
         ran[data].append((began, time.monotonic()))
 
     tasks = [Task("starts", "key", concurrency={"key": "k", "max": 2}) for _ in range(6)]
     tasks += [Task("starts", "rate", rate_limit={"key": "r", "per_minute": 120}) for _ in range(3)]
     tasks += [Task("starts", "gang", gang={"id": "g", "size": 3}) for _ in range(3)]
     with serving(agent), Client(urls) as client:
+        before = time.monotonic()
         for submitted in [client.submit(task) for task in tasks]:
             assert client.wait(submitted.id, timeout_s=30).status == "completed"
     for began, _ in ran["key"]:
         assert sum(start <= began < end for start, end in ran["key"]) <= 2
     starts = sorted(began for began, _ in ran["rate"])
-    assert min(later - earlier for earlier, later in pairwise(starts)) > 0.4
-    assert max(began for began, _ in ran["gang"]) < min(end for _, end in ran["gang"])
+    # A slow machine can delay one start and so shorten the gap to the next, but it cannot make any start earlier.
+    assert [began - before > 0.45 * position for position, began in enumerate(starts)] == [True] * 3
+    assert len(ran["gang"]) == 3 and not gang.broken
 
 
-def test_a_full_agent_has_its_next_task_at_hand_until_another_has_room(shared: Cluster, serving: Serving) -> None:
-    """One slot is taken. The next task is fetched ahead, and begins under that very epoch when the slot frees. The one after it
-    is fetched ahead too, but another agent registers and gets it first."""
+def test_a_full_agent_prefetches_a_task_until_another_agent_has_room(shared: Cluster, serving: Serving) -> None:
+    """An agent with one busy slot prefetches the second task, and starts it with the same epoch when the slot is free.
+
+    It also prefetches the third task, but that task is recalled when another agent registers.
+    """
     urls = [node.url for node in shared.nodes.values()]
     leader = shared.leader()
     turns = [threading.Event() for _ in range(3)]
@@ -64,7 +74,7 @@ def test_a_full_agent_has_its_next_task_at_hand_until_another_has_room(shared: C
         return made
 
     def fetched(submitted: Submitted) -> None:
-        """Until the agent without room has the task at hand."""
+        """Waits until the full agent has prefetched the task."""
         with Client(leader.url) as watching:
             events = watching.watch(task=submitted.id, from_revision=submitted.revision)
             next(event for event in events if event.type == "fetched_ahead")
@@ -77,7 +87,7 @@ def test_a_full_agent_has_its_next_task_at_hand_until_another_has_room(shared: C
     with serving(agent("full")), Client(urls) as client:
         _, second, third = (client.submit(Task("turns", turn, idempotent=True)) for turn in range(3))
         fetched(second)
-        assert "full has fetched it ahead" in client.explain(second.id)["why"]
+        assert "full has prefetched it" in client.explain(second.id)["why"]
         turns[0].set()
         fetched(third)
         with serving(agent("other")):

@@ -1,4 +1,4 @@
-"""Keys, leases, watch and transactions on three real nodes, through the SDK and over HTTP."""
+"""Tests keys, leases, watches and transactions on three real nodes, through the SDK and over HTTP."""
 
 import asyncio
 import socket
@@ -11,12 +11,13 @@ import pytest
 from taskquorum import Agent, AsyncClient, Client, Context, Task, TaskFailed, TaskState
 from taskquorum.client.sync_client import SyncTransaction
 from taskquorum.errors import GoneError, NotFoundError, ProblemError
-from testkit.cluster import Cluster, until
+from taskquorum.testing import LocalCluster
+from tests.support.cluster import Cluster, until
 
 pytestmark = pytest.mark.cluster
 
 
-def test_the_past_is_read_on_every_node(shared: Cluster) -> None:
+def test_earlier_revisions_can_be_read_on_any_node(shared: Cluster) -> None:
     first, second = shared.leader(), shared.follower()
     with Client(first.url) as client:
         for name in ("p/1", "p/2", "p/3"):
@@ -37,8 +38,8 @@ def test_the_past_is_read_on_every_node(shared: Cluster) -> None:
 
 
 @pytest.mark.parametrize("name", ["a/../b", "a//b", "./b", "..", ".", "a?b#c%2F", "e\u0301/é", " ", "/"])
-def test_a_name_is_that_of_one_key_and_one_document(shared: Cluster, name: str) -> None:
-    """`b` and what is named like a path to it are there side by side: each is read, written and deleted alone"""
+def test_names_that_look_like_paths_are_not_normalized(shared: Cluster, name: str) -> None:
+    """A name such as `a/../b` is distinct from `b`, both as a key and as the name of a document."""
     graph = {"graph": {"tasks": [{"name": "a", "task_type": "echo"}]}}
     with Client([node.url for node in shared.nodes.values()]) as client:
         client.kv_put("b", "kept")
@@ -53,8 +54,8 @@ def test_a_name_is_that_of_one_key_and_one_document(shared: Cluster, name: str) 
         assert client.kv_get("b").value == "kept"
 
 
-async def test_a_write_whose_answer_is_lost_is_done_once(shared: Cluster) -> None:
-    """put "old" → its answer is lost on the way, and another client writes "new" → sent again, it undoes nothing"""
+async def test_a_write_whose_response_is_lost_is_applied_once(shared: Cluster) -> None:
+    """The response to writing "old" is lost, and another client writes "new". The retry must not overwrite "new"."""
     node, lost = shared.leader(), []
     async with AsyncClient(node.url) as other:
 
@@ -110,11 +111,13 @@ def test_lists_are_counted(shared: Cluster) -> None:
         assert page["items"] or path in ("/conflicts", "/templates"), path
 
 
-def test_keys_go_with_their_lease_and_watchers_are_told(shared: Cluster) -> None:
-    with Client(shared.leader().url) as client:
-        lease = client.grant_lease(500)
+def test_keys_expire_with_their_lease_and_watchers_are_notified() -> None:
+    with LocalCluster() as local:
+        client = local.client
+        lease = client.grant_lease(600_000)
         revision = client.kv_put("l/1", 1, lease=lease)["revision"]
         assert client.lease(lease)["keys"] == ["l/1"]
+        local.skip_time(600)
         events = client.watch(kinds=("kv",), prefix="l/", from_revision=revision)
         assert [(event.type, event.id) for event in (next(events), next(events))] == [("put", "l/1"), ("deleted", "l/1")]
         for gone in (lambda: client.kv_get("l/1"), lambda: client.renew_lease(lease)):
@@ -122,7 +125,7 @@ def test_keys_go_with_their_lease_and_watchers_are_told(shared: Cluster) -> None
                 gone()
 
 
-def test_a_transaction_over_keys_and_tasks_happens_whole_or_not_at_all(shared: Cluster) -> None:
+def test_a_transaction_over_keys_and_tasks_is_atomic(shared: Cluster) -> None:
     with Client([node.url for node in shared.nodes.values()]) as client:
         task = client.submit(Task("nobody-does-this"))
         done = client.txn(
@@ -138,7 +141,7 @@ def test_a_transaction_over_keys_and_tasks_happens_whole_or_not_at_all(shared: C
         assert (refused.value.status, refused.value.extra["index"], client.kv_get("t/1").value) == (404, 1, 1)
 
 
-def test_counters_moved_by_transactions_at_once_add_up(shared: Cluster) -> None:
+def test_concurrent_transactions_lose_no_updates(shared: Cluster) -> None:
     def count(txn: SyncTransaction) -> None:
         txn.put("c/a", txn.get("c/a", 0) + 1)
         txn.put("c/b", txn.get("c/b", 0) - 1)
@@ -169,8 +172,9 @@ def test_a_watcher_that_does_not_read_costs_the_node_a_bounded_buffer(shared: Cl
             seen = seen[-100:] + slow.recv(1 << 20)
 
 
-def test_what_is_compacted_can_neither_be_read_nor_watched(shared: Cluster) -> None:
-    with Client(shared.leader().url) as client:
+def test_compacted_revisions_cannot_be_read_or_watched() -> None:
+    """Uses a separate cluster, because the short retention would delete history that other tests read."""
+    with Cluster(1) as cluster, Client(cluster.servers) as client:
         revision = client.kv_put("old", 1)["revision"]
         client.put_document("settings", "", {"retention": {"events_max": 1}})
 

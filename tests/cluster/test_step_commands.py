@@ -1,4 +1,4 @@
-"""The command line for steps, retries, budget questions and output, against a real node."""
+"""Tests the CLI commands for steps, retries, budget questions and task output against a real node."""
 
 import asyncio
 import json
@@ -10,8 +10,8 @@ from typer.testing import CliRunner, Result
 
 from taskquorum import Context, Dag, TaskFailed
 from taskquorum.cli.application import app
-from testkit.cluster import Cluster, until
-from testkit.fleet import fleet_of
+from tests.support.cluster import Cluster, until
+from tests.support.fleet import fleet_of
 
 pytestmark = pytest.mark.cluster
 
@@ -26,7 +26,7 @@ def node() -> Iterator[Cluster]:
 
 @pytest.fixture
 def run(node: Cluster) -> Run:
-    """In a thread, so that the test's agent goes on."""
+    """Returns a function that runs a CLI command in a thread, so that the test's agent can keep working."""
 
     async def run(*arguments: str, code: int = 0, stdin: str | None = None) -> Result:
         result = await asyncio.to_thread(CliRunner().invoke, app, [*arguments, "--server", node.servers], stdin)
@@ -36,7 +36,7 @@ def run(node: Cluster) -> Run:
     return run
 
 
-async def test_steps_are_listed_a_row_each_and_summed_up_in_the_task(node: Cluster, run: Run) -> None:
+async def test_steps_are_listed_one_per_row_and_summarized_in_the_task(node: Cluster, run: Run) -> None:
     def ask(ctx: Context) -> dict:
         ctx.add_cost(tokens=7)
         return {"text": "a\nb"}
@@ -56,7 +56,7 @@ async def test_steps_are_listed_a_row_each_and_summed_up_in_the_task(node: Clust
     assert [line.split("\t") for line in (await run("steps", task.id[-8:])).stdout.splitlines()] == [
         ["1", "ask", "completed", "tokens=7", '{"text":"a\\nb"}'],
         ["2", "ask #2", "completed", "", "2"],
-        ["3", "send\\tmail [k]", "failed", "", "refused: no\\n\\u001b[2J"],
+        ["4", "send\\tmail [k]", "failed", "", "refused: no\\n\\u001b[2J"],
     ]
     assert json.loads((await run("steps", task.id, "--json")).stdout)["items"][0]["result"] == {"text": "a\nb"}
     for shown in (await run("get", task.id), await run("watch", task.id, code=1)):
@@ -94,7 +94,7 @@ async def spend(ctx: Context, _: None) -> None:
     ctx.add_cost(tokens=10)
 
 
-async def test_a_graph_goes_on_with_a_raised_budget(node: Cluster, run: Run) -> None:
+async def test_a_graph_resumes_after_a_retry_with_a_raised_budget(node: Cluster, run: Run) -> None:
     async def dear(ctx: Context, _: None) -> None:
         ctx.add_cost(tokens=20)
 
@@ -148,3 +148,33 @@ async def test_logs_follow_prints_output_and_says_how_the_task_ended(node: Clust
         assert json.loads(second.stdout) == {"attempt": 2, "text": "try 2", "dropped": 0}
         failed = await fleet.run("talk", 2, retry={"max_attempts": 1})
         assert "the task is failed: not_yet: later" in (await run("logs", failed.id, "-f", code=1)).stderr
+
+
+async def test_one_step_is_shown_in_full(node: Cluster, run: Run) -> None:
+    """The first result is so large that the SDK moves it into a blob."""
+    response = "word " * 220_000 + "THE END"
+
+    def ask(ctx: Context) -> str:
+        ctx.add_cost(tokens=7, money=42_000)
+        return response
+
+    def refuse() -> None:
+        raise TaskFailed("refused", "no", retryable=False)
+
+    def work(ctx: Context, data: None) -> None:
+        ctx.step("ask", ask, ctx)
+        ctx.step("empty", list)
+        ctx.step("send", refuse)
+
+    async def fields(step: dict) -> dict[str, str]:
+        return dict(line.split("\t") for line in (await run("steps", task.id, str(step["number"]))).stdout.splitlines())
+
+    async with fleet_of(node, work) as fleet:
+        task = await fleet.run("work", None)
+    asked, empty, sent = [await fields(step) for step in json.loads((await run("steps", task.id, "--json")).stdout)["items"]]
+    assert (asked["result"], asked["cost"], asked["status"]) == (response, "money=42000 tokens=7", "completed")
+    assert asked["started"].endswith("Z")
+    assert empty["result"] == "[]"
+    assert sent["error"] == "refused: no" and "in refuse" in sent["traceback"]
+    assert json.loads((await run("steps", task.id, "1", "--json")).stdout)["result"] == response
+    assert "the task has no step 99" in str((await run("steps", task.id, "99", code=1)).exception)

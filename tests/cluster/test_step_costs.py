@@ -1,4 +1,4 @@
-"""A call as a transaction: quotas count calls, budgets settle them, and an exhausted budget may ask."""
+"""Tests quotas and budgets for individual steps, including budgets that ask for a raise when they are exhausted."""
 
 import asyncio
 import time
@@ -10,8 +10,8 @@ import pytest
 
 import taskquorum
 from taskquorum import AsyncClient, ConflictError, Dag
-from testkit.cluster import Cluster
-from testkit.fleet import fleet_of
+from tests.support.cluster import Cluster
+from tests.support.fleet import fleet_of
 
 pytestmark = pytest.mark.cluster
 
@@ -34,7 +34,7 @@ async def question_of(client: AsyncClient, budget: str, after: int = 0) -> dict:
 
 
 async def test_a_quota_counts_calls_and_not_tasks(shared: Cluster) -> None:
-    """10 requests a minute, 15 tasks of 5 calls each → 10 calls are made, and the eleventh waits for its turn."""
+    """With 10 requests per minute and 15 tasks of 5 calls each, 10 calls run at once and the eleventh has to wait."""
     quota, calls, tenth = uuid.uuid4().hex, [], asyncio.Event()
 
     async def call():
@@ -51,19 +51,19 @@ async def test_a_quota_counts_calls_and_not_tasks(shared: Cluster) -> None:
         before = time.monotonic()
         tasks = await fleet.client.submit_many([fleet.task("react") for _ in range(15)])
         await asyncio.wait_for(tenth.wait(), 30)
-        assert calls[10] - before > 5.5, "a request flows back every 6 s"
+        assert calls[10] - before > 5.5, "the quota refills by one request every 6 s"
         for task in tasks:
             await fleet.client.link.call("POST", f"/tasks/{task.id}/cancel", json={"mode": "kill"})
         assert (await fleet.client.quota(quota))["running"] == 0
 
 
-async def test_calls_at_once_are_bounded_also_if_the_task_has_the_quota(shared: Cluster) -> None:
+async def test_concurrent_calls_are_limited_even_if_the_task_itself_uses_the_quota(shared: Cluster) -> None:
     quota, running, most = uuid.uuid4().hex, Counter(), []
 
     async def call():
         running["now"] += 1
         most.append(running["now"])
-        await fleet.client.quota(quota)  # A request of its own, during which other calls can begin.
+        await fleet.client.quota(quota)  # Awaiting a request gives other calls the chance to start.
         running["now"] -= 1
         return call_model(3)
 
@@ -108,7 +108,7 @@ async def test_a_429_closes_the_quota_for_all_and_costs_nothing(shared: Cluster)
 
 
 async def test_steps_draw_on_the_tasks_estimate_and_nothing_is_paid_twice(shared: Cluster) -> None:
-    """The estimate is the whole budget, the task is suspended between its calls → it fits, and only the calls are spent."""
+    """The task's estimate equals the whole budget. It still fits after each suspension, and only its calls are charged."""
     budget = uuid.uuid4().hex
 
     async def child(ctx, data):
@@ -127,7 +127,7 @@ async def test_steps_draw_on_the_tasks_estimate_and_nothing_is_paid_twice(shared
         assert await tokens_of(fleet.client, budget) == (94, 0)
 
 
-async def test_a_graph_goes_on_with_a_raised_budget(shared: Cluster) -> None:
+async def test_a_graph_resumes_after_a_retry_with_a_raised_budget(shared: Cluster) -> None:
     budget, paid = uuid.uuid4().hex, []
 
     async def work(ctx, name):
@@ -145,7 +145,7 @@ async def test_a_graph_goes_on_with_a_raised_budget(shared: Cluster) -> None:
         assert await tokens_of(fleet.client, budget) == (40, 0) and len(paid) == len(set(paid)) == 4
 
 
-async def test_an_exhausted_budget_asks_once_and_the_answer_wakes_in_order(shared: Cluster) -> None:
+async def test_an_exhausted_budget_asks_once_and_a_raise_resumes_the_oldest_tasks(shared: Cluster) -> None:
     budget, order = uuid.uuid4().hex, []
 
     async def work(ctx, number):
@@ -165,7 +165,7 @@ async def test_an_exhausted_budget_asks_once_and_the_answer_wakes_in_order(share
         with pytest.raises(ConflictError):
             await client.answer_budget(budget, {"tokens": 15}, question=question["id"])
         assert [(await client.wait(task.id, timeout_s=30)).succeeded for task in tasks[1:3]] == [True, True]
-        assert sorted(order) == [0, 1, 2], "the older ones get what there is"
+        assert sorted(order) == [0, 1, 2], "the oldest tasks must get the budget"
         await question_of(client, budget, question["id"])
         await client.answer_budget(budget, {})
         assert (await client.wait(tasks[3].id, timeout_s=30)).error["code"] == "budget_exhausted"

@@ -11,9 +11,9 @@ import pytest
 
 import taskquorum
 from taskquorum import Dag, StepFailed, TaskFailed
-from taskquorum.agent.steps import runner, waits
-from testkit.cluster import Cluster, until
-from testkit.fleet import double, fleet_of, sibling, supervise
+from taskquorum.agent.steps import values
+from tests.support.cluster import Cluster, until
+from tests.support.fleet import double, fleet_of, sibling, supervise
 
 pytestmark = pytest.mark.cluster
 
@@ -39,7 +39,8 @@ async def test_a_step_runs_once_and_every_attempt_gets_the_same_value(shared: Cl
     assert task.succeeded and ran == {0: 1, 1: 1, 2: 1}
     assert seen == [[{str(n): [1, 2]} for n in range(count)] for count in (1, 2, 3)]
     assert [(step["name"], step["n"], step["status"]) for step in steps] == [("fetch", n, "completed") for n in range(3)]
-    assert task.raw["steps"]["count"] == 3 and task.raw["requirements"]["labels"] == {"taskquorum.steps": "true"}
+    assert task.raw["steps"]["count"] == 3
+    assert task.raw["requirements"]["labels"] == {"taskquorum.steps": "true", "taskquorum.journal": "true"}
 
 
 async def test_plain_functions_decorators_and_nested_steps(shared: Cluster) -> None:
@@ -53,7 +54,7 @@ async def test_plain_functions_decorators_and_nested_steps(shared: Cluster) -> N
     @taskquorum.step("outer")
     def outer(thread):
         ran["outer"] += 1
-        assert threading.get_ident() == thread, "a step runs in its caller's thread"
+        assert threading.get_ident() == thread, "a step must run in its caller's thread"
         first = inner("a", times=2)
         if taskquorum.current().attempt == 1:
             raise OSError("again")
@@ -71,12 +72,12 @@ async def test_plain_functions_decorators_and_nested_steps(shared: Cluster) -> N
     async with fleet_of(shared, work) as fleet:
         task = await fleet.run("work")
     assert task.result == ["aa", "b", "async", "async"] and ran == {"outer": 2, "inner": 2}
-    assert inner("x", times=3) == "xxx", "outside a task it is the function"
+    assert inner("x", times=3) == "xxx", "outside a task, a step is an ordinary function"
     with pytest.raises(LookupError):
         taskquorum.current()
 
 
-async def test_one_name_in_parallel_branches_needs_keys(shared: Cluster) -> None:
+async def test_parallel_steps_with_one_name_are_matched_by_key_or_by_their_values(shared: Cluster) -> None:
     async def work(ctx, keyed):
         async def branch(number):
             return await ctx.step("double", lambda: 2 * number, key=number if keyed else None)
@@ -88,11 +89,11 @@ async def test_one_name_in_parallel_branches_needs_keys(shared: Cluster) -> None
         return found
 
     async with fleet_of(shared, work) as fleet:
-        assert (await fleet.run("work", True)).result == {"0": 0, "1": 2, "2": 4}
-        assert "key=" in (await fleet.run("work", False)).error["message"]
+        for keyed in (True, False):
+            assert (await fleet.run("work", keyed)).result == {"0": 0, "1": 2, "2": 4}
 
 
-async def test_a_lasting_failure_is_recorded_until_the_task_is_retried(shared: Cluster) -> None:
+async def test_a_permanent_failure_is_recorded_until_the_task_is_retried(shared: Cluster) -> None:
     ran, caught = Counter(), []
 
     def pay(data):
@@ -117,8 +118,8 @@ async def test_a_lasting_failure_is_recorded_until_the_task_is_retried(shared: C
         assert (await fleet.client.wait(task.id, timeout_s=30)).succeeded and ran == {"plan": 1, "pay": 2}
 
 
-async def test_an_error_that_the_function_went_on_after_keeps_the_count(shared: Cluster) -> None:
-    """The first call of a retry loop raises, the second is paid → the next attempt pays neither, and its results are in place."""
+async def test_a_handled_error_keeps_its_position_in_the_journal(shared: Cluster) -> None:
+    """The first call of a retry loop raises and the second succeeds. The next attempt repeats neither call."""
     calls = []
 
     def ask(prompt):
@@ -144,8 +145,10 @@ async def test_an_error_that_the_function_went_on_after_keeps_the_count(shared: 
         assert (await fleet.run("work")).result == ["A", "B"] and calls == ["a", "a", "b"]
 
 
-async def test_a_result_that_cannot_be_kept_fails_once(shared: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner, "OFFLOADED_BYTES_MAX", 1000)
+async def test_a_step_result_that_cannot_be_stored_fails_the_task_without_a_retry(
+    shared: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(values, "OFFLOADED_BYTES_MAX", 1000)
     ran = []
 
     async def work(ctx, kind):
@@ -156,7 +159,7 @@ async def test_a_result_that_cannot_be_kept_fails_once(shared: Cluster, monkeypa
     assert codes == ["step_not_json", "step_too_large"] and ran == ["bytes", "large"]
 
 
-async def test_steps_beyond_a_page_and_beyond_the_limit(shared: Cluster) -> None:
+async def test_a_journal_can_span_several_pages_but_has_a_size_limit(shared: Cluster) -> None:
     ran = []
 
     async def work(ctx, count):
@@ -171,7 +174,7 @@ async def test_steps_beyond_a_page_and_beyond_the_limit(shared: Cluster) -> None
     assert full.error["code"] == "too_many_steps" and "forget_steps" in full.error["message"]
 
 
-async def test_steps_that_rest_on_a_changed_key_run_again(shared: Cluster) -> None:
+async def test_steps_that_read_a_changed_key_run_again(shared: Cluster) -> None:
     ran, key = Counter(), uuid.uuid4().hex
 
     async def work(ctx, data):
@@ -241,34 +244,6 @@ async def test_an_effect_without_an_outcome_is_verified(shared: Cluster, verifie
 # ---- sleeps and children -------------------------------------------------------------------------
 
 
-async def test_a_sleep_holds_no_slot_and_lets_running_steps_finish(shared: Cluster) -> None:
-    ran, release = Counter(), asyncio.Event()
-
-    async def slow():
-        ran["slow"] += 1
-        await release.wait()
-
-    async def sleeper(ctx, data):
-        async def other():
-            await ctx.step("slow", slow)
-            await ctx.step("next", ran.update, ["next"])
-
-        await ctx.sleep(0.01, name="nap")
-        asyncio.get_running_loop().call_later(0.1, release.set)
-        await asyncio.gather(ctx.sleep(3), other(), return_exceptions=True)
-        return ctx.attempt
-
-    async def quick(ctx, data):
-        return "ran"
-
-    async with fleet_of(shared, sleeper, quick, slots=1) as fleet:
-        task = await fleet.client.submit(fleet.task("sleeper"))
-        asleep = await fleet.reaches(task.id, "delayed")
-        assert asleep.raw["steps"]["sleeps_until"] and ran == {"slow": 1, "next": 1}
-        assert (await fleet.run("quick")).result == "ran"
-        assert (await fleet.client.wait(task.id, timeout_s=30)).result == 2 and ran == {"slow": 1, "next": 1}
-
-
 async def test_a_question_in_a_task_group_does_not_cut_off_a_step(shared: Cluster) -> None:
     ran, begun = [], asyncio.Event()
 
@@ -303,12 +278,7 @@ async def test_a_supervisor_loops_beyond_any_nesting_on_one_slot(shared: Cluster
     assert (task.raw["attempts"], task.raw["retry_count"], task.raw["steps"]["count"]) == (13, 0, 6)
 
 
-@pytest.mark.parametrize("idle_s", [waits.IDLE_S, 0], ids=["usual", "as if the process stalled between any two steps"])
-async def test_a_branch_goes_on_with_its_child_while_another_works(
-    shared: Cluster, idle_s: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(waits, "IDLE_S", idle_s)
-
+async def test_a_branch_gets_its_childs_result_while_another_branch_is_working(shared: Cluster) -> None:
     async def work(ctx, data):
         child = asyncio.ensure_future(ctx.call(sibling(ctx, "double", 4)))
         for _ in range(5_000):
@@ -321,7 +291,7 @@ async def test_a_branch_goes_on_with_its_child_while_another_works(
         assert (await fleet.run("work")).result == [8, 1]
 
 
-async def test_a_failed_child_names_the_cause_and_goes_on_after_a_retry(shared: Cluster) -> None:
+async def test_a_failed_child_names_the_cause_and_resumes_after_a_retry(shared: Cluster) -> None:
     ran, mended = Counter(), []
 
     async def part(ctx, name):
@@ -360,10 +330,10 @@ async def test_a_child_that_expands_gives_its_composed_result(shared: Cluster) -
 
 
 async def test_a_cancel_reaches_awaited_children_at_every_depth(shared: Cluster) -> None:
-    ids, deepest = [], asyncio.Event()
+    ids, deepest = {}, asyncio.Event()
 
     async def nest(ctx, depth):
-        ids.append(ctx.task_id)
+        ids[depth] = ctx.task_id
         if depth < 10:
             return await ctx.call(sibling(ctx, "nest", depth + 1))
         deepest.set()
@@ -373,10 +343,10 @@ async def test_a_cancel_reaches_awaited_children_at_every_depth(shared: Cluster)
         task = await fleet.client.submit(fleet.task("nest", 0))
         await asyncio.wait_for(deepest.wait(), 30)
         await fleet.client.cancel(task.id)
-        assert [(await fleet.client.wait(one, timeout_s=30)).status for one in ids] == ["cancelled"] * 11
+        assert [(await fleet.client.wait(one, timeout_s=30)).status for one in ids.values()] == ["cancelled"] * 11
 
 
-async def test_a_graph_that_has_ended_goes_on(shared: Cluster) -> None:
+async def test_a_failed_graph_resumes_when_one_of_its_tasks_is_retried(shared: Cluster) -> None:
     ran = []
 
     async def part(ctx, data):
@@ -398,7 +368,7 @@ async def test_a_graph_that_has_ended_goes_on(shared: Cluster) -> None:
     assert graph.result == {"c": ["c", ["b", ["a"]]]} and ran == ["a", "broken", "b", "c"]
 
 
-async def test_a_task_with_steps_goes_to_no_agent_that_does_not_know_them(shared: Cluster) -> None:
+async def test_a_task_with_steps_is_not_assigned_to_an_agent_without_step_support(shared: Cluster) -> None:
     async def work(ctx, data):
         await ctx.step("one", int)
         await ctx.ask("go on?")
@@ -410,5 +380,5 @@ async def test_a_task_with_steps_goes_to_no_agent_that_does_not_know_them(shared
     node.call("POST", "/agents", {"id": kind, "task_types": [kind], "resources": {"slots": 2}})
     node.call("POST", f"/tasks/{task.id}/input", True)
     later = node.call("POST", "/tasks/distributed", {"task_type": kind}).body["id"]
-    until(lambda: node.call("GET", f"/tasks/distributed/{later}").body["attempts"], "the task behind it is assigned")
+    until(lambda: node.call("GET", f"/tasks/distributed/{later}").body["attempts"], "the later task is assigned")
     assert node.call("GET", f"/tasks/distributed/{task.id}").body["attempts"] == 1

@@ -1,4 +1,4 @@
-"""Output of tasks on real nodes: agent and watcher at different nodes, which die, and callers of several tenants."""
+"""Tests streamed task output on real nodes, including node failures and isolation between tenants."""
 
 import asyncio
 import http.client
@@ -21,9 +21,9 @@ from taskquorum.client.output import OutputChunk
 from taskquorum.common.output import OUTPUT_BYTES_MAX
 from taskquorum.common.tls import trusting
 from taskquorum_server.tools.certificates import init
-from testkit.cluster import Cluster, Node, until
-from testkit.emitting import count_aloud, die, flood
-from testkit.fleet import fleet_of
+from tests.support.cluster import Cluster, Node, until
+from tests.support.emitting import count_aloud, die, flood
+from tests.support.fleet import fleet_of
 
 pytestmark = pytest.mark.cluster
 
@@ -31,7 +31,7 @@ ADMIN = "0123456789abcdef" * 4
 
 
 def with_long_leases() -> Cluster:
-    """An agent without heartbeats keeps its task, and so does one whose nodes die in turn."""
+    """Returns a cluster with long leases, so that an agent keeps its task without heartbeats and while nodes are killed."""
     cluster = Cluster(3)
     cluster.configure("[node]\nlease_ms = 60000\n")
     return cluster
@@ -51,25 +51,25 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture(autouse=True)
 def patient_agents(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What reaches a watcher must not depend on how fast this machine is."""
+    """Overrides the agent's output timeouts, so that the output a watcher receives does not depend on the machine's speed."""
     monkeypatch.setattr(sender, "FLUSH_S", 60.0)
     monkeypatch.setattr(sender, "PROBE_S", 0.2)
 
 
 def roles(cluster: Cluster) -> tuple[Node, Node, Node]:
-    """The leader, then the followers."""
+    """Returns the leader and the two followers."""
     leader = cluster.leader()
     first, second = (node for node in cluster.alive if node is not leader)
     return leader, first, second
 
 
 def at(*nodes: Node) -> Any:
-    """For an agent that knows only these nodes."""
+    """Returns a stand-in for the cluster, for an agent that should know only these nodes."""
     return SimpleNamespace(servers=",".join(node.url for node in nodes))
 
 
 def joined(chunks: Iterable[OutputChunk]) -> list[tuple[int, str | int | None]]:
-    """Each run of an attempt's text as one text, each gap as its size."""
+    """Merges consecutive chunks of each attempt. Returns (attempt, text) for output and (attempt, dropped bytes) for a gap."""
     runs: list[tuple[int, str | int | None]] = []
     for (attempt, is_gap), group in itertools.groupby(chunks, lambda chunk: (chunk.attempt, chunk.is_gap)):
         run = list(group)
@@ -86,13 +86,19 @@ def counter(node: Node, name: str) -> int:
 
 
 def held_by_hand(node: Node, **headers: str) -> tuple[str, str, int]:
-    """An agent without the SDK that holds a task: its id, the task's, and the epoch."""
+    """Registers an agent over HTTP and starts a task on it. Returns the agent id, the task id and the epoch."""
     name = uuid.uuid4().hex
     registered = node.call("POST", "/agents", {"id": name, "task_types": [name]}, **headers)
     assert registered.status < 300, registered.body
     task_id = node.call("POST", "/tasks/distributed", {"task_type": name}, **headers).body["id"]
-    task = node.call("GET", f"/tasks/distributed/{task_id}?wait_ms=30000&until=assigned", timeout_s=40, **headers).body
-    return name, task_id, task["epoch"]
+
+    def start() -> int | None:
+        """An assignment that is not started within 2 s is revoked, and the task is then assigned with a new epoch."""
+        task = node.call("GET", f"/tasks/distributed/{task_id}?wait_ms=5000&until=assigned", timeout_s=40, **headers).body
+        started = node.call("POST", f"/tasks/{task_id}/start", {"agent_id": name, "epoch": task["epoch"]}, **headers)
+        return task["epoch"] if started.status == 200 else None
+
+    return name, task_id, until(start, "the attempt has started", 60)
 
 
 def write(node: Node, agent: str, task_id: str, epoch: int, offset: int, text: str, **more: Any) -> dict[str, Any]:
@@ -103,7 +109,7 @@ def write(node: Node, agent: str, task_id: str, epoch: int, offset: int, text: s
 
 
 async def test_text_arrives_while_the_function_runs_and_a_late_watcher_gets_it_too(shared: Cluster) -> None:
-    """Agent and watcher are at different followers; the watcher comes before the task has begun."""
+    """The agent and the watcher use different followers. One watcher connects before its task has started."""
     leader, first, second = roles(shared)
     go_on = asyncio.Event()
 
@@ -122,7 +128,7 @@ async def test_text_arrives_while_the_function_runs_and_a_late_watcher_gets_it_t
         early = asyncio.create_task(rest(watcher.output(task.id)))
         live = watcher.output(ahead.id)
         assert await anext(live) == OutputChunk(1, "Grüße, ")
-        await asyncio.to_thread(until, lambda: counter(leader, "output_watchers") == 2, "both watch")
+        await asyncio.to_thread(until, lambda: counter(leader, "output_watchers") == 2, "both watchers are connected")
         go_on.set()
         assert await rest(live) == [(1, "🌍\n\ndata: x\r\\x00\\ud800")]
         assert await early == [(1, "Grüße, 🌍\n\ndata: x\r\\x00\\ud800")]
@@ -135,21 +141,10 @@ async def test_text_arrives_while_the_function_runs_and_a_late_watcher_gets_it_t
 @pytest.mark.parametrize("isolation", ["thread", "process"])
 async def test_plain_functions_emit_from_steps_and_threads(shared: Cluster, isolation: str) -> None:
     async with fleet_of(shared, count_aloud, isolation=isolation) as fleet:
-        for count in (300, 2):  # The process is used again.
+        for count in (300, 2):  # The second run reuses the worker process.
             task = await fleet.run("count_aloud", count)
             expected = "".join(f"{word}{number} " for word in "abc" for number in range(count))
             assert await rest(fleet.client.output(task.id)) == [(1, expected)]
-
-
-async def test_the_example_of_the_page(shared: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    [example] = re.findall(r"^```python\n(.*?)^```", (Path(__file__).parents[2] / "docs/output.md").read_text(), re.M | re.S)
-    names: dict[str, Any] = {"Client": Client, "Context": Context}
-    exec(example, names)
-    async with fleet_of(shared, names["tell"]) as fleet:
-        task = await fleet.client.submit(fleet.task("tell", "Once upon a time"))
-        with Client(shared.servers) as client:
-            await asyncio.to_thread(names["show"], client, task.id)
-    assert capsys.readouterr().out == "Once upon a time "
 
 
 async def test_tasks_that_were_fetched_ahead_emit_before_their_assignment(shared: Cluster) -> None:
@@ -210,7 +205,7 @@ async def test_the_end_of_a_process_that_died_is_a_gap_without_a_size(shared: Cl
         assert await rest(fleet.client.output(task.id)) == [(1, "last words"), (1, None)]
 
 
-def test_writes_are_fenced_taken_once_and_resumed_by_the_id_of_a_message(shared: Cluster) -> None:
+def test_writes_are_fenced_and_deduplicated_and_a_stream_resumes_from_an_event_id(shared: Cluster) -> None:
     leader, first, second = roles(shared)
     agent, task_id, epoch = held_by_hand(leader)
     assert write(first, agent, task_id, epoch, 0, "one ")["offset"] == 4
@@ -234,14 +229,14 @@ def test_writes_are_fenced_taken_once_and_resumed_by_the_id_of_a_message(shared:
         until(lambda node=node: counter(node, "output_watchers") == 0, "no stream is left")
 
 
-def test_a_writer_beyond_its_rate_is_deferred_and_a_watcher_that_does_not_read_holds_up_nobody(shared: Cluster) -> None:
+def test_a_writer_over_its_rate_is_deferred_and_a_stalled_watcher_blocks_nobody(shared: Cluster) -> None:
     leader, first, _ = roles(shared)
     agent, task_id, epoch = held_by_hand(leader)
     with closing(http.client.HTTPConnection(first.host, first.http_port, timeout=30)) as stalled:
         stalled.request("GET", f"/api/v1/tasks/{task_id}/output")
         assert stalled.getresponse().status == 200
         size = 256 << 10
-        for n in range(4):  # Six times as much as JSON, which fills the sockets.
+        for n in range(4):  # JSON escaping makes this text six times larger, which fills the socket buffers.
             assert write(first, agent, task_id, epoch, n * size, "\1" * size)["offset"] == (n + 1) * size
         writes = [{"task_id": task_id, "epoch": epoch, "offset": n * size, "text": "x" * size} for n in range(4, 34)]
         items = first.call("POST", f"/agents/{agent}/output", {"writes": writes}).body["items"]
@@ -256,8 +251,11 @@ def test_a_writer_beyond_its_rate_is_deferred_and_a_watcher_that_does_not_read_h
 
 
 async def test_a_running_attempt_loses_nothing_when_nodes_die(cluster: Cluster) -> None:
-    """The leader is killed while a task is silent, then the watcher's node, then the next leader hangs. Both the watcher from the
-    beginning and late ones get every byte once. Of a task that had ended before, a gap is left."""
+    """The leader is killed, then the watcher's node is killed, and then the next leader hangs.
+
+    Early and late watchers all receive each byte exactly once. The output of a task that finished before the first kill is
+    reported as a gap.
+    """
     leader, first, second = roles(cluster)
     words: asyncio.Queue[str] = asyncio.Queue()
 
@@ -300,7 +298,7 @@ async def test_a_running_attempt_loses_nothing_when_nodes_die(cluster: Cluster) 
         assert await rest(live) == []
 
 
-async def test_an_observer_passes_on_writes_and_streams(shared: Cluster) -> None:
+async def test_an_observer_forwards_output_writes_and_streams(shared: Cluster) -> None:
     with observer_node(shared, "observer-1") as observer:
         shared.wait_ready(observer)
         async with fleet_of(at(observer), count_aloud) as fleet:

@@ -1,4 +1,4 @@
-"""What goes in comes out the same, through every hand that a value passes: submit, log, state, agent, result, answer."""
+"""Tests that any JSON value is unchanged after passing through a submit, the log, an agent and a result."""
 
 import json
 from collections.abc import Callable
@@ -10,7 +10,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from taskquorum import Agent, Client
-from testkit.cluster import Cluster
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
 

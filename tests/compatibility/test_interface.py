@@ -1,12 +1,14 @@
-"""Every name that programs could use in an earlier version is still there, and asks for nothing more."""
+"""Tests that the public interface of each earlier version still exists and has no new required arguments."""
 
+import contextlib
 import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.compatibility.interface import describe
+from tests.compatibility.interface import describe, metrics, node_that_has_worked
+from tests.support.cluster import until
 
 VERSIONS = sorted(Path(__file__).parent.glob("*.json"))
 
@@ -22,7 +24,7 @@ def earlier(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def _calls(earlier: list[list[Any]] | None, now: list[list[Any]] | None) -> list[str]:
-    """What a call that was right would trip over."""
+    """Returns the signature changes that would break a call that was valid in the earlier version."""
     if earlier is None or now is None:
         return []
     known, wrong = {name: (kind, optional) for name, kind, optional in now}, []
@@ -35,16 +37,14 @@ def _calls(earlier: list[list[Any]] | None, now: list[list[Any]] | None) -> list
         elif kind == "POSITIONAL_OR_KEYWORD" and known[name][0] != kind:
             wrong.append(f"{name} can be passed in fewer ways")
         elif optional and not known[name][1]:
-            wrong.append(f"{name} must be given now")
+            wrong.append(f"{name} is now required")
     names = {name for name, _, _ in earlier}
     wrong += [
-        f"{name} is new and must be given"
-        for name, kind, optional in now
-        if name not in names and not optional and "VAR" not in kind
+        f"{name} is new and required" for name, kind, optional in now if name not in names and not optional and "VAR" not in kind
     ]
     by_position = [name for name, kind, _ in earlier if kind == "POSITIONAL_OR_KEYWORD"]
     if [name for name, kind, _ in now if kind == "POSITIONAL_OR_KEYWORD"][: len(by_position)] != by_position:
-        wrong.append("the order of what is passed by position has changed")
+        wrong.append("the order of the positional parameters has changed")
     return wrong
 
 
@@ -60,6 +60,16 @@ def test_python_names(earlier: dict[str, Any], today: dict[str, Any]) -> None:
                 missing.append(f"{name}.{member}")
             else:
                 missing += [f"{name}.{member}: {what}" for what in _calls(parameters, now[member])]
+    assert missing == []
+
+
+def test_exported_functions(earlier: dict[str, Any], today: dict[str, Any]) -> None:
+    missing = []
+    for name, parameters in earlier.get("functions", {}).items():
+        if name not in today["functions"]:
+            missing.append(name)
+        else:
+            missing += [f"{name}: {what}" for what in _calls(parameters, today["functions"][name])]
     assert missing == []
 
 
@@ -93,3 +103,19 @@ def test_routes_and_fields(earlier: dict[str, Any], today: dict[str, Any]) -> No
 
 def test_settings(earlier: dict[str, Any], today: dict[str, Any]) -> None:
     assert set(earlier["settings"]) <= set(today["settings"])
+
+
+@pytest.mark.cluster
+def test_metrics() -> None:
+    recorded = [metric for path in VERSIONS for metric in json.loads(path.read_text()).get("metrics", {}).items()]
+    assert recorded
+    with node_that_has_worked() as node:
+
+        def changed() -> list[str]:
+            now = metrics(node)
+            return [name for name, shape in recorded if not set(shape) <= set(now.get(name, ()))]
+
+        # The scheduler publishes its counters a moment after its decision.
+        with contextlib.suppress(TimeoutError):
+            until(lambda: not changed(), "every metric is there")
+        assert changed() == []

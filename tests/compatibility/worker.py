@@ -1,4 +1,4 @@
-"""An agent that works with any version's SDK: `worker.py SERVERS ID`. What its functions do is the same for every version."""
+"""An agent that behaves the same with the SDK of every version: `worker.py SERVERS ID`."""
 
 import sys
 from typing import Any
@@ -22,11 +22,16 @@ def plain(ctx: Any, data: Any) -> Any:
 
 @agent.task("resumes")
 async def resumes(ctx: Any, data: Any) -> Any:
-    """Fails after it saved where it was, then goes on from there."""
+    """Saves a checkpoint and fails. The next attempt returns the checkpoint."""
     if ctx.checkpoint is None:
         ctx.save_checkpoint({"at": 3})
         raise ConnectionError("once")
     return ctx.checkpoint
+
+
+@agent.task("asks")
+async def asks(ctx: Any, data: Any) -> Any:
+    return [await ctx.ask("First?"), await ctx.ask("Second?")]
 
 
 agent.run()

@@ -1,4 +1,4 @@
-"""What the files of docker/ say, for tests that start nothing."""
+"""Fixtures that parse the files in docker/. The tests in this folder start no containers."""
 
 import re
 from pathlib import Path
@@ -26,7 +26,7 @@ def compose() -> dict[str, Any]:
 
 @pytest.fixture(scope="session")
 def manifests() -> dict[str, dict[str, Any]]:
-    """Every Kubernetes object by `Kind/name`; a job has the beginning of its name."""
+    """Every Kubernetes object, by `Kind/name`. For a job, the name is its `generateName` prefix."""
     found = {}
     for file in sorted((DOCKER / "kubernetes").rglob("*.yaml")):
         for item in yaml.safe_load_all(file.read_text()):

@@ -1,4 +1,4 @@
-"""docker/compose.yaml starts nodes that find each other, under the documented names and ports."""
+"""Tests that docker/compose.yaml configures nodes that find each other and use the documented names and ports."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The manifests of docker/kubernetes/ against the official schemas, against each other and against what a node reads."""
+"""Checks the manifests in docker/kubernetes/ against the official schemas, each other and the node's settings."""
 
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,7 @@ Manifests = dict[str, dict[str, Any]]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_the_official_schemas_take_every_manifest(manifests: Manifests, version: str) -> None:
+def test_every_manifest_matches_the_official_schemas(manifests: Manifests, version: str) -> None:
     checked = [item for item in manifests.values() if item["apiVersion"] != SCHEMALESS]
     for item in checked:
         kubernetes_validate.validate(item, version, strict=True)
@@ -31,7 +31,7 @@ def test_a_misspelt_field_is_refused(manifests: Manifests) -> None:
         kubernetes_validate.validate(budget | {"spec": budget["spec"] | {"maxUnavailible": 1}}, VERSIONS[0], strict=True)
 
 
-def test_services_policies_and_budget_mean_the_pods(manifests: Manifests) -> None:
+def test_services_network_policy_and_disruption_budget_select_the_pods(manifests: Manifests) -> None:
     workload = manifests["StatefulSet/taskquorum"]["spec"]
     labels = workload["template"]["metadata"]["labels"]
     ports = {port["name"] for port in workload["template"]["spec"]["containers"][0]["ports"]}
@@ -66,7 +66,7 @@ def test_each_pod_finds_the_others_by_the_headless_service(
     assert [mount["mountPath"] for mount in node["volumeMounts"]] == [str(config.data_dir)]
 
 
-def test_probes_ask_what_the_api_answers(manifests: Manifests) -> None:
+def test_probes_use_existing_routes(manifests: Manifests) -> None:
     node = manifests["StatefulSet/taskquorum"]["spec"]["template"]["spec"]["containers"][0]
     asked = {name: node[f"{name}Probe"]["httpGet"]["path"] for name in ("startup", "liveness", "readiness")}
     assert asked == {"startup": "/healthz", "liveness": "/healthz", "readiness": "/readyz"}
@@ -74,14 +74,14 @@ def test_probes_ask_what_the_api_answers(manifests: Manifests) -> None:
 
 
 def test_the_secret_turns_access_control_on(manifests: Manifests, image_environment: dict[str, str]) -> None:
-    """What jobs take as their token out of the secret is what a node takes as the administrator's."""
+    """The key in the secret that jobs use as their token is the same key that nodes read as the admin token."""
     (container,) = manifests["Job/taskquorum-add-"]["spec"]["template"]["spec"]["containers"]
     (key,) = (item["valueFrom"]["secretKeyRef"]["key"] for item in container["env"] if item["name"] == "TASKQUORUM_TOKEN")
     assert load_config({}, image_environment | {key: "0123456789abcdef" * 4}).access == "tokens"
 
 
-def test_with_tls_the_probes_ask_over_https_and_the_variables_are_settings(manifests: Manifests) -> None:
-    """In clear they would get no answer: no pod would ever be ready, and each would be restarted for ever."""
+def test_the_tls_overlay_uses_https_probes_and_valid_settings(manifests: Manifests) -> None:
+    """Plain HTTP probes would fail against a TLS port, so no pod would become ready and each would be restarted forever."""
     overlay = yaml.safe_load((Path(__file__).parents[2] / "docker/kubernetes-tls/kustomization.yaml").read_text())
     patch = yaml.safe_load(overlay["patches"][0]["patch"])
     changed = patch["spec"]["template"]["spec"]["containers"][0]

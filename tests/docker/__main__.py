@@ -1,8 +1,8 @@
-"""`make docker-test`: the image, docker/compose.yaml and the StatefulSet as containers, with real faults.
+"""Tests the image, docker/compose.yaml and the StatefulSet in containers, with real faults (`make docker-test`).
 
-While clients submit and the demo's job runs, nodes are killed, frozen, cut off and stopped, and an agent is killed. Nothing that
-was acknowledged may be missing on any node, and the job's result must be that of one process. Everything that was made is removed
-at the end, which comes after 8 minutes at the latest.
+While clients submit tasks and the demo's job runs, nodes are killed, paused, disconnected and stopped, and an agent is killed.
+Every node must keep every acknowledged write, and the job's result must equal that of a single process. The test takes at most 8
+minutes and removes everything that it created.
 """
 
 import itertools
@@ -10,25 +10,26 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 
-from trust.docker import docker
-from trust.probes import Probes
-from trust.verify import verify
+from tests.fault_suites.docker import docker
+from tests.fault_suites.probes import Probes
+from tests.fault_suites.verify import verify
 
 from .composed import Composed, end_job, health
-from .containers import IMAGE, Published, first_answer, remove_all
+from .containers import IMAGE, TAG, Published, first_answer, remove_all
 from .documented import run_documented
 from .pods import Pods
 
 TOTAL_S = 480
-# The mark is 3 s on an idle machine. This bound only finds a start that compiles kernels.
+# The target is 3 s on an idle machine. This looser limit only detects a node that compiles kernels at startup.
 SERVED_S_MAX = 30.0
 IMAGE_MB_MAX = 400
 JOB_FILES = 200
 RUN = "docker"
-# For a node that was started again, on a machine that is busy with all the others.
+# Time limit for a restarted node to accept writes, on a machine that also runs all other containers.
 AGAIN_S = 90
-# How long a node stays frozen or cut off: longer than an election takes.
+# How long a node stays paused or disconnected. This is longer than an election takes.
 HOLD_S = 2.5
 
 
@@ -39,11 +40,19 @@ def say(what: str, value: object) -> None:
 def check_image() -> None:
     megabytes = int(docker("image", "inspect", "--format", "{{.Size}}", IMAGE)) / 1e6
     say(f"{IMAGE}, MB", f"{megabytes:.0f}")
-    assert megabytes < IMAGE_MB_MAX, f"the image has {megabytes:.0f} MB, {IMAGE_MB_MAX} are allowed"
+    assert megabytes < IMAGE_MB_MAX, f"the image must be smaller than {IMAGE_MB_MAX} MB, got {megabytes:.0f} MB"
     served_s, stopped_s = first_answer()
     say("docker run until ready, s", f"{served_s:.2f}")
     say("docker stop, s", f"{stopped_s:.2f}")
-    assert served_s < SERVED_S_MAX, f"a node is ready after {served_s:.2f} s, {SERVED_S_MAX:g} are allowed"
+    assert served_s < SERVED_S_MAX, f"a node must be ready within {SERVED_S_MAX:g} s, but took {served_s:.2f} s"
+
+
+def check_extras() -> None:
+    """Tests the optional features of the image, which a plain node does not load. The container has only loopback."""
+    program = (Path(__file__).parent / "extras.py").read_text()
+    rights = ["--read-only", "--network", "none", "--label", TAG]
+    said = docker("run", "--rm", *rights, "--entrypoint", "python", IMAGE, "-c", program)
+    say("extras that work in the image", said)
 
 
 def check_compose() -> None:
@@ -56,14 +65,14 @@ def check_compose() -> None:
             _wait_for_all(cluster, probes)
             for fault, (harm, mend) in _faults(cluster).items():
                 stood_s = _break(cluster, probes, harm, mend)
-                say(f"leader {fault}: no submit was accepted for at most, s", f"{stood_s:.2f}")
+                say(f"leader {fault}: longest gap in accepted submits, s", f"{stood_s:.2f}")
             docker("kill", agents[0])
             found = end_job(job, 150)
-        say(f"the demo's job of {found['tasks']} tasks, its result right, s", found["seconds"])
+        say(f"demo job of {found['tasks']} tasks with a correct result, s", found["seconds"])
         probes.settle()
         counts = verify(cluster, probes.ledger, RUN)
         say("acknowledged submits", counts["acknowledged"])
-        say("of these lost or doubled", counts["lost"] + counts["doubled"])
+        say("lost or duplicated submits", counts["lost"] + counts["doubled"])
         unwell = [name for name, node in cluster.nodes.items() if health(node) == "unhealthy"]
         assert not unwell, f"HEALTHCHECK finds {unwell} unhealthy"
 
@@ -72,7 +81,7 @@ Act = Callable[[Published], object]
 
 
 def _faults(cluster: Composed) -> dict[str, tuple[Act, Act]]:
-    """What happens to the node that leads, and how it is mended."""
+    """Returns the functions that inject and heal each fault on the leader."""
     return {
         "killed": (Published.kill, Published.start),
         "paused": (Published.pause, Published.unpause),
@@ -82,7 +91,7 @@ def _faults(cluster: Composed) -> dict[str, tuple[Act, Act]]:
 
 
 def _break(cluster: Composed, probes: Probes, harm: Act, mend: Act) -> float:
-    """The longest time in which no node acknowledged a write."""
+    """Injects and heals one fault, and returns the longest time in which no node acknowledged a write."""
     leader = cluster.leader()
     began = time.monotonic()
     harm(cluster.nodes[leader.name])
@@ -99,7 +108,7 @@ def _wait_for_all(cluster: Composed, probes: Probes) -> None:
 
 
 def check_pods() -> None:
-    """The StatefulSet's three pods, a fourth that is taken in, and its removal, each by the job of the manifests."""
+    """Starts the StatefulSet's three pods, and adds and removes a fourth by running the manifests' jobs."""
     began = time.monotonic()
     with Pods() as pods:
         say("pods of the StatefulSet ready after, s", f"{time.monotonic() - began:.2f}")
@@ -119,11 +128,11 @@ def _voters(pods: Pods) -> int:
 
 
 def _too_long(*_: object) -> None:
-    raise TimeoutError(f"the test takes longer than {TOTAL_S} s")
+    raise TimeoutError(f"the test did not finish within {TOTAL_S} s")
 
 
 def check_documents() -> None:
-    say("lines of commands in docs/deploy.md that work", run_documented())
+    say("command lines run from docs/operations/containers.md", run_documented())
 
 
 def main() -> None:
@@ -133,13 +142,14 @@ def main() -> None:
     began = time.monotonic()
     try:
         check_image()
+        check_extras()
         check_compose()
         check_pods()
         check_documents()
     finally:
         signal.alarm(0)
         remove_all()
-    say("all of it, s", f"{time.monotonic() - began:.0f}")
+    say("total time, s", f"{time.monotonic() - began:.0f}")
 
 
 main()

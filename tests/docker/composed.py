@@ -1,4 +1,4 @@
-"""docker/compose.yaml as it is, under a project name of its own."""
+"""Runs docker/compose.yaml unchanged, under a unique project name."""
 
 import json
 import os
@@ -6,17 +6,17 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from trust.docker import docker
+from tests.fault_suites.docker import docker
 
 from .containers import BIND, FIRST_PORT, IMAGE, TAG, Containers, Published, run
 
 FILE = Path(__file__).resolve().parents[2] / "docker" / "compose.yaml"
 NODES = ("node-1", "node-2", "node-3")
 SERVERS = ",".join(f"http://{name}:8080" for name in NODES)
-# Every capability that a stage of the job needs is there twice, so that either agent can be lost.
+# Both agents have every capability that the job needs, so that the job survives the loss of either.
 ABLE = ("read", "language", "aggregate", "compare", "write")
 JOB = Path(__file__).with_name("job.py")
-# What only computes must not starve the nodes beside it.
+# Low CPU priority for the containers that only compute, so that they do not starve the nodes.
 BEHIND = ["--cpu-shares", "128", "--no-healthcheck"]
 
 
@@ -26,7 +26,7 @@ def _compose() -> list[str]:
 
 
 class Composed(Containers):
-    """The three nodes and the agent of the file, and two agents for the demo's job."""
+    """The three nodes and the agent of compose.yaml, plus two agents for the demo's job."""
 
     def compose(self, *arguments: str) -> str:
         command = [*_compose(), "--project-name", TAG, "--file", str(FILE), *arguments]
@@ -44,7 +44,7 @@ class Composed(Containers):
         self.wait_ready()
 
     def add_agent(self, name: str) -> str:
-        """Starts an agent for the demo's job; its container."""
+        """Starts an agent for the demo's job and returns its container id."""
         able = [part for dimension in ABLE for part in ("--capability", f"{dimension}=0.9")]
         network = ["--network", self.network, "--env", f"TASKQUORUM_SERVER={SERVERS}"]
         return run(name, *network, *BEHIND, IMAGE, "agent", "taskquorum.demo.work:agent", "--id", name, "--slots", "4", *able)
@@ -58,9 +58,9 @@ class Composed(Containers):
 
 
 def end_job(job: subprocess.Popen[str], timeout_s: float) -> dict[str, Any]:
-    """What job.py found. Raises AssertionError if the result is not that of one process."""
+    """Waits for job.py and returns its summary. Raises AssertionError if its results differ from a single process's."""
     printed, said = job.communicate(timeout=timeout_s)
-    assert job.returncode == 0, f"the job ended with {job.returncode}: {said[-2000:]}"
+    assert job.returncode == 0, f"the job exited with code {job.returncode}: {said[-2000:]}"
     found: dict[str, Any] = json.loads(printed)
     assert (found["status"], found["missing"], found["different"]) == ("completed", 0, []), f"{found}\n{said[-2000:]}"
     return found

@@ -1,15 +1,15 @@
-"""What both clusters of this test are made of: containers of one run, found again by their label."""
+"""Creates and removes the containers of one test run, which are identified by a label."""
 
 import os
 import time
 from pathlib import Path
 
-from testkit.cluster import Cluster, Node, until
-from trust.docker import Container, docker
+from tests.fault_suites.docker import Container, docker
+from tests.support.cluster import Cluster, Node, until
 
 TAG = f"taskquorum-test-{os.getpid()}"
 IMAGE = os.environ.get("TASKQUORUM_IMAGE", "task-coordinator:latest")
-# Of this machine alone, and not where a cluster of the user's would listen.
+# A loopback address that is unlikely to conflict with a cluster that the user is running.
 BIND = "127.0.0.77"
 FIRST_PORT = 8080
 
@@ -28,7 +28,7 @@ class Published(Container):
         docker("unpause", self.container)
 
     def stop(self) -> float:
-        """As `docker stop`: the seconds that an orderly end took. Raises AssertionError if it was none."""
+        """Runs `docker stop` and returns its duration in seconds. Raises AssertionError if the shutdown was not clean."""
         began = time.monotonic()
         docker("stop", "--time", "20", self.container)
         seconds = time.monotonic() - began
@@ -38,7 +38,7 @@ class Published(Container):
 
 
 class Containers(Cluster):
-    """A cluster of [`Published`] nodes on one network; `start` is the subclass's."""
+    """A cluster of `Published` nodes on one network. Subclasses implement `start`."""
 
     network: str
     nodes: dict[str, Published]  # type: ignore[assignment]
@@ -57,13 +57,13 @@ class Containers(Cluster):
 
 
 def run(name: str, *arguments: str) -> str:
-    """`docker run` in the background, with the rights that compose.yaml and the manifests give; the container's id."""
+    """Starts a detached container with the same restrictions as compose.yaml and the manifests, and returns its id."""
     rights = ["--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges"]
     return docker("run", "--detach", "--name", f"{TAG}-{name}", "--label", TAG, *rights, *arguments)
 
 
 def remove_all() -> None:
-    """Removes the containers, networks and volumes of this process, whether [`run`] or Compose made them."""
+    """Removes the containers, networks and volumes that this process created, either with `run` or with Compose."""
     kinds = {"container": (["--all"], ["--force", "--volumes"]), "network": ([], []), "volume": ([], ["--force"])}
     for kind, (listing, removing) in kinds.items():
         for label in (TAG, f"com.docker.compose.project={TAG}"):
@@ -73,7 +73,7 @@ def remove_all() -> None:
 
 
 def first_answer() -> tuple[float, float]:
-    """Seconds from `docker run` until a single node is ready, and those that its end takes."""
+    """Returns the seconds from `docker run` until a single node is ready, and the seconds that its shutdown takes."""
     began = time.monotonic()
     container = run("single", "--publish", f"{BIND}:{FIRST_PORT}:8080", "--env", "TASKQUORUM_INSECURE=1", IMAGE)
     node = Published("node-1", container, FIRST_PORT)

@@ -1,4 +1,4 @@
-"""The commands of docs/deploy.md for Docker Compose. Those before them run in tests/cluster/test_documents.py."""
+"""Runs the Docker Compose commands in docs/operations/containers.md."""
 
 import os
 import re
@@ -11,14 +11,14 @@ from .containers import BIND, TAG, remove_all
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMANDS_S = 150
-# Where Compose is a plugin of docker alone.
+# Defines `docker-compose` on machines where Compose is installed only as a docker plugin.
 COMPOSE = 'docker-compose() { docker compose "$@"; }\n'
 
 
 def run_documented() -> int:
-    """Runs the shell blocks as one script; how many lines. Raises AssertionError with what was printed if one fails."""
-    _, heading, text = (ROOT / "docs" / "deploy.md").read_text().partition("\n## Docker Compose\n")
-    assert heading, "docs/deploy.md has no section for Docker Compose"
+    """Runs the shell blocks as one script and returns its number of lines. Raises AssertionError if a command fails."""
+    _, heading, text = (ROOT / "docs" / "operations" / "containers.md").read_text().partition("\n## Docker Compose\n")
+    assert heading, "docs/operations/containers.md has no section for Docker Compose"
     blocks = re.findall(r"^```sh\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     script = "".join(blocks)
     prelude = "set -euxo pipefail\n" + ("" if shutil.which("docker-compose") else COMPOSE)
@@ -32,5 +32,5 @@ def run_documented() -> int:
             )
         finally:
             remove_all()
-    assert done.returncode == 0, f"docs/deploy.md: exit code {done.returncode}\n{done.stdout[-4000:]}"
+    assert done.returncode == 0, f"docs/operations/containers.md: exit code {done.returncode}\n{done.stdout[-4000:]}"
     return len(script.splitlines())

@@ -1,6 +1,7 @@
-"""The demo's job, submitted from inside a container: a DAG over the files of the image's own Python.
+"""Submits the demo's job from inside a container. The job is a graph over the files of the image's standard library.
 
-Prints one line of JSON: how many tasks, how long, how many results are missing, and which differ from those of one process.
+Prints one line of JSON with the number of tasks, the duration, and the results that are missing or differ from a local
+computation.
 """
 
 import json

@@ -1,11 +1,11 @@
-"""The StatefulSet of docker/kubernetes/ as containers: its command and environment, and the names that its pods get."""
+"""Emulates the StatefulSet in docker/kubernetes/ with containers that have its command, environment and pod names."""
 
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from trust.docker import docker
+from tests.fault_suites.docker import docker
 
 from .containers import BIND, FIRST_PORT, IMAGE, TAG, Containers, Published, run
 
@@ -18,7 +18,7 @@ def _load(file: str) -> dict[str, Any]:
 
 
 def _run(name: str, template: dict[str, Any], *options: str) -> str:
-    """Starts the only container of a pod's template; its id."""
+    """Starts the only container of a pod template and returns its id."""
     (container,) = template["spec"]["containers"]
     values = {item["name"]: item["value"] for item in container["env"] if "value" in item}
     environment = [part for variable, value in values.items() for part in ("--env", f"{variable}={value}")]
@@ -43,7 +43,7 @@ class Pods(Containers):
         number, service = len(self.nodes), self._set["serviceName"]
         name, domain = f"taskquorum-{number}", f"{service}.taskquorum.svc.cluster.local"
         aliases = [f"{name}.{domain}", f"{name}.{service}"]
-        # The service for clients leads to ready pods only.
+        # The service for clients only routes to pods that are ready, which a newly added pod is not.
         aliases += ["taskquorum-api"] if number < self._set["replicas"] else []
         options = ["--hostname", name, "--domainname", domain, "--network", self.network]
         options += [part for alias in aliases for part in ("--network-alias", alias)]
@@ -53,7 +53,7 @@ class Pods(Containers):
         return node
 
     def job(self, name: str) -> None:
-        """Runs a job to its end. Raises AssertionError if it fails."""
+        """Runs a job and waits for it to finish. Raises AssertionError if it fails."""
         template = _load(f"jobs/{name}.yaml")["spec"]["template"]
         container = _run(f"job-{name}", template, "--network", self.network, "--no-healthcheck")
         code = docker("wait", container)

@@ -1,4 +1,4 @@
-"""Clusters of the build with failpoints; everything here is skipped where that is not built (`make build-failpoints`)."""
+"""Fixtures for clusters that run the build with failpoints. Without `make build-failpoints`, their tests are skipped."""
 
 import shutil
 import sys
@@ -9,15 +9,15 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from testkit.cluster import disk_directory
-from trust.cluster import BUSY
-from trust.failpoints import FailpointCluster, build
-from trust.suite import Skip
+from tests.fault_suites.cluster import BUSY
+from tests.fault_suites.failpoints import FailpointCluster, build
+from tests.fault_suites.suite import Skip
+from tests.support.cluster import disk_directory
 
 
 @pytest.fixture(scope="session")
 def failpoint_build() -> Path:
-    """Where the build lies."""
+    """The directory of the build with failpoints."""
     try:
         return build()
     except Skip as skip:
@@ -26,7 +26,7 @@ def failpoint_build() -> Path:
 
 @pytest.fixture
 def fleet(failpoint_build: Path) -> Iterator[FailpointCluster]:
-    """Three nodes with failpoints, not started."""
+    """A three-node cluster with failpoints that is not started yet."""
     directory = disk_directory("taskquorum-failpoints-")
     made = FailpointCluster(directory, settings=BUSY)
     try:

@@ -1,4 +1,4 @@
-"""Each failpoint is reached by what `trust/crashes.py` says reaches it: a place that nothing reaches would test nothing."""
+"""Tests that each failpoint is reached by the trigger that tests/fault_suites/crashes.py lists for it."""
 
 import random
 import re
@@ -7,25 +7,27 @@ from pathlib import Path
 
 import pytest
 
-from testkit.cluster import until
-from trust.crashes import CASES, Reach, behind, cut_off
-from trust.failpoints import CRASH, FailpointCluster
-from trust.verify import Load
+from tests.fault_suites.crashes import CASES, Reach, behind, cut_off
+from tests.fault_suites.failpoints import CRASH, FailpointCluster
+from tests.fault_suites.verify import Load
+from tests.support.cluster import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
 ROOT = Path(__file__).resolve().parents[2]
-# The process ends with them: shown by crashing there.
+# These failpoints are reached only during shutdown, so the test detects them by crashing there.
 STOP = {place for trigger, place, _ in CASES if trigger.name == "stop"}
 
 
-def test_every_place_has_a_case() -> None:
-    named = set(re.findall(r"^\| `([a-z_]+::[a-z_:]+)` \|", (ROOT / "docs" / "failpoints.md").read_text(), re.MULTILINE))
+def test_every_documented_failpoint_has_a_crash_case() -> None:
+    named = set(
+        re.findall(r"^\| `([a-z_]+::[a-z_:]+)` \|", (ROOT / "docs" / "internals" / "failpoints.md").read_text(), re.MULTILINE)
+    )
     assert {place for _, place, _ in CASES} == named
 
 
-def test_every_place_is_reached(fleet: FailpointCluster) -> None:
-    """found · load · checkpoint · a node far behind · entries of a cut-off leader · leadership handed over · stops."""
+def test_every_failpoint_is_reached(fleet: FailpointCluster) -> None:
+    """Runs every trigger: startup, load, a lagging node, a snapshot, an isolated leader, a leader transfer and shutdown."""
     seen: set[str] = set()
 
     def look() -> None:
@@ -49,7 +51,7 @@ def test_every_place_is_reached(fleet: FailpointCluster) -> None:
             fleet.restart(leader)
             until(lambda: look() or "store::log::tail_cut" in seen, "the cut-off leader's entries are replaced")
         fleet.wait_ready()
-        # Longer than the server waits for a transfer.
+        # The request timeout is longer than the time that the server waits for a transfer.
         fleet.leader().call("POST", "/cluster/transfer-leader", {}, timeout_s=30)
         load.wait_for(20)
         look()
@@ -65,12 +67,12 @@ def test_every_place_is_reached(fleet: FailpointCluster) -> None:
     assert not missing, f"never reached: {sorted(missing)}"
 
 
-def test_a_crash_is_told_apart_from_another_end(fleet: FailpointCluster) -> None:
+def test_a_failpoint_crash_is_distinguished_from_other_exits(fleet: FailpointCluster) -> None:
     fleet.start()
     with Load(fleet, "crash", clients=2, rate=100) as load:
         load.wait_for(5)
         Reach(fleet, load, random.Random(1)).crash(*next(case for case in CASES if case[0].name == "load"))
         node = fleet.follower()
         node.kill()
-        with pytest.raises(RuntimeError, match="not at a failpoint"):
+        with pytest.raises(RuntimeError, match="instead of crashing at a failpoint"):
             fleet.wait_crashed(node)

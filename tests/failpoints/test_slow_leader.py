@@ -1,22 +1,22 @@
-"""A follower can apply an entry before the leader does. What the leader answers from its own state must allow for that."""
+"""Tests the case in which a follower applies a log entry before the leader does."""
 
 import asyncio
 from types import SimpleNamespace
 
 from taskquorum import Context
-from testkit.fleet import fleet_of
-from trust.failpoints import FailpointCluster
+from tests.fault_suites.failpoints import FailpointCluster
+from tests.support.fleet import fleet_of
 
 
 async def test_output_of_a_task_that_the_leader_has_not_applied_yet_arrives(fleet: FailpointCluster) -> None:
-    """The agent hears of its task from a follower, and emits before the leader knows that there is such a task."""
+    """The agent receives its task from a follower, and emits output before the leader has applied the task's submit."""
 
     async def talk(ctx: Context, word: str) -> None:
         ctx.emit(word)
 
     await asyncio.to_thread(fleet.start)
     async with fleet_of(SimpleNamespace(servers=fleet.follower().url), talk) as agents:
-        # After some tasks of a type, the command that submits one also assigns it.
+        # After a few tasks of one type, the submit command also assigns the task.
         for _ in range(5):
             await agents.run("talk", "early")
         fleet.set(fleet.leader(), "runtime::apply_thread::step_before", "3*sleep(300)")

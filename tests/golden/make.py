@@ -1,11 +1,10 @@
-"""Makes golden data directories with the release that is installed: `python tests/golden/make.py RELEASE`.
+"""Creates golden data directories with the installed release: `python tests/golden/make.py RELEASE`.
 
-It writes `{clean,killed}.tar.gz`, `backup.tqb` and `expected.json` into `tests/golden/RELEASE`; see README.md. A release's files
-are made once, when it is released, and never again: what exists is not overwritten.
+The script writes `{clean,killed}.tar.gz`, `backup.tqb` and `expected.json` into `tests/golden/RELEASE` (see README.md). A
+release's files are created once, when it is released, and are never overwritten.
 """
 
 import hashlib
-import json
 import signal
 import subprocess
 import sys
@@ -17,27 +16,28 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
-from testkit.cluster import Cluster, Node, until  # noqa: E402
+from tests.support.cluster import Cluster, Node, until  # noqa: E402
+from tests.support.compact_json import compact_json  # noqa: E402
 
 KINDS = ("clean", "killed")
 PADDING = {"text": "golden " * 16}
-LABELS = {"a": "b", "taskquorum.steps": "true"}
+LABELS = {"a": "b", "taskquorum.steps": "true", "taskquorum.journal": "true"}
 BLOB = b"the bytes of a blob"
 BLOB_SHA256 = hashlib.sha256(BLOB).hexdigest()
 SHARED = (
     "/state/config/versions", "/state/leased", "/locks/door", "/budgets/spring", "/quotas/provider", "/tenants/research",
     "/templates/pair", "/schedules/yearly", "/pauses/upgrade", "/budgets/asks", "/state/file",
 )  # fmt: skip
-"""What is read again in a later release."""
+"""API paths whose responses later releases must reproduce."""
 
 
 class Maker:
-    """One node that is given a task in every status this release reaches."""
+    """Fills one node with a task in every status that this release supports, and with rows of every kind."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
         self.polls = 0
-        self.with_steps = ""
+        self.with_steps: list[str] = []
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         answer = self.node.call(method, path, body, timeout_s=30)
@@ -58,7 +58,7 @@ class Maker:
         return list(self.call("POST", f"/agents/{name}/poll", {**fields, **more})["assignments"])
 
     def run(self, name: str, **more: object) -> dict[str, Any]:
-        """A task of type `name`, running at the agent of that name."""
+        """Registers an agent called `name`, and starts a task of type `name` on it."""
         epoch = self.agent(name)
         task = self.submit(name, **more)
         held = until(lambda: self.poll(name, epoch, wait_ms=1000), f"{name} is assigned")
@@ -87,6 +87,7 @@ class Maker:
         self.submit("blocked", dependencies=[ready])
         dag = {"tasks": [{"name": "a", "task_type": "x"}, {"name": "b", "task_type": "x", "dependencies": ["a"]}]}
         self.call("POST", "/tasks/distributed", dag)
+        self.groups()
         self.park()
         self.call("PUT", "/state/config/a", {"value": {"rate": 1.5}})
         self.call("PUT", "/state/config/b", {"value": [1, 2]})
@@ -102,22 +103,29 @@ class Maker:
         assert self.node.call("GET", f"/tasks/distributed/{skipped}").body["status"] == "skipped"
         assert epoch
 
+    def groups(self) -> None:
+        """Creates tasks that share their index rows and their row of events, and values that are too large for a task's row."""
+        self.call("POST", "/tasks/distributed", [{"task_type": "together", "task_data": number} for number in range(3)])
+        self.end(self.run("large", task_data=[PADDING] * 2), "complete", result=[PADDING] * 2)
+
     def park(self) -> None:
-        """An agent that starts over while it runs a task loses its lease: on three of them the task is parked."""
+        """Parks a task by losing it on three agents. An agent loses its running tasks when it registers again."""
         for number in range(3):
             name = f"poison-{number}"
             body = {"id": name, "task_types": ["poison"]}
             epoch = int(self.call("POST", "/agents", body)["agent_epoch"])
             if number == 0:
                 task = self.submit("poison")
-            held = until(lambda name=name, epoch=epoch: self.poll(name, epoch, wait_ms=1000), "the poison is assigned")
+            held = until(
+                lambda name=name, epoch=epoch: self.poll(name, epoch, wait_ms=1000), "the task that will be parked is assigned"
+            )
             self.call("POST", f"/tasks/{task}/start", {"agent_id": name, "epoch": held[0]["epoch"]})
             self.call("POST", "/agents", body)
             self.call("DELETE", f"/agents/{name}")
-        until(lambda: self.statuses().get("parked"), "the poison is parked")
+        until(lambda: self.statuses().get("parked"), "the task is parked")
 
     def share(self) -> None:
-        """What clients and tasks share, and what operators write: a row of every kind."""
+        """Creates a row of every other kind, such as keys, leases, locks, budgets, quotas, templates and schedules."""
         for value in range(3):
             self.call("PUT", "/state/config/versions", {"value": value})
         self.call("POST", "/leases", {"id": "held", "ttl_ms": 86_400_000})
@@ -143,10 +151,12 @@ class Maker:
         self.end(parent, "expand", tasks=[{"name": "child", "task_type": "child"}])
         self.end(parent, "complete", result=None)
         self.steps()
+        self.cost_limits()
+        self.journal()
         self.blobs()
 
     def steps(self) -> None:
-        """A step in every status, of a task that waits for its child; and a budget that asks its owner."""
+        """Creates a task that has a step in every status and awaits a child, and a budget that asks its owner for more."""
         self.call("PUT", "/budgets/asks", {"limits": {"tokens": 20}, "when_exhausted": "ask"})
         held = self.run("stepping", budget="asks", cost_estimate={"tokens": 10})
         done = {"name": "ask", "result": {"text": "yes"}, "cost": {"tokens": 7}}
@@ -157,11 +167,53 @@ class Maker:
             held, "steps/call", calls=[{"name": "awaited", "task": {"task_type": "awaited", "cost_estimate": {"tokens": 1}}}]
         )
         self.end(held, "steps/await", calls_ended=1)
-        self.with_steps = held["task"]
+        self.with_steps.append(held["task"])
         self.submit("asks-for-more", budget="asks", cost_estimate={"tokens": 50})
 
+    def cost_limits(self) -> None:
+        """Creates a task with a `max_cost` that has spent a part of it, and awaits a child."""
+        held = self.run("limited", max_cost="0.50 USD")
+        self.end(held, "steps", steps=[{"name": "ask", "result": 1, "cost": {"money": "0.125 USD"}}])
+        self.end(held, "steps/call", calls=[{"name": "part", "task": {"task_type": "part", "max_cost": {"tokens": 5}}}])
+        self.end(held, "steps/await", calls_ended=1, cost={"money": 7})
+        self.with_steps.append(held["task"])
+        self.limited = held["task"]
+
+    def journal(self) -> None:
+        """Creates a suspended task with a full journal, a fork of that task, and a cancelled task that awaits its last attempt.
+
+        The suspended task has entries of every kind, marks, open questions, a queued signal, a warning and a held claim.
+        """
+        held = self.run("journaling", writes=["ledger/1"])
+        task = held["task"]
+        for vote in (1, 2):
+            self.call("POST", f"/tasks/{task}/signals/vote", vote)
+        question = {"prompt": "Pay?", "schema": {"type": "boolean"}, "deadline": "2099-01-01T00:00:00Z", "otherwise": False}
+        entries = [
+            {"name": "plan", "kind": "step", "status": "open"},
+            {"name": "quote", "kind": "step", "result": 5, "parent": {"name": "plan"}, "notes": {"fingerprint": "f"}},
+            {"name": "card", "kind": "step", "status": "failed", "error": {"code": "declined", "details": {"args": [1]}}},
+            {"name": "wallet", "kind": "effect", "result": "paid", "called_after": 3},
+            {"name": "card", "status": "reopen_at_retry"},
+            {"name": "nap", "kind": "sleep", "status": "sleeping", "until": "2099-01-01T00:00:00Z"},
+            {"name": "nap", "status": "cancel", "cancelled_after": 4},
+            {"name": "vote", "kind": "signal", "status": "asked", "question": {"signal": "vote"}},
+            {"name": "pay", "kind": "question", "status": "asked", "question": question},
+            {"name": "go", "kind": "signal", "status": "asked", "question": {"signal": "go"}},
+        ]
+        warnings = [{"code": "step_changed", "message": "on purpose"}]
+        self.end(held, "steps", steps=entries, notes={"exact": []}, warnings=warnings, sequence=1)
+        self.end(held, "steps/call", calls=[{"name": "helper", "kind": "child", "task": {"task_type": "helper"}}])
+        self.end(held, "steps/await", calls_ended=1, seen_number=self.call("GET", f"/tasks/{task}/steps")["last_number"])
+        self.with_steps += [task, self.call("POST", f"/tasks/{task}/fork", {"from_step": 4})["id"]]
+        cleaning = self.run("cleaning")
+        self.end(cleaning, "steps", steps=[{"name": "pay", "kind": "question", "status": "asked", "question": question}])
+        self.end(cleaning, "steps/await", seen_number=1)
+        self.call("DELETE", "/agents/cleaning")
+        assert self.call("POST", f"/tasks/{cleaning['task']}/cancel", {"grace_ms": 86_400_000})["status"] == "ready"
+
     def blobs(self) -> None:
-        """One that a key refers to, and one whose upload has only begun."""
+        """Creates a blob that a key and a finished task refer to, and another whose upload has only started."""
         path = f"/blobs/{BLOB_SHA256}"
         for sha256 in (BLOB_SHA256, "0" * 64):
             self.call("POST", "/blobs", {"sha256": sha256, "bytes": len(BLOB)})
@@ -171,12 +223,16 @@ class Maker:
             self.node.call("PUT", "/state/file", {"value": {"$blob": BLOB_SHA256}}, Taskquorum_Blob_Member="$blob").status == 201
         )
 
+        task = {"task_type": "with_blob", "task_data": {"$blob": BLOB_SHA256}}
+        task_id = self.node.call("POST", "/tasks/distributed", task, Taskquorum_Blob_Member="$blob").body["id"]
+        self.call("POST", f"/tasks/{task_id}/cancel", {})
+
     def statuses(self) -> dict[str, int]:
         found = self.call("GET", "/cluster/status")["tasks"]
         return {status: count for status, count in found.items() if count}
 
     def seen(self) -> dict[str, Any]:
-        """What every later release must answer."""
+        """Returns the API responses that every later release must reproduce from this data."""
         items = self.call("GET", "/tasks/distributed?limit=1000&consistency=local")["items"]
         tasks = {item["id"]: self.call("GET", f"/tasks/distributed/{item['id']}?include=events") for item in items}
         agents = self.call("GET", "/agents?limit=1000")["items"]
@@ -188,8 +244,8 @@ class Maker:
             "revision": status["revision"],
             "state_hash": status["state_hash"]["hash"],
             "keys": {"config/a": self.call("GET", "/state/config/a")},
-            "shared": {path: self.call("GET", path) for path in SHARED},
-            "steps": {self.with_steps: self.call("GET", f"/tasks/{self.with_steps}/steps")["items"]},
+            "shared": {path: self.call("GET", path) for path in (*SHARED, f"/tasks/{self.limited}/cost")},
+            "steps": {task: self.call("GET", f"/tasks/{task}/steps")["items"] for task in self.with_steps},
             "blobs": {BLOB_SHA256: BLOB.decode()},
         }
 
@@ -208,7 +264,7 @@ def make(kind: str, folder: Path) -> dict[str, Any]:
         directory = cluster.directory / node.name
         with tarfile.open(folder / f"{kind}.tar.gz", "w:gz", compresslevel=9) as tar:
             for path in sorted(directory.rglob("*")):
-                # RocksDB's own log tells where and when it ran, and is needed by nobody.
+                # Leave out RocksDB's text log, which is not needed and contains this machine's paths and times.
                 if path.is_file() and not path.name.startswith("LOG") and path.name != "LOCK":
                     info = tarfile.TarInfo(f"{node.name}/{path.relative_to(directory)}")
                     info.size = path.stat().st_size
@@ -220,10 +276,10 @@ def make(kind: str, folder: Path) -> dict[str, Any]:
 def main() -> None:
     folder = HERE / sys.argv[1]
     if (folder / "expected.json").exists():
-        sys.exit(f"{folder} was made before: golden files are never written again")
+        sys.exit(f"{folder} already exists, and golden files are never overwritten. Pass the name of a new release.")
     folder.mkdir(parents=True, exist_ok=True)
     expected = {kind: make(kind, folder) for kind in KINDS}
-    (folder / "expected.json").write_text(json.dumps(expected, indent=1, sort_keys=True) + "\n")
+    (folder / "expected.json").write_text(compact_json(expected, depth=3) + "\n")
 
 
 if __name__ == "__main__":

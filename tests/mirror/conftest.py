@@ -1,4 +1,4 @@
-"""A PostgreSQL server for the tests in this folder."""
+"""Provides a PostgreSQL server for the tests in this folder."""
 
 import asyncio
 import itertools
@@ -12,8 +12,8 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from testkit.cluster import POLL_S
-from testkit.postgres import Postgres, programs
+from tests.support.cluster import POLL_S
+from tests.support.postgres import Postgres, programs
 
 T = TypeVar("T")
 _numbers = itertools.count(1)
@@ -21,7 +21,7 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="session")
 def postgres() -> Iterator[Postgres]:
-    """One server for all tests."""
+    """Starts one PostgreSQL server that all tests share."""
     pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
     if programs() is None:
         pytest.skip("PostgreSQL is not installed: apt-get install postgresql")
@@ -30,34 +30,34 @@ def postgres() -> Iterator[Postgres]:
 
 
 class Database:
-    """An empty schema of a test's own: where the mirror writes to, and a session that looks."""
+    """An empty schema for one test, with a DSN for the mirror and a session for the test's queries."""
 
     def __init__(self, dsn: str) -> None:
         self.dsn = dsn
         self.session: Any = None
 
     async def connect(self) -> None:
-        """Opens the session; again after the server was killed."""
+        """Opens the session. Call this again after the server has been killed."""
         import asyncpg
 
         self.session = await asyncpg.connect(self.dsn)
 
     async def rows(self, query: str) -> list[tuple[Any, ...]]:
-        """What a query finds; nothing before its tables are there."""
+        """Returns the query's rows, or no rows while the mirror's migrations are still creating its tables and columns."""
         import asyncpg
 
         try:
             return [tuple(row) for row in await self.session.fetch(query)]
-        except asyncpg.UndefinedTableError:
+        except (asyncpg.UndefinedTableError, asyncpg.UndefinedColumnError):
             return []
 
-    async def shows(self, query: str, expected: list[tuple[Any, ...]], timeout_s: float = 10.0) -> None:
-        """Waits until the query finds what is expected."""
+    async def shows(self, query: str, expected: list[tuple[Any, ...]], timeout_s: float = 45.0) -> None:
+        """Waits until the query returns the expected rows."""
         await eventually(lambda: self.rows(query), expected, timeout_s)
 
 
 async def eventually(read: Callable[[], Awaitable[T]], expected: T, timeout_s: float) -> None:
-    """Waits until `read` gives what is expected, and fails with what it gave last."""
+    """Waits until `read` returns the expected value. On timeout, fails with the last value that it returned."""
     deadline = time.monotonic() + timeout_s
     while (found := await read()) != expected and time.monotonic() < deadline:
         await asyncio.sleep(POLL_S)

@@ -1,4 +1,4 @@
-"""Real tasks on three real nodes, mirrored while everything is killed: at the end the tables are what the API answers."""
+"""Tests that the mirrored tables match the API of a three-node cluster after the mirror, PostgreSQL and a node were killed."""
 
 import asyncio
 import json
@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from datetime import datetime
 from decimal import Decimal
+from itertools import zip_longest
 from typing import Any
 
 import pytest
@@ -15,8 +16,8 @@ import pytest
 from taskquorum import Agent, AsyncClient, Dag, Task
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.common.process import child_environment
-from testkit.cluster import Cluster, Node
-from testkit.postgres import Postgres
+from tests.support.cluster import Cluster, Node
+from tests.support.postgres import Postgres
 
 from .conftest import Database, eventually
 
@@ -30,12 +31,12 @@ EQUAL_S = 40
 
 
 def meaning(text: str | bytes) -> Any:
-    """JSON with exact numbers: JSONB writes 1e300 with all its digits."""
+    """Parses JSON with exact numbers, because JSONB writes out 1e300 with all its digits."""
     return json.loads(text, parse_float=Decimal, parse_int=Decimal)
 
 
 def of_api(row: dict[str, Any], columns: tuple[str, ...]) -> list[Any]:
-    """An object's columns, times without their zone as the tables have them."""
+    """Extracts the columns from an API object. Timestamps lose their time zone, as they do in the tables."""
     times = {"created_at", "started_at", "completed_at", "timestamp"}
     return [
         datetime.fromisoformat(row[name]).replace(tzinfo=None) if name in times and row[name] else row[name] for name in columns
@@ -43,7 +44,7 @@ def of_api(row: dict[str, Any], columns: tuple[str, ...]) -> list[Any]:
 
 
 def of_table(row: Any, columns: tuple[str, ...]) -> list[Any]:
-    """A record's columns: JSON parsed, ids as text."""
+    """Extracts the columns from a database record, parsing JSON and converting ids to strings."""
     parsed = {"task_data", "capabilities", "command_data"}
     found = []
     for name in columns:
@@ -70,7 +71,7 @@ def all_tasks(node: Node) -> list[list[Any]]:
 
 
 def whole_log(node: Node) -> list[list[Any]]:
-    """What the node still has of its log, as far as it is committed."""
+    """Returns the committed entries that the node still has in its log."""
     rows: list[list[Any]] = []
     at = ""
     while True:
@@ -88,14 +89,14 @@ async def read(database: Database, table: str, columns: tuple[str, ...]) -> list
 
 @contextmanager
 def mirror(database: Database, cluster: Cluster) -> Iterator["subprocess.Popen[bytes]"]:
-    """The command, killed at the end of the block. It asks the leader first."""
+    """Runs `taskquorum mirror` with the leader as its first server, and kills it when the context exits."""
     leader = cluster.leader()
     servers = [leader.url, *(node.url for node in cluster.nodes.values() if node is not leader)]
     command = [sys.executable, "-m", "taskquorum", "mirror", "--dsn", database.dsn, "--server", ",".join(servers)]
     process = subprocess.Popen(command, env=child_environment())
     try:
         yield process
-        assert process.poll() is None, "the mirror ended by itself"
+        assert process.poll() is None, "the mirror exited unexpectedly"
     finally:
         process.kill()
         process.wait(10)
@@ -103,7 +104,7 @@ def mirror(database: Database, cluster: Cluster) -> Iterator["subprocess.Popen[b
 
 @asynccontextmanager
 async def working(servers: str) -> AsyncIterator[None]:
-    """An agent for tasks of type `echo`, which fail when they are told to."""
+    """Runs an agent for `echo` tasks, which fail if their data contains `fail`."""
     agent, stop = Agent(servers, slots=16), asyncio.Event()
 
     @agent.task("echo")
@@ -121,7 +122,7 @@ async def working(servers: str) -> AsyncIterator[None]:
 
 
 async def submit(client: AsyncClient) -> list[str]:
-    """Tasks that complete, that fail at once or after retries, that wait for ever, and graphs."""
+    """Submits graphs and a mix of tasks that complete, fail immediately, fail after retries or never find an agent."""
     odd = {"text": 'é "\\" \n', "numbers": [0.1, 1e300, -0.0], "deep": [[[{}]]]}
     kinds: list[dict[str, Any]] = [odd, {"fail": "now"}, {"fail": "again"}, {"n": 1}]
     tasks: list[Task | Dag] = [Task("echo", kinds[number % 4], priority=number % 3) for number in range(200)]
@@ -136,9 +137,11 @@ async def submit(client: AsyncClient) -> list[str]:
     return [item.id for item in submitted]
 
 
-async def test_the_tables_are_what_the_api_answers(database: Database, postgres: Postgres) -> None:
-    """tasks and graphs run; kill -9 of the mirror, of PostgreSQL, of the node that the mirror follows
-    → tasks, log and nodes row by row as the API has them, each entry once"""
+async def test_the_tables_match_the_api_after_crashes(database: Database, postgres: Postgres) -> None:
+    """The mirror, PostgreSQL and the node that the mirror reads from are each killed with SIGKILL while tasks run.
+
+    Afterwards the task, log and node tables must match the API row by row, without duplicates.
+    """
     with Cluster(3) as cluster:
         servers = ",".join(node.url for node in cluster.nodes.values())
         async with AsyncClient(servers) as client, working(servers):
@@ -163,7 +166,7 @@ async def test_the_tables_are_what_the_api_answers(database: Database, postgres:
 
 
 async def equal(database: Database, cluster: Cluster) -> None:
-    """Nothing runs any more, but the log grows by what the leader checks."""
+    """Waits until the tables match the API. The log is compared up to a fixed index, because the leader's checks extend it."""
     node = cluster.leader()
     log = whole_log(node)
     assert log[0][0] == 1 and len(log) > 10
@@ -171,6 +174,11 @@ async def equal(database: Database, cluster: Cluster) -> None:
     tasks = all_tasks(node)
     assert len(tasks) == 4 * (200 + 20 * 3 + 1)
     await eventually(lambda: read(database, "tasks", TASKS), tasks, EQUAL_S)
-    nodes = sorted([item[name] for name in NODES] for item in meaning(node.call("GET", "/cluster/nodes").raw)["nodes"])
-    await eventually(lambda: read(database, "cluster_state", NODES), nodes, EQUAL_S)
+
+    async def differing_nodes() -> list[tuple[Any, Any]]:
+        """Reads the API again each time, because a node's role and status can still change."""
+        nodes = sorted([item[name] for name in NODES] for item in meaning(node.call("GET", "/cluster/nodes").raw)["nodes"])
+        return [(shown, row) for shown, row in zip_longest(nodes, await read(database, "cluster_state", NODES)) if shown != row]
+
+    await eventually(differing_nodes, [], EQUAL_S)
     assert await database.rows("SELECT count(*) FROM mirror_gap") == [(0,)]

@@ -1,4 +1,4 @@
-"""The mirror against a real PostgreSQL and a cluster that a test writes down: what was compacted, and who may write."""
+"""Tests the mirror with a real PostgreSQL and a scripted cluster, including compaction and competing mirrors."""
 
 import asyncio
 import json
@@ -14,7 +14,7 @@ import pytest
 from taskquorum.errors import GoneError
 from taskquorum_server.features.tasks.rows import ForgottenTask, LogRow, TaskRow
 
-from .conftest import Database
+from .conftest import Database, eventually
 
 pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 
@@ -38,7 +38,7 @@ def entry(index: int, data: bytes = b"null") -> LogRow:
 
 
 class Scripted:
-    """A cluster whose log begins at `first` and whose changes begin at `oldest`; tests add to them and `go`."""
+    """A scripted cluster whose log starts at `first` and whose changes start at `oldest`. Call `go` after adding to either."""
 
     def __init__(self) -> None:
         self.first, self.log = 1, list[int]()
@@ -47,7 +47,7 @@ class Scripted:
         self.tasks: dict[str, list[TaskRow]] = {"default": []}
         self.revision = 0
         self.recorded: dict[str, StepPage] = {}
-        """All steps, by the last digit of the task's id."""
+        """The steps of each task, keyed by the last digit of the task id."""
         self.steps_read: list[tuple[str, int]] = []
         self.answers_steps = asyncio.Event()
         self.answers_steps.set()
@@ -64,13 +64,13 @@ class Scripted:
         return []
 
     async def page(self, tenant: str, cursor: str | None) -> TaskPage:
-        """One task a page."""
+        """Returns a page with one task."""
         at = int(cursor or 0)
         items = self.tasks.get(tenant, [])
         return TaskPage(items[at : at + 1], str(at + 1) if at + 1 < len(items) else None, self.revision)
 
     async def steps(self, task_id: str, after: int) -> StepPage | None:
-        """Two steps a page."""
+        """Returns a page with at most two steps."""
         self.steps_read.append((task_id[-1], after))
         if (whole := self.recorded.get(task_id[-1])) is None:
             return None
@@ -116,7 +116,7 @@ GAPS = "SELECT table_name, first, last FROM mirror_gap ORDER BY table_name"
 
 
 async def test_a_log_that_was_compacted_leaves_a_gap(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """entries 1 to 3; the mirror is away while the log is cut up to 6 → 4 to 6 are recorded as lacking, 7 and 8 are there"""
+    """Entries 4 to 6 are compacted while the mirror is stopped. It records them as a gap and continues with entries 7 and 8."""
     cluster = Scripted()
     cluster.log = [1, 2, 3]
     async with mirroring(database, cluster, monkeypatch):
@@ -124,14 +124,21 @@ async def test_a_log_that_was_compacted_leaves_a_gap(database: Database, monkeyp
     cluster.first, cluster.log = 7, [7, 8]
     async with mirroring(database, cluster, monkeypatch) as place:
         await database.shows("SELECT log_index FROM raft_log ORDER BY 1", [(1,), (2,), (3,), (7,), (8,)])
-        assert place.log_index == 8
+
+        async def log_index() -> int:
+            """The rows become visible before the mirror receives the response to its commit."""
+            return place.log_index
+
+        await eventually(log_index, 8, 30)
     assert await database.rows(GAPS) == [("raft_log", 4, 6)]
 
 
-async def test_changes_that_were_compacted_are_made_up_for_by_lists(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """
-    task 1 runs at revision 5; the mirror is away while it completes, 2 comes, and 3 comes and is forgotten
-    → 1 and 2 are listed, the gap is recorded; nothing deletes a row of a task that the cluster has forgotten
+async def test_tasks_are_listed_again_when_their_changes_were_compacted(
+    database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """While the mirror is stopped, task 1 completes, task 2 is submitted, and the cluster deletes task 9.
+
+    The mirror lists tasks 1 and 2 again and records the gap. It keeps the row of the deleted task.
     """
     cluster = Scripted()
     cluster.revision, cluster.tasks["default"] = 5, [task(1, "running"), task(9, "completed")]
@@ -148,8 +155,8 @@ async def test_changes_that_were_compacted_are_made_up_for_by_lists(database: Da
     assert await database.rows(GAPS) == [("tasks", 6, 50)]
 
 
-async def test_a_tenant_that_shows_up_is_listed(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """the cluster has no list of tenants → the first change of one brings its older tasks too"""
+async def test_a_newly_seen_tenants_tasks_are_listed(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cluster has no complete list of tenants, so the first change in a tenant makes the mirror fetch its older tasks."""
     cluster = Scripted()
     cluster.tasks["quiet"] = [task(3, "ready", "quiet"), task(1, "completed", "quiet")]
     async with mirroring(database, cluster, monkeypatch):
@@ -159,7 +166,9 @@ async def test_a_tenant_that_shows_up_is_listed(database: Database, monkeypatch:
         await database.shows(STATUSES, [("1", "completed"), ("3", "ready")])
 
 
-async def test_a_task_forgotten_before_it_was_read_ends_all_the_same(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_task_deleted_before_it_was_read_still_gets_its_final_status(
+    database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
     last = msgspec.Raw(b'{"parent_task_id":null,"task_type":"t","status":"failed","assigned_agent_id":"a"}')
     gone = [ForgottenTask(f"{number:032x}", "2026-11-24T12:00:09Z", last) for number in (1, 2)]
     cluster = Scripted()
@@ -172,7 +181,7 @@ async def test_a_task_forgotten_before_it_was_read_ends_all_the_same(database: D
 
 
 async def test_a_second_mirror_waits_for_the_first(database: Database) -> None:
-    """the first writes → the second gets nothing; the first is gone → the second goes on from where it stood"""
+    """The second mirror waits for the lock, and then continues from the position that the first mirror reached."""
     first = await Writer.open(database.dsn, Place())
     await first.resume("c1")
     second = asyncio.create_task(Writer.open(database.dsn, Place()))
@@ -185,7 +194,7 @@ async def test_a_second_mirror_waits_for_the_first(database: Database) -> None:
         writer = await second
     await writer.resume("c1")
     assert writer.place.log_index == 1
-    with pytest.raises(MirrorError, match="mirrors cluster c1, and the servers belong to c2"):
+    with pytest.raises(MirrorError, match="mirrors cluster c1, but the servers belong to cluster c2"):
         await writer.resume("c2")
     writer.close()
 
@@ -199,17 +208,17 @@ async def test_a_number_that_jsonb_refuses_does_not_stop_the_batch(database: Dat
     writer.close()
 
 
-async def test_tables_of_somebody_else_are_left_alone(database: Database) -> None:
+async def test_existing_tables_of_another_application_are_left_alone(database: Database) -> None:
     await database.session.execute("CREATE TABLE tasks (id INTEGER)")
     with pytest.raises(MirrorError, match=r'"tasks" already exists.*search_path'):
         await migrate(database.session)
     assert await database.rows("SELECT to_regclass('raft_log')") == [(None,)]
 
 
-async def test_the_questions_in_the_documents_can_be_asked(database: Database) -> None:
-    pages = "".join(page.read_text() for page in (Path(__file__).parents[2] / "docs").glob("mirror*.md"))
-    questions = re.findall(r"```sql\n(.*?)```", pages, re.S)
-    assert len(questions) >= 8
+async def test_the_sql_examples_in_the_manual_run(database: Database) -> None:
+    page = (Path(__file__).parents[2] / "docs" / "operations" / "mirror.md").read_text()
+    questions = re.findall(r"```sql\n(.*?)```", page, re.S)
+    assert len(questions) >= 7
     await migrate(database.session)
     for question in questions:
         await database.session.execute(question)

@@ -1,4 +1,4 @@
-"""What the mirror reads of a cluster whose nodes have cut their logs at different places."""
+"""Tests how the mirror reads the log from nodes that have compacted it at different indexes."""
 
 from collections.abc import AsyncGenerator, Mapping
 
@@ -11,7 +11,7 @@ from taskquorum_server.mirror.source import Source
 
 
 class Cut(Link):
-    """Servers of which each has the log from some index on, and one entry there."""
+    """Fake servers whose logs start at the given indexes. Each request returns a single entry."""
 
     def __init__(self, *first: int) -> None:
         super().__init__([f"http://s{at}" for at in range(len(first))])
@@ -28,13 +28,13 @@ class Cut(Link):
         yield [SseMessage(index, row)]
 
 
-async def test_what_one_server_has_cut_off_comes_from_another() -> None:
+async def test_entries_compacted_on_one_server_are_read_from_another() -> None:
     batches = Source(Cut(90, 50, 5)).entries(7)
     assert [(await anext(batches))[0].log_index for _ in range(2)] == [7, 8]
     await batches.aclose()
 
 
-async def test_what_no_server_has_is_gone_up_to_the_oldest_that_one_has() -> None:
+async def test_entries_compacted_everywhere_report_the_oldest_available_index() -> None:
     with pytest.raises(GoneError) as caught:
         await anext(Source(Cut(90, 50)).entries(7))
     assert caught.value.extra["oldest"] == 50

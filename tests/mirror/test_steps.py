@@ -1,4 +1,4 @@
-"""The table `task_steps` against a real PostgreSQL: with a real node and agent, and with a cluster that a test writes down."""
+"""Tests the `task_steps` table on a real PostgreSQL, both with a real node and agent and with a scripted cluster."""
 
 import asyncio
 import json
@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from taskquorum import Context, TaskFailed
-from testkit.cluster import Cluster
-from testkit.fleet import Fleet, double, fleet_of, sibling
+from tests.support.cluster import Cluster
+from tests.support.fleet import Fleet, double, fleet_of, sibling
 
 from .conftest import Database, eventually
 
@@ -49,26 +49,28 @@ async def mirror(database: Database, cluster: Cluster) -> AsyncIterator[None]:
 
 
 async def equals_api(database: Database, fleet: Fleet, task_id: str) -> None:
-    """Waits until the task's rows are what the API answers."""
+    """Waits until the task's rows in `task_steps` match the API."""
     query = f"""
         SELECT jsonb_strip_nulls(jsonb_build_object(
             'number', number, 'name', name, 'key', key, 'n', n, 'status', status, 'epoch', epoch, 'result', result, 'cost', cost,
-            'child_id', child_task_id, 'at', to_char(recorded_at, 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'),
+            'kind', kind, 'child_id', child_task_id, 'at', to_char(recorded_at, 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'),
             'error', CASE WHEN status = 'failed' THEN jsonb_build_object('code', error_code, 'message', error_message) END))
         FROM task_steps WHERE task_id = '{task_id}' ORDER BY number"""
 
     async def read() -> list[Any]:
         return [json.loads(text) for (text,) in await database.rows(query)]
 
-    unmirrored = ("revision", "until_cluster_us")
-    shown = [{name: step[name] for name in step if name not in unmirrored} for step in await fleet.client.steps(task_id)]
+    mirrored = ("number", "name", "key", "n", "kind", "status", "epoch", "result", "cost", "child_id", "at", "error")
+    shown = [{name: step[name] for name in mirrored if step.get(name) is not None} for step in await fleet.client.steps(task_id)]
+    for step in shown:
+        step.get("error", {}).pop("details", None)
     assert shown
     await eventually(read, shown, 20)
 
 
 @pytest.mark.cluster
-async def test_steps_are_what_the_api_answers_also_after_a_retry(database: Database, node: Cluster) -> None:
-    """a paid call, a child, a sleep and a step that fails → a row each; a retry that goes another way → the error is gone"""
+async def test_steps_match_the_api_before_and_after_a_retry(database: Database, node: Cluster) -> None:
+    """A step with a cost, a child, a sleep and a failing step each get a row. A retry that skips that step clears its error."""
 
     async def ask(ctx: Context) -> dict[str, str]:
         ctx.add_cost(tokens=7)
@@ -92,12 +94,15 @@ async def test_steps_are_what_the_api_answers_also_after_a_retry(database: Datab
         await fleet.client.retry(failed.id, data="succeed")
         await fleet.reaches(failed.id, "completed")
         await equals_api(database, fleet, failed.id)
-        assert await database.rows("SELECT name FROM task_steps ORDER BY number") == [("ask",), ("child",), ("sleep",), ("post",)]
+        assert await database.rows("SELECT name, status, reopened, error_code FROM task_steps ORDER BY number") == [
+            ("ask", "completed", False, None), ("child", "completed", False, None), ("sleep", "completed", False, None),
+            ("send", "open", True, None), ("post", "completed", False, None),
+        ]  # fmt: skip
 
 
 @pytest.mark.cluster
-async def test_steps_arrive_and_are_forgotten_while_their_task_has_no_event(database: Database, node: Cluster) -> None:
-    """one attempt begins an effect, ends it, forgets its steps, and records one of the same name → the table shows each stage"""
+async def test_steps_are_added_and_deleted_without_a_task_event(database: Database, node: Cluster) -> None:
+    """The table follows one attempt as it starts an effect, finishes it, deletes its steps and reuses the effect's name."""
     go_on = asyncio.Semaphore(0)
 
     async def work(ctx: Context, data: None) -> None:
@@ -118,7 +123,7 @@ async def test_steps_arrive_and_are_forgotten_while_their_task_has_no_event(data
 
 
 @pytest.mark.cluster
-async def test_a_child_that_ends_shows_while_its_parent_waits_for_another(database: Database, node: Cluster) -> None:
+async def test_a_finished_child_is_mirrored_while_its_parent_waits_for_another(database: Database, node: Cluster) -> None:
     go_on = asyncio.Event()
 
     async def slow(ctx: Context, data: None) -> int:
@@ -141,7 +146,7 @@ async def test_a_child_that_ends_shows_while_its_parent_waits_for_another(databa
 async def test_each_step_of_a_thousand_rounds_is_read_once(
     database: Database, node: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """1,000 steps, and after every hundredth the task waits until the table has it → 1,000 steps were sent to the mirror"""
+    """The task pauses after every 100 steps until the table catches up, so the mirror reads the steps in many rounds."""
     monkeypatch.setattr(loop, "STEPS_INTERVAL_S", 0.0)
     sent: list[int] = []
 
@@ -166,11 +171,11 @@ async def test_each_step_of_a_thousand_rounds_is_read_once(
     assert sent == list(range(1, 1_001))
 
 
-# ---- a cluster that a test writes down -----------------------------------------------------------
+# ---- a scripted cluster --------------------------------------------------------------------------
 
 
 def recorded(*steps: tuple[str, str], generation: int = 0, submit_revision: int = 1) -> StepPage:
-    """Completed steps, each by its name and result as JSON texts."""
+    """Builds a page of completed steps from (name, result) pairs, which are inserted into the JSON unescaped."""
     fields = '"key": "", "n": 0, "status": "completed", "epoch": 1, "at": "2026-11-24T12:00:00Z"'
     items = ",".join(
         f'{{"number": {at}, "name": "{name}", "result": {result}, {fields}}}' for at, (name, result) in enumerate(steps, 1)
@@ -181,7 +186,7 @@ def recorded(*steps: tuple[str, str], generation: int = 0, submit_revision: int 
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Scripted:
-    """Task 1 runs and has the step `a`."""
+    """Provides a scripted cluster in which task 1 is running and has recorded the step `a`."""
     monkeypatch.setattr(loop, "STEPS_INTERVAL_S", 0.0)
     made = Scripted()
     made.tasks["default"] = [task(1, "running", steps={"count": 1})]
@@ -196,7 +201,7 @@ async def steps_were_asked_for(cluster: Scripted) -> bool:
 async def test_an_older_schema_is_upgraded_and_gets_the_steps_of_its_tasks(
     database: Database, cluster: Scripted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """a database of schema 2 has listed all tasks, and none changes → its rows stay, and the steps arrive in pages"""
+    """A database at schema version 2 keeps its rows, and receives the steps in pages even though no task changes."""
     with monkeypatch.context() as older:
         older.setattr(schema, "MIGRATIONS", schema.MIGRATIONS[:2])
         await schema.migrate(database.session)
@@ -210,14 +215,14 @@ async def test_an_older_schema_is_upgraded_and_gets_the_steps_of_its_tasks(
     async with mirroring(database, cluster, monkeypatch):
         await database.shows(STEPS, [(name, "completed", "1") for name in "abcde"])
         await database.shows(DUE, [(0,)])
-    assert cluster.steps_read == [("1", 0), ("1", 2), ("1", 4)], "nothing is asked of a task without steps"
+    assert cluster.steps_read == [("1", 0), ("1", 2), ("1", 4)], "steps must not be requested for a task that has none"
     assert await database.rows("SELECT (SELECT count(*) FROM tasks), gaps FROM of_a_user") == [(3, 0)]
 
 
-async def test_a_read_that_is_cut_off_is_made_up_for(
+async def test_an_interrupted_read_of_steps_is_resumed_after_a_restart(
     database: Database, cluster: Scripted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """the mirror stops between a task's row and its steps, and the task never changes again → the next mirror reads them"""
+    """The mirror stops between writing a task and reading its steps. The next run reads them, though the task never changes."""
     cluster.answers_steps.clear()
     async with mirroring(database, cluster, monkeypatch):
         await eventually(lambda: steps_were_asked_for(cluster), True, 10)
@@ -254,7 +259,7 @@ async def test_steps_outlast_retention_until_the_id_is_used_again(
         await database.shows(STEPS, [])
 
 
-async def test_what_postgresql_cannot_hold_does_not_stop_the_mirror(
+async def test_values_that_postgresql_cannot_store_do_not_stop_the_mirror(
     database: Database, cluster: Scripted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.recorded["1"] = recorded((r"a\u0000", "0"), (r"a\ufffd", "1e200000"), ("b", r'"\u0000"'))

@@ -1,4 +1,4 @@
-"""The build backend, where it compiles nothing; `make test-install` runs it through pip."""
+"""Tests the parts of the build backend that need no compiler. `make test-install` tests the full build through pip."""
 
 import os
 import pty
@@ -9,9 +9,9 @@ import zipfile
 
 import pytest
 
-import build_backend
-from build_backend import archives, rocksdb, sources, toolchain
-from build_backend.progress import Progress
+from tools import build_backend
+from tools.build_backend import archives, rocksdb, sources, toolchain
+from tools.build_backend.progress import Progress
 
 
 def test_missing_tools_are_named_in_one_line(monkeypatch, tmp_path):
@@ -21,7 +21,7 @@ def test_missing_tools_are_named_in_one_line(monkeypatch, tmp_path):
         build_backend.get_requires_for_build_wheel()
 
 
-def test_a_finished_library_is_taken_from_its_folder(monkeypatch, tmp_path):
+def test_a_prebuilt_rocksdb_is_taken_from_rocksdb_lib_dir(monkeypatch, tmp_path):
     monkeypatch.setenv("ROCKSDB_LIB_DIR", str(tmp_path))
     with pytest.raises(SystemExit, match="holds no librocksdb"):
         rocksdb.install(Progress())
@@ -40,7 +40,7 @@ def test_the_number_of_jobs_is_read_as_cargo_reads_it(monkeypatch):
         rocksdb.jobs()
 
 
-def test_a_copied_file_is_new_exactly_when_its_content_is(tmp_path):
+def test_a_copied_file_is_rewritten_only_when_its_content_changes(tmp_path):
     sources.synchronize({"same": b"1", "changed": b"1", "gone/file": b"1"}, tmp_path)
     for path in tmp_path.iterdir():
         os.utime(path, (0, 0))
@@ -48,8 +48,8 @@ def test_a_copied_file_is_new_exactly_when_its_content_is(tmp_path):
     assert {path.name: path.stat().st_mtime > 0 for path in tmp_path.rglob("*")} == {"same": False, "changed": True}
 
 
-def test_a_failure_shows_what_the_compiler_said(tmp_path, capsys):
-    with pytest.raises(SystemExit, match="compiling RocksDB failed: sh ended with 3"):
+def test_a_failed_build_shows_the_compiler_output(tmp_path, capsys):
+    with pytest.raises(SystemExit, match="compiling RocksDB failed: sh exited with code 3"):
         Progress().run("RocksDB", ["sh", "-c", "echo no space >&2; exit 3"], tmp_path)
     assert capsys.readouterr().err == "no space\n"
 
@@ -58,7 +58,7 @@ def test_progress_reaches_the_terminal_while_pip_hides_the_output():
     screen, terminal = pty.openpty()
     program = (
         "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY); "
-        "from build_backend.progress import Progress; Progress(terminal=True).say('unit 1')"
+        "from tools.build_backend.progress import Progress; Progress(terminal=True).say('unit 1')"
     )
     hidden = {"stdin": terminal, "capture_output": True, "start_new_session": True}
     subprocess.run([sys.executable, "-c", program], cwd=toolchain.ROOT, check=True, timeout=30, **hidden)
@@ -66,7 +66,7 @@ def test_progress_reaches_the_terminal_while_pip_hides_the_output():
         assert b"unit 1" in shown.readline()
 
 
-def test_the_source_distribution_holds_what_a_build_reads(tmp_path):
+def test_the_source_distribution_contains_every_build_input(tmp_path):
     (info := tmp_path / "taskquorum-1.2.dist-info").mkdir()
     (info / "METADATA").write_text("Name: taskquorum")
     with tarfile.open(archives.sdist(info, tmp_path)) as archive:

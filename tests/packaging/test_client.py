@@ -1,4 +1,4 @@
-"""The SDK without the server, without the extra `cli`, and without what Windows lacks."""
+"""Tests the SDK without the server package, without the `cli` extra, and in a simulated Windows environment."""
 
 import json
 import os
@@ -17,8 +17,8 @@ import taskquorum_server.cli
 from taskquorum.cli import SERVER_COMMANDS, agent
 from taskquorum.cli.application import app
 from taskquorum.cli.plain_parser import parse_agent
-from testkit.cluster import Cluster
-from testkit.process import Process
+from tests.support.cluster import Cluster
+from tests.support.process import Process
 
 ROOT = Path(__file__).parents[2]
 WINDOWS = {"PYTHONPATH": os.pathsep.join([str(Path(__file__).parent / "windows"), str(Path(taskquorum.__file__).parents[1])])}
@@ -31,11 +31,11 @@ def on_windows(program, *arguments):
     return subprocess.run(command, env=os.environ | WINDOWS, capture_output=True, text=True, timeout=60)
 
 
-def test_the_interpreter_lacks_them():
+def test_the_simulated_windows_has_no_unix_modules():
     assert "ModuleNotFoundError" in on_windows("import fcntl").stderr
 
 
-def test_every_public_name_is_there():
+def test_every_public_name_can_be_imported():
     done = on_windows(BARE + "from taskquorum import *; Fence().check(1)")
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -64,19 +64,19 @@ def test_an_agent_works_and_drains_at_ctrl_c(tmp_path):
     ],
     ids=["dev", "serve", "list", "isolation", "lock"],
 )
-def test_what_is_missing_is_named_in_one_line(program, arguments, cause):
+def test_a_missing_requirement_is_reported_in_one_line(program, arguments, cause):
     done = on_windows(program, *arguments.split())
     assert done.returncode != 0 and cause in done.stderr and done.stderr.count("\n") == 1, done.stderr
 
 
-def test_the_commands_of_the_server_are_known_without_it():
+def test_the_client_lists_exactly_the_commands_of_the_server():
     alone = typer.Typer()
     taskquorum_server.cli.register(alone)
     assert set(typer.main.get_command(alone).commands) == set(SERVER_COMMANDS)
 
 
 @pytest.mark.parametrize("with_options", [False, True])
-def test_both_parsers_read_an_agent_alike(with_options, monkeypatch):
+def test_both_parsers_of_the_agent_command_agree(with_options, monkeypatch):
     arguments, parsed = ["a:b"], []
     for parameter in typer.main.get_command(app).commands["agent"].params[1:] if with_options else []:
         arguments += [flag if parameter.is_flag else f"{flag}={len(arguments)}" for flag in parameter.opts * 2]

@@ -1,4 +1,4 @@
-"""What users type, in empty environments outside the checkout: `make test-install`. It needs a package index."""
+"""Runs the install commands in empty environments outside the checkout. Needs a package index; see `make test-install`."""
 
 import json
 import os
@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from build_backend.wheel import cargo_environment
 from taskquorum import Client, Task, __version__
-from testkit.cluster import Cluster
-from testkit.process import Process
+from tests.scheduling.test_compiled_kernels import COMPILE
+from tests.support.cluster import Cluster
+from tests.support.process import Process
+from tools.build_backend.wheel import cargo_environment
 
 pytestmark = [pytest.mark.install, pytest.mark.timeout(2400)]
 ROOT = Path(__file__).parents[2]
@@ -23,7 +24,7 @@ CLIENT_BYTES_MAX = 15_000_000
 
 
 class Environment:
-    """A virtual environment with nothing in it, and without the variables that make sets."""
+    """An empty virtual environment whose commands run without the environment variables that the Makefile sets."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -50,7 +51,7 @@ def empty(tmp_path):
     shutil.rmtree(tmp_path / "venv")
 
 
-def test_from_git_to_the_demo(empty):
+def test_an_install_from_git_runs_the_demo(empty):
     started = time.monotonic()
     empty.pip("install", "--no-compile", f"git+{ROOT.as_uri()}")
     installed = time.monotonic()
@@ -58,16 +59,18 @@ def test_from_git_to_the_demo(empty):
     print(f"\npip install git+file://: {installed - started:.0f} s; taskquorum demo: {time.monotonic() - installed:.0f} s")
 
 
-def test_from_a_folder_with_the_lowest_dependencies(empty, tmp_path):
+def test_an_install_from_a_folder_works_with_the_lowest_dependency_versions(empty, tmp_path):
     subprocess.run(["git", "clone", "--quiet", ROOT, clone := tmp_path / "a checkout"], check=True)
     bounds = tomllib.loads((clone / "pyproject.toml").read_text())["project"]["dependencies"]
-    # Later interpreters have no wheels of some of them.
+    # The lowest versions of some dependencies have no wheels for Python 3.12 and later.
     lowest = [bound.replace(">=", "==") for bound in bounds] if sys.version_info[:2] == (3, 11) else []
     empty.pip("install", "--no-compile", clone, *lowest, "pytest", "pytest-asyncio", "pytest-timeout")
     left = subprocess.check_output(["git", "status", "--porcelain", "--ignored"], cwd=clone, text=True).splitlines()
-    assert set(left) <= {"!! build_backend/__pycache__/"}  # Python writes that one before the backend runs.
-    empty.run("python", "-c", "from taskquorum_server.scheduling import warmup; warmup.use_machine_code()")
-    empty.variables["TASKQUORUM_SMALL"] = "1"  # Or each node would start to compile the kernels.
+    # Python writes these folders before the backend runs.
+    assert set(left) <= {"!! tools/__pycache__/", "!! tools/build_backend/__pycache__/"}
+    # The lowest version of numba must be able to compile kernels that run without it.
+    empty.run("python", "-c", COMPILE, tmp_path)
+    empty.variables["TASKQUORUM_SMALL"] = "1"  # Otherwise each node would start compiling the kernels.
     empty.run(
         "python", "-m", "pytest", "-x", "tests/cluster/test_endpoints.py", "tests/test_jwt.py", "tests/test_tls.py", cwd=clone
     )

@@ -1,20 +1,30 @@
-"""Kernels are tested in machine code, but where a test asks for the interpreter.
+"""Runs the scheduling tests with compiled kernels, unless a test selects the interpreter.
 
-Whoever comes first compiles the kernels that it calls, which can take minutes on a new machine: the bound is wider here.
+On a new machine, importing this file compiles the kernels, which takes minutes.
 """
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from taskquorum_server.scheduling.kernels import jit
 
-COMPILING_S = 1200
+TIMEOUT_S = 1200
 
-jit.use_machine_code()
+COMPILED = jit.use_machine_code()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if Path(__file__).parent in item.path.parents:
-            item.add_marker(pytest.mark.timeout(COMPILING_S))
+            item.add_marker(pytest.mark.timeout(TIMEOUT_S))
+
+
+@pytest.fixture(autouse=True)
+def compiled_kernels() -> Iterator[None]:
+    """Fails a test in which a kernel got other types than it was compiled for, and was therefore interpreted."""
+    COMPILED.mismatched.clear()
+    yield
+    jit.use_machine_code(COMPILED)
+    assert not COMPILED.mismatched

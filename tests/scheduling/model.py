@@ -1,4 +1,4 @@
-"""The policy once more, in plain Python and NumPy, slow and obvious: what the kernels must agree with."""
+"""A slow and simple reference implementation of the scheduling policy in Python and NumPy. The kernels must agree with it."""
 
 import json
 import math
@@ -84,7 +84,7 @@ class FakeBatch(ArrayBatch):
 
 
 def task_id(number: int) -> bytes:
-    """Ids whose hashes collide often: only four bits differ in what the table mixes first."""
+    """Returns a task id that often collides in the hash table, because the half that is mixed first varies in only four bits."""
     return struct.pack(">QQ", number >> 4, number & 15)
 
 
@@ -109,7 +109,7 @@ def lane_of(priority: int) -> int:
 
 
 class Model:
-    """State as dictionaries; the same transitions and the same choice as docs/scheduling.md describes, without arrays."""
+    """Implements the state transitions and choices described in docs/concepts/scheduling.md, using dicts instead of arrays."""
 
     def __init__(self) -> None:
         self.classes: dict[int, dict] = {}
@@ -124,12 +124,17 @@ class Model:
         self.predictor = Predictor()
         self.weights = k.WEIGHTS
         self.hard: dict | None = None
-        """The critical task that has a place kept until it starts."""
+        """The critical task that holds a reservation until it starts."""
+        self.barred: dict[int, int] = {}
+        """For the tasks of the latest round that a reservation kept off an agent, that agent."""
         self.outcomes: dict[tuple[int, str], tuple[float, float]] = {}
-        """Per agent and dimension: how many, and what they were worth."""
+        """The weighted number of outcomes and their mean quality, for each agent and capability."""
+        self.offered: set[str] = set()
+        """The capabilities that some agent has declared so far. Outcomes are recorded only for these."""
         self.sizes: dict[int, list[float]] = {}
-        """Of classes without an end, the sizes told."""
+        """The logarithms of the size hints seen for each class that has no finished task yet."""
         self.kinds: dict[str, int] = {}
+        self.kind = np.zeros(16, np.int64)
         self.median, self.late = np.full(16, float(k.DURATION_US)), np.full(16, float(k.DURATION_US))
         f64, i64 = (lambda: np.zeros(16)), (lambda: np.zeros(16, np.int64))
         self.times = Times(f64() + 1, f64() + 1, f64(), f64(), f64(), i64(), i64(), np.zeros(16, np.uint8))
@@ -137,6 +142,11 @@ class Model:
     def apply(self, batch: FakeBatch, now: int = 0) -> None:
         self.classes.update((told["klass"], told) for told in batch.told_classes)
         self.agents.update((told["agent"], told) for told in batch.told_agents)
+        self.offered.update(name for told in batch.told_agents for name, _ in told.get("capabilities", []))
+        for told in batch.told_classes:
+            self.kind[told["klass"]] = self.kinds.setdefault(told["task_type"], len(self.kinds))
+        if batch.told_classes:
+            self._predict(now)
         for agent, load in batch.told_loads:
             old = self.load.get(agent, [0, 0, 0])
             self.load[agent] = [
@@ -149,18 +159,18 @@ class Model:
         ended = []
         for row in batch.rows:
             self._row(row, now, ended)
-        kind = np.zeros(16, np.int32)
-        for klass, told in self.classes.items():
-            kind[klass] = self.kinds.setdefault(told["task_type"], len(self.kinds))
         for klass, run_us, size, expected, bound, held in ended:
             one = [np.array([value], np.int64) for value in (klass, run_us, expected, bound, held)]
-            self.predictor.learn(kind, self.times, one[0], one[1], np.array([size]), *one[2:])
-        if ended or batch.told_classes:
-            self.predictor.settle(kind, len(self.classes), self.median, self.late, self.times, now)
+            self.predictor.learn(self.kind, self.times, one[0], one[1], np.array([size]), *one[2:])
+        if ended:
+            self._predict(now)
         for hexed, agent_ids in batch.told_excluded:
             for number, task in self.tasks.items():
                 if task_id(number).hex() == hexed:
                     task["excluded"] = set(agent_ids) & {agent["agent_id"] for agent in self.agents.values()}
+
+    def _predict(self, now: int) -> None:
+        self.predictor.settle(self.kind, len(self.classes), self.median, self.late, self.times, now)
 
     def _row(self, row: dict, now: int, ended: list) -> None:
         known = self.tasks.get(row["task"])
@@ -198,6 +208,8 @@ class Model:
         needs = self.classes[klass].get("capabilities", [])
         weights = sum(weight for *_, weight in needs)
         for name, _, weight in needs if weights else ():
+            if name not in self.offered:
+                continue
             seen, mean = self.outcomes.get((row["agent"], name), (0.0, 0.0))
             seen = k.LEARNED_MEMORY * seen + weight / weights
             self.outcomes[row["agent"], name] = seen, mean + weight / weights / seen * (worth - mean) if weight else mean
@@ -214,7 +226,7 @@ class Model:
         return any(task.get("tenant", 0) == tenant for task in self.tasks.values())
 
     def _of_lane(self, lane: int) -> bool:
-        """Whether somebody of the lane waits or holds slots."""
+        """Returns whether any task in the lane is waiting or holding slots."""
         return any(lane_of(task.get("priority", 0)) == lane for task in self.tasks.values())
 
     def _wait(self, row: dict) -> None:
@@ -301,7 +313,7 @@ class Model:
         return int((weights * declared).sum() // weights.sum()) // k.QUANTUM * k.QUANTUM
 
     def candidates(self, task: dict) -> list[tuple[int, int, str, int, list[int]]]:
-        """(−score, free share, agent id, agent, terms) of every agent that can take the task now, best first."""
+        """Returns (−score, free share, agent id, agent, terms) for every agent that can take the task now, best first."""
         klass = self.classes[task["klass"]]
         demand = dict(klass["resources"])
         found = []
@@ -313,7 +325,7 @@ class Model:
                 continue
             terms = self.terms(number, demand, match)
             score = int(np.dot(self.weights, terms))
-            # Only resources that some class asks for have a column.
+            # The kernels only have columns for resources that some class requires.
             asked = {name for klass in self.classes.values() for name, _ in klass["resources"]} | {"slots"}
             tight = sum(
                 (total - self.leased(number, name)) * k.SCALE // total
@@ -351,7 +363,7 @@ class Model:
         ]
 
     def _value(self, task: dict, now: int) -> float:
-        """Area, halved by each step of priority inside the lane, shrinking with waiting."""
+        """Returns the task's sort key: resource share times duration, reduced for higher priority and for longer waiting."""
         area = self.share(task["klass"]) * self.duration(task)
         priority, waited = task.get("priority", 0), float(now - task.get("ready", 0))
         if self.finished and waited > 0 and self.mean_us > 0:
@@ -360,7 +372,7 @@ class Model:
         return area / k.PRIORITY_FACTOR ** (priority - (9, 5, 0, -10)[lane_of(priority)])
 
     def _next(self, closed: set, now: int) -> int | None:
-        """The task that is served next, of those whose group is not closed."""
+        """Returns the next task to schedule, ignoring the groups in `closed`."""
         waiting = [
             (number, task) for number, task in self.tasks.items() if task["state"] == "queued" and group_of(task) not in closed
         ]
@@ -388,14 +400,14 @@ class Model:
         return min(heads)[-1]
 
     def _ends(self, task: dict, now: int, late: bool) -> int:
-        """When a running task is predicted to end, with `late` in nine of ten cases."""
+        """Returns the predicted finish time of a running task. With `late`, uses the 90th percentile."""
         ends = task["ends"]
         if late and not task.get("expected"):
             ends = task["since"] + int(self.late[task["klass"]])
         return ends if ends > now else now + 1 + int((now - task["since"]) * k.OVERDUE)
 
     def _room_at(self, agent: int, demand: dict[str, int], now: int, late: bool) -> tuple[int, dict[str, int]] | None:
-        """When an agent is predicted to have room, and what is left then."""
+        """Returns when the agent is predicted to have room for `demand`, and the resources that would then be left over."""
         names = {name for klass in self.classes.values() for name, _ in klass["resources"]} | {"slots"}
         totals = dict(self.agents[agent]["resources"])
         left = {name: totals.get(name, 0) - self.leased(agent, name) - demand.get(name, 0) for name in names}
@@ -411,9 +423,10 @@ class Model:
         return (at, left) if min(left.values()) >= 0 else None
 
     def decide(self, limit: int, now: int = 0) -> list[tuple[int, int, list[int]]]:
-        """(task, agent, terms) in the order served."""
+        """Returns the (task, agent, terms) assignments in the order in which they were decided."""
         decided: list[tuple[int, int, list[int]]] = []
         closed: set[tuple] = set()
+        self.barred = {}
         reserved: tuple[int, str, int, dict] | None = None
         if not any(agent["placeable"] and self.leased(n, "slots") < dict(agent["resources"]).get("slots", 0)
                    for n, agent in self.agents.items()):  # fmt: skip
@@ -432,7 +445,9 @@ class Model:
             passes = reserved is None or task is hard or ends <= reserved[0] or all(
                 amount <= reserved[3].get(name, 0) for name, amount in demand.items()
             )  # fmt: skip
-            allowed = [one for one in found if passes or one[3] != reserved[2]]
+            if not passes:
+                self.barred[number] = reserved[2]
+            allowed = [one for one in found if one[3] != self.barred.get(number)]
             if allowed:
                 *_, agent, terms = allowed[0]
                 task.update(state="pending", agent=agent)
@@ -444,7 +459,7 @@ class Model:
                         reserved[3][name] -= amount
                 decided.append((number, agent, terms))
             elif task.get("excluded"):
-                task["state"] = "stalled"  # It holds up nobody, and no place is kept for it.
+                task["state"] = "stalled"  # A task with excluded agents blocks no other task and gets no reservation.
             else:
                 if not found and reserved is None and (demand.get("slots", 0) > 1 or len(demand) > 1):
                     critical = lane_of(task.get("priority", 0)) == 0
@@ -466,7 +481,7 @@ class Model:
 
 
 def group_of(task: dict) -> tuple:
-    """What the tasks of a heap have in common."""
+    """Returns the key of the task's group. Tasks in one group share a heap."""
     told = task.get("expected", 0) or (-1 - int(ln_size(task) / (2 * math.log(2))) if ln_size(task) else 0)
     return task.get("tenant", 0), task["klass"], task.get("priority", 0), told
 

@@ -1,7 +1,4 @@
-"""The scheduling bench on generated loads: its contract, and that it measures the policy and not itself.
-
-The sets of the public data have tests of their own where the data lies beside the project.
-"""
+"""Tests the scheduling benchmark on generated workloads: its report format, and that its results depend on the policy."""
 
 import json
 import sys
@@ -21,8 +18,6 @@ from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.policy import Policy
 
-SHARED = ROOT.parent / "shared" / "data"
-
 
 @pytest.fixture
 def swf(tmp_path: Path) -> Path:
@@ -32,7 +27,7 @@ def swf(tmp_path: Path) -> Path:
     return folder
 
 
-def test_the_report_is_what_the_contract_says(swf: Path, tmp_path: Path) -> None:
+def test_the_report_has_the_expected_format(swf: Path, tmp_path: Path) -> None:
     out, decisions = tmp_path / "out.json", tmp_path / "decisions.ndjson"
     assert main(["lublin", "--data", str(swf), "--json", str(out), "--decisions", str(decisions), "--starts", "0,400"]) == 0
     report = json.loads(out.read_text())
@@ -49,7 +44,7 @@ def test_the_report_is_what_the_contract_says(swf: Path, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("damage", ["", "; MaxNodes: many\n", "; MaxNodes: 4\n1 0 x\n", "; MaxNodes: 4\n1 0 0 5 9 0 0 9 5\n"])
-def test_unreadable_input_ends_with_two_and_names_the_file(damage: str, tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+def test_unreadable_input_exits_with_2_and_names_the_file(damage: str, tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     (tmp_path / "broken.swf").write_text(damage)
     assert main(["lublin", "--data", str(tmp_path), "--json", str(tmp_path / "out.json")]) == 2
     assert "broken.swf" in capsys.readouterr().err
@@ -69,8 +64,8 @@ def test_no_job_starts_early_and_the_machine_is_never_overfull() -> None:
         assert most <= nodes
 
 
-def test_without_the_products_order_the_bench_falls_to_its_baselines() -> None:
-    """Swapping the order for FIFO or chance makes the slowdown and the fairness worse: it is the policy that is measured."""
+def test_the_policys_order_beats_fifo_and_random_order() -> None:
+    """FIFO and random order both increase the slowdown, which shows that the benchmark measures the policy."""
     jobs, nodes = _jobs(7, 1024)
     ours, fifo, chance = (
         lublin.slowdown(lublin.simulate(jobs, nodes, Policy(order), told=True))
@@ -79,8 +74,8 @@ def test_without_the_products_order_the_bench_falls_to_its_baselines() -> None:
     assert ours < 0.8 * fifo and ours < 0.8 * chance
 
 
-def test_the_curve_of_ageing_marks_the_constant_that_serves(swf: Path, tmp_path: Path) -> None:
-    """The longer the constant, the later what waits is preferred. At the frozen one it is the policy that serves."""
+def test_the_ageing_curve_marks_the_constant_in_use(swf: Path, tmp_path: Path) -> None:
+    """A larger ageing constant increases the longest wait. At the shipped constant, the result equals that of the real policy."""
     out = tmp_path / "ageing.json"
     assert main(["ageing", "--data", str(swf), "--json", str(out), "--starts", "0"]) == 0
     report = json.loads(out.read_text())
@@ -95,15 +90,15 @@ def test_the_curve_of_ageing_marks_the_constant_that_serves(swf: Path, tmp_path:
     assert f"{k.AGEING_DURATIONS:g} serves" in page([report], {})
 
 
-def test_a_flood_takes_nothing_from_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flooding_tenant_does_not_reduce_the_shares_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fair, "WINDOWS", 1)
     monkeypatch.setattr(fair, "SPAN_S", fair.WARM_S + fair.WINDOW_S)
     assert min(fair.jain(fair.simulate(1, True, col.BY_AREA), range(fair.TENANTS))) >= fair.JAIN_MIN
     assert max(fair.jain(fair.simulate(1, True, col.BY_SUBMIT), range(fair.TENANTS))) < 0.6
 
 
-def test_a_generated_cluster_takes_more_than_by_chance(tmp_path: Path) -> None:
-    """Without its score the policy wastes GPUs; no GPU ever holds more than there is of it."""
+def test_the_policy_allocates_more_gpus_than_random_placement(tmp_path: Path) -> None:
+    """Random placement wastes GPUs that the policy can use. No GPU is ever allocated beyond its capacity."""
     generate_openb.write(tmp_path, 5, nodes=40, pods=300)
     out, decisions = tmp_path / "out.json", tmp_path / "decisions.ndjson"
     arguments = ["openb", "--data", str(tmp_path), "--json", str(out), "--decisions", str(decisions), "--seeds", "1,2"]
@@ -124,7 +119,7 @@ def test_a_generated_cluster_takes_more_than_by_chance(tmp_path: Path) -> None:
     assert max(held.values()) == openb.GPU
 
 
-def test_matching_is_optimal_and_taking_turns_is_not(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_matching_benchmark_meets_its_targets(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     pytest.importorskip("scipy")
     shapes = {"few": (match.capable, 8, 10, 40), "contended": (match.contended, 300, 300, 300)}
     monkeypatch.setattr(match, "SHAPES", shapes)
@@ -136,17 +131,17 @@ def test_matching_is_optimal_and_taking_turns_is_not(monkeypatch: pytest.MonkeyP
     assert "<svg" in page([report], {})
 
 
-def test_the_kernels_bench_places_every_task(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_kernel_benchmark_places_every_task(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(kernels, "AGENTS", 10)
     monkeypatch.setattr(kernels, "CASES", {"few": kernels.Case(100, 4, True, 1e9, 1e9)})
     assert main(["kernels", "--json", str(tmp_path / "out.json"), "--seeds", "0,1"]) == 0
     rows = json.loads((tmp_path / "out.json").read_text())["rows"]
     assert [row["feasible"] for row in rows] == [True, True]
-    assert all(row["metric"]["match_rows_made"] == 4 for row in rows), "a class is matched with the agents once"
+    assert all(row["metric"]["match_rows_made"] == 4 for row in rows), "each class should be matched against the agents only once"
 
 
 def _jobs(seed: int, count: int) -> tuple[list[lublin.Job], int]:
     lines = trace(seed, count, nodes=64).splitlines()
     cells = [list(map(int, line.split())) for line in lines[1:]]
-    # A sixth of the gaps, so that jobs wait.
+    # Submit times are divided by six so that jobs have to wait.
     return [lublin.Job(c[0], c[1] // 6, c[3], c[7], c[8]) for c in cells], 64

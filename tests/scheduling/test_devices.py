@@ -1,4 +1,4 @@
-"""Resources in devices: the kernels against a plain book of devices, and labels with alternatives."""
+"""Tests resources that are split into devices against a simple model, and labels that list alternatives."""
 
 import math
 import sys
@@ -20,14 +20,17 @@ SIZE = 1000
 
 
 class Node:
-    """An agent with memory and GPUs, and what is free of each."""
+    """A model of an agent that tracks its free memory and the free share of each GPU."""
 
     def __init__(self, memory: int, gpus: int) -> None:
         self.memory, self.free_memory = memory, memory
         self.free = [SIZE] * gpus
 
     def devices_for(self, gpu: int) -> list[int] | None:
-        """The fullest GPU that holds a share, or the first free ones for more than one; None when it does not fit."""
+        """Returns the GPUs to use, or None if the request does not fit.
+
+        A fractional request gets the fullest GPU that has room. A request for several GPUs gets the first free ones.
+        """
         if gpu > SIZE:
             whole = [at for at, free in enumerate(self.free) if free == SIZE][: math.ceil(gpu / SIZE)]
             return whole if len(whole) * SIZE >= gpu else None
@@ -43,14 +46,14 @@ class Node:
         return after
 
     def unusable(self, memory: int, gpu: int) -> int:
-        """What of the free GPUs a task that asks for this cannot use."""
+        """Returns the amount of free GPU capacity that a task with these requirements could not use."""
         if memory > self.free_memory or self.devices_for(gpu) is None:
             return sum(self.free)
         return sum(free for free in self.free if free < min(gpu, SIZE))
 
 
 def fit_of(node: Node, memory: int, gpu: int, mix: list[tuple[int, int, int]], most: tuple[int, int]) -> int:
-    """The term `fit` by its definition, without arrays; `mix` is (weight in basis points, memory, gpu)."""
+    """Computes the `fit` score term from its definition. `mix` lists (weight in basis points, memory, gpu) for the workload."""
     devices = node.devices_for(gpu)
     if devices is None or memory > node.free_memory:
         return -1
@@ -75,10 +78,10 @@ ASKED = st.lists(
 
 @settings(max_examples=150, deadline=None)
 @given(NODES, ASKED, st.lists(st.integers(0, 3), min_size=1, max_size=25))
-def test_devices_are_chosen_and_scored_as_by_the_plain_book(
+def test_devices_are_chosen_and_scored_as_in_the_model(
     nodes: list[tuple[int, int]], asked: list[tuple[int, int]], arrivals: list[int]
 ) -> None:
-    """One task after the other on the fit alone: the same agent, the same devices, the same term, and none overfull."""
+    """Tasks are placed one at a time, by fit alone. The agent, devices and score must match the model."""
     policy, batch = Policy(), FakeBatch(reset=True)
     policy.view.weights[:] = 0
     policy.view.weights[k.FIT] = k.SCALE
@@ -134,7 +137,7 @@ def _gone(number: int) -> FakeBatch:
     return batch
 
 
-def test_what_ends_gives_its_devices_back() -> None:
+def test_a_finished_task_releases_its_devices() -> None:
     policy = Policy()
     gpus = agent_told(0, resources=[["slots", 9], ["gpu", 2 * SIZE], ["gpu/device", SIZE]])
     half, whole = (class_told(at, resources=[["slots", 1], ["gpu", asked]]) for at, asked in enumerate((600, 2000)))
@@ -143,7 +146,9 @@ def test_what_ends_gives_its_devices_back() -> None:
         batch.add("ready", number, klass=0)
     policy.apply(batch, 0)
     decided = policy.decide(0)
-    assert decided is not None and sorted(decided.devices.tolist()) == [1, 2], "800 are free, but on no device 600"
+    assert decided is not None and sorted(decided.devices.tolist()) == [1, 2], (
+        "800 units are free in total, but no device has 600"
+    )
     ended = FakeBatch()
     for number in range(3):
         ended.add("gone", number)

@@ -1,4 +1,4 @@
-"""Whom the policy names for tasks that need no decision, and when."""
+"""Tests which agents the policy nominates for direct assignment, where the state machine assigns tasks without a decision."""
 
 import json
 import sys
@@ -16,7 +16,7 @@ Told = list[tuple[str, list[list[int]]]]
 
 
 class Leader:
-    """A policy and its clock; `task` brings one task and decides."""
+    """A policy with its own clock."""
 
     def __init__(self, classes: list[dict], agents: list[dict]) -> None:
         self.policy = Policy()
@@ -28,7 +28,7 @@ class Leader:
         self.policy.apply(batch, self.now_us)
 
     def task(self, klass: int = 0, **row: int) -> Told:
-        """What is told with the decision on a task of this class, which ends at once."""
+        """Schedules and finishes one task of the class, and returns the nominations that were sent with the decision."""
         self.tasks += 1
         ready = FakeBatch()
         ready.add("ready", self.tasks, klass=klass, ready=self.now_us, **row)
@@ -50,20 +50,28 @@ class Leader:
         ]
 
 
-def test_agents_that_differ_by_their_load_alone_are_named_once() -> None:
+def test_agents_that_differ_only_in_load_are_nominated_once() -> None:
     leader = Leader([class_told(0)], [agent_told(0), agent_told(1), agent_told(2, task_types=["other"])])
     assert leader.task() == [("t", [[0, 10], [1, 11]])]
     assert leader.task() == [] and leader.changed() == []
     leader.now_us += direct.RENEWAL_US
-    assert leader.task() == [("t", [[0, 10], [1, 11]])], "what was told may not have reached the log"
+    assert leader.task() == [("t", [[0, 10], [1, 11]])], "nominations must be renewed in case they missed the log"
     leader.policy.direct.clear()
-    assert leader.task() != [], "nor what was not taken"
+    assert leader.task() != [], "cleared nominations must be sent again"
 
 
-def test_one_that_matches_better_is_named_alone() -> None:
+def test_only_the_best_matching_agent_is_nominated() -> None:
     wants = class_told(0, capabilities=[["nlp", 1000, 1000]])
     agents = [agent_told(n, capabilities=[["nlp", level]]) for n, level in enumerate((9000, 3000, 500))]
     assert Leader([wants], agents).task() == [("t", [[0, 10]])]
+
+
+def test_a_busy_agent_is_left_out_only_if_another_is_clearly_less_busy() -> None:
+    """The third agent is idle, but it does not accept the task type."""
+    for other_load, named in ((10_000, [[0, 10], [1, 11]]), (8_500, [[0, 10], [1, 11]]), (5_000, [[1, 11]])):
+        leader = Leader([class_told(0)], [agent_told(0), agent_told(1), agent_told(2, task_types=["other"])])
+        leader.tell(FakeBatch(heartbeat_ms=500, told_loads=[(0, (9_800, 0, 0)), (1, (other_load, 0, 0)), (2, (0, 0, 0))]))
+        assert leader.task() == [("t", named)]
 
 
 def test_tasks_that_ask_for_more_than_slots_are_decided_one_by_one() -> None:
@@ -71,7 +79,7 @@ def test_tasks_that_ask_for_more_than_slots_are_decided_one_by_one() -> None:
     assert Leader([class_told(0, resources=[["slots", 1], ["memory_mb", 10]])], agents).task() == []
 
 
-def test_a_type_whose_tasks_begin_to_differ_is_withdrawn() -> None:
+def test_nominations_are_withdrawn_when_a_type_gets_a_second_class() -> None:
     leader = Leader([class_told(0)], [agent_told(0)])
     assert leader.task() == [("t", [[0, 10]])]
     leader.tell(FakeBatch(told_classes=[class_told(1, capabilities=[["nlp", 0, 1000]])]))
@@ -91,8 +99,16 @@ def test_a_suspected_agent_is_withdrawn_at_once() -> None:
     assert leader.changed() == [("t", [[1, 11]])]
 
 
-def test_nobody_is_named_past_a_task_that_they_could_take() -> None:
-    """A task that needs all slots of an agent waits for one; then one that no agent can take."""
+def test_a_cordoned_agent_is_nominated_when_its_cordon_ends() -> None:
+    """Nothing but the time changes, so the policy must not keep its earlier view of the agents."""
+    leader = Leader([class_told(0)], [agent_told(0), agent_told(1, cordoned_until_us=2_000_000)])
+    assert leader.task() == [("t", [[0, 10]])]
+    leader.now_us = 2_000_000
+    assert leader.task() == [("t", [[0, 10], [1, 11]])]
+
+
+def test_an_agent_is_not_nominated_while_a_waiting_task_needs_it() -> None:
+    """A waiting task that needs all of the agent's slots blocks the nomination, until the agent stops accepting its type."""
     leader = Leader([class_told(0), class_told(1, task_type="u", resources=[["slots", 2]])], [agent_told(0)])
     held = FakeBatch()
     held.add("taken", 100, agent=0)
@@ -101,10 +117,10 @@ def test_nobody_is_named_past_a_task_that_they_could_take() -> None:
     assert leader.task() == []
     leader.tell(FakeBatch(told_agents=[agent_told(0, task_types=["t"])]))
     assert leader.task() == [("t", [[0, 10]])]
-    assert leader.task() == [("t", [[0, 10]])], "the log is to hear each time that who waits was seen"
+    assert leader.task() == [("t", [[0, 10]])], "each decision must confirm that the waiting task was considered"
 
 
-def test_the_emptiest_come_first_and_full_ones_are_replaced() -> None:
+def test_the_least_loaded_agents_are_nominated_and_full_ones_are_replaced() -> None:
     leader = Leader([class_told(0)], [agent_told(n, resources=[["slots", 1]]) for n in range(direct.AGENTS_MAX + 1)])
     [(_, named)] = leader.task()
     assert len(named) == direct.AGENTS_MAX
@@ -116,7 +132,7 @@ def test_the_emptiest_come_first_and_full_ones_are_replaced() -> None:
     assert [agent for agent in others if agent not in named]
 
 
-def test_types_are_bounded() -> None:
+def test_the_number_of_task_types_with_nominations_is_limited() -> None:
     classes = [class_told(number, task_type=f"type-{number}") for number in range(direct.TYPES_MAX + 1)]
     leader = Leader(classes, [agent_told(0, resources=[["slots", 1]])])
     told = [leader.task(klass) for klass in range(direct.TYPES_MAX + 1)]
@@ -124,8 +140,8 @@ def test_types_are_bounded() -> None:
     assert k.SLICE_TASKS < direct.TYPES_MAX
 
 
-def test_what_waits_is_taken_without_a_decision_while_it_is_alike() -> None:
-    """An agent of two slots and six tasks of one class; then three of them can wait longer."""
+def test_waiting_tasks_are_assigned_directly_only_if_they_are_alike() -> None:
+    """Six tasks of one class wait for two slots. In the second case, three of them have a lower priority."""
     for priority, alike_until in ((0, 71), (-5, None)):
         leader = Leader([class_told(0)], [agent_told(0)])
         ready = FakeBatch()

@@ -1,9 +1,10 @@
-"""What `explain` says against what the policy then does."""
+"""Tests that `explain` agrees with the decisions that the policy then makes."""
 
 import sys
 from pathlib import Path
 
 import numpy as np
+import pytest
 from hypothesis import given, settings
 
 sys.path.insert(0, str(Path(__file__).parent))
@@ -26,9 +27,44 @@ def told(policy: Policy, task: int, now: int = 0) -> dict:
 @settings(max_examples=100, deadline=None)
 @given(histories())
 def test_feasible_agents_and_their_terms_are_those_of_the_decision(batches: list[FakeBatch]) -> None:
-    """Before every slice each waiting task is explained: the plain model finds the same agents feasible, in the same order and
-    with the same terms, and the first task that is placed goes to the agent that was named first. Tasks of a slice that then
-    change places are looked at elsewhere (test_rematch.py)."""
+    explain_and_decide(batches)
+
+
+@pytest.mark.parametrize("priority", [0, 9], ids=["reserved in this round", "reserved in an earlier round"])
+def test_a_listed_agent_is_passed_over_while_it_is_reserved(priority: int) -> None:
+    """Agent 0 is the best for task 3, but is reserved for task 2, which needs both of its slots and would be delayed."""
+    small = class_told(0, capabilities=[["nlp", 0, 1000]])
+    large = class_told(1, resources=[["slots", 2]])
+    agents = [agent_told(0, capabilities=[["nlp", 10_000]]), agent_told(1, resources=[["slots", 1]])]
+    first = FakeBatch(reset=True, told_classes=[small, large], told_agents=agents)
+    first.add("taken", 1, klass=0, agent=0, tenant=1, priority=priority, expected=1 << 24)
+    first.add("ready", 2, klass=1, priority=priority)
+    second = FakeBatch()
+    second.add("ready", 3, klass=0, tenant=1, priority=priority, expected=1 << 26)
+    assert explain_and_decide([first, second]) == ({2: [], 3: [0, 1]}, [(3, 1)])
+
+
+def test_outcomes_do_not_count_for_a_capability_that_no_agent_had_declared() -> None:
+    """Agent 0 fails a task before any agent declares `nlp`. That does not lower the level that it declares afterwards."""
+    first = FakeBatch(reset=True, told_classes=[class_told(0, capabilities=[["nlp", 0, 1000]])], told_agents=[agent_told(0)])
+    first.add("taken", 1, klass=0, agent=0)
+    first.add("freed", 1, agent=0, run_us=5000, success=0)
+    second = FakeBatch(told_agents=[agent_told(0, capabilities=[["nlp", 8000]])])
+    second.add("ready", 2, klass=0)
+    assert explain_and_decide([first, second]) == ({2: [0]}, [(2, 0)])
+    policy = Policy()
+    for batch in (first, second):
+        policy.apply(batch, k.LEARNED_EVERY_US)
+    assert told(policy, 2)["candidates"][0]["terms"][SCORE_TERMS[k.MATCH]] == 0.8
+
+
+def explain_and_decide(batches: list[FakeBatch]) -> tuple[dict[int, list[int]], list[tuple[int, int]]]:
+    """Explains each waiting task before every slice and compares the result with the reference model.
+
+    Both must list the same feasible agents, in the same order and with the same score terms. The first task placed must go to the
+    agent listed first, unless a reservation keeps it off that agent. test_rematch.py covers tasks that swap agents within a
+    slice. Returns the agents listed for each task before the last slice, and the (task, agent) pairs of that slice.
+    """
     policy, model = Policy(matches=False), Model()
     now = 0
     for batch in batches:
@@ -54,7 +90,9 @@ def test_feasible_agents_and_their_terms_are_those_of_the_decision(batches: list
         if decisions is not None:
             task, agent, _ = decided[0]
             other = np.frombuffer(decisions.others, np.int32)[0]
-            assert [agent] + [int(other)] * int(other >= 0) == named[task][:2]
+            allowed = [one for one in named[task] if one != model.barred.get(task)]
+            assert [agent] + [int(other)] * int(other >= 0) == allowed[:2]
+    return named, [(task, agent) for task, agent, _ in decided]
 
 
 def test_each_constraint_is_named_with_what_the_agent_has() -> None:
@@ -94,9 +132,11 @@ def test_each_constraint_is_named_with_what_the_agent_has() -> None:
     assert (found["agents"]["known"], found["agents"]["feasible"]) == (7, 0)
 
 
-def test_agents_of_one_tenant_get_its_tasks_alone() -> None:
-    """Scenario: of three agents one works for `a`, one for `b` and one for all; `a` has three tasks, `a|b` has one → that
-    one finds no agent of its own, and the third task of `a` waits, although the agent of `b` is free."""
+def test_a_tenants_agent_gets_only_that_tenants_tasks() -> None:
+    """There is one agent for tenant `a`, one for tenant `b` and one shared agent.
+
+    The third task of `a` waits even though the agent of `b` is free. A tenant named `a|b` matches neither tenant's agent.
+    """
     slot = {"resources": [["slots", 1]]}
     own = [agent_told(at, labels=[["taskquorum.tenant", name]], **slot) for at, name in enumerate("ab")]
     policy, batch = start([class_told(0, tenant="a"), class_told(1, tenant="a|b")], [*own, agent_told(2, **slot)])
@@ -115,9 +155,8 @@ def test_agents_of_one_tenant_get_its_tasks_alone() -> None:
         assert sum(one["agents"] for one in known if one["constraint"] == "tenant") == 3 - able
 
 
-def test_place_and_predicted_start() -> None:
-    """Scenario: one slot, taken for 10 s by what is known of the class; three tasks wait → the third is third and starts after
-    the running one and the two before it."""
+def test_the_queue_position_and_predicted_start_are_reported() -> None:
+    """Three 10 s tasks wait for one busy slot. The third is predicted to start after the running task and the two ahead of it."""
     policy, batch = start([class_told(0)], [agent_told(0, resources=[["slots", 1]])])
     policy.apply(batch, 0)
     for task in range(5):
@@ -137,7 +176,7 @@ def test_place_and_predicted_start() -> None:
     assert 5_900 <= told(policy, 1, 4_000_000)["ends_in_ms"] <= 6_100
 
 
-def test_a_task_the_policy_was_not_told_of_is_explained_by_its_requirements() -> None:
+def test_a_task_unknown_to_the_policy_is_explained_by_its_requirements() -> None:
     policy, batch = start([class_told(0)], [agent_told(0)])
     policy.apply(batch, 0)
     assert told(policy, 9)["agents"]["feasible"] == 1

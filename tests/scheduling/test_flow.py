@@ -1,4 +1,4 @@
-"""The flow from classes to agents against scipy's assignment over single tasks and single slots."""
+"""Compares the min-cost flow from task classes to agents with SciPy's assignment of individual tasks to individual slots."""
 
 import numpy as np
 import pytest
@@ -16,10 +16,10 @@ UNPLACED = 1 << 40
 def placed(
     cost: np.ndarray, count: np.ndarray, slots: np.ndarray, slope: np.ndarray, work: int = 1 << 40
 ) -> tuple[np.ndarray, int]:
-    """The kernel's answer as i64[k, m], and how many were left out."""
+    """Returns the kernel's assignment as a matrix of task counts by class and agent, and the number of unplaced tasks."""
     classes, agents = cost.shape
     width = max(1, min(classes, int(slots.max(initial=1))))
-    held, amount, kinds = np.zeros((agents, width), np.int32), np.zeros((agents, width), np.int32), np.zeros(agents, np.int32)
+    held, amount, kinds = np.zeros((agents, width), np.int64), np.zeros((agents, width), np.int64), np.zeros(agents, np.int64)
     left_out = assign(cost, count, slots, slope, work, held, amount, kinds)
     answer = np.zeros((classes, agents), np.int64)
     for agent in range(agents):
@@ -29,7 +29,7 @@ def placed(
 
 
 def least_cost(cost: np.ndarray, count: np.ndarray, slots: np.ndarray, slope: np.ndarray) -> int:
-    """The same by single tasks and single slots; leaving a task out is a column of its own."""
+    """Returns the minimum cost according to SciPy. Extra columns with a high cost represent leaving a task unplaced."""
     rows = np.repeat(np.arange(len(count)), count)
     agents = np.repeat(np.arange(len(slots)), slots)
     nth = np.concatenate([np.arange(n) for n in slots]) if len(slots) else np.zeros(0, np.int64)
@@ -42,7 +42,7 @@ def least_cost(cost: np.ndarray, count: np.ndarray, slots: np.ndarray, slope: np
 @settings(max_examples=300, deadline=None)
 @given(st.integers(0, 1 << 30), st.integers(1, 7), st.integers(1, 7), st.sampled_from([0, 3]))
 def test_no_assignment_costs_less(seed: int, k: int, m: int, steepest: int) -> None:
-    """Few levels of cost, so that ties are the rule; agents with and without room; more tasks than slots and fewer."""
+    """The inputs have many tied costs, some agents without free slots, and either more or fewer tasks than slots."""
     rng = np.random.default_rng(seed)
     cost = rng.integers(-2, 10, (k, m)).clip(-1)
     count, slots, slope = rng.integers(0, 5, k), rng.integers(0, 4, m), rng.integers(0, steepest + 1, m)
@@ -65,7 +65,7 @@ def test_single_tasks_on_single_slots_cost_the_least(n: int) -> None:
 
 
 def test_many_classes_are_all_placed_close_to_the_least_cost() -> None:
-    """More classes than are matched with every agent: good agents are wanted by all, and there are just enough slots."""
+    """There are too many classes to match each against every agent. All classes prefer the same agents, and no slot is spare."""
     rng = np.random.default_rng(3)
     n = k.FLOW_CLASSES + 100
     score = np.minimum(10_000, rng.integers(0, 6000, (n, n)) + rng.integers(0, 5000, n)) // 50 * 50
@@ -75,7 +75,7 @@ def test_many_classes_are_all_placed_close_to_the_least_cost() -> None:
     assert (answer * score).sum() >= 0.99 * score[linear_sum_assignment(-score)].sum()
 
 
-def test_it_gives_up_at_its_bound() -> None:
+def test_the_solver_gives_up_at_its_work_limit() -> None:
     cost = np.random.default_rng(1).integers(0, 100, (20, 20))
     ones = np.ones(20, np.int64)
     assert placed(cost, ones, ones, 0 * ones, work=50)[1] == -1

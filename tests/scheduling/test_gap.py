@@ -1,4 +1,4 @@
-"""Generalised assignment: never over a capacity, all placed, and close to the optimum where that can be counted."""
+"""Tests the generalised assignment solver. It must place all tasks within capacity, at close to the optimal cost."""
 
 import itertools
 
@@ -13,7 +13,7 @@ from taskquorum_server.scheduling.kernels.generalized_assignment_kernels import 
 
 @pytest.fixture(scope="module", autouse=True)
 def compiled() -> None:
-    """The kernels, so that no budget is spent on compiling them."""
+    """Compiles the kernels first, so that compilation does not use up a test's time budget."""
     for _ in range(2):
         solve(np.ones((2, 2), np.int32), np.ones((2, 2, 1), np.int64), np.ones((2, 1), np.int64), 5.0)
 
@@ -21,7 +21,7 @@ def compiled() -> None:
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 10_000), st.integers(1, 6), st.integers(2, 3), st.sampled_from([1, 4]))
 def test_small_batches_are_placed_at_the_optimum(seed: int, n: int, m: int, width: int) -> None:
-    """Capacities leave room for a planted answer; every answer is tried for the optimum."""
+    """The capacities are derived from a known solution, so one always exists. The optimum is found by brute force."""
     rng = np.random.default_rng(seed)
     cost = rng.integers(1, 50, (n, m)).astype(np.int32)
     size = rng.integers(1, 20, (n, m, width))
@@ -41,14 +41,14 @@ def test_small_batches_are_placed_at_the_optimum(seed: int, n: int, m: int, widt
     assert int(cost[np.arange(n), agent].sum()) <= 1.1 * best + 1
 
 
-def test_shapes_that_do_not_fit_are_refused() -> None:
-    with pytest.raises(ValueError, match="do not fit"):
+def test_mismatched_array_shapes_are_rejected() -> None:
+    with pytest.raises(ValueError, match="must have shapes"):
         solve(np.ones((2, 3), np.int32), np.ones((2, 2, 1), np.int64), np.ones((3, 1), np.int64), 1.0)
     assert solve(np.ones((0, 3), np.int32), np.ones((0, 3, 1), np.int64), np.ones((3, 1), np.int64), 1.0).size == 0
 
 
 def test_a_task_without_room_pushes_another_aside() -> None:
-    """Sizes 5, 4, 6 and 5 on two agents of 10: taken in turn they leave 1 and 4, until the task of size 4 moves over."""
+    """Sizes 5, 4, 6 and 5 go to two agents of capacity 10. The last task fits only after the task of size 4 moves."""
     size = np.repeat(np.array([5, 4, 6, 5])[:, None, None], 2, axis=1)
     reduced = np.array([[0.0, 9.0], [0.0, 8.0], [7.0, 0.0], [0.0, 1.0]])
     agent = np.empty(4, np.int32)

@@ -1,4 +1,4 @@
-"""Graphs: the kernels against plain twins, and what a policy makes of a graph."""
+"""Tests the graph kernels against simple reference implementations, and how the policy orders the tasks of a graph."""
 
 import heapq
 import sys
@@ -23,7 +23,7 @@ SECOND = 1_000_000
 
 
 class Plain:
-    """A graph as lists."""
+    """A reference implementation of a graph, using adjacency lists."""
 
     def __init__(self, durations: list[int], edges: list[tuple[int, int]]) -> None:
         self.durations = durations
@@ -43,7 +43,7 @@ class Plain:
         return self.durations[node] + max((self.rank(child) for child in self.children[node]), default=0)
 
     def schedule(self, key: list[int], slots: int) -> list[int]:
-        """Start times of list scheduling, event by event."""
+        """Simulates list scheduling and returns the start time of each task."""
         missing = [len(of) for of in self.parents]
         order = [(key[n], -len(self.children[n]), n) for n, count in enumerate(missing) if count == 0]
         heapq.heapify(order)
@@ -73,7 +73,7 @@ def graphs(draw: st.DrawFn) -> Plain:
 
 @settings(max_examples=150, deadline=None)
 @given(graphs(), st.integers(1, 4))
-def test_ranks_and_schedules_are_those_of_the_plain_twin(graph: Plain, slots: int) -> None:
+def test_ranks_and_schedules_match_the_reference_implementation(graph: Plain, slots: int) -> None:
     n = len(graph.durations)
     children_from, children, parents_from, parents = graph.arrays()
     duration = np.array(graph.durations, np.int64)
@@ -87,12 +87,14 @@ def test_ranks_and_schedules_are_those_of_the_plain_twin(graph: Plain, slots: in
     assert length == int((start + duration).max())
     key = rank_kernels.plan(children_from, children, parents_from, parents, duration, rank, slots, 5_000)
     planned = graph.schedule(key.tolist(), slots)
-    assert max(s + d for s, d in zip(planned, graph.durations, strict=True)) <= length, "a plan is never longer"
+    assert max(s + d for s, d in zip(planned, graph.durations, strict=True)) <= length, (
+        "a plan must never be longer than the schedule by rank"
+    )
     assert (key == rank_kernels.plan(children_from, children, parents_from, parents, duration, rank, slots, 5_000)).all()
 
 
 def test_a_plan_beats_the_ranks_where_they_are_not_optimal() -> None:
-    """Of forty random graphs on three slots a plan shortens some, and never passes the lower bound."""
+    """Planning shortens some of 40 random graphs on three slots, and no plan is shorter than the theoretical lower bound."""
     rng = np.random.default_rng(4)
     shorter = 0
     for _ in range(40):
@@ -120,11 +122,11 @@ def test_a_cycle_is_not_ordered() -> None:
 
 MEDIAN, SHARE = np.array([1.0, 4.0]) * SECOND, np.array([0.5, 0.25])
 NONE = np.zeros(2)
-"""Transfers that take no time."""
+"""A transfer time of zero for both classes."""
 
 
-def test_a_unit_knows_what_is_left_of_it() -> None:
-    """0 → 1 → 3 and 0 → 2 → 3; 2 is of the longer class."""
+def test_a_graph_tracks_its_remaining_work() -> None:
+    """The graph is a diamond: tasks 1 and 2 depend on task 0, and task 3 depends on both. Task 2 takes the longest."""
     units = TaskGraphs()
     edges = [(0, 1), (0, 2), (1, 3), (2, 3)]
     units.replace(GraphUpdate(7, [(0, 0), (1, 0), (2, 1), (3, 0)], edges), MEDIAN, NONE, SHARE, 2)
@@ -134,15 +136,15 @@ def test_a_unit_knows_what_is_left_of_it() -> None:
     assert position_of(second).tolist() == [2, 1]
     units.mark_done(7, np.array([0, 0]), SHARE)
     units.mark_done(7, np.array([0, 99]), SHARE)
-    assert units.area(7) == 2.0 * SECOND, "a task ends once"
+    assert units.area(7) == 2.0 * SECOND, "a task that is marked done twice must count once"
     units.remove(7)
     assert units.area(7) == 0.0 and len(units) == 0
     units.rerank(MEDIAN, NONE, SHARE)
-    assert units.rerank(MEDIAN * 9, NONE, SHARE) == [], "what is forgotten is not ranked"
+    assert units.rerank(MEDIAN * 9, NONE, SHARE) == [], "a removed graph must not be ranked"
 
 
-def test_transfers_lengthen_a_path_and_take_no_share() -> None:
-    """0 → 1 → 2 → 3 of 1 s each, beside 4 of 4.5 s: with 0.5 s on the way to each agent, the chain is the longer one."""
+def test_transfers_lengthen_a_path_but_do_not_count_as_work() -> None:
+    """A chain of four 1 s tasks is shorter than a single 4.5 s task, but becomes longer with 0.5 s of transfer time per task."""
     edges, tasks = [(0, 1), (1, 2), (2, 3)], [(0, 0), (1, 0), (2, 0), (3, 0), (4, 1)]
     median = np.array([1.0, 4.5]) * SECOND
     units = TaskGraphs()
@@ -151,11 +153,11 @@ def test_transfers_lengthen_a_path_and_take_no_share() -> None:
         first, _ = units.keys(1, np.array([0, 4]), np.zeros(2, np.int64))
         assert (first[0] < first[1]) == chain_first
         assert units.area(1) == (4 * 0.5 + 4.5 * 0.25) * SECOND
-    assert units.path(1, np.array([1, 3])).tolist() == [3 * SECOND, 0], "what follows: two tasks, and the way to each"
+    assert units.path(1, np.array([1, 3])).tolist() == [3 * SECOND, 0], "expected the two later tasks and their transfers"
 
 
-def test_a_transfer_is_what_an_attempt_took_beside_its_run() -> None:
-    """Placed at 0, ended at 3 s after 1 s of running: 2 s, of which one counts."""
+def test_transfer_time_is_an_attempts_duration_minus_its_run_time() -> None:
+    """An attempt that takes 3 s and runs for 1 s has a transfer time of 2 s, which is capped at 1 s."""
     policy = Policy()
     batch = FakeBatch(reset=True, told_classes=[class_told(0), class_told(1, task_type="u")], told_agents=[agent_told(0)])
     batch.add("taken", 1)
@@ -169,7 +171,7 @@ def test_a_transfer_is_what_an_attempt_took_beside_its_run() -> None:
     assert transfers.tolist() == [k.TRANSFER_US_MAX, 40_000, 40_000, (k.TRANSFER_US_MAX + 40_000) / 2]
 
 
-def test_ranks_are_made_anew_a_few_at_a_time() -> None:
+def test_ranks_are_recomputed_in_limited_batches() -> None:
     units = TaskGraphs()
     units.rerank(MEDIAN, NONE, SHARE)
     for unit in range(1, k.RANKED_AT_ONCE + 11):
@@ -179,13 +181,13 @@ def test_ranks_are_made_anew_a_few_at_a_time() -> None:
     assert sorted(turns[0] + turns[1]) == list(range(1, k.RANKED_AT_ONCE + 11))
 
 
-def test_numbers_stand_apart_with_their_rows() -> None:
+def test_by_number_groups_rows_by_their_number() -> None:
     found = by_number(np.array([3, 1, 3, 1, 2]), np.arange(5) * 10)
     assert [(number, rows.tolist()) for number, rows in found] == [(1, [10, 30]), (2, [40]), (3, [0, 20])]
     assert by_number(np.zeros(0, np.int64), np.zeros(0, np.int64)) == []
 
 
-def test_a_graph_that_ended_is_forgotten() -> None:
+def test_a_finished_graph_is_removed() -> None:
     policy = Policy()
     batch = FakeBatch(reset=True, told_classes=[class_told(0)], told_agents=[agent_told(0)])
     batch.told_graphs = [{"unit": 1, "tasks": [[0, 0], [1, 0]], "edges": []}]
@@ -198,8 +200,8 @@ def test_a_graph_that_ended_is_forgotten() -> None:
     assert len(policy.view.graphs) == 0
 
 
-def test_a_graph_that_has_grown_takes_the_place_of_what_was_told_before() -> None:
-    """class 0 is gone from the graph when it is told again: a prediction of it then concerns nobody"""
+def test_an_updated_graph_replaces_its_previous_version() -> None:
+    """The new version has no task of class 0, so a changed prediction for that class must not trigger a new ranking."""
     median = np.full(2, float(SECOND))
     units = TaskGraphs()
     units.replace(GraphUpdate(unit=1, tasks=[(1, 0)]), median, NONE, np.ones(2), 4)
@@ -216,14 +218,14 @@ def test_ranks_follow_the_predictions() -> None:
     units.replace(GraphUpdate(1, [(0, 0), (1, 1)], []), MEDIAN, NONE, SHARE, 2)
     first, _ = units.keys(1, np.array([0, 1]), np.zeros(2, np.int64))
     assert first[0] > first[1]
-    assert units.rerank(MEDIAN * 1.1, NONE, SHARE) == [], "a tenth more is no news"
+    assert units.rerank(MEDIAN * 1.1, NONE, SHARE) == [], "a change of 10 % must not trigger a new ranking"
     assert units.rerank(np.array([9.0, 4.0]) * SECOND, NONE, SHARE) == [1]
     first, _ = units.keys(1, np.array([0, 1]), np.zeros(2, np.int64))
     assert first[0] < first[1]
 
 
 def test_tasks_of_a_graph_are_served_by_rank_across_classes() -> None:
-    """A chain behind position 2 makes it the most urgent of four ready tasks; a lone task submitted before waits for none."""
+    """Of four ready tasks, the task at position 2 is the most urgent because a chain of tasks depends on it."""
     policy = Policy()
     batch = FakeBatch(
         reset=True, told_classes=[class_told(0), class_told(1)], told_agents=[agent_told(0, resources=[["slots", 1]])]
@@ -235,8 +237,8 @@ def test_tasks_of_a_graph_are_served_by_rank_across_classes() -> None:
     assert [task for task, *_ in pairs(policy.decide(0))] == [12]
 
 
-def test_what_finished_changes_the_order_of_what_waits() -> None:
-    """Both heads look alike until three runs of class 1 show that it takes a hundred times longer."""
+def test_observed_durations_change_the_order_of_waiting_tasks() -> None:
+    """The two waiting tasks look alike until three runs of each class show that class 1 takes a hundred times longer."""
     policy = Policy()
     told = [agent_told(number, resources=[["slots", 1]]) for number in range(1)]
     batch = FakeBatch(reset=True, told_classes=[class_told(0), class_told(1)], told_agents=told)
@@ -259,7 +261,7 @@ def test_what_finished_changes_the_order_of_what_waits() -> None:
 
 
 def test_many_graphs_keep_their_orders() -> None:
-    """Of twenty graphs told one after the other, each still serves its longest branch first."""
+    """Each of twenty graphs, added one after another, still schedules its longest branch first."""
     policy = Policy()
     agent = agent_told(0, resources=[["slots", 100]])
     policy.apply(FakeBatch(reset=True, told_classes=[class_told(0)], told_agents=[agent]), 0)
@@ -272,7 +274,7 @@ def test_many_graphs_keep_their_orders() -> None:
     served = [task for task, *_ in pairs(policy.decide(0))]
     for unit in range(1, 21):
         assert served.index(10 * unit + 1) < served.index(10 * unit)
-    # They still know what ends.
+    # The first graph still tracks its remaining work.
     ended = FakeBatch()
     ended.add("freed", 11, run_us=SECOND, success=1)
     left = float(policy.view.units.area[0])
@@ -280,9 +282,8 @@ def test_many_graphs_keep_their_orders() -> None:
     assert 0 < policy.view.units.area[0] < left
 
 
-def test_a_task_of_a_graph_of_which_nothing_was_left_is_placed() -> None:
-    """Scenario: all that a task had added has ended, and the graph is told anew for what it adds next, of which nothing is live
-    either; then one of the first is retried."""
+def test_a_retried_task_of_an_emptied_graph_is_placed() -> None:
+    """The graph is replaced by an empty version after its only task has finished. That task is then retried."""
     policy = Policy()
     batch = FakeBatch(reset=True, told_classes=[class_told(0)], told_agents=[agent_told(0)])
     batch.told_graphs = [{"unit": 1, "tasks": [[0, 0]]}]

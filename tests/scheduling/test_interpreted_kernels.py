@@ -1,12 +1,11 @@
-"""A node decides with interpreted kernels until it has machine code: both decide alike, and one takes over from the other."""
+"""Tests that interpreted and compiled kernels make the same decisions, and that a running node can switch to compiled ones."""
 
-import gc
-import logging
+import functools
+import queue
 import subprocess
 import sys
 import threading
-import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import numpy as np
@@ -28,15 +27,13 @@ SECOND = 1_000_000
 
 
 @pytest.fixture(autouse=True)
-def machine_code_afterwards() -> Iterator[None]:
+def overflow_is_intended() -> Iterator[None]:
     with np.errstate(over="ignore"):
         yield
-    if jit.is_interpreted():
-        jit.use_machine_code()
 
 
 def decide(batches: list[FakeBatch], interpreted_until: int) -> list[object]:
-    """The decisions after each batch; from the given one on by machine code."""
+    """Returns the decisions after each batch, switching to compiled kernels at batch number `interpreted_until`."""
     if interpreted_until and not jit.is_interpreted():
         jit.use_interpreter()
     policy, decided = Policy(), []
@@ -60,7 +57,7 @@ def test_interpreter_and_machine_code_decide_alike(batches: list[FakeBatch], swi
 
 @settings(max_examples=50, deadline=None)
 @given(st.integers(1, 6), st.integers(0, 1 << 32))
-def test_weighted_sums_of_pairs_are_those_of_the_instruction(count: int, seed: int) -> None:
+def test_interpreted_weighted_sums_match_the_vector_instruction(count: int, seed: int) -> None:
     random = np.random.default_rng(seed)
 
     def halves(*shape: int) -> np.ndarray:
@@ -69,90 +66,84 @@ def test_weighted_sums_of_pairs_are_those_of_the_instruction(count: int, seed: i
     pairs_, weights = halves(8, 2 * pair_kernels.BLOCK), halves(count)
     rows = random.integers(0, 8, count)
     found = []
-    for use in (jit.use_interpreter, jit.use_machine_code):
-        use()
+    for weigh in (pair_kernels.weigh_block, vector_instruction()):
         sums = np.zeros(2 * pair_kernels.BLOCK, np.int32)
-        _weigh(pairs_, weights, rows, count, sums)
+        weigh(pairs_, weights, rows, count, pair_kernels.BLOCK, sums)
         found.append(sums.tolist())
     assert found[0] == found[1]
 
 
-def _weigh(table: np.ndarray, weights: np.ndarray, rows: np.ndarray, count: int, sums: np.ndarray) -> None:
-    """The instruction exists in compiled code alone."""
-    if jit.is_interpreted():
-        return pair_kernels.weigh_block(table, weights, rows, count, pair_kernels.BLOCK, sums)
+@functools.cache
+def vector_instruction() -> Callable[..., None]:
+    """Returns a compiled wrapper for the intrinsic, which Python cannot call directly."""
     from numba import njit
 
-    weigh, start = pair_kernels.weigh_block, pair_kernels.BLOCK
-    return njit(lambda *given: weigh(given[0], given[1], given[2], given[3], start, given[4]))(table, weights, rows, count, sums)
+    from taskquorum_server.scheduling.kernels.pair_intrinsic import weigh_block
+
+    return njit(lambda *given: weigh_block(given[0], given[1], given[2], given[3], given[4], given[5]))
 
 
-class Wakes:
-    def __init__(self) -> None:
-        self.woken = threading.Event()
+@pytest.fixture
+def compiler(monkeypatch: pytest.MonkeyPatch) -> Iterator[queue.Queue]:
+    """Simulates a machine without compiled kernels. The compiler runs until the test puts its exit code into the queue."""
+    exit_codes: queue.Queue = queue.Queue()
+    files, found = prebuilt.files(), []
 
-    def __call__(self) -> None:
-        self.woken.set()
+    def run(command: list[str], **options: object) -> subprocess.CompletedProcess:
+        code = exit_codes.get(timeout=60)
+        found.extend(files if code == 0 else [])
+        return subprocess.CompletedProcess(command, code, "", "Traceback\nPermissionError: no directory is writable\n")
 
-
-def test_machine_code_takes_over_once_it_is_loaded() -> None:
     jit.use_interpreter()
-    gc.unfreeze()
-    wake = Wakes()
-    loader = KernelLoader(wake)
-    assert wake.woken.wait(60) and jit.is_interpreted(), "the policy thread itself takes it, between two decisions"
-    loader.before_turn(0)
-    assert gc.get_freeze_count() > 0, "full collections skip what was loaded"
-    gc.unfreeze()
-    assert not jit.is_interpreted() and isinstance(match_kernels.match_mix, type(match_kernels.match_row))
+    monkeypatch.setattr(prebuilt, "files", lambda: found)
+    monkeypatch.setattr(subprocess, "run", run)
+    yield exit_codes
+    join_compilers()
 
 
-TAKE_OVER = """
-import sys, threading
-from taskquorum_server.scheduling import kernel_loading, warmup
-from taskquorum_server.scheduling.kernels import jit
-
-def read_here(event, arguments):
-    if event == "open" and str(arguments[0]).endswith(".nbc"):
-        readers.add(threading.current_thread().name)
-
-readers, loaded, rounds = set(), threading.Event(), 0
-sys.addaudithook(read_here)
-loader = kernel_loading.KernelLoader(loaded.set)
-while not loaded.is_set() and rounds < 10_000:
-    warmup.call_all_kernels()
-    rounds += 1
-loader.before_turn(0)
-warmup.call_all_kernels()
-print(rounds > 0, jit.is_interpreted(), *readers)
-"""
+def compilers() -> list[threading.Thread]:
+    return [thread for thread in threading.enumerate() if thread.name == "taskquorum-kernels"]
 
 
-def test_the_policy_thread_decides_while_machine_code_is_read_and_reads_none() -> None:
-    done = subprocess.run([sys.executable, "-c", TAKE_OVER], capture_output=True, text=True, timeout=100, check=False)
-    assert done.stdout.split() == ["True", "False", "taskquorum-kernels"], done.stderr
+def join_compilers() -> None:
+    for thread in compilers():
+        thread.join(60)
 
 
-def test_a_small_cluster_loads_it_only_when_it_is_busy() -> None:
+@pytest.mark.parametrize("on_demand", [False, True])
+def test_existing_machine_code_is_used_from_the_first_decision(on_demand: bool) -> None:
     jit.use_interpreter()
-    wake = Wakes()
-    loader = KernelLoader(wake, on_demand=True)
+    KernelLoader(lambda: None, on_demand).before_turn()
+    assert not jit.is_interpreted() and not compilers()
+
+
+def test_machine_code_takes_over_once_it_is_compiled(compiler: queue.Queue) -> None:
+    woken = threading.Event()
+    loader = KernelLoader(woken.set)
+    loader.before_turn()
+    assert jit.is_interpreted()
+    compiler.put(0)
+    assert woken.wait(60) and jit.is_interpreted(), "only the policy thread may switch, between two decisions"
+    loader.before_turn()
+    assert not jit.is_interpreted() and match_kernels.match_mix.__wrapped__ in jit.KERNELS
+
+
+def test_a_small_cluster_compiles_only_when_it_is_busy(compiler: queue.Queue) -> None:
+    woken = threading.Event()
+    loader = KernelLoader(woken.set, on_demand=True)
     loader.after_turn(0.01)
-    loader.before_turn(3)
-    assert loader._preparing is None
+    assert not compilers()
     loader.after_turn(10 * kernel_loading.BUSY_S)
-    assert wake.woken.wait(60)
+    compiler.put(0)
+    assert woken.wait(60)
 
 
-def test_without_a_compiler_it_stays_interpreted_and_says_why(monkeypatch, caplog: pytest.LogCaptureFixture) -> None:
-    jit.use_interpreter()
-    monkeypatch.setattr(prebuilt, "available", lambda: False)
-    failed = subprocess.CompletedProcess([], 1, "", "Traceback\nRuntimeError: no locator available\n")
-    monkeypatch.setattr(kernel_loading, "subprocess", types.SimpleNamespace(
-        run=lambda *given, **options: failed, DEVNULL=None, TimeoutExpired=subprocess.TimeoutExpired))  # fmt: skip
-    with caplog.at_level(logging.WARNING, "taskquorum.policy"):
-        loader = KernelLoader(Wakes())
-        assert loader._preparing is not None
-        loader._preparing.join(10)
-    loader.before_turn(10_000)
-    assert jit.is_interpreted() and "no locator available" in caplog.text
+def test_the_kernels_stay_interpreted_and_the_reason_is_logged_if_compilation_fails(
+    compiler: queue.Queue, caplog: pytest.LogCaptureFixture
+) -> None:
+    loader = KernelLoader(lambda: None)
+    compiler.put(1)
+    join_compilers()
+    loader.after_turn(10 * kernel_loading.BUSY_S)
+    loader.before_turn()
+    assert jit.is_interpreted() and not compilers() and "no directory is writable" in caplog.text

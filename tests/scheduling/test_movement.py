@@ -1,4 +1,4 @@
-"""Attempts that are taken back, and those that must not be: by progress, by service class, by a drain; and stale loads."""
+"""Tests when attempts are revoked or cloned for slow progress, priority or a drain, and how late heartbeats are handled."""
 
 import sys
 from pathlib import Path
@@ -29,7 +29,7 @@ def begin(agents: int, slots: int = 1, **fields: object) -> tuple[Policy, FakeBa
 
 
 def items(found: Revocations | None) -> list[tuple[int, int, int]]:
-    """(task, agent, reason) of each."""
+    """Returns the (task, agent, reason) of each revocation."""
     if found is None:
         return []
     known = {task_id(number): number for number in range(100)}
@@ -38,7 +38,10 @@ def items(found: Revocations | None) -> list[tuple[int, int, int]]:
 
 
 def proceed(policy: Policy, paces: dict[int, float], seconds: int, start: int = 0, done: dict[int, float] | None = None) -> list:
-    """Attempts report every second, `paces` in basis points a second, until something is taken back: when, and what."""
+    """Reports progress every second until an attempt is revoked, and returns the revocations with their time.
+
+    `paces` gives each task's progress in basis points per second.
+    """
     done = done if done is not None else dict.fromkeys(paces, 0.0)
     for now in range((start + 1) * SECOND_US, (start + seconds + 1) * SECOND_US, SECOND_US):
         for task, pace in paces.items():
@@ -53,7 +56,7 @@ def proceed(policy: Policy, paces: dict[int, float], seconds: int, start: int = 
 
 
 def test_an_attempt_moves_away_from_an_agent_that_has_become_slow() -> None:
-    """Two proceed alike for 20 s; then one at a quarter. It is taken back once, and its place on the idle agent is kept."""
+    """After 20 s, one of two attempts slows to a quarter of its pace. It is revoked, and the idle agent is reserved for it."""
     policy, batch = begin(3)
     batch.add("taken", 1, agent=0)
     batch.add("taken", 2, agent=1)
@@ -67,7 +70,7 @@ def test_an_attempt_moves_away_from_an_agent_that_has_become_slow() -> None:
     back.add("ready", 7, order=1)
     policy.apply(back, now)
     decisions = policy.decide(now)
-    assert decisions is None, "agent 2 waits for task 1"
+    assert decisions is None, "agent 2 should be reserved for task 1"
     back = FakeBatch()
     back.add("freed", 1, agent=0)
     back.add("ready", 1, order=9, ready=now)
@@ -87,9 +90,8 @@ def test_unequal_speeds_and_sizes_move_nothing() -> None:
     assert proceed(policy, paces, 40) == []
 
 
-def test_a_critical_task_takes_the_place_of_a_batch_task_that_allows_it() -> None:
-    """Of three that run, 1 allows nothing, 2 is interactive, 3 is preemptible: 3 gives way, once, and nobody else takes its
-    place."""
+def test_a_critical_task_preempts_a_preemptible_batch_task() -> None:
+    """Task 1 is not preemptible and task 2 is interactive, so task 3 is preempted. Its slot goes to the critical task."""
     policy, batch = begin(3, slots=1)
     batch.add("taken", 1, agent=0)
     batch.add("taken", 2, agent=1, priority=5, flags=col.PREEMPTIBLE)
@@ -101,7 +103,7 @@ def test_a_critical_task_takes_the_place_of_a_batch_task_that_allows_it() -> Non
     waits.add("ready", 9, order=9, priority=9, ready=now)
     policy.apply(waits, now)
     assert policy.decide(now) is None
-    assert items(policy.revoke(now)) == [], "it has only just come"
+    assert items(policy.revoke(now)) == [], "the critical task has only just arrived"
     now += SECOND_US
     assert policy.decide(now) is None
     assert items(policy.revoke(now)) == [(3, 2, PREEMPTED)]
@@ -113,7 +115,7 @@ def test_a_critical_task_takes_the_place_of_a_batch_task_that_allows_it() -> Non
     assert policy.decide(now).task_ids == task_id(9)
 
 
-def test_what_has_only_begun_may_be_preempted_whatever_it_allows() -> None:
+def test_an_attempt_that_has_just_started_can_be_preempted_without_being_preemptible() -> None:
     policy, batch = begin(1)
     batch.add("taken", 1, agent=0, expected=100 * SECOND_US)
     batch.add("ready", 9, priority=5, ready=1)
@@ -129,7 +131,7 @@ def test_what_has_only_begun_may_be_preempted_whatever_it_allows() -> None:
     assert items(policy.revoke(now + SECOND_US // 2)) == [(1, 0, PREEMPTED)]
 
 
-def test_a_drain_moves_what_cannot_end_in_time() -> None:
+def test_a_drain_moves_attempts_that_cannot_finish_in_time() -> None:
     policy, batch = begin(2, slots=2)
     batch.add("taken", 1, agent=0, expected=10 * SECOND_US)
     batch.add("taken", 2, agent=0, expected=100 * SECOND_US)
@@ -139,8 +141,8 @@ def test_a_drain_moves_what_cannot_end_in_time() -> None:
     assert items(policy.revoke(0)) == [(2, 0, DRAINED)]
 
 
-def test_an_agent_whose_beats_are_late_for_it_gets_no_work() -> None:
-    """Beats every 500 ms are missed after a second and a half; of an agent whose beats come unevenly, later."""
+def test_an_agent_with_unusually_late_heartbeats_gets_no_work() -> None:
+    """An agent that sends heartbeats every 500 ms is suspected after 1.5 s. An agent with irregular heartbeats gets more time."""
     policy, batch = begin(1)
     batch.heartbeat_ms = 500
     batch.told_loads = [(0, (10, 10, 10))]
@@ -158,7 +160,9 @@ def test_an_agent_whose_beats_are_late_for_it_gets_no_work() -> None:
 
 
 def test_a_straggler_gets_a_clone_on_an_idle_agent() -> None:
-    """Ten ended after a second each; 1 and 2 run for nine. The one that is idempotent gets one clone, and not a second."""
+    """Tasks of this class take one second, but tasks 1 and 2 have run for nine. Only the idempotent task is cloned, and only
+    once.
+    """
     policy, batch = begin(4)
     for number in range(20, 30):
         batch.add("taken", number, agent=3)
@@ -168,7 +172,7 @@ def test_a_straggler_gets_a_clone_on_an_idle_agent() -> None:
     started.add("taken", 1, agent=0, epoch=5, flags=col.IDEMPOTENT)
     started.add("taken", 2, agent=1)
     policy.apply(started, 0)
-    assert policy.revoke(5 * SECOND_US) is None and policy.clone(5 * SECOND_US) is None, "it is late, but not by much yet"
+    assert policy.revoke(5 * SECOND_US) is None and policy.clone(5 * SECOND_US) is None, "the task is not late enough yet"
     now = 9 * SECOND_US
     assert policy.revoke(now) is None
     found = policy.clone(now)
@@ -179,7 +183,7 @@ def test_a_straggler_gets_a_clone_on_an_idle_agent() -> None:
 
 
 def test_an_agent_that_was_slow_recovers_while_nothing_runs() -> None:
-    """What it lost of its speed counts as load, and leaves no room for a task that needs half of its cores."""
+    """The agent's slowdown counts as load, so at first it has no room for a task that needs half of its cores."""
     resources = [["slots", 1], ["cpu_milli", 4000]]
     needs = class_told(0, resources=[["slots", 1], ["cpu_milli", 2000]])
     policy, batch = Policy(), FakeBatch(reset=True, told_classes=[needs], told_agents=[agent_told(0, resources=resources)])

@@ -1,4 +1,4 @@
-"""What counts as an assignment's latency: from when it was possible, not from when its task began to wait."""
+"""Tests that assignment latency is measured from when the assignment became possible, not from when the task became ready."""
 
 from typing import Any
 
@@ -28,7 +28,7 @@ def news(*deltas: tuple[int, bytes], flags: int = 0, reset: bool = False) -> Arr
 
 
 class Policy:
-    """Goes through the policy thread's turns at moments of its own, in µs; cluster time is 1,000,000 ahead."""
+    """Simulates the policy thread's loop on a fake clock in microseconds. Cluster time is one second ahead of that clock."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0
@@ -50,7 +50,7 @@ class Policy:
 
 
 def test_waiting_for_an_agent_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A task waits for 100 ms until an attempt ends elsewhere; its own assignment is committed 3 ms later."""
+    """A task waits 100 ms for another attempt to finish and is assigned 3 ms later. Only the 3 ms count."""
     policy = Policy(monkeypatch)
     policy.seen.on_idle()
     policy.on_batch(100_000, news((OP_FREED, SECOND)))
@@ -59,8 +59,11 @@ def test_waiting_for_an_agent_does_not_count(monkeypatch: pytest.MonkeyPatch) ->
     assert policy.took() == (1, 3_000)
 
 
-def test_waiting_for_the_policy_does(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An agent was free: it counts from ready. Room that was there when the policy asked may be as old as its last look."""
+def test_waiting_for_the_policy_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If an agent was free, latency counts from when the task became ready.
+
+    Capacity that was already free when the policy asked for a batch counts as free since the previous batch.
+    """
     policy = Policy(monkeypatch)
     policy.on_batch(10_000, news())
     policy.on_proposed(FIRST, ready=9_000)
@@ -72,7 +75,7 @@ def test_waiting_for_the_policy_does(monkeypatch: pytest.MonkeyPatch) -> None:
     assert policy.seen.counters()["placement_oldest_seconds"] == 0.03
 
 
-def test_what_the_log_refuses_is_counted_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_assignments_are_counted_separately(monkeypatch: pytest.MonkeyPatch) -> None:
     policy = Policy(monkeypatch)
     policy.on_batch(1_000, news())
     policy.on_proposed(FIRST, ready=1_000)
@@ -81,8 +84,8 @@ def test_what_the_log_refuses_is_counted_apart(monkeypatch: pytest.MonkeyPatch) 
     assert (shown["placements_refused"], shown["placement_oldest_seconds"], policy.took()) == (1, 0.0, (0, 0))
 
 
-def test_what_the_log_hands_over_by_itself_took_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two such hand-overs count; those that a new leader is told of were counted where they happened."""
+def test_direct_assignments_have_zero_latency(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Direct assignments in a new leader's initial batch are ignored, because the previous leader already counted them."""
     policy = Policy(monkeypatch)
     policy.on_batch(1_000, news((OP_TAKEN, FIRST), flags=DIRECT, reset=True))
     assert policy.took() == (0, 0)

@@ -1,10 +1,11 @@
-"""The policy against its plain twin on random histories, and the cases a history would rarely meet."""
+"""Compares the policy with the reference model on random histories, and tests cases that random histories rarely reach."""
 
 import sys
 import threading
 from pathlib import Path
 
 import numpy as np
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -21,7 +22,7 @@ NUMBER_OF = {task_id(number): number for number in range(4096)}
 
 
 def pairs(decisions: Decisions | None) -> list[tuple[int, int, list[int]]]:
-    """(task, agent, terms) of a slice."""
+    """Returns the (task, agent, terms) of each decision in a slice."""
     if decisions is None:
         return []
     ids = [NUMBER_OF[decisions.task_ids[at : at + 16]] for at in range(0, len(decisions.task_ids), 16)]
@@ -67,7 +68,7 @@ def classes_told(draw: st.DrawFn, number: int) -> dict:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[FakeBatch]:
-    """A reset with agents and classes, then batches of deltas over few tasks, so that they meet each other in every state."""
+    """Generates a reset batch followed by batches of changes. Using few tasks makes every change occur in every task state."""
     agents = draw(st.integers(1, 5))
     classes = draw(st.integers(1, 3))
     first = FakeBatch(reset=True)
@@ -104,9 +105,11 @@ def histories(draw: st.DrawFn) -> list[FakeBatch]:
 
 @settings(max_examples=200, deadline=None)
 @given(histories(), st.randoms(use_true_random=False))
-def test_kernels_decide_as_the_plain_model(batches: list[FakeBatch], random) -> None:
-    """After every batch both decide the same tasks, agents and terms in the same order, and hold the same capacity;
-    what was decided is then confirmed, refused or left open at random."""
+def test_the_kernels_decide_like_the_reference_model(batches: list[FakeBatch], random) -> None:
+    """After every batch, the policy and the model must make the same decisions in the same order and lease the same capacity.
+
+    Each decision is then randomly confirmed, rejected or left pending.
+    """
     policy, model = Policy(matches=False), Model()
     now = 0
     for batch in batches:
@@ -115,7 +118,7 @@ def test_kernels_decide_as_the_plain_model(batches: list[FakeBatch], random) -> 
         model.apply(batch, now)
         decided = pairs(policy.decide(now))
         assert decided == model.decide(k.SLICE_TASKS, now)
-        assert pairs(policy.decide(now)) == [], "what cannot be placed stays unplaced"
+        assert pairs(policy.decide(now)) == [], "a second decision must not place any more tasks"
         answer = FakeBatch()
         for task, agent, _ in decided:
             fate = random.choice(["taken", "refused", "open"])
@@ -135,7 +138,27 @@ def test_kernels_decide_as_the_plain_model(batches: list[FakeBatch], random) -> 
             assert view.fleet.agents.leased[number, 0] == model.leased(number, "slots")
 
 
-def test_of_equal_tasks_a_slice_serves_priority_then_submit_order() -> None:
+@pytest.mark.parametrize(
+    ("change", "is_refreshed"),
+    [({"told_agents": [agent_told(0, task_types=["t"])]}, False), ({"told_classes": [class_told(1)]}, True)],
+    ids=["an agent is the first to name the task type", "a class is added"],
+)
+def test_predictions_are_refreshed_by_a_new_class_but_not_by_an_agent(change: dict, is_refreshed: bool) -> None:
+    """Task 1 has run for ten times the default duration, so a refresh raises the prediction. Task 2 starts in the same batch."""
+    first = FakeBatch(reset=True, told_classes=[class_told(0)], told_agents=[agent_told(0)])
+    first.add("taken", 1, klass=0, agent=0)
+    second = FakeBatch(**change)
+    second.add("taken", 2, klass=0, agent=0)
+    policy, model = Policy(), Model()
+    for batch, now in ((first, 0), (second, 10 * k.DURATION_US)):
+        policy.apply(batch, now)
+        model.apply(batch, now)
+    shares = policy.view.shares
+    assert (shares.median[0] > 2 * k.DURATION_US) == is_refreshed
+    assert (shares.median[0], shares.virtual[0]) == pytest.approx((model.median[0], model.virtual[0]))
+
+
+def test_equal_tasks_are_scheduled_by_priority_and_then_by_submit_order() -> None:
     policy, batch = start([class_told(0)], [agent_told(0, resources=[["slots", 100]])])
     for number in range(30):
         batch.add("ready", number, priority=number % 3, order=number // 6, position=number % 6)
@@ -144,8 +167,8 @@ def test_of_equal_tasks_a_slice_serves_priority_then_submit_order() -> None:
     assert served == sorted(range(30), key=lambda number: (-(number % 3), number))
 
 
-def test_weights_can_be_set_while_it_runs() -> None:
-    """Weight on the match alone takes the able agent, weight on the load alone the idle one."""
+def test_score_weights_can_be_changed_at_run_time() -> None:
+    """Weighting only the match selects the more capable agent, and weighting only the load selects the idle agent."""
     able = agent_told(0, resources=[["slots", 10]], capabilities=[["nlp", 9000]])
     idle = agent_told(1, resources=[["slots", 10]], capabilities=[["nlp", 1000]])
     policy, batch = start([class_told(0, capabilities=[["nlp", 0, 1000]])], [able, idle])
@@ -160,7 +183,7 @@ def test_weights_can_be_set_while_it_runs() -> None:
         policy.requeue(decisions)
 
 
-def test_a_slice_has_the_widths_that_the_log_takes() -> None:
+def test_decision_columns_have_the_widths_that_the_node_expects() -> None:
     policy, batch = start([class_told(0)], [agent_told(0, resources=[["slots", 2]]), agent_told(1)])
     batch.add("ready", 1)
     batch.add("ready", 2, position=1)
@@ -180,8 +203,8 @@ def test_a_slice_has_the_widths_that_the_log_takes() -> None:
     assert np.frombuffer(decided.others, np.uint32).tolist() != [0, 0]
 
 
-def test_a_class_nobody_can_take_holds_up_no_other() -> None:
-    """100,000 tasks that need what no agent has stand before one that can run: it is placed in the first slice."""
+def test_a_class_that_no_agent_can_run_does_not_block_others() -> None:
+    """A runnable task behind 3,000 tasks that no agent can run is still placed in the first slice."""
     policy, batch = start([class_told(0, capabilities=[["rare", 9000, 1000]]), class_told(1)], [agent_told(0)])
     policy.apply(batch, 0)
     blocked = FakeBatch()
@@ -192,10 +215,10 @@ def test_a_class_nobody_can_take_holds_up_no_other() -> None:
     assert [task for task, *_ in pairs(policy.decide(0))] == [4000]
     told = FakeBatch(told_agents=[agent_told(1, capabilities=[["rare", 9500]])])
     policy.apply(told, 0)
-    assert len(pairs(policy.decide(0))) == 2, "an agent that can do it opens the class again"
+    assert len(pairs(policy.decide(0))) == 2, "a capable agent should unblock the class"
 
 
-def test_weights_of_the_terms_are_those_last_told() -> None:
+def test_the_most_recently_received_score_weights_are_used() -> None:
     policy, batch = start([class_told(0)], [agent_told(0)])
     policy.apply(batch, 0)
     policy.apply(FakeBatch(told_weights=[5000, 1000, 1000, 1000, 1000, 1000]), 0)
@@ -224,10 +247,10 @@ def test_many_removals_leave_no_rows_behind() -> None:
             batch.add("gone", number)
         policy.apply(batch, 0)
     assert policy.view.queued == 0
-    assert policy.view.tasks.state.size <= 8192, "dead rows are swept, not kept"
+    assert policy.view.tasks.state.size <= 8192, "the rows of removed tasks should be reclaimed"
 
 
-def test_an_unanswered_decision_is_taken_back() -> None:
+def test_an_unconfirmed_decision_expires() -> None:
     policy, batch = start([class_told(0)], [agent_told(0)])
     batch.add("ready", 1, epoch=7)
     policy.apply(batch, 0)
@@ -244,7 +267,7 @@ class FullQueue(Exception):
 
 
 class ScriptedFeed:
-    """Plays batches, refuses the first proposal as too busy, and stops the thread at the end."""
+    """A feed that returns the given batches, rejects the first proposal as busy, and then stops the policy thread."""
 
     def __init__(self, batches: list[FakeBatch], stop: threading.Event) -> None:
         self.batches = batches
@@ -280,9 +303,12 @@ def test_the_runner_retries_a_full_queue_and_stops_when_deposed() -> None:
     assert feed.proposed == []
 
 
-def test_the_log_is_told_once_what_will_be_late() -> None:
-    """Tasks of class 0 take a second, as three have shown; of class 1 nobody knows. Late is who cannot end in time even if it
-    began now: at first one task, later another, and with it the graph of which it is a part."""
+def test_a_predicted_deadline_miss_is_reported_once() -> None:
+    """A task is reported as late if it could not meet its deadline even by starting now.
+
+    Three runs have shown that class 0 takes one second, and class 1 has no history. A single task is reported first, and later a
+    task together with its graph.
+    """
     second = 1_000_000
     policy, told = start([class_told(0), class_told(1, task_type="u")], [agent_told(0)])
     policy.apply(told, 0)
@@ -307,7 +333,7 @@ def test_the_log_is_told_once_what_will_be_late() -> None:
         times = [np.frombuffer(column, np.uint64).tolist() for column in (found.ends_in_ms, found.graph_ends_in_ms)]
         return list(zip(ids, *times, strict=True))
 
-    assert late(0) == [], "it is looked for a little later"
+    assert late(0) == [], "deadlines are checked only after a short delay"
     [(task, ends_ms, _)] = late(k.SLACK_PAUSE_US)
     assert task == 4 and 900 < ends_ms < 1100
     assert late(2 * second) == [], "once"

@@ -1,74 +1,79 @@
-"""Whether a node may load its kernels while it serves, or must compile them first."""
+"""Tests where compiled kernels are looked for and stored."""
 
 import fcntl
-import subprocess
-import sys
-from importlib.metadata import PackageNotFoundError
+import os
+import shutil
 from pathlib import Path
 
 import pytest
-from numba.core.dispatcher import Dispatcher
 
-from taskquorum_server.scheduling.kernels import match_kernels, prebuilt
-
-
-def test_it_agrees_with_numba() -> None:
-    """The kernels of this checkout are there, and numba finds them without compiling."""
-    kernel = next(value for value in vars(match_kernels).values() if isinstance(value, Dispatcher))
-    beside = Path(kernel._cache.cache_path).parent == Path(prebuilt.__file__).parent
-    assert prebuilt.available() == beside
+from taskquorum_server.scheduling.kernels import prebuilt
 
 
-def test_it_is_told_without_loading_numba() -> None:
-    program = (
-        "import sys; from taskquorum_server.scheduling.kernels.prebuilt import available; "
-        "available(); sys.exit('numba' in sys.modules)"
-    )
-    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=30).returncode == 0
-
-
-def test_another_numba_must_compile(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(prebuilt, "version", lambda package: "0.1")
-    assert not prebuilt.available()
-
-
-def test_a_numba_without_metadata_is_not_trusted(monkeypatch: pytest.MonkeyPatch) -> None:
-    def missing(package: str) -> str:
-        raise PackageNotFoundError(package)
-
-    monkeypatch.setattr(prebuilt, "version", missing)
-    assert not prebuilt.available()
-
-
-def test_an_interrupted_compilation_is_not_taken_for_finished_and_goes_on(tmp_path: Path) -> None:
-    index = tmp_path / f"kernel-1.py3{sys.version_info.minor}.nbi"
-    with pytest.raises(KeyboardInterrupt), prebuilt.compiling(tmp_path, "1.0"):
-        index.touch()
-        raise KeyboardInterrupt
-    assert not prebuilt.is_finished(tmp_path, "1.0")
-    with prebuilt.compiling(tmp_path, "1.0"):
-        assert index.exists()
-    assert prebuilt.is_finished(tmp_path, "1.0")
-
-
-def test_kernels_that_an_upgrade_left_behind_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(prebuilt, "_HERE", tmp_path / "kernels")
+@pytest.fixture(autouse=True)
+def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An installation without compiled kernels, for a user with an empty cache."""
+    (kernels := tmp_path / "package" / "kernels").mkdir(parents=True)
     for name in ("columns.py", "constants.py", "warmup.py"):
-        (tmp_path / name).touch()
-    code = tmp_path / f"kernel-1.py3{sys.version_info.minor}.1.nbc"
-    with prebuilt.compiling(tmp_path, "1.0"):
-        code.touch()
-    (tmp_path / "constants.py").write_text("TERMS = 9")
-    assert not prebuilt.is_finished(tmp_path, "1.0")
-    with prebuilt.compiling(tmp_path, "1.0"):
-        assert not code.exists()
+        (kernels.parent / name).touch()
+    monkeypatch.setattr(prebuilt, "_HERE", kernels)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.delenv("NUMBA_CACHE_DIR", raising=False)
+    return kernels
 
 
-def test_nodes_of_one_machine_compile_in_turn(tmp_path: Path) -> None:
-    with prebuilt.compiling(tmp_path, "1.0"), next(tmp_path.glob("begun.*")).open() as other, pytest.raises(BlockingIOError):
-        fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+def store() -> Path:
+    with prebuilt.compiling() as directory:
+        (path := directory / f"{prebuilt.stem()}{prebuilt.LIBRARY}").touch()
+    return path
 
 
-def test_a_cache_elsewhere_is_not_known_to_be_filled(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path))
+def test_kernels_are_stored_in_the_package(package: Path) -> None:
     assert not prebuilt.available()
+    path = store()
+    assert path.parent == package / "__pycache__" and prebuilt.files() == [path]
+
+
+def test_kernels_that_an_upgrade_left_behind_are_ignored_and_deleted(package: Path) -> None:
+    outdated = store()
+    (package.parent / "constants.py").write_text("TERMS = 9")
+    assert not prebuilt.available()
+    assert prebuilt.files() == [] and store().exists() and not outdated.exists()
+
+
+def test_kernels_for_another_instruction_set_are_ignored_and_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    other = store()
+    has_level = prebuilt.has_level()
+    monkeypatch.setattr(prebuilt, "has_level", lambda: not has_level)
+    assert not prebuilt.available()
+    assert store() != other and other.exists()
+
+
+def test_a_read_only_installation_uses_its_own_kernels_or_the_users_cache(
+    package: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    installed = store()
+    # File modes would have no effect on root.
+    monkeypatch.setattr(os, "access", lambda path, mode: not Path(path).is_relative_to(package))
+    assert prebuilt.files() == [installed]
+    shutil.rmtree(installed.parent)
+    cached = store()
+    assert cached.is_relative_to(tmp_path / "cache") and prebuilt.files() == [cached]
+
+
+def test_the_error_names_a_setting_if_no_directory_is_writable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "access", lambda path, mode: False)
+    with pytest.raises(PermissionError, match="Set NUMBA_CACHE_DIR"):
+        store()
+
+
+def test_a_chosen_cache_directory_comes_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    installed = store()
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path / "chosen"))
+    chosen = store()
+    assert chosen.is_relative_to(tmp_path / "chosen") and prebuilt.files() == [chosen, installed]
+
+
+def test_nodes_of_one_machine_compile_in_turn() -> None:
+    with prebuilt.compiling() as directory, (directory / "compiling.lock").open() as other, pytest.raises(BlockingIOError):
+        fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)

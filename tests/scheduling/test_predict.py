@@ -1,4 +1,4 @@
-"""What is predicted of durations against what they turn out to be."""
+"""Compares predicted task durations with the actual durations."""
 
 import heapq
 import math
@@ -19,7 +19,7 @@ SECOND = 1_000_000
 
 
 def one_by_one(policy: Policy, seconds: np.ndarray, sizes: np.ndarray | None = None) -> None:
-    """Tasks of class 0 that run one after the other."""
+    """Runs tasks of class 0 with the given durations, one after another."""
     now = 0
     for task, lasts in enumerate((seconds * SECOND).astype(int).tolist()):
         began, ended = FakeBatch(), FakeBatch()
@@ -31,20 +31,23 @@ def one_by_one(policy: Policy, seconds: np.ndarray, sizes: np.ndarray | None = N
 
 
 @pytest.mark.parametrize("spread", [0.2, 1.0])
-def test_the_bound_covers_nine_of_ten(spread: float) -> None:
-    """Lognormal durations of one class: what was predicted at the start covers 88 to 92 % of 4,000."""
+def test_the_p90_covers_nine_of_ten_tasks(spread: float) -> None:
+    """For 4,000 lognormal durations, the p90 predicted at each task's start covers 88 to 92 % of them."""
     policy, batch = start([class_told(0)], [agent_told(0)])
     policy.apply(batch, 0)
     one_by_one(policy, np.random.default_rng(1).lognormal(5, spread, 4000))
     seen = policy.view.predictor
     assert seen.judged >= 3_999
     assert 0.88 <= seen.covered / seen.judged <= 0.92
-    assert seen.error / seen.judged <= spread, "the p50 is nearer than the spread"
+    assert seen.error / seen.judged <= spread, "the error of the p50 should be smaller than the spread"
 
 
-def test_sizes_explain_what_they_can_and_chance_does_not() -> None:
-    """Durations that grow with the root of the size, and ones that have nothing to do with it: a task 100 times larger than the
-    mean is predicted to take 10 times as long, and about as long."""
+def test_size_hints_affect_predictions_only_if_they_correlate_with_durations() -> None:
+    """Predicts the duration of a task that is 100 times larger than average.
+
+    If durations grow with the square root of the size, the prediction is 10 times longer. If they are unrelated to the size, it
+    stays about the same.
+    """
     rng = np.random.default_rng(2)
     sizes = np.round(np.exp(rng.normal(10, 1, 300)))
     for power in (0.5, 0.0):
@@ -56,9 +59,8 @@ def test_sizes_explain_what_they_can_and_chance_does_not() -> None:
         assert larger == pytest.approx(100**power, rel=0.25)
 
 
-def test_of_a_burst_the_short_ones_end_first_and_do_not_deceive() -> None:
-    """100 equal tasks start together, lognormal around 100 s: when the 10 shortest have ended, the p50 is predicted to
-    lie above all of them, because 90 still run."""
+def test_short_tasks_that_finish_first_do_not_bias_the_prediction() -> None:
+    """When the 10 shortest of 100 tasks have finished, the predicted p50 exceeds all their durations, because 90 still run."""
     policy, batch = start([class_told(0)], [agent_told(0, resources=[["slots", 100]])])
     for task in range(100):
         batch.add("taken", task)
@@ -72,8 +74,11 @@ def test_of_a_burst_the_short_ones_end_first_and_do_not_deceive() -> None:
 
 
 def p50s(starts: list[int], lasts: list[int], at_once: int) -> np.ndarray:
-    """What a class is predicted to take after each end, in seconds: tasks that start at `starts` or when one of `at_once` slots
-    is free, and run for `lasts` (µs)."""
+    """Simulates tasks of one class and returns the predicted p50, in seconds, after each task finishes.
+
+    Each task starts at its time in `starts`, or later if all `at_once` slots are busy, and runs for its duration in `lasts`. Both
+    are in microseconds.
+    """
     policy, batch = start([class_told(0)], [agent_told(0, resources=[["slots", at_once]])])
     policy.apply(batch, 0)
     running: list[tuple[int, int, int]] = []
@@ -97,8 +102,10 @@ def p50s(starts: list[int], lasts: list[int], at_once: int) -> np.ndarray:
 @pytest.mark.parametrize("spread", [0.3, 1.5, 2.0])
 @pytest.mark.parametrize("at_once", [8, 64])
 def test_under_a_steady_load_of_unequal_tasks_the_p50_is_their_median(spread: float, at_once: int) -> None:
-    """Tasks arrive at random, lognormal around 0.3 s, and on average `at_once` of them run: those are mostly long ones, at
-    every moment, and say nothing of the median."""
+    """Tasks with a median of 0.3 s arrive at random, and on average `at_once` of them are running.
+
+    At any moment most of the running tasks are long ones, which must not inflate the predicted median.
+    """
     rng = np.random.default_rng(4)
     count = 20 * at_once + 500
     lasts = rng.lognormal(math.log(0.3), spread, count)
@@ -110,9 +117,8 @@ def test_under_a_steady_load_of_unequal_tasks_the_p50_is_their_median(spread: fl
 
 
 @pytest.mark.parametrize("tasks", [100, 1000])
-def test_of_a_burst_the_median_is_known_when_half_of_it_has_ended(tasks: int) -> None:
-    """Equal tasks, all there at once, on 100 slots: that those ended which are short does not lead astray, nor that those run
-    which are long."""
+def test_the_median_of_a_burst_is_known_when_half_of_it_has_finished(tasks: int) -> None:
+    """All tasks arrive at once on 100 slots. Neither the short finished tasks nor the long running ones may bias the median."""
     lasts = (np.random.default_rng(5).lognormal(0, 1.5, tasks) * SECOND + 1).astype(int)
     found = p50s([0] * tasks, lasts.tolist(), 100)
     assert abs(math.log(found[tasks // 2] / (np.median(lasts) / SECOND))) < math.log(2.5)

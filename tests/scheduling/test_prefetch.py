@@ -1,4 +1,4 @@
-"""What agents without room fetch ahead: which task, where, and that it holds nothing up."""
+"""Tests which tasks are prefetched by agents without a free slot, and that prefetching never delays another task."""
 
 import sys
 from pathlib import Path
@@ -16,7 +16,7 @@ SECOND_US = 1_000_000
 
 
 def full(agents: int, slots: int = 1, **fields: object) -> tuple[Policy, FakeBatch]:
-    """Agents that can fetch ahead and hold as many tasks as they have slots, from 100 on."""
+    """Creates agents that support prefetching and whose slots are all occupied, by tasks numbered from 100."""
     told = [agent_told(number, resources=[["slots", slots]], **{"prefetch": 1, **fields}) for number in range(agents)]
     batch = FakeBatch(reset=True, told_classes=[class_told(0), class_told(1, resources=[["slots", 2]])], told_agents=told)
     for number in range(agents * slots):
@@ -25,7 +25,7 @@ def full(agents: int, slots: int = 1, **fields: object) -> tuple[Policy, FakeBat
 
 
 def pairs(found: Decisions | None) -> list[tuple[int, int]]:
-    """(task, agent) of each decision."""
+    """Returns the (task, agent) of each decision."""
     if found is None:
         return []
     known = {task_id(number): number for number in range(200)}
@@ -39,19 +39,19 @@ def ahead(policy: Policy, batch: FakeBatch, now: int = SECOND_US) -> list[tuple[
     return pairs(policy.prefetch(now))
 
 
-def test_one_task_an_agent_goes_ahead_and_the_first_in_line_first() -> None:
+def test_each_agent_prefetches_one_task_in_queue_order() -> None:
     policy, batch = full(2)
     for task in (1, 2, 3):
         batch.add("ready", task, order=task, ready=task, flags=col.IDEMPOTENT)
     found = ahead(policy, batch)
     assert {task for task, _ in found} == {1, 2} and {agent for _, agent in found} == {0, 1}
-    assert policy.prefetch(SECOND_US) is None, "each has one"
+    assert policy.prefetch(SECOND_US) is None, "each agent already has a prefetched task"
     assert policy.view.queued == 1 and policy.view.pending == 0
-    assert policy.view.fleet.agents.leased[:2, 0].tolist() == [1, 1], "they take nothing"
+    assert policy.view.fleet.agents.leased[:2, 0].tolist() == [1, 1], "prefetched tasks must not lease slots"
 
 
-def test_an_agent_with_room_gets_the_task_that_waited_longest_whoever_has_it() -> None:
-    """1 is at hand on one agent, 2 waits. Another agent registers: it gets 1, then 2 may be fetched ahead in its place."""
+def test_a_free_agent_gets_the_oldest_task_even_if_another_agent_prefetched_it() -> None:
+    """A new agent gets task 1, which the busy agent had prefetched. The busy agent can then prefetch task 2."""
     policy, batch = full(1)
     batch.add("ready", 1, order=1, ready=1, flags=col.IDEMPOTENT)
     batch.add("ready", 2, order=2, ready=2, flags=col.IDEMPOTENT)
@@ -62,7 +62,7 @@ def test_an_agent_with_room_gets_the_task_that_waited_longest_whoever_has_it() -
     assert pairs(policy.prefetch(SECOND_US)) == [(2, 0)]
 
 
-def test_a_task_that_began_where_it_was_at_hand_is_followed_by_the_next() -> None:
+def test_an_agent_prefetches_the_next_task_when_its_prefetched_task_starts() -> None:
     policy, batch = full(1)
     batch.add("ready", 1, order=1, flags=col.IDEMPOTENT)
     batch.add("ready", 2, order=2, flags=col.IDEMPOTENT)
@@ -75,8 +75,8 @@ def test_a_task_that_began_where_it_was_at_hand_is_followed_by_the_next() -> Non
     assert pairs(policy.prefetch(2 * SECOND_US)) == [(2, 0)]
 
 
-def test_what_could_hold_something_up_is_not_fetched_ahead() -> None:
-    """Each of these is first in line, and the plain task behind it must not pass it."""
+def test_a_task_is_not_prefetched_if_that_could_cause_a_delay() -> None:
+    """Each of these tasks is first in the queue and cannot be prefetched. The ordinary task behind it must not overtake it."""
     first = [
         {"flags": 0},
         {"priority": 9, "flags": col.IDEMPOTENT},
@@ -95,7 +95,7 @@ def test_what_could_hold_something_up_is_not_fetched_ahead() -> None:
         assert policy.view.pending == 0 and policy.view.fleet.agents.leased[0, 0] == 2
 
 
-def test_agents_that_do_not_know_how_or_are_far_from_an_end_fetch_nothing() -> None:
+def test_agents_without_prefetch_support_or_with_long_tasks_prefetch_nothing() -> None:
     policy, batch = full(1, prefetch=0)
     batch.add("ready", 1, flags=col.IDEMPOTENT)
     assert ahead(policy, batch) == []
@@ -103,11 +103,11 @@ def test_agents_that_do_not_know_how_or_are_far_from_an_end_fetch_nothing() -> N
     for task in range(50, 55):
         batch.rows[:0] = [{"op": "taken", "task": task}, {"op": "freed", "task": task, "run_us": 3_600 * SECOND_US, "success": 1}]
     batch.add("ready", 1, flags=col.IDEMPOTENT)
-    assert ahead(policy, batch) == [], "such tasks take an hour, and this one has run for a second"
+    assert ahead(policy, batch) == [], "the running task is expected to take an hour and has run for a second"
 
 
-def test_a_new_leader_learns_who_has_what_at_hand() -> None:
-    """1 is at hand on agent 0, as the log says: it is not given to agent 1 as well, nor 2 to agent 0."""
+def test_a_new_leader_learns_which_tasks_are_prefetched() -> None:
+    """According to the log, agent 0 has prefetched task 1. So agent 1 does not get task 1, and agent 0 does not get task 2."""
     policy, batch = full(2)
     batch.add("ready", 1, order=1, agent=0, flags=col.IDEMPOTENT | col.AHEAD)
     batch.add("ready", 2, order=2, flags=col.IDEMPOTENT)
@@ -115,10 +115,10 @@ def test_a_new_leader_learns_who_has_what_at_hand() -> None:
     back = FakeBatch()
     back.add("ready", 1, order=1, epoch=1, flags=col.IDEMPOTENT)
     policy.apply(back, 0)
-    assert pairs(policy.prefetch(SECOND_US)) == [(1, 0)], "it was recalled"
+    assert pairs(policy.prefetch(SECOND_US)) == [(1, 0)], "a recalled task can be prefetched again"
 
 
-def test_without_room_a_task_that_is_cancelled_leaves_its_agent_free_for_another() -> None:
+def test_cancelling_a_prefetched_task_allows_its_agent_to_prefetch_another() -> None:
     policy, batch = full(1)
     batch.add("ready", 1, order=1, flags=col.IDEMPOTENT)
     batch.add("ready", 2, order=2, flags=col.IDEMPOTENT)

@@ -1,4 +1,4 @@
-"""Questions from the event loop, answered by the policy thread between its slices."""
+"""Tests queries from the event loop, which the policy thread runs between slices."""
 
 import asyncio
 import sys
@@ -26,7 +26,7 @@ async def asked(desk: PolicyQueryQueue, question) -> object:
 
 
 class WokenFeed:
-    """A leader's feed that tells one batch and then waits until somebody wakes it."""
+    """A leader's feed that returns the given batches and then blocks until it is woken."""
 
     def __init__(self, *batches: FakeBatch) -> None:
         self.batches = list(batches)
@@ -35,13 +35,13 @@ class WokenFeed:
     def policy_wait(self, timeout_ms: int) -> FakeBatch | None:
         if self.batches:
             return self.batches.pop(0)
-        self.woken.wait(20)
-        self.woken.clear()
+        if self.woken.wait(20 if timeout_ms else 0):
+            self.woken.clear()
         return None
 
 
-def test_a_question_wakes_the_policy_and_a_failing_one_is_its_callers_alone() -> None:
-    """Scenario: the thread waits → a question that fails, one that is refused, one that is answered → the thread still runs."""
+def test_a_query_wakes_the_policy_and_a_failing_query_affects_only_its_caller() -> None:
+    """After one query crashes and another is rejected, the policy thread still runs a third query."""
 
     def bug(policy: Policy, now_us: int) -> None:
         raise ZeroDivisionError
@@ -68,7 +68,7 @@ def test_a_question_wakes_the_policy_and_a_failing_one_is_its_callers_alone() ->
     asyncio.run(scenario())
 
 
-def test_without_leadership_and_when_too_many_wait_it_says_so() -> None:
+def test_queries_are_rejected_when_the_queue_is_full_or_leadership_is_lost() -> None:
     async def scenario() -> None:
         desk = PolicyQueryQueue(asyncio.get_running_loop(), lambda: None)
         problems: list[ProblemError] = []
@@ -89,8 +89,8 @@ def test_without_leadership_and_when_too_many_wait_it_says_so() -> None:
     asyncio.run(scenario())
 
 
-def test_a_forecast_is_that_of_the_class_else_of_the_type() -> None:
-    """Scenario: class 0 (nlp ≥ 0.5) ends five times after 2 s → it is forecast by itself, an unknown class by its type."""
+def test_a_forecast_uses_the_class_and_falls_back_to_the_task_type() -> None:
+    """After five runs of 2 s, the class has its own forecast. An unknown class of the same type gets the type's forecast."""
     told = class_told(0, capabilities=[["nlp", 5000, 1000]])
     policy, batch = start([told], [agent_told(0, capabilities=[["nlp", 9000]])])
     wanted = ({"capabilities": {"nlp": {"min_bp": 5000}}}, {"resources": {"slots": 2}})

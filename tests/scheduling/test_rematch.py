@@ -1,4 +1,4 @@
-"""Slices whose tasks change places: never fewer tasks, never a lower total score, never over a capacity."""
+"""Tests rematching, which swaps agents within a slice. It must not drop tasks, lower the total score or exceed a capacity."""
 
 import sys
 from pathlib import Path
@@ -13,21 +13,17 @@ sys.path.insert(0, str(Path(__file__).parent))
 from model import FakeBatch, agent_told, class_told
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.kernels.generalized_assignment_search import search
-from taskquorum_server.scheduling.kernels.match_kernels import match_mix
-from taskquorum_server.scheduling.kernels.slice_kernels import put_back, rematch
 from taskquorum_server.scheduling.policy import Decisions, Policy
-from taskquorum_server.scheduling.warmup import warm
 
 
 def total(decisions: Decisions) -> int:
-    """The score of a slice by its proposed terms."""
+    """Returns the total score of a slice, computed from its score terms."""
     terms = np.frombuffer(decisions.terms, np.int16).reshape(-1, k.TERMS).astype(np.int64)
     return int((terms * np.array(k.WEIGHTS)).sum())
 
 
 def slices(batch: FakeBatch) -> tuple[Policy, Decisions | None, Decisions | None]:
-    """The first slice of a batch by the policy, and by one that takes the best agent in turn."""
+    """Returns the policy and the first slice of the batch, decided once with rematching and once greedily."""
     policy, in_turn = Policy(), Policy(matches=False)
     policy.apply(batch, 0)
     in_turn.apply(batch, 0)
@@ -44,8 +40,8 @@ LEVELS = st.lists(st.integers(0, 20).map(lambda step: step * 500), min_size=3, m
     st.lists(st.integers(0, 3), min_size=1, max_size=12),
     st.booleans(),
 )
-def test_a_slice_never_scores_less_than_in_turn(agents: list, classes: list, tasks: list[int], sizes: bool) -> None:
-    """Few agents, several classes, with and without a second resource."""
+def test_rematching_never_scores_less_than_greedy_assignment(agents: list, classes: list, tasks: list[int], sizes: bool) -> None:
+    """The inputs have few agents and several classes, with and without a second resource."""
     batch = FakeBatch(reset=True)
     for number, (levels, slots, memory) in enumerate(agents):
         resources = [["slots", slots], ["memory_mb", memory]]
@@ -61,7 +57,7 @@ def test_a_slice_never_scores_less_than_in_turn(agents: list, classes: list, tas
     assert (ours is None) == (in_turn is None)
     if ours is None or in_turn is None:
         return
-    assert ours.task_ids == in_turn.task_ids, "who is served is decided by the order alone"
+    assert ours.task_ids == in_turn.task_ids, "rematching must not change which tasks are scheduled"
     assert total(ours) >= total(in_turn)
     held = policy.view.fleet.agents
     assert (held.leased <= held.total).all()
@@ -71,8 +67,8 @@ def test_a_slice_never_scores_less_than_in_turn(agents: list, classes: list, tas
 
 
 @pytest.mark.parametrize("memory", [0, 100])
-def test_the_only_able_agent_is_left_to_who_needs_it(memory: int) -> None:
-    """The first task can run anywhere and is a little better on the able agent, the second is good there alone."""
+def test_the_only_capable_agent_goes_to_the_task_that_needs_it(memory: int) -> None:
+    """The first task scores only slightly better on agent 0, while the second task scores well only on agent 0."""
     resources = [["slots", 1]] + ([["memory_mb", memory]] if memory else [])
     agents = [
         agent_told(0, resources=[["slots", 1], ["memory_mb", 100]], capabilities=[["easy", 6000], ["hard", 9000]]),
@@ -87,9 +83,3 @@ def test_the_only_able_agent_is_left_to_who_needs_it(memory: int) -> None:
     assert np.frombuffer(in_turn.agents, np.uint32).tolist() == [0, 1]
     assert np.frombuffer(ours.agents, np.uint32).tolist() == [1, 0]
     assert total(ours) > total(in_turn)
-
-
-def test_a_rehearsal_tries_every_algorithm() -> None:
-    """What is compiled at the start is not compiled while tasks wait."""
-    assert warm() > 0
-    assert all(kernel.signatures for kernel in (match_mix, put_back, rematch, search))

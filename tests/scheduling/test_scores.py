@@ -1,4 +1,4 @@
-"""Scores of many agents at once: what vector code adds up is what plain NumPy does, for any number of agents and needs."""
+"""Tests that the vectorised scoring of agents matches plain NumPy, for any number of agents and requirements."""
 
 import sys
 from pathlib import Path
@@ -18,7 +18,10 @@ from taskquorum_server.scheduling.policy import Decisions, Policy
 
 
 def told(levels: np.ndarray, needs: list[dict[int, int]], slots: int = 20, least: int = 0) -> FakeBatch:
-    """Agents with levels i64[agents, dimensions], and classes that weigh dimensions; all of them want `least` of the first."""
+    """Builds a batch with one agent per row of `levels` and one class per dict of capability weights in `needs`.
+
+    Classes that use the first capability require it to be at least `least`.
+    """
     batch = FakeBatch(reset=True)
     for number, row in enumerate(levels.tolist()):
         declared = [[f"d{at}", level] for at, level in enumerate(row)]
@@ -31,8 +34,8 @@ def told(levels: np.ndarray, needs: list[dict[int, int]], slots: int = 20, least
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(1, 200), st.integers(1, 9), st.sampled_from([9, 1000, 40_000, 1 << 31]), st.integers(0, 1 << 32))
-def test_matches_of_like_classes_are_the_weighted_means(agents: int, dimensions: int, heaviest: int, seed: int) -> None:
-    """The first class of a form is matched agent by agent, the others by vectors, unless their weights are too large."""
+def test_match_scores_of_similar_classes_are_the_weighted_means(agents: int, dimensions: int, heaviest: int, seed: int) -> None:
+    """Of classes with the same form, the first is matched with scalar code and the rest with vectors if their weights fit."""
     rng = np.random.default_rng(seed)
     levels = rng.integers(0, k.SCALE + 1, (agents, dimensions))
     needs = [
@@ -50,8 +53,8 @@ def test_matches_of_like_classes_are_the_weighted_means(agents: int, dimensions:
         assert fleet.match.value[row, :agents].tolist() == wanted.tolist()
 
 
-def test_there_is_a_cell_for_every_form() -> None:
-    """Kernels check no bounds: whatever is looked up by form has to have grown with the classes."""
+def test_tables_indexed_by_form_grow_with_the_classes() -> None:
+    """Kernels do not check bounds, so a table that is too short would corrupt memory."""
     policy = Policy()
     for number in range(200):
         memory = [["slots", 1], ["memory_mb", number + 1]]
@@ -61,8 +64,8 @@ def test_there_is_a_cell_for_every_form() -> None:
         assert fleet.match.peer.size > number + 1
 
 
-def test_of_many_equal_agents_the_lowest_ids_are_taken() -> None:
-    """Three hundred of them, more than are compared at a time."""
+def test_among_equal_agents_the_lowest_ids_are_chosen() -> None:
+    """Uses 300 agents, which is more than the kernel compares in one block."""
     policy = Policy()
     batch = told(np.full((300, 1), 5000), [{0: 1}])
     for number in range(300):
@@ -82,9 +85,8 @@ def _all(policy: Policy) -> list[Decisions]:
 
 
 @pytest.mark.parametrize("slots", [1, 3, 20])
-def test_a_long_decision_is_one_slice_after_the_other(slots: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With room for everybody it does not stop after a slice; where agents fill up, tasks change places in the slice in which
-    that happens, as they do when each slice is decided alone."""
+def test_a_long_decision_equals_consecutive_slices(slots: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While agents have room, a decision covers several slices. Its assignments must equal those of deciding each slice alone."""
     rng = np.random.default_rng(slots)
     batch = told(rng.integers(0, k.SCALE + 1, (100, 5)), [{at: 3, (at + 1) % 5: 1} for at in range(5)], slots)
     for number in range(1500):

@@ -1,4 +1,4 @@
-"""What keeps tasks from starting whatever agents are free: concurrency keys, rates and gangs."""
+"""Tests the rules that can hold back a task even when agents are free: concurrency keys, rate limits and gangs."""
 
 import sys
 from pathlib import Path
@@ -27,7 +27,7 @@ def begin(slots: int, agents: int = 1, **told: list[dict]) -> tuple[Policy, Fake
 
 
 def numbers(decisions: Decisions | None) -> list[int]:
-    """Task numbers of a slice, in order."""
+    """Returns the task numbers of a slice, in order."""
     if decisions is None:
         return []
     ids = [decisions.task_ids[at : at + 16] for at in range(0, len(decisions.task_ids), 16)]
@@ -42,8 +42,8 @@ def told(op: str, *tasks: int, **fields: int) -> FakeBatch:
     return batch
 
 
-def test_tasks_with_a_full_key_wait_beside_the_queue() -> None:
-    """Two of five may run; the others hold up neither a later task nor the next slice, and come back one by one."""
+def test_tasks_at_their_concurrency_limit_wait_outside_the_queue() -> None:
+    """Two of five tasks may run. The others do not block a later task, and become eligible as running tasks finish."""
     policy, batch = begin(8, told_limits=[{"limit": 1, "key": 1, "max": 2}])
     for number in range(5):
         batch.add("ready", number, limit=1, order=number)
@@ -51,7 +51,7 @@ def test_tasks_with_a_full_key_wait_beside_the_queue() -> None:
     policy.apply(batch, 0)
     assert sorted(numbers(policy.decide(0))) == [0, 1, 9]
     assert policy.decide(0) is None
-    assert policy.view.queue.cell[col.ACTIVE_COUNT] == 0, "nothing is left to look at"
+    assert policy.view.queue.cell[col.ACTIVE_COUNT] == 0, "no task should be left in the active queue"
     assert policy.view.queued == 3
     policy.apply(told("taken", 0, 1, 9, agent=0), 0)
     assert policy.decide(0) is None
@@ -74,8 +74,8 @@ def test_each_task_counts_the_key_against_its_own_maximum() -> None:
     assert numbers(policy.decide(0)) == [0, 2, 3]
 
 
-def test_starts_at_a_rate_lie_an_interval_apart() -> None:
-    """60 a minute: one a second, woken by the time that the policy names, and never asked before."""
+def test_rate_limited_tasks_start_one_interval_apart() -> None:
+    """At 60 per minute, one task starts each second. The test advances the clock only by the policy's idle time."""
     policy, batch = begin(8)
     policy.apply(batch, 0)
     batch = FakeBatch(told_limits=[{"limit": 1, "rate": 1, "per_minute": 60}])
@@ -91,7 +91,7 @@ def test_starts_at_a_rate_lie_an_interval_apart() -> None:
     assert found == [(0, 0), (SECOND_US, 1), (2 * SECOND_US, 2)]
 
 
-def test_a_new_leader_waits_an_interval_before_it_starts_at_a_rate() -> None:
+def test_a_new_leader_waits_one_interval_before_starting_a_rate_limited_task() -> None:
     policy, batch = begin(8, told_limits=[{"limit": 1, "rate": 1, "per_minute": 60}])
     batch.add("ready", 0, limit=1)
     policy.apply(batch, 5 * SECOND_US)
@@ -100,7 +100,7 @@ def test_a_new_leader_waits_an_interval_before_it_starts_at_a_rate() -> None:
 
 
 def test_a_gang_starts_whole_or_not_at_all() -> None:
-    """Three of four have come: nothing starts. With the fourth all start, in one slice."""
+    """Nothing starts while only three of four members are ready. When the fourth arrives, all start in one slice."""
     policy, batch = begin(2, agents=2, told_gangs=[{"gang": 1, "size": 4}])
     for number in range(3):
         batch.add("ready", number, gang=1)
@@ -111,11 +111,11 @@ def test_a_gang_starts_whole_or_not_at_all() -> None:
     assert sorted(numbers(decisions)) == [0, 1, 2, 3]
     assert decisions is not None and sorted(np.frombuffer(decisions.agents, np.uint32).tolist()) == [0, 0, 1, 1]
     policy.requeue(decisions)
-    assert sorted(numbers(policy.decide(0))) == [0, 1, 2, 3], "a decision that was not proposed is taken again"
+    assert sorted(numbers(policy.decide(0))) == [0, 1, 2, 3], "a requeued gang should be placed again"
 
 
-def test_a_gang_that_is_next_keeps_small_tasks_from_its_places() -> None:
-    """One of two slots is busy; the gang of two was there first: the free slot stays free until both are."""
+def test_a_gang_at_the_head_of_the_queue_reserves_free_slots() -> None:
+    """A gang of two is first in the queue and one of two slots is busy, so a later task may not take the free slot."""
     policy, batch = begin(1, agents=2, told_gangs=[{"gang": 1, "size": 2}])
     batch.add("taken", 9, agent=0)
     batch.add("ready", 0, gang=1, order=0)
@@ -124,7 +124,7 @@ def test_a_gang_that_is_next_keeps_small_tasks_from_its_places() -> None:
     policy.apply(batch, 0)
     assert policy.decide(0) is None
     leased = policy.view.fleet.agents.leased[:2, 0].tolist()
-    assert leased == [1, 0], "nothing is kept from one slice to the next"
+    assert leased == [1, 0], "a reservation must not stay leased between slices"
     policy.apply(told("freed", 9, agent=0, run_us=5, success=1), 5)
     assert sorted(numbers(policy.decide(5))) == [0, 1]
 
@@ -140,7 +140,7 @@ def test_a_gang_that_can_never_fit_holds_up_nobody(klass: int) -> None:
 
 
 def test_a_gang_that_lost_a_member_waits_for_another() -> None:
-    """Whoever leaves, the leader or not, the others start with the next that comes."""
+    """Whichever member leaves, including the gang's leader, the others start when a new member arrives."""
     for leaver in range(3):
         policy, batch = begin(4, told_gangs=[{"gang": 1, "size": 3}])
         for number in range(3):
@@ -153,25 +153,25 @@ def test_a_gang_that_lost_a_member_waits_for_another() -> None:
         assert policy.view.queued == 0 and policy.view.pending == 3
 
 
-def test_a_task_that_runs_out_of_time_moves_one_class_up() -> None:
-    """Batch tasks wait for one slot; of p90 about 1.5 s, the last one has 4 s left. It goes first once less than 3 s are."""
+def test_a_task_close_to_its_deadline_moves_up_one_priority_class() -> None:
+    """The last task has a deadline in 4 s and a p90 of about 1.5 s. It moves to the front when less than 3 s remain."""
     policy, batch = begin(1)
     for number in range(5):
         batch.add("ready", number, order=number, ready=1)
     batch.add("ready", 8, order=8, ready=1, deadline=4 * SECOND_US)
     policy.apply(batch, 0)
     policy.requeue(policy.decide(0))
-    assert policy.idle_ms(0) == 100, "it looks for deadlines that will be missed"
+    assert policy.idle_ms(0) == 100, "the policy should wake up to check deadlines"
     policy.forecast_deadlines(SECOND_US // 10)
-    assert policy.idle_ms(SECOND_US // 10) == 1, "and then for tasks to move up"
+    assert policy.idle_ms(SECOND_US // 10) == 1, "the policy should then wake up to promote tasks"
     assert numbers(policy.decide(SECOND_US // 5)) == [0]
     policy.apply(told("freed", 0, agent=0, run_us=SECOND_US, success=1), 2 * SECOND_US)
     assert numbers(policy.decide(2 * SECOND_US)) == [8]
     assert policy.view.tasks.priority[policy.view.tasks.state == col.PENDING].tolist() == [5]
 
 
-def test_a_critical_task_keeps_its_place_until_it_starts() -> None:
-    """It needs both slots; one is busy. Tasks that would end later do not take the free one, though their lane is next."""
+def test_a_critical_task_keeps_its_reservation_until_it_starts() -> None:
+    """The critical task needs both slots and one is busy. Longer tasks may not take the free slot, even if their lane is next."""
     policy, batch = begin(2)
     batch.told_classes.append(class_told(2, resources=[["slots", 2]]))
     batch.add("taken", 9, agent=0, expected=SECOND_US // 2)

@@ -1,4 +1,4 @@
-"""Which ready tasks no living agent can take."""
+"""Tests the detection of ready tasks that no live agent can run."""
 
 import sys
 from pathlib import Path
@@ -11,9 +11,8 @@ from test_policy import start
 from taskquorum_server.alerts.unplaceable_tasks import Unplaceable, unplaceable
 
 
-def test_a_busy_agent_counts_and_one_that_lacks_something_does_not() -> None:
-    """Three types wait: one that the only agent does, which is busy; one that it does not know; one that needs
-    more than it has."""
+def test_a_task_is_unplaceable_only_if_no_agent_could_run_it_when_free() -> None:
+    """A task that waits for a busy agent is placeable. A task of an unknown type or that needs too many slots is not."""
     classes = [
         class_told(0, task_type="known"),
         class_told(1, task_type="ocr"),
@@ -27,7 +26,7 @@ def test_a_busy_agent_counts_and_one_that_lacks_something_does_not() -> None:
     assert unplaceable(policy, 0) == Unplaceable(3, ("ocr", "known"))
 
 
-def test_without_an_agent_nothing_is_taken_and_without_tasks_nothing_waits() -> None:
+def test_without_agents_every_ready_task_is_unplaceable() -> None:
     policy, batch = start([class_told(0, task_type="t")], [])
     policy.apply(batch, 0)
     assert unplaceable(policy, 0) == Unplaceable()

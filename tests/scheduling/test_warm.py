@@ -1,40 +1,34 @@
-"""A node that serves compiles nothing any more: it would hold the GIL for seconds, whenever that kernel is first needed."""
+"""Tests that the warm-up reaches every kernel that the scheduler calls. Any other kernel would always be interpreted."""
 
+import ast
 import importlib
-import os
-import pkgutil
 import subprocess
 import sys
 from pathlib import Path
 
-from numba.core.dispatcher import Dispatcher
-
 from taskquorum_server import scheduling
-from taskquorum_server.scheduling.warmup import warm
-
-BASELINES = {"group_kernels.shuffled"}
-"""Only the benchmarks call these."""
+from taskquorum_server.scheduling.kernels import jit
 
 
-def test_a_warm_node_has_every_kernel_in_machine_code() -> None:
-    warm()
-    modules = [
-        importlib.import_module(found.name) for found in pkgutil.walk_packages(scheduling.__path__, f"{scheduling.__name__}.")
-    ]
-    kernels = {kernel for module in modules for kernel in vars(module).values() if isinstance(kernel, Dispatcher)}
-    assert len(kernels) > 100
-    names = {f"{kernel.py_func.__module__.rpartition('.')[2]}.{kernel.py_func.__name__}" for kernel in kernels}
-    kept = {
-        index.name.rpartition("-")[0]
-        for place in {kernel._cache.cache_path for kernel in kernels}
-        for index in Path(place).glob("*.nbi")
-    }
-    assert names - kept <= BASELINES
+def test_every_kernel_that_the_scheduler_calls_is_compiled() -> None:
+    called = set()
+    for path in Path(scheduling.__file__).parent.glob("*.py"):
+        names = vars(importlib.import_module(f"{scheduling.__name__}.{path.stem}".removesuffix(".__init__")))
+        for node in ast.walk(ast.parse(path.read_text())):
+            match node:
+                case ast.Call(func=ast.Name(id=name)):
+                    called.add(names.get(name))
+                case ast.Call(func=ast.Attribute(value=ast.Name(id=module), attr=name)) if module in names:
+                    called.add(getattr(names[module], name, None))
+    compiled = [function for function in called if getattr(function, "__wrapped__", None) in jit.KERNELS]
+    assert len(compiled) >= 50
+    assert not [function.__name__ for function in called if function in jit.KERNELS]
 
 
-def test_kernels_are_read_where_they_cannot_be_written() -> None:
-    """As in an image with a read-only root: numba's own places would all refuse."""
-    program = "from taskquorum_server.scheduling.warmup import warm; warm()"
-    places = {"NUMBA_CACHE_LOCATOR_CLASSES": "taskquorum_server.scheduling.kernels.readonly_cache.InstalledKernels"}
-    done = subprocess.run([sys.executable, "-c", program], env=os.environ | places, capture_output=True, text=True, timeout=60)
-    assert done.returncode == 0, done.stderr
+def test_the_compiled_kernels_run_without_numba_and_llvm() -> None:
+    program = (
+        "import sys; from taskquorum_server.scheduling import warmup; from taskquorum_server.scheduling.kernels import jit; "
+        "warmup.warm(); print(jit.is_interpreted(), *sorted({'numba', 'llvmlite'} & set(sys.modules)))"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    assert done.stdout.split() == (["False", "llvmlite"] if sys.platform == "darwin" else ["False"]), done.stderr

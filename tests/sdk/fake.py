@@ -1,7 +1,7 @@
-"""A server small enough to read, for tests of the SDK: one process, no consensus, the same HTTP contract.
+"""A small fake server for SDK tests. It follows the HTTP API, but runs in one process without consensus.
 
-It assigns each ready task to any agent that has its type, answers polls as the API does, and can be
-told to misbehave: `down` answers nothing but 503, `mute_beats` does not extend leases.
+It assigns each ready task to any agent that supports the task's type. Tests can make it misbehave: with `down` it responds to
+every request with 503, and with `mute_beats` heartbeats do not extend leases.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .fake_cluster import ENDED, REFUSED, FakeCluster
 
 
 class FakeServer(FakeAgentRoutes):
-    """One address of the fake cluster."""
+    """One HTTP server of the fake cluster."""
 
     def __init__(self, cluster: FakeCluster) -> None:
         self.cluster = cluster
@@ -28,7 +28,7 @@ class FakeServer(FakeAgentRoutes):
         self.drop_submits = 0
         self.drop_expansions = 0
         self.waits_singly = False
-        """As servers of `eb07f9e`, which wait for one task a request."""
+        """If true, behaves like a server of commit `eb07f9e`, which can only wait for one task per request."""
         self.requests: list[str] = []
         self.url = ""
         self._runner: web.AppRunner | None = None
@@ -84,6 +84,10 @@ class FakeServer(FakeAgentRoutes):
             return problem(503, "no_leader")
         if self.token and request.headers.get("Authorization") != f"Bearer {self.token}":
             return problem(401, "invalid_token")
+        # Like a node of commit `eb07f9e`, this server has no routes for journals or blobs. Its 404 needs a problem document, or
+        # the SDK would assume that it came from a proxy.
+        if request.match_info.http_exception is not None and request.match_info.http_exception.status == 404:
+            return problem(404, "not_found")
         response: web.StreamResponse = await handler(request)
         return response
 
@@ -108,10 +112,12 @@ class FakeServer(FakeAgentRoutes):
             self.drop_submits -= 1
             assert request.transport is not None
             request.transport.close()
+        if "wait_ms" in request.query and (task := await self._waited(answer["id"], request))["status"] in ENDED | {"parked"}:
+            return web.json_response(task)
         return web.json_response({**answer, "revision": self.cluster.revision}, status=202)
 
     def _plan(self, tasks: list[dict[str, Any]]) -> dict[str, Any]:
-        """A chain of all of them on one slot."""
+        """Returns the response to a dry run, assuming that all tasks run one after another on one slot."""
         work = sum(task.get("expected_ms", 0) for task in tasks)
         shown = [
             {"name": task["name"], "task_type": task["task_type"], "source": "submit", "agents": 1, "ends_ms": work}
@@ -139,15 +145,19 @@ class FakeServer(FakeAgentRoutes):
         return {"id": task["id"], "status": task["status"]}
 
     async def get(self, request: web.Request) -> web.StreamResponse:
-        task = self.cluster.tasks.get(request.match_info["id"])
-        if task is None:
+        if request.match_info["id"] not in self.cluster.tasks:
             return problem(404, "not_found")
+        return web.json_response(await self._waited(request.match_info["id"], request))
+
+    async def _waited(self, task_id: str, request: web.Request) -> dict[str, Any]:
+        """Returns the task once it has reached the status that the request waits for, or `wait_ms` has passed."""
+        task = self.cluster.tasks[task_id]
         wanted = ENDED | {"parked", request.query.get("until", "")}
         wait_s = int(request.query.get("wait_ms", "0")) / 1000
         if wait_s and task["status"] not in wanted:
             with suppress(TimeoutError):
                 await self.cluster.until(lambda: task["status"] in wanted, wait_s)
-        return web.json_response({key: value for key, value in task.items() if key not in ("names", "finished")})
+        return {key: value for key, value in task.items() if key not in ("names", "finished")}
 
     async def wait_many(self, request: web.Request) -> web.StreamResponse:
         if self.waits_singly:
@@ -165,7 +175,7 @@ class FakeServer(FakeAgentRoutes):
         return web.json_response({"items": items, "unknown": unknown, "left": left, "revision": self.cluster.revision})
 
     async def expand(self, request: web.Request) -> web.StreamResponse:
-        """Knows no join: the task's own end counts, whatever its children do."""
+        """Adds child tasks. Joins are not simulated, so the parent's outcome does not depend on its children."""
         body, parent = await request.json(), request.match_info["id"]
         task = self.cluster.tasks[parent]
         if (task["assigned_agent_id"], task["epoch"]) != (body["agent_id"], body["epoch"]):
@@ -184,7 +194,7 @@ class FakeServer(FakeAgentRoutes):
         return web.json_response({**shown, "revision": self.cluster.revision})
 
     async def spend(self, request: web.Request) -> web.StreamResponse:
-        """One budget for all, of tokens."""
+        """Charges tokens to a single budget that all tasks share."""
         body, key = await request.json(), request.headers["Idempotency-Key"]
         if key not in self.cluster.idempotent:
             if body["cost"]["tokens"] > self.cluster.tokens_left:
@@ -290,7 +300,7 @@ class FakeServer(FakeAgentRoutes):
         return web.json_response(found, headers={"Taskquorum-Revision": str(self.cluster.revision)})
 
     async def txn(self, request: web.Request) -> web.StreamResponse:
-        """One put or delete, without other conditions than its own."""
+        """Handles a transaction with a single put or delete. Only that operation's own `if_revision` condition is supported."""
         idempotency_key, [operation] = request.headers["Idempotency-Key"], (await request.json())["then"]
         if idempotency_key not in self.cluster.idempotent:
             [(verb, step)] = operation.items()
@@ -316,7 +326,7 @@ class FakeServer(FakeAgentRoutes):
 
 @asynccontextmanager
 async def fake_servers(count: int = 1, *, is_old: bool = False) -> AsyncIterator[tuple[FakeCluster, list[FakeServer]]]:
-    """A fake cluster behind `count` addresses; an old one knows polls alone."""
+    """Starts a fake cluster with `count` servers. With `is_old`, agents can only poll, because the stream routes are missing."""
     cluster = FakeCluster(is_old)
     servers = [FakeServer(cluster) for _ in range(count)]
     for server in servers:

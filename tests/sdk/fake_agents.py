@@ -1,4 +1,4 @@
-"""What the fake server says to agents: registration, beats, streams and reports; polls for those of an older release."""
+"""The fake server's routes for agents: registration, heartbeats, streams, reports, and the polls that older servers use."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def document(status: int, code: str, **more: Any) -> dict[str, Any]:
 
 
 class FakeAgentRoutes:
-    """The handlers below `/agents`."""
+    """Request handlers for the routes under `/agents`."""
 
     cluster: FakeCluster
     down: bool

@@ -1,4 +1,4 @@
-"""The state of the fake cluster: it assigns each ready task to any agent that has its type."""
+"""State of the fake cluster, which assigns each ready task to any agent that supports its type."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 from uuid import uuid4
 
 REFUSED = "no server takes this"
-"""A result for which a poll is refused as a whole."""
+"""A value that the fake server rejects as a result or checkpoint. A poll that contains it is rejected entirely."""
 ENDED = {"completed", "failed", "skipped", "cancelled"}
 
 
@@ -25,17 +25,17 @@ class FakeCluster:
         self.events: list[dict[str, Any]] = []
         self.left: list[str] = []
         self.polls: list[dict[str, Any]] = []
-        """Bodies of polls and reports."""
+        """Bodies of all poll and report requests received so far."""
         self.streams: list[dict[str, Any]] = []
         self.holds_streams = False
-        """A proxy that lets no answer through before it is complete."""
+        """If true, simulates a proxy that buffers each response until it is complete, so streams deliver nothing."""
         self.started: list[tuple[str, int]] = []
-        """Attempts whose begin was told."""
+        """The task id and epoch of every attempt that an agent has reported as started."""
         self.confirm_start = False
         self.lease_ms = 4000
         self.heartbeat_ms = 50
         self.ends: Counter[str] = Counter()
-        """Accepted results by task; a repeat of one is none."""
+        """Number of accepted results for each task. A retry of the same result is not counted again."""
         self.progress: list[dict[str, Any]] = []
         self.commands: list[dict[str, Any]] = []
         self.tokens_left = 0
@@ -47,11 +47,11 @@ class FakeCluster:
         self.mute_beats = False
         self.withhold_held = False
         self.ahead_type: str | None = None
-        """Tasks of this type are fetched ahead by an agent that holds something."""
+        """Tasks of this type are prefetched by an agent that is already running another task."""
         self.changed = asyncio.Condition()
 
     async def touch(self, task: dict[str, Any], status: str) -> None:
-        """A task changes its status: everyone who waits wakes up."""
+        """Changes a task's status, records the event, and wakes all waiters."""
         self.revision += 1
         task["status"] = status
         task["revision"] = self.revision
@@ -61,13 +61,13 @@ class FakeCluster:
             self.changed.notify_all()
 
     async def until(self, condition: Any, timeout_s: float = 10.0) -> None:
-        """Waits until `condition()` holds, at every change."""
+        """Waits until `condition()` is true, checking it after every change."""
         async with asyncio.timeout(timeout_s):
             async with self.changed:
                 await self.changed.wait_for(condition)
 
     def write(self, verb: str, step: dict[str, Any], found: dict[str, Any] | None) -> dict[str, Any]:
-        """Puts or deletes a key that was `found`; what its call answers."""
+        """Puts or deletes a key and returns the response body. `found` is the key's current entry, if it has one."""
         self.revision += 1
         if verb == "delete":
             del self.keys[step["key"]]
@@ -164,14 +164,14 @@ class FakeCluster:
         return {**key, "accepted": True}
 
     def tell(self, report: dict[str, Any]) -> None:
-        """Progress of an attempt, of which a checkpoint stays."""
+        """Records a progress report, and saves its checkpoint on the task."""
         self.progress.append(report)
         task = self.tasks.get(report["task_id"])
         if task is not None and report.get("checkpoint") is not None:
             task["checkpoint"] = report["checkpoint"]
 
     async def start(self, agent_id: str, item: dict[str, Any]) -> bool:
-        """The agent says that the attempt has begun."""
+        """Marks an attempt as running. Returns False if the agent does not hold this attempt."""
         task = self.tasks.get(item["task_id"])
         if task is None or (task["assigned_agent_id"], task["epoch"]) != (agent_id, item["epoch"]):
             return False
@@ -181,7 +181,7 @@ class FakeCluster:
         return True
 
     async def expire(self, agent_id: str) -> None:
-        """The agent's lease ran out: what it held goes back to the queue."""
+        """Simulates the expiry of an agent's lease, which puts its tasks back in the queue."""
         self.agents.pop(agent_id, None)
         for task in list(self.tasks.values()):
             if task["status"] in ("assigned", "running") and task["assigned_agent_id"] == agent_id:

@@ -1,4 +1,4 @@
-"""Locks as the cluster has them, in one process: one holder, a queue, and places that go with their connection."""
+"""A fake lock server. Each lock has one holder and a queue, and a waiter leaves the queue when its connection closes."""
 
 from __future__ import annotations
 
@@ -19,12 +19,13 @@ class FakeLocks:
     def __init__(self) -> None:
         self.holders: dict[str, dict[str, Any]] = {}
         self.queue: dict[str, list[str]] = {}
+        self.ttl_ms: dict[str, int | None] = {}
         self.revision = 0
         self.changed = asyncio.Condition()
         self.granted: Callable[[], object] = lambda: None
-        """Called when an answer that grants a lock is about to be sent."""
+        """Called just before a response that grants a lock is sent."""
         self.renews = True
-        """False: nobody answers a renewal."""
+        """If false, renewal requests never get a response."""
 
     async def until(self, condition: Any) -> None:
         async with asyncio.timeout(10), self.changed:
@@ -53,7 +54,8 @@ class FakeLocks:
             self.revision += 1
             self.holders[name] = {**who, "token": self.revision}
         await self.tell()
-        shown = {"token": self.holders[name]["token"], "expires_in_ms": body.get("ttl_ms"), "revision": self.revision}
+        self.ttl_ms[name] = body.get("ttl_ms")
+        shown = {"token": self.holders[name]["token"], "expires_in_ms": self.ttl_ms[name], "revision": self.revision}
         self.granted()
         return web.json_response(shown)
 
@@ -71,7 +73,7 @@ class FakeLocks:
             await asyncio.Event().wait()
         if self.holders.get(name, {}).get("token") != body["token"]:
             return web.json_response({"code": "stale_token", "detail": "gone"}, status=409)
-        return web.json_response({"token": body["token"], "expires_in_ms": 30_000, "revision": self.revision})
+        return web.json_response({"token": body["token"], "expires_in_ms": self.ttl_ms[name], "revision": self.revision})
 
     async def show(self, request: web.Request) -> web.StreamResponse:
         name = request.match_info["name"]
@@ -85,7 +87,7 @@ async def fake_locks() -> AsyncIterator[tuple[FakeLocks, str]]:
     app.router.add_get(path, locks.show)
     for verb in (locks.acquire, locks.renew, locks.release):
         app.router.add_post(f"{path}/{verb.__name__}", verb)
-    # A handler whose client leaves is cancelled, and its place goes.
+    # Cancel a handler when its client disconnects, so that the client leaves the queue.
     runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
@@ -97,7 +99,7 @@ async def fake_locks() -> AsyncIterator[tuple[FakeLocks, str]]:
 
 @contextmanager
 def in_a_thread(serving: AbstractAsyncContextManager[T]) -> Iterator[T]:
-    """A server for a test that blocks."""
+    """Runs a server on a background thread, for tests that make blocking calls."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()

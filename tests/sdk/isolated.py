@@ -1,4 +1,4 @@
-"""Task functions that run in processes of their own (test_process.py): a child imports them from here."""
+"""Task functions for test_process.py. They live in this module so that an isolated child process can import them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def sleep(ctx: Context, data: Any) -> str:
 
 
 def hold_interpreter(ctx: Context, data: Any) -> None:
-    """Holds Python's lock, as some C code does: nothing else runs in this process."""
+    """Blocks while holding the GIL, as some C extensions do, so that nothing else can run in the process."""
     ctx.progress(0.1)
     time.sleep(0.2)
     ctypes.PyDLL(None).usleep(60_000_000)

@@ -1,7 +1,8 @@
-"""Task functions that do what their data says, line by line: for tests that make up what users' functions do.
+"""Task functions that execute a script passed as the task's data, so that tests can generate arbitrary behaviour.
 
 A script is a list of steps such as `["log", "text"]`, `["save", VALUE]`, `["raise", "exit"]` and `["return", VALUE]`. Values and
-errors that JSON cannot hold go by the names in `VALUES` and `ERRORS`. `expected` says how an attempt with a script must end.
+errors that JSON cannot represent are referred to by their names in `VALUES` and `ERRORS`. `expected` computes how an attempt that
+runs a script must end.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from taskquorum.common.json_values import (
     encode,
     printable,
 )
+from taskquorum.common.wrapped_floats import encode_wrapped
 
 Script = list[list[Any]]
 
@@ -34,7 +36,7 @@ class Unprintable(Exception):
 
 
 class Untold:
-    """A value whose own methods fail."""
+    """A value whose `model_dump` method raises an exception."""
 
     def model_dump(self, mode: str) -> Any:
         raise KeyError(mode)
@@ -72,16 +74,16 @@ ERRORS: dict[str, Callable[[], BaseException]] = {
     "unprintable": Unprintable,
 }
 CRASHES: dict[str, Callable[[], Any]] = {"segfault": lambda: ctypes.string_at(0), "leave": lambda: os._exit(7)}
-"""They end the process: for functions that have one of their own."""
+"""Functions that terminate the process. Only task functions with process isolation may use them."""
 
 
 def value_of(value: Any) -> Any:
-    """`{"odd": NAME}` stands for one of `VALUES`."""
+    """Replaces `{"odd": NAME}` with the matching value from `VALUES`, and returns any other value unchanged."""
     return VALUES[value["odd"]]() if isinstance(value, dict) and "odd" in value else value
 
 
 def _step(ctx: Context, name: str, value: Any) -> Any:
-    """One step that does not wait. Returns what an async function may await."""
+    """Runs one non-blocking step of a script. For a checkpoint, returns the handle that the caller can wait on."""
     if name == "log":
         ctx.log(value)
     elif name == "progress":
@@ -96,7 +98,7 @@ def _step(ctx: Context, name: str, value: Any) -> Any:
 
 
 def _begin(ctx: Context) -> None:
-    """Where a soak counts what has begun: appended to a file, which a killed process has written all the same."""
+    """Records the start of an attempt for the soak test. It is appended to a file, so it survives if the process is killed."""
     if begins := os.environ.get("SCRIPTED_BEGINS"):
         with open(begins, "a") as file:
             file.write(f"{ctx.task_id} {ctx.fence}\n")
@@ -126,7 +128,7 @@ def plain(ctx: Context, script: Script) -> Any:
         if name == "return":
             return value_of(value)
         if name == "sleep":
-            time.sleep(value)  # As people write it.
+            time.sleep(value)  # Users often call time.sleep instead of ctx.sleep.
         elif name == "exit in a task":
             asyncio.run(awaited(ctx, [[name, value]]))
         elif (saving := _step(ctx, name, value)) is not None:
@@ -136,15 +138,15 @@ def plain(ctx: Context, script: Script) -> Any:
 
 @dataclass
 class Expected:
-    """What the cluster must have heard of an attempt."""
+    """The outcome that the cluster must have recorded for an attempt."""
 
     completed: bool = True
     result: Any = None
     lines: list[str] = field(default_factory=list)
-    """Its log, without tracebacks."""
+    """The attempt's log lines, excluding tracebacks."""
     checkpoint: Any = None
     crashed: bool = False
-    """What it told last may be lost with its process."""
+    """True if the process crashes, in which case its last reports may be lost."""
 
 
 def expected(script: Script) -> Expected:
@@ -157,7 +159,8 @@ def expected(script: Script) -> Expected:
             return end
         elif name in ("save", "return"):
             try:
-                stored = decode(encode(value_of(value), name))
+                given = value_of(value)
+                stored = decode(encode_wrapped(given, name) if name == "save" else encode(given, name, lambda *_: None))
             except NotJsonError:
                 end.completed = False
                 return end

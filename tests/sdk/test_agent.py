@@ -1,10 +1,9 @@
-"""Agents against a fake server: work, failure, fences, failover, drain."""
+"""Tests an agent against a fake server: running tasks, failures, fencing, failover and draining."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -22,6 +21,7 @@ from taskquorum import (
 )
 from taskquorum.agent import executor
 from taskquorum.agent.config import Counts
+from taskquorum.common.lease import lease_clock
 from taskquorum.errors import UnauthorizedError
 
 from .fake import fake_servers
@@ -30,7 +30,7 @@ from .fake_cluster import REFUSED
 
 @asynccontextmanager
 async def running(agent: Agent) -> AsyncIterator[asyncio.Event]:
-    """The agent at work until the block ends, then drained."""
+    """Runs the agent for the duration of the block, and then drains it."""
     stop = asyncio.Event()
     serving = asyncio.create_task(agent.serve(stop))
     try:
@@ -40,7 +40,7 @@ async def running(agent: Agent) -> AsyncIterator[asyncio.Event]:
         await asyncio.wait_for(serving, 15)
 
 
-async def test_async_and_plain_functions_do_tasks_with_inputs() -> None:
+async def test_async_and_plain_functions_receive_the_results_of_dependencies() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=2)
 
@@ -57,12 +57,12 @@ async def test_async_and_plain_functions_do_tasks_with_inputs() -> None:
         async with running(agent):
             submitted = await client.submit(dag)
             state = await client.wait(submitted.tasks["c"], timeout_s=10)
-        assert state.result == 3  # The inputs were over the fake's inline limit: fetched by their links.
+        assert state.result == 3  # The inputs exceed the fake server's inline limit, so the agent had to fetch them by URL.
         assert agent.counts == Counts(completed=3)
         assert cluster.left == [agent.config.id]
 
 
-async def test_failures_have_codes_and_say_whether_to_try_again() -> None:
+async def test_a_failure_has_a_code_and_a_retryable_flag() -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -86,7 +86,7 @@ async def test_failures_have_codes_and_say_whether_to_try_again() -> None:
         assert errors[2] is not None and errors[2]["code"] == "result_not_json" and not errors[2]["retryable"]
 
 
-async def test_one_result_that_no_server_takes_holds_up_no_other() -> None:
+async def test_a_rejected_result_does_not_block_other_results() -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=2)
 
@@ -102,7 +102,7 @@ async def test_one_result_that_no_server_takes_holds_up_no_other() -> None:
         assert (failed.error["code"], failed.error["retryable"]) == ("invalid", False)
 
 
-async def test_a_plain_block_around_a_lock_does_not_stop_the_agents_loop() -> None:
+async def test_a_synchronous_lock_in_an_async_task_raises_instead_of_blocking_the_loop() -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -154,21 +154,24 @@ async def test_a_cancel_reaches_the_function() -> None:
         assert cluster.tasks[submitted.id]["error"]["code"] == "cancelled"
 
 
-async def test_without_replies_the_agent_fences_itself_and_sends_no_result() -> None:
-    """beats stop being extended → after 3 s check() raises, the finished result is withheld;
-    beats come back and list the attempt → the result is sent"""
+async def test_an_agent_withholds_results_while_its_lease_is_not_renewed() -> None:
+    """Three seconds after heartbeats stop extending the lease, `ctx.wait` raises LeaseLost and the result is withheld.
+
+    The result is sent once a heartbeat response renews the lease and lists the attempt.
+    """
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
         fenced = asyncio.Event()
 
         @agent.task("careful")
         async def careful(ctx: Context, data: Any) -> Any:
-            began = time.monotonic()
             cluster.mute_beats = True
+            began = lease_clock()
+            left_s = ctx._state.lease.remaining_s(began)
             with pytest.raises(LeaseLost):
                 await asyncio.to_thread(ctx.wait, 60)
             fenced.set()
-            return time.monotonic() - began
+            return left_s, lease_clock() - began
 
         async with running(agent):
             submitted = await client.submit(Task("careful"))
@@ -178,7 +181,8 @@ async def test_without_replies_the_agent_fences_itself_and_sends_no_result() -> 
             assert not any(poll.get("results") for poll in cluster.polls[sent:])
             cluster.mute_beats = False
             state = await client.wait(submitted.id, timeout_s=10)
-        assert 2.5 < state.result < 3.2
+        left_s, waited_s = state.result
+        assert 0 < left_s <= 3 and left_s <= waited_s < left_s + 3
 
 
 async def _beats(cluster: Any, server: Any, count: int) -> None:
@@ -189,7 +193,7 @@ async def _beats(cluster: Any, server: Any, count: int) -> None:
     await cluster.until(lambda: beats() >= wanted)
 
 
-async def test_an_attempt_that_a_reply_does_not_list_is_given_up() -> None:
+async def test_an_attempt_missing_from_a_heartbeat_response_is_abandoned() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
         ended = asyncio.Event()
@@ -211,10 +215,10 @@ async def test_an_attempt_that_a_reply_does_not_list_is_given_up() -> None:
         assert not any(poll.get("results") for poll in cluster.polls)
 
 
-async def test_a_plain_function_that_hangs_holds_up_no_other_attempt(
+async def test_a_hanging_plain_function_does_not_block_other_attempts(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """One slot; the server takes the attempt away, whose function goes on → the next one runs beside it, and the log says so."""
+    """The server revokes an attempt whose function keeps running. The agent frees its only slot and logs a warning."""
     monkeypatch.setattr(executor, "CLEANUP_S", 0.01)
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
@@ -238,11 +242,11 @@ async def test_a_plain_function_that_hangs_holds_up_no_other_attempt(
             cluster.tasks[submitted.id]["epoch"] += 1
             await cluster.until(lambda: agent.counts.lost)
             await _beats(cluster, servers[0], 2)
-            assert f"the function of task stuck {submitted.id} still runs" in caplog.text
+            assert f"the function of task stuck {submitted.id} is still running" in caplog.text
             released.set()
 
 
-async def test_the_next_server_takes_over() -> None:
+async def test_an_agent_fails_over_to_the_next_server() -> None:
     async with fake_servers(2) as (cluster, servers), AsyncClient(servers[1].url) as client:
         agent = Agent([s.url for s in servers])
 
@@ -258,7 +262,9 @@ async def test_the_next_server_takes_over() -> None:
         assert cluster.agents == {}
 
 
-async def test_a_void_registration_is_made_again() -> None:
+@pytest.mark.parametrize("later_proxy", ["", "socks5://127.0.0.1"])
+async def test_an_agent_registers_again_after_its_registration_is_lost(later_proxy: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The agent keeps the proxy setting that it started with. It would exit if it read the invalid URL that is set later."""
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -268,13 +274,14 @@ async def test_a_void_registration_is_made_again() -> None:
 
         async with running(agent):
             await client.submit(Task("echo"), wait=True, timeout_s=10)
+            monkeypatch.setenv("TASKQUORUM_PROXY", later_proxy)
             del cluster.agents[agent.config.id]
             await cluster.until(lambda: agent.config.id in cluster.agents)
             state = await client.submit(Task("echo", 2), wait=True, timeout_s=10)
         assert state.result == 2
 
 
-async def test_draining_finishes_what_runs_and_takes_nothing_new() -> None:
+async def test_a_draining_agent_finishes_running_tasks_and_takes_no_new_ones() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=1)
         begun, go = asyncio.Event(), asyncio.Event()
@@ -297,7 +304,7 @@ async def test_draining_finishes_what_runs_and_takes_nothing_new() -> None:
         assert cluster.left == [agent.config.id]
 
 
-async def test_a_late_second_hand_over_of_a_finished_attempt_is_not_run_again() -> None:
+async def test_a_duplicate_assignment_of_a_finished_attempt_is_ignored() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
         runs: list[int] = []
@@ -308,14 +315,14 @@ async def test_a_late_second_hand_over_of_a_finished_attempt_is_not_run_again() 
 
         async with running(agent):
             submitted = await client.submit(Task("once"), wait=True, timeout_s=10)
-            cluster.tasks[submitted.id]["status"] = "assigned"  # A stale answer shows it once more.
+            cluster.tasks[submitted.id]["status"] = "assigned"  # Simulate a stale response that contains the assignment again.
             await cluster.nudge()
             await client.submit(Task("once", 2), wait=True, timeout_s=10)
-        assert runs == [1, 1]  # One attempt each: the first task did not run twice.
+        assert runs == [1, 1]  # Each task ran exactly once.
 
 
 async def test_a_task_adds_children_from_async_and_plain_functions() -> None:
-    """`outer` awaits its children's ids, `inner` has them when the call returns; a lost answer makes no second set."""
+    """`outer` awaits the ids of its children, and `inner` gets them synchronously. A lost response creates no duplicates."""
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=3)
 
@@ -342,7 +349,7 @@ async def test_a_task_adds_children_from_async_and_plain_functions() -> None:
         assert names["three"]["parent_task_id"] == names["one"]["id"]
 
 
-async def test_an_attempt_that_is_over_adds_nothing() -> None:
+async def test_a_lost_attempt_cannot_add_children() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
         raised: list[Exception] = []
@@ -362,9 +369,11 @@ async def test_an_attempt_that_is_over_adds_nothing() -> None:
         assert raised and list(cluster.tasks) == [submitted.id]
 
 
-async def test_a_task_fetched_ahead_begins_the_moment_an_attempt_ends() -> None:
-    """Two wait for their turn while the first runs: one is recalled and never begins, the other begins before any server has
-    heard of the end that made room for it, and says so with that end."""
+async def test_a_prefetched_task_starts_as_soon_as_a_slot_is_free() -> None:
+    """Two tasks are prefetched while the first task runs. One is revoked and never starts.
+
+    The other starts before the server has received the first task's result, and its start is reported together with that result.
+    """
     async with fake_servers(is_old=True) as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.ahead_type = "next"
         agent, release, ran = Agent(servers[0].url), asyncio.Event(), []
@@ -396,11 +405,11 @@ async def test_a_task_fetched_ahead_begins_the_moment_an_attempt_ends() -> None:
         assert ran == ["begun"]
         [told] = [poll for poll in cluster.polls if any(item["task_id"] == held for item in poll.get("results", []))]
         listed = told["held"] + told["results"]
-        assert begun in [item["task_id"] for item in listed], "it had begun by then"
+        assert begun in [item["task_id"] for item in listed], "the prefetched task should have started before the result was sent"
 
 
-async def test_a_result_names_what_it_rests_on() -> None:
-    """Plain and async functions read keys; the first revision of each goes with the completion."""
+async def test_a_result_includes_the_revisions_of_the_keys_that_were_read() -> None:
+    """If a key is read twice, the revision of the first read is reported. Both plain and async functions are covered."""
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -426,8 +435,8 @@ async def test_a_result_names_what_it_rests_on() -> None:
                 assert (task["result"], task["read_revisions"]) == (result, expected)
 
 
-async def test_a_token_is_shown_with_every_request_and_its_end_ends_the_agent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Client and agent work by the same token, one told and one from the environment; it is revoked → both say so."""
+async def test_every_request_carries_the_token_and_revoking_it_stops_the_agent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client gets the token as an argument and the agent from the environment. Both raise once the token is revoked."""
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url, token="t") as client:
         servers[0].token = "t"
         monkeypatch.setenv("TASKQUORUM_TOKEN", "t")

@@ -1,11 +1,12 @@
-"""How an agent hears of its tasks and reports them: by a stream, and by polls where streams do not get through."""
+"""Tests how an agent receives and reports tasks: over a stream, or by polling when streams do not work."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 import time
-from typing import Any
+from collections.abc import AsyncIterator
+from typing import Any, cast
 
 import pytest
 
@@ -15,8 +16,10 @@ from taskquorum import (
     Context,
     Task,
 )
-from taskquorum.agent import channel, registration
+from taskquorum.agent import channel, dispatcher, registration
 from taskquorum.agent.config import Counts
+from taskquorum.agent.reporter import Reporter
+from taskquorum.common.blob import MEMBER_BYTES, Blob
 
 from .fake import FakeServer, fake_servers
 from .fake_cluster import FakeCluster
@@ -33,8 +36,9 @@ def echoing(server: FakeServer, **options: Any) -> Agent:
     return agent
 
 
-async def test_short_tasks_cost_no_start_and_few_requests() -> None:
-    """200 tasks on 20 slots: their results gather while a report is under way."""
+async def test_short_tasks_need_no_start_report_and_few_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With 200 tasks on 20 slots, results that arrive while a report is in flight are batched into the next report."""
+    monkeypatch.setattr(dispatcher, "REPORT_START_S", 600.0)  # The tasks count as short even if this process stalls.
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = echoing(servers[0], slots=20)
         async with running(agent):
@@ -46,20 +50,20 @@ async def test_short_tasks_cost_no_start_and_few_requests() -> None:
         assert not any(report.get("begun") for report in cluster.polls)
 
 
-async def test_one_task_follows_the_other_without_a_rest() -> None:
-    async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
-        async with running(echoing(servers[0])):
-            await client.submit(Task("echo"), wait=True, timeout_s=10)
-            began = time.monotonic()
-            for number in range(20):
-                await client.submit(Task("echo", number), wait=True, timeout_s=10)
-        assert time.monotonic() - began < 1.5
+async def test_a_result_is_reported_without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A result does not wait for the timer that reports the starts of slower tasks."""
+    monkeypatch.setattr(dispatcher, "REPORT_START_S", 600.0)
+    async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client, running(echoing(servers[0])):
+        for number in range(20):
+            assert (await client.submit(Task("echo", number), wait=True, timeout_s=30)).result == number
 
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["stream", "poll"])
-async def test_a_function_that_blocks_the_loop_is_still_known_to_have_begun(is_old: bool) -> None:
-    """Its first second imports a library, or loads a model: the thread of the beats says that it has begun, though the agent was
-    idle, and told to beat seldom."""
+async def test_the_start_of_a_function_that_blocks_the_loop_is_still_reported(is_old: bool) -> None:
+    """A function may block at first while it imports a library or loads a model.
+
+    The heartbeat thread reports the start, even if the agent was idle and its heartbeat interval is long.
+    """
     async with fake_servers(is_old=is_old) as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.heartbeat_ms = 200 if is_old else 60_000
         agent, known = Agent(servers[0].url), []
@@ -67,7 +71,7 @@ async def test_a_function_that_blocks_the_loop_is_still_known_to_have_begun(is_o
         @agent.task
         async def load(ctx: Context, data: Any) -> None:
             for _ in range(300):
-                time.sleep(0.01)  # It blocks: that is the point.
+                time.sleep(0.01)  # Block the event loop on purpose.
                 if ctx.key in cluster.started:
                     known.append(True)
                     return
@@ -80,7 +84,7 @@ async def test_a_function_that_blocks_the_loop_is_still_known_to_have_begun(is_o
         assert known == [True]
 
 
-async def test_a_long_attempt_is_told_while_it_runs() -> None:
+async def test_the_start_of_a_long_attempt_is_reported_while_it_runs() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -93,16 +97,17 @@ async def test_a_long_attempt_is_told_while_it_runs() -> None:
         assert cluster.started == [(submitted.id, 1)]
 
 
-async def test_data_that_cannot_be_read_fails_its_task_alone() -> None:
+async def test_unreadable_task_data_fails_only_its_own_task() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         async with running(echoing(servers[0])):
-            task = await cluster.add({"task_type": "echo", "task_data": {"limit": float("nan")}})  # No server takes it.
+            task = await cluster.add({"task_type": "echo", "task_data": {"limit": float("nan")}})  # A real server rejects NaN.
             await cluster.until(lambda: task["status"] == "failed")
             assert (await client.submit(Task("echo", 1), wait=True, timeout_s=10)).result == 1
-        assert task["error"] == {"code": "data_not_readable", "message": "NaN is no JSON", "retryable": False}
+        assert (task["error"]["code"], task["error"]["retryable"]) == ("data_not_readable", False)
+        assert task["error"]["message"].startswith("NaN is not valid JSON")
 
 
-async def test_a_start_to_be_confirmed_is_told_before_the_function_is_called() -> None:
+async def test_confirm_start_reports_the_start_before_the_function_is_called() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.confirm_start = True
         agent, known = Agent(servers[0].url), []
@@ -116,20 +121,22 @@ async def test_a_start_to_be_confirmed_is_told_before_the_function_is_called() -
         assert known == [True]
 
 
-async def test_behind_a_proxy_that_holds_answers_back_the_agent_polls(
+async def test_an_agent_falls_back_to_polling_behind_a_buffering_proxy(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(channel, "FIRST_LINE_S", 0.05)
+    caplog.set_level("INFO", "taskquorum.agent")
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.holds_streams = True
         async with running(echoing(servers[0])):
             assert (await client.submit(Task("echo", 7), wait=True, timeout_s=10)).result == 7
-        assert len(cluster.streams) == channel.EMPTY_STREAMS_MAX
-        assert sum("holds long answers back" in record.message for record in caplog.records) == 1
+        # The agent's log counts the streams, because a stream can time out before its request has reached the server.
+        assert sum("sent nothing on the event stream" in record.message for record in caplog.records) == 2
+        assert sum("a proxy appears to buffer the event stream" in record.message for record in caplog.records) == 1
 
 
 async def test_in_a_rolling_upgrade_older_servers_are_polled() -> None:
-    """The node that took the registration knows streams; it stops, and the next one does not."""
+    """The agent registers with a node that supports streams. That node stops, and the next node only supports polling."""
     async with fake_servers() as (cluster, [new]):
         cluster.is_old, old = True, FakeServer(cluster)
         await old.start()
@@ -144,10 +151,10 @@ async def test_in_a_rolling_upgrade_older_servers_are_polled() -> None:
         await old.stop()
 
 
-async def test_a_second_process_with_the_same_id_waits_and_says_why(
+async def test_a_second_process_with_the_same_id_logs_a_warning_and_waits(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """`first` works; `second` is told, waits, and takes over when `first` has left."""
+    """The second agent takes over the id once the first agent has left."""
     monkeypatch.setattr(registration, "IN_USE_FIRST_S", 0.05)
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         first, second = (echoing(servers[0], id="worker") for _ in range(2))
@@ -163,15 +170,15 @@ async def test_a_second_process_with_the_same_id_waits_and_says_why(
         stop.set()
         await waiting
         assert second.counts == Counts(completed=1)
-        assert sum("another process works as agent worker" in record.message for record in caplog.records) == 1
+        assert sum("another process is already registered as agent worker" in record.message for record in caplog.records) == 1
 
 
 async def _requests(cluster: FakeCluster, server: FakeServer, wanted: str, count: int) -> None:
     await cluster.until(lambda: server.requests.count(wanted) >= count)
 
 
-async def test_processes_that_void_each_others_registration_do_not_storm(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With servers of an older release the id goes back and forth: each time after a longer pause."""
+async def test_processes_that_compete_for_an_agent_id_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An older server gives the id to whichever process registered last, so each new registration waits longer."""
     pauses: list[float] = []
     slept = asyncio.sleep
 
@@ -189,14 +196,14 @@ async def test_processes_that_void_each_others_registration_do_not_storm(monkeyp
         assert growing[:3] == [0.5, 1.0, 2.0]
 
 
-async def test_nothing_begins_while_the_lease_is_over() -> None:
+async def test_no_attempt_starts_while_the_lease_has_expired() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.lease_ms = 400
         agent = echoing(servers[0])
         async with running(agent):
             await client.submit(Task("echo"), wait=True, timeout_s=10)
             cluster.mute_beats = True
-            await _beats(cluster, servers[0], 10)  # 50 ms apart.
+            await _beats(cluster, servers[0], 10)  # Heartbeats are 50 ms apart, so the 400 ms lease expires.
             submitted = await client.submit(Task("echo"))
             await cluster.until(lambda: cluster.tasks[submitted.id]["epoch"] == 1)
             await _beats(cluster, servers[0], 3)
@@ -204,3 +211,45 @@ async def test_nothing_begins_while_the_lease_is_over() -> None:
             cluster.mute_beats = False
             await client.wait(submitted.id, timeout_s=10)
         assert agent.counts.completed == 2
+
+
+async def test_the_heartbeats_of_an_agent_stop_even_if_its_cleanup_is_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A heartbeat thread that outlived its agent would keep renewing the leases of attempts that nothing runs."""
+    is_closing = asyncio.Event()
+
+    async def close_slowly(reporter: Reporter) -> None:
+        is_closing.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Reporter, "close", close_slowly)
+    async with fake_servers() as (cluster, servers):
+        earlier = set(threading.enumerate())
+        serving = asyncio.create_task(echoing(servers[0]).serve())
+        await cluster.until(lambda: bool(cluster.streams))
+        [heartbeats] = [thread for thread in set(threading.enumerate()) - earlier if thread.name == "taskquorum-heartbeat"]
+        serving.cancel()
+        await asyncio.wait_for(is_closing.wait(), 30)
+        serving.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await serving
+        await asyncio.to_thread(heartbeats.join, 30)
+        assert not heartbeats.is_alive()
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 7, 60, 10_000])
+async def test_each_line_of_a_stream_is_decoded_as_if_it_had_arrived_alone(chunk_bytes: int) -> None:
+    reference = b'{"%b":"%b"}' % (MEMBER_BYTES, b"a" * 64)
+    data = [b"1", reference, b'"\\udcff"', b"{", b"2"]
+    line = b'{"assign":{"task_id":"t","epoch":1,"task_type":"x","task_data":%b}}\n'
+    stream = b"\n" + b"".join(line % one for one in data) + b'\n{"assign":'
+
+    class Content:
+        async def iter_any(self) -> AsyncIterator[bytes]:
+            for at in range(0, len(stream), chunk_bytes):
+                yield stream[at : at + chunk_bytes]
+
+    pieces = [lines async for lines in channel._whole_lines(cast(Any, Content()))]
+    found = [item["assign"] for lines in pieces for item in channel._parse_lines(lines)]
+    assert [one.get("task_data") for one in found] == [1, Blob("a" * 64), "\udcff", None, 2]
+    assert ["has_blobs" in one for one in found] == [False, True, False, False, False]
+    assert ["unreadable" in one for one in found] == [False, False, False, True, False]

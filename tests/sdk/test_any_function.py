@@ -1,7 +1,8 @@
-"""Functions that nobody wrote: whatever they do, the agent lives, each attempt has one end, and what others told arrives.
+"""Runs generated task functions and checks that the agent survives, each attempt ends once, and all reports arrive.
 
-Hypothesis makes up scripts (`scripted.py`), async, plain and in processes of their own, and runs them side by side. The same
-for hours against a real cluster: `python -m tests.soak_agents --minutes 60`."""
+Hypothesis generates scripts (see `scripted.py`) and runs them concurrently as async, plain and process-isolated functions.
+`python -m tests.soak_agents --minutes 60` runs a long version of this test against a real cluster.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +22,10 @@ from .fake import fake_servers
 from .fake_cluster import ENDED, FakeCluster
 
 EXAMPLES = int(os.environ.get("ANY_FUNCTION_EXAMPLES", "12"))
-"""Each runs up to a dozen functions at once."""
+"""Number of Hypothesis examples. Each example runs up to a dozen functions at once."""
 
 TEXT = st.text(st.characters(exclude_categories=()), max_size=20)
-"""With NUL and halves of surrogate pairs."""
+"""Strings that may contain NUL characters and lone surrogates."""
 NUMBER = st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False, allow_infinity=False)
 JSON = st.recursive(st.none() | st.booleans() | NUMBER | TEXT, lambda inner: st.lists(inner, max_size=3), max_leaves=5)
 VALUE = JSON | st.sampled_from(sorted(scripted.VALUES)).map(lambda name: {"odd": name})
@@ -52,11 +53,11 @@ ISOLATED = st.tuples(st.just("isolated"), scripts(END | CRASH))
 
 @pytest.fixture(autouse=True)
 def importable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """pytest imports these files without their folder in `sys.path`; a child process needs it."""
+    """Adds the repository root to `sys.path`, so that child processes can import the task functions."""
     monkeypatch.syspath_prepend(str(Path(__file__).parents[scripted.__name__.count(".")]))
 
 
-def test_any_function() -> None:
+def test_the_agent_survives_any_task_function() -> None:
     with asyncio.Runner() as runner:
         stop, ready = asyncio.Event(), asyncio.Event()
         clusters: list[FakeCluster] = []
@@ -80,10 +81,10 @@ def test_any_function() -> None:
         [cluster] = clusters
 
         async def run(functions: list[tuple[str, scripted.Script]]) -> None:
-            # As objects: the fake hands over what it was given, and these hold text that no server would take.
+            # Add the tasks directly, because the scripts contain strings that a real server would reject.
             tasks = [await cluster.add({"task_type": kind, "task_data": script}) for kind, script in functions]
             await cluster.until(lambda: living.done() or all(task["status"] in ENDED for task in tasks), 60)
-            assert not living.done(), "the agent has ended"
+            assert not living.done(), "the agent has exited"
             for task, (_, script) in zip(tasks, functions, strict=True):
                 check(cluster, task, scripted.expected(script))
 
@@ -103,7 +104,7 @@ def test_any_function() -> None:
 
 
 def check(cluster: FakeCluster, task: dict[str, Any], end: scripted.Expected) -> None:
-    assert cluster.ends[task["id"]] == 1, "one attempt, one end"
+    assert cluster.ends[task["id"]] == 1, "each attempt must report exactly one result"
     assert (task["status"] == "completed") == end.completed, (task, end)
     if end.completed:
         assert task["result"] == end.result
@@ -113,5 +114,6 @@ def check(cluster: FakeCluster, task: dict[str, Any], end: scripted.Expected) ->
     assert [report["sequence"] for report in told] == list(range(1, len(told) + 1))
     if not end.crashed:
         lines = [line["text"] for report in told for line in report.get("log", [])]
-        assert [line for line in lines if "Traceback (most recent call last)" not in line] == end.lines
+        of_the_agent = ("Traceback (most recent call last)", "result_not_finite: ")
+        assert [line for line in lines if not any(mark in line for mark in of_the_agent)] == end.lines
         assert task.get("checkpoint") == end.checkpoint

@@ -1,4 +1,4 @@
-"""Whatever a function does ends its own attempt, with a reason; the agent and the tasks beside it go on."""
+"""Checks that a misbehaving function fails only its own attempt, with a reason, while the agent and other tasks continue."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ import logging
 import sys
 import threading
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
 
 from taskquorum import Agent, AsyncClient, Cancelled, Context, LeaseLost, ProblemError, Task, TaskFailed
+from taskquorum.agent import loop as agent_loop
 
 from .fake import fake_servers
 from .fake_cluster import REFUSED
@@ -20,7 +23,7 @@ from .test_agent import running
 
 class Silent(Exception):
     def __str__(self) -> str:
-        return str(self.reason)  # type: ignore[attr-defined]  # As people write it.
+        return str(self.reason)  # type: ignore[attr-defined]  # A common bug in user code.
 
 
 async def exits_in_a_task(ctx: Context, data: Any) -> None:
@@ -65,33 +68,38 @@ def endless(ctx: Context, data: Any) -> Any:
 
 
 FAILURES: dict[str, tuple[Any, Any, str, str]] = {
-    "exit": (raising(SystemExit("nothing to do")), None, "SystemExit", "sys.exit(nothing to do) was called"),
-    "async exit": (raising_async(SystemExit(2)), None, "SystemExit", "sys.exit(2) was called"),
-    "exit in a task": (exits_in_a_task, None, "SystemExit", "sys.exit(nothing to do) in an asyncio task"),
+    "exit": (raising(SystemExit("nothing to do")), None, "SystemExit", "called sys.exit(nothing to do)"),
+    "async exit": (raising_async(SystemExit(2)), None, "SystemExit", "called sys.exit(2)"),
+    "exit in a task": (
+        exits_in_a_task,
+        None,
+        "SystemExit",
+        "asyncio task started by the task function exited with sys.exit(nothing to do)",
+    ),
     "interrupt": (raising(KeyboardInterrupt()), None, "KeyboardInterrupt", "KeyboardInterrupt"),
     "async interrupt": (raising_async(KeyboardInterrupt()), None, "KeyboardInterrupt", ""),
-    "empty iterator": (lambda ctx, data: next(iter(())), None, "StopIteration", ""),
+    "empty iterator": (lambda ctx, data: next(iter(())), None, "RuntimeError", "StopIteration"),
     "async empty iterator": (raising_async(StopIteration()), None, "RuntimeError", "StopIteration"),
     "generator exit": (raising(GeneratorExit()), None, "GeneratorExit", ""),
-    "no text": (raising(Silent()), None, "Silent", "whose text cannot be made (AttributeError)"),
-    "memory": (raising(MemoryError()), None, "MemoryError", "no memory"),
+    "no text": (raising(Silent()), None, "Silent", "its __str__ method raised AttributeError"),
+    "memory": (raising(MemoryError()), None, "MemoryError", "ran out of memory"),
     "recursion": (endless, None, "RecursionError", "recursion"),
-    "cancelled helper": (cancelled_helper, None, "CancelledError", "something that the function awaited was cancelled"),
+    "cancelled helper": (cancelled_helper, None, "CancelledError", "awaited an asyncio task or future that was cancelled"),
     "one in a group": (group, ["a"], "ValueError", "a"),
     "two in a group": (group, ["a", "key"], "ExceptionGroup", "2 errors: ValueError: a; KeyError: 'key'"),
     "nul in an error": (raising(ValueError("a\0b\udc80")), None, "ValueError", "a\\x00b\\udc80"),
     "odd failure": (raising(TaskFailed("x" * 300, "y" * 9_000)), None, "x" * 254 + "…", "y" * 1_000),
-    "bytes": (lambda ctx, data: {"raw": [b"x"]}, None, "result_not_json", "result at /raw/0: bytes are no text"),
-    "half a pair": (lambda ctx, data: "a\udc80", None, "result_not_json", "half of a surrogate pair at character 1"),
-    "large": (lambda ctx, data: "x" * (1 << 20), None, "result_too_large", "at most 1048576"),
+    "bytes": (lambda ctx, data: {"raw": [b"x"]}, None, "result_not_json", "result at /raw/0: bytes cannot be encoded as JSON"),
+    "half a pair": (lambda ctx, data: "a\udc80", None, "result_not_json", "lone surrogate at character 1"),
+    "large": (lambda ctx, data: "x" * (1 << 20), None, "result_too_large", "the limit is 1048576"),
     "refused": (lambda ctx, data: REFUSED, None, "invalid", "invalid happened"),
     "checkpoint": (lambda ctx, data: ctx.save_checkpoint({"seen": object()}), None, "checkpoint_not_json", "at /seen"),
-    "progress": (lambda ctx, data: ctx.progress(float("nan")), None, "ValueError", "between 0 and 1"),
+    "progress": (lambda ctx, data: ctx.progress(float("nan")), None, "ValueError", "from 0 to 1"),
 }
 
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["stream", "poll"])
-async def test_every_failure_is_its_own_attempts_and_says_why(is_old: bool) -> None:
+async def test_a_failure_affects_only_its_own_attempt_and_has_a_reason(is_old: bool) -> None:
     async with fake_servers(is_old=is_old) as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=len(FAILURES) + 1)
         for name, (function, _, _, _) in FAILURES.items():
@@ -114,13 +122,27 @@ async def test_every_failure_is_its_own_attempts_and_says_why(is_old: bool) -> N
             assert (await client.wait(beside.id, timeout_s=10)).result == 9
         lines = [line["text"] for report in cluster.progress if report["task_id"] == beside.id for line in report.get("log", [])]
         assert lines == [f"step {step}\\x00" for step in range(10)]
-        assert (agent.counts.completed, agent.counts.failed) == (2, len(FAILURES) - 1)  # A refused result was one here.
+        # The agent counts the rejected result as completed.
+        assert (agent.counts.completed, agent.counts.failed) == (2, len(FAILURES) - 1)
         traces = [line["text"] for report in cluster.progress if report["task_id"] == ids["recursion"] for line in report["log"]]
         assert "RecursionError" in traces[-1] and "in endless" in traces[-1]
 
 
-async def test_what_a_function_does_to_the_event_loop_does_not_end_the_agent() -> None:
-    """`run()` in a thread: without signals `stop()` ends it."""
+@asynccontextmanager
+async def running_in_a_thread(agent: Agent) -> AsyncIterator[threading.Thread]:
+    """Calls `run()` in a thread, which receives no signals, and ends it with `stop()` after the block."""
+    thread = threading.Thread(target=agent.run, daemon=True)
+    thread.start()
+    try:
+        yield thread
+    finally:
+        agent.stop()
+        await asyncio.to_thread(thread.join, 30)
+    assert not thread.is_alive()
+
+
+async def test_the_agent_survives_a_function_that_disrupts_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(agent_loop, "DISRUPTED_S", 600.0)
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -143,31 +165,81 @@ async def test_what_a_function_does_to_the_event_loop_does_not_end_the_agent() -
             await asyncio.sleep(10)
             return "never"
 
-        thread = threading.Thread(target=agent.run, daemon=True)
-        thread.start()
-        for kind, result in [("exit_later", "done"), ("stop_loop", "done"), ("cancel_all", None), ("exit_later", "done")]:
-            assert (await client.submit(Task(kind), wait=True, timeout_s=10)).result == result, kind
-        agent.stop()
-        await asyncio.to_thread(thread.join, 10)
-        assert not thread.is_alive()
+        async with running_in_a_thread(agent):
+            for kind, result in [("exit_later", "done"), ("stop_loop", "done"), ("cancel_all", None), ("exit_later", "done")]:
+                assert (await client.submit(Task(kind), wait=True, timeout_s=10)).result == result, kind
 
 
-async def test_a_running_loop_is_told_what_to_use() -> None:
-    with pytest.raises(RuntimeError, match="use `await agent"):
+@pytest.mark.parametrize("is_old", [False, True], ids=["stream", "poll"])
+@pytest.mark.parametrize("is_newest_first", [False, True], ids=["oldest first", "newest first"])
+@pytest.mark.parametrize("spares_itself", [False, True], ids=["all", "all others"])
+async def test_a_function_that_cancels_every_asyncio_task_runs_once_and_fails_no_other_task(
+    is_old: bool, is_newest_first: bool, spares_itself: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The asyncio tasks react in the order of their cancellation, which is random for a set, so the test fixes that order."""
+    monkeypatch.setattr(agent_loop, "DISRUPTED_S", 600.0)
+    async with fake_servers(is_old=is_old) as (_, servers), AsyncClient(servers[0].url) as client:
+        agent, runs = Agent(servers[0].url, slots=2), list[str]()
+
+        @agent.task
+        async def neighbour(ctx: Context, data: Any) -> str:
+            if not runs:
+                await asyncio.Event().wait()
+            return "done"
+
+        @agent.task
+        async def cancel_all(ctx: Context, data: Any) -> str:
+            runs.append(ctx.task_id)
+            for task in sorted(
+                asyncio.all_tasks(), key=lambda task: (len(task.get_name()), task.get_name()), reverse=is_newest_first
+            ):
+                if not spares_itself or task is not asyncio.current_task():
+                    task.cancel()
+            await asyncio.sleep(0.01)
+            return "done"
+
+        async with running_in_a_thread(agent):
+            beside = await client.submit(Task("neighbour"))
+            await client.wait(beside.id, until="running", timeout_s=30)
+            culprit = await client.submit(Task("cancel_all"), wait=True, timeout_s=30)
+            assert (await client.wait(beside.id, timeout_s=30)).result == "done"
+        assert (culprit.result or culprit["error"]["code"]) == ("done" if spares_itself else "CancelledError")
+        assert runs == [culprit.id]
+
+
+async def test_a_restart_does_not_undo_a_request_to_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(agent_loop, "DISRUPTED_S", 600.0)
+    async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
+        agent = Agent(servers[0].url)
+
+        @agent.task
+        async def cancel_all(ctx: Context, data: Any) -> None:
+            agent.stop()
+            for task in asyncio.all_tasks():
+                task.cancel()
+
+        async with running_in_a_thread(agent) as thread:
+            assert (await client.submit(Task("cancel_all"), wait=True, timeout_s=30)).succeeded
+            await asyncio.to_thread(thread.join, 30)
+            assert not thread.is_alive()
+
+
+async def test_run_inside_an_event_loop_suggests_serve() -> None:
+    with pytest.raises(RuntimeError, match="Use `await agent"):
         Agent().run()
 
 
-def test_wrong_types_are_told_at_once() -> None:
+def test_an_invalid_task_type_or_isolation_is_rejected_at_registration() -> None:
     agent = Agent()
-    for wrong, message in [("", "1 to 50"), ("x" * 51, "1 to 50"), (7, "is text, not 7")]:
+    for wrong, message in [("", "1 to 50"), ("x" * 51, "1 to 50"), (7, "must be a string, got 7")]:
         with pytest.raises((ValueError, TypeError), match=message):
             agent.task(wrong)(lambda ctx, data: None)  # type: ignore[call-overload]
     with pytest.raises(ValueError, match="isolation"):
         agent.task("x", isolation="container")(print)  # type: ignore[call-overload]
 
 
-async def test_a_cancel_interrupts_what_awaits_and_leaves_what_watches() -> None:
-    """`awaiting` gets CancelledError at once; `watching` has read `ctx.cancelled` and returns what it has; `plain` waits."""
+async def test_a_cancel_interrupts_an_async_function_unless_it_checks_ctx_cancelled() -> None:
+    """`awaiting` gets CancelledError at once, `watching` returns a partial result, and `plain` waits on `ctx.stopping`."""
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent, interrupted_after = Agent(servers[0].url, slots=3), []
 
@@ -178,7 +250,7 @@ async def test_a_cancel_interrupts_what_awaits_and_leaves_what_watches() -> None
                 await asyncio.sleep(60)
             finally:
                 interrupted_after.append(time.monotonic() - asked_at)
-                await asyncio.sleep(0.01)  # Cleaning up may take its time.
+                await asyncio.sleep(0.01)  # Cleanup code may still await.
                 ctx.log("cleaned up")
 
         @agent.task
@@ -212,7 +284,7 @@ async def test_a_cancel_interrupts_what_awaits_and_leaves_what_watches() -> None
         assert logs == ["cleaned up"]
 
 
-async def test_an_attempt_ends_when_its_time_is_over() -> None:
+async def test_an_attempt_fails_when_its_run_timeout_expires() -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=2)
 
@@ -231,8 +303,8 @@ async def test_an_attempt_ends_when_its_time_is_over() -> None:
 
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["stream", "poll"])
-async def test_saved_means_saved(is_old: bool) -> None:
-    """A save that is awaited is in the cluster when the call returns, as the value was when it was made."""
+async def test_an_awaited_checkpoint_is_stored_in_the_cluster(is_old: bool) -> None:
+    """The stored value is the one at the time of the call, even if the object is changed afterwards."""
     async with fake_servers(is_old=is_old) as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent, seen = Agent(servers[0].url, slots=3), []
 
@@ -265,7 +337,7 @@ async def test_saved_means_saved(is_old: bool) -> None:
         assert seen == [{"1": "a"}, "plain"]
 
 
-async def test_a_save_of_a_lost_attempt_does_not_wait_for_ever() -> None:
+async def test_waiting_for_the_checkpoint_of_a_lost_attempt_raises_lease_lost() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent, raised = Agent(servers[0].url), threading.Event()
 
@@ -283,7 +355,7 @@ async def test_a_save_of_a_lost_attempt_does_not_wait_for_ever() -> None:
             cluster.tasks.clear()
 
 
-async def test_lines_of_logging_reach_the_task_that_wrote_them(caplog: pytest.LogCaptureFixture) -> None:
+async def test_records_of_the_logging_module_go_to_the_log_of_their_task(caplog: pytest.LogCaptureFixture) -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, task_logs="INFO")
 

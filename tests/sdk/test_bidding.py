@@ -1,4 +1,4 @@
-"""Bid functions: each call gets an answer, whatever the function does."""
+"""Checks that every call for bids gets a response, even if the bid function fails."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from taskquorum import Bid
 from taskquorum.agent.bidding import Bidding, Call
 
 
-async def test_a_function_that_fails_or_exits_refuses_with_its_reason() -> None:
+async def test_a_bid_function_that_fails_or_exits_declines_with_a_reason() -> None:
     async def leave(call: Call) -> Bid:
         sys.exit("no")
 
     def odd(call: Call) -> Bid:
-        return Bid(p90_ms="soon")  # type: ignore[arg-type]  # As a typing error would have it.
+        return Bid(p90_ms="soon")  # type: ignore[arg-type]  # Wrong type on purpose.
 
     told = asyncio.Event()
     functions: dict[str, Any] = {"leave": leave, "odd": odd, "good": lambda call: Bid(p90_ms=5), "none": lambda call: None}
@@ -29,5 +29,5 @@ async def test_a_function_that_fails_or_exits_refuses_with_its_reason() -> None:
     assert answers["leave"]["refuse"] == "SystemExit: no"
     assert answers["odd"]["refuse"].startswith("TypeError")
     assert answers["none"]["refuse"] == "no reason given"
-    assert answers["unknown"]["refuse"] == "this agent does not bid for such tasks"
+    assert answers["unknown"]["refuse"] == "this agent has no bid function for this task type"
     assert answers["good"]["p90_ms"] == 5

@@ -1,4 +1,4 @@
-"""What an attempt costs: counted, reserved before it is spent, and refused when the budget is gone."""
+"""Tests how an attempt records costs, reserves them in advance, and is stopped when its budget is exhausted."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from .test_agent import running
 from .test_cli import run
 
 
-async def test_an_attempt_reserves_more_until_the_budget_is_gone() -> None:
-    """Scenario: 100 tokens are left → 60 more are granted, another 60 are not, and the task ends with what it has saved."""
+async def test_an_attempt_can_reserve_more_until_the_budget_is_exhausted() -> None:
+    """With 100 tokens left, the first 60 are granted and the next 60 are not. The task fails, and its cost is recorded."""
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.tokens_left = 100
         agent = Agent(servers[0].url, slots=2)
@@ -42,7 +42,7 @@ async def test_an_attempt_reserves_more_until_the_budget_is_gone() -> None:
         assert (completed.result, completed["cost"]) == ("short", None)
 
 
-async def test_an_attempt_hears_that_its_budget_is_gone() -> None:
+async def test_a_running_attempt_is_notified_when_its_budget_is_exhausted() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -59,22 +59,22 @@ async def test_an_attempt_hears_that_its_budget_is_gone() -> None:
             assert (await client.wait(task.id, timeout_s=10)).result == "came to an end"
 
 
-def test_a_context_without_an_agent_spends_nothing() -> None:
+def test_a_context_without_an_agent_cannot_spend() -> None:
     context = Context({"task_id": "t", "epoch": 1, "quota": "openai"}, {}, Lease(), lambda: None)
     assert (context.quota, context.over_budget) == ("openai", False)
-    with pytest.raises(RuntimeError, match="belongs to no agent"):
+    with pytest.raises(RuntimeError, match="not connected to an agent"):
         context.spend(tokens=1)
     for wrong, error in ((0.5, TypeError), (-1, ValueError)):
         with pytest.raises(error):
             context.add_cost(tokens=wrong)  # type: ignore[arg-type]
 
 
-def test_a_task_says_what_it_spends() -> None:
+def test_a_task_serializes_its_budget_estimate_and_quotas() -> None:
     wire = Task("t", budget="b", cost_estimate={"tokens": 5}, quotas=["openai", "azure"]).to_wire()
     assert wire == {"task_type": "t", "budget": "b", "cost_estimate": {"tokens": 5}, "quotas": ["openai", "azure"]}
 
 
-async def test_the_command_line_writes_limits_by_unit() -> None:
+async def test_budget_put_sets_a_limit_for_each_unit() -> None:
     async with fake_servers() as (cluster, servers):
         await run("budget", "put", "part", "tokens=5", "money=7", "parent=whole", server=servers[0])
         assert cluster.budgets == {"part": {"limits": {"tokens": 5, "money": 7}, "parent": "whole"}}

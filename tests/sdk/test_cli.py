@@ -1,4 +1,4 @@
-"""The command line as a process: what it prints, where, and with which exit code."""
+"""Runs the command line as a subprocess, and checks its stdout, stderr and exit code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .fake import FakeServer, fake_servers
 
 
 async def run(*arguments: str, server: FakeServer | None = None, stdin: bytes = b"", code: int = 0) -> tuple[str, str]:
-    """Runs a command to its end and returns (stdout, stderr)."""
+    """Runs a command, checks its exit code, and returns (stdout, stderr)."""
     environment = {**os.environ, "TASKQUORUM_SERVER": server.url if server else "http://127.0.0.1:9", "NO_COLOR": "1"}
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "taskquorum", *arguments),
@@ -27,7 +27,7 @@ async def run(*arguments: str, server: FakeServer | None = None, stdin: bytes = 
     return out.decode(), err.decode()
 
 
-async def test_a_task_from_submit_to_result_with_an_agent_from_a_function() -> None:
+async def test_the_agent_command_runs_a_task_from_the_submit_command() -> None:
     async with fake_servers() as (cluster, servers):
         agent = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "taskquorum", "agent", "taskquorum.demo.basic:agent", "--id", "worker"),
@@ -37,7 +37,7 @@ async def test_a_task_from_submit_to_result_with_an_agent_from_a_function() -> N
         await cluster.until(lambda: "worker" in cluster.agents, 20)
         shown = cluster.agents["worker"]
         assert shown["capabilities"] == {"nlp": 0.8}
-        assert shown["labels"] == {"zone": "a", "taskquorum.steps": "true"}
+        assert shown["labels"] == {"zone": "a", "taskquorum.steps": "true", "taskquorum.journal": "true"}
         assert shown["resources"] == {"slots": 3}
         out, _ = await run(
             "submit", "-", "--wait", "--json", server=servers[0], stdin=b'{"task_type":"echo","task_data":{"a":1}}'
@@ -51,7 +51,7 @@ async def test_a_task_from_submit_to_result_with_an_agent_from_a_function() -> N
         assert cluster.left == ["worker"]
 
 
-async def test_a_plain_function_is_an_agent_of_its_name(tmp_path: Path) -> None:
+async def test_the_agent_command_accepts_a_function_and_uses_its_name_as_the_task_type(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text("def double(ctx, data):\n    return data * 2\n")
     async with fake_servers() as (_cluster, servers):
         agent = await asyncio.create_subprocess_exec(
@@ -63,7 +63,7 @@ async def test_a_plain_function_is_an_agent_of_its_name(tmp_path: Path) -> None:
         assert await asyncio.wait_for(agent.wait(), 20) == 0
 
 
-async def test_batches_lists_and_plain_lines() -> None:
+async def test_submitting_batches_and_listing_tasks_with_piped_output() -> None:
     async with fake_servers() as (_, servers):
         lines = b'{"task_type":"a"}\n{"task_type":"b"}\n'
         out, _ = await run("submit", "-", server=servers[0], stdin=lines)
@@ -76,7 +76,7 @@ async def test_batches_lists_and_plain_lines() -> None:
         assert json.loads(out)["items"][0]["error"]["field"] == "/task_type"
 
 
-async def test_refusals_go_to_standard_error_with_exit_code_1() -> None:
+async def test_errors_go_to_stderr_with_exit_code_1() -> None:
     async with fake_servers() as (_, servers):
         out, err = await run("get", "nothing", server=servers[0], code=1)
         assert (out, "404 not_found" in err) == ("", True)
@@ -87,7 +87,7 @@ async def test_refusals_go_to_standard_error_with_exit_code_1() -> None:
         await run("get", server=servers[0], code=2)
 
 
-async def test_keys_and_the_state_of_the_cluster() -> None:
+async def test_the_kv_and_cluster_status_commands() -> None:
     async with fake_servers() as (cluster, servers):
         await run("kv", "put", "a/b", '{"x":1}', server=servers[0])
         out, _ = await run("kv", "get", "a/b", server=servers[0])
@@ -101,7 +101,7 @@ async def test_keys_and_the_state_of_the_cluster() -> None:
         await run("cluster", "status", server=servers[0], code=1)
 
 
-async def test_watching_a_task_ends_with_it() -> None:
+async def test_watch_exits_when_the_task_finishes() -> None:
     async with fake_servers() as (cluster, servers):
         out, _ = await run("submit", "-", "--json", server=servers[0], stdin=b'{"task_type":"a"}')
         task = cluster.tasks[json.loads(out)["id"]]
@@ -111,7 +111,7 @@ async def test_watching_a_task_ends_with_it() -> None:
         assert [json.loads(line)["type"] for line in out.splitlines()] == ["ready", "completed"]
 
 
-async def test_watching_a_task_that_has_ended_ends_at_once() -> None:
+async def test_watch_exits_at_once_if_the_task_has_already_finished() -> None:
     async with fake_servers() as (cluster, servers):
         out, _ = await run("submit", "-", "--json", server=servers[0], stdin=b'{"task_type":"a"}')
         await cluster.touch(cluster.tasks[json.loads(out)["id"]], "failed")

@@ -1,10 +1,12 @@
-"""The client against a fake server: what it sends, when it repeats, how it fails."""
+"""Tests the client against a fake server: the requests that it sends, its retries and its errors."""
 
 from __future__ import annotations
 
 import asyncio
 import subprocess
 import sys
+import time
+import uuid
 from datetime import UTC, datetime
 
 import pytest
@@ -19,8 +21,8 @@ from taskquorum.errors import NotFoundError, PreconditionFailedError, ProblemErr
 from .fake import fake_servers
 
 
-async def test_a_submit_whose_answer_is_lost_is_repeated_as_the_same_task() -> None:
-    """server takes the task, connection drops → client repeats it with the same id → one task"""
+async def test_a_submit_whose_response_is_lost_is_retried_without_a_duplicate() -> None:
+    """The server accepts the task and drops the connection. The client retries with the same id, so only one task exists."""
     async with fake_servers(2) as (cluster, servers), AsyncClient([s.url for s in servers]) as client:
         servers[0].drop_submits = 1
         submitted = await client.submit(Task("echo", {"a": 1}))
@@ -28,7 +30,7 @@ async def test_a_submit_whose_answer_is_lost_is_repeated_as_the_same_task() -> N
         assert servers[1].requests == ["POST /api/v1/tasks/distributed"]
 
 
-async def test_a_dag_whose_answer_is_lost_is_submitted_once() -> None:
+async def test_a_dag_whose_response_is_lost_is_submitted_once() -> None:
     async with fake_servers(2) as (cluster, servers), AsyncClient([s.url for s in servers]) as client:
         servers[0].drop_submits = 1
         dag = Dag()
@@ -39,15 +41,16 @@ async def test_a_dag_whose_answer_is_lost_is_submitted_once() -> None:
         assert len(cluster.tasks) == 3
 
 
-async def test_an_unavailable_server_is_left_for_the_next() -> None:
+async def test_the_client_fails_over_from_an_unavailable_server() -> None:
     async with fake_servers(2) as (_, servers), AsyncClient([s.url for s in servers]) as client:
         servers[0].down = True
         assert (await client.cluster_status())["leader"] == "fake-1"
         assert client.link.server == servers[1].url
 
 
-async def test_nobody_answers_within_the_timeout() -> None:
-    async with fake_servers(1) as (_, servers), AsyncClient(servers[0].url, timeout_s=0.2) as client:
+@pytest.mark.usefixtures("three_tries")
+async def test_the_client_raises_if_no_server_is_available_within_the_timeout() -> None:
+    async with fake_servers(1) as (_, servers), AsyncClient(servers[0].url) as client:
         servers[0].down = True
         with pytest.raises(ServerUnreachableError) as caught:
             await client.cluster_status()
@@ -55,7 +58,7 @@ async def test_nobody_answers_within_the_timeout() -> None:
         assert caught.value.retryable
 
 
-async def test_a_conditional_write_is_not_repeated_when_its_answer_is_lost() -> None:
+async def test_a_conditional_write_is_not_retried_when_its_response_is_lost() -> None:
     asked = []
 
     async def lose(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -66,12 +69,12 @@ async def test_a_conditional_write_is_not_repeated_when_its_answer_is_lost() -> 
         await asyncio.start_server(lose, "127.0.0.1", 0) as server,
         AsyncClient(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}") as client,
     ):
-        with pytest.raises(ServerUnreachableError, match="may or may not have been done"):
+        with pytest.raises(ServerUnreachableError, match="may or may not have been applied"):
             await client.link.call("PUT", "/state/k", json={"value": 1}, headers={"If-Match": '"1"'})
     assert len(asked) == 1
 
 
-async def test_keys_round_trip_and_refuse_what_has_changed() -> None:
+async def test_keys_round_trip_and_failed_preconditions_are_rejected() -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         first = await client.kv_put("a/b", {"x": 1})
         assert (await client.kv_get("a/b")).value == {"x": 1}
@@ -89,16 +92,16 @@ async def test_keys_round_trip_and_refuse_what_has_changed() -> None:
             assert refused.value.code == code
 
 
-async def test_a_refused_item_of_a_batch_is_returned_with_its_field() -> None:
+async def test_a_rejected_batch_item_is_returned_with_its_field() -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         good, bad = await client.submit_many([Task("echo"), Task("", extra={})])
         assert isinstance(good, Submitted)
-        assert isinstance(bad, Submitted)  # An empty type is the real server's to refuse.
+        assert isinstance(bad, Submitted)  # Only the real server rejects an empty task type.
         answer = await client.submit_raw(b'[{"task_type":"echo"},{"name":"x"}]')
         assert answer.body["items"][1]["error"]["field"] == "/task_type"
 
 
-async def test_wait_ends_with_the_task_and_times_out_without_cancelling() -> None:
+async def test_wait_returns_the_finished_task_and_a_timeout_does_not_cancel_it() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         submitted = await client.submit(Task("echo"))
         with pytest.raises(TimeoutError):
@@ -114,7 +117,7 @@ async def test_wait_ends_with_the_task_and_times_out_without_cancelling() -> Non
 
 @pytest.mark.parametrize(("count", "waits_singly"), [(2_500, False), (100, True)])
 async def test_many_tasks_are_submitted_and_waited_for_together(count: int, waits_singly: bool) -> None:
-    """tasks that end in any order, one more is refused → their states in the order of the submit"""
+    """The results are in submission order, although the tasks finish in reverse order and one task is rejected."""
     async with fake_servers() as (cluster, [server]), AsyncClient(server.url) as client:
         server.waits_singly = waits_singly
         refused = Task("echo", extra={"task_type": None})
@@ -139,13 +142,13 @@ async def test_a_wait_for_many_times_out_without_cancelling() -> None:
             await client.wait_many(submitted, timeout_s=0.05)
 
 
-def test_exceptions_of_the_api_are_in_the_package() -> None:
+def test_all_api_errors_are_exported_from_the_package() -> None:
     kinds = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, ProblemError)]
     assert {kind.__name__ for kind in kinds} <= set(taskquorum.__all__)
 
 
-async def test_watch_goes_on_where_it_was_when_its_server_dies() -> None:
-    """three events, server dies, two more on the other server → five events, each once, in order"""
+async def test_a_watch_resumes_on_another_server_when_its_server_dies() -> None:
+    """Three events occur before the server stops and two afterwards. The watch yields all five once, in order."""
     async with fake_servers(2) as (_, servers), AsyncClient([s.url for s in servers]) as client:
         for _ in range(3):
             await client.submit(Task("echo"))
@@ -160,10 +163,10 @@ async def test_watch_goes_on_where_it_was_when_its_server_dies() -> None:
         await stream.aclose()
 
 
-async def test_a_watch_from_now_on_misses_nothing_when_its_server_dies_before_the_first_event() -> None:
+async def test_a_watch_misses_nothing_when_its_server_dies_before_the_first_event() -> None:
     async with fake_servers(2) as (cluster, servers), AsyncClient([s.url for s in servers]) as client:
         await client.submit(Task("echo"))
-        client.link.timeout_s = 0.0  # As if the watch had been silent for longer than a client waits for a server.
+        client.link.timeout_s = 0.0  # Simulate a watch that has been idle for longer than the client's timeout.
         stream = client.watch(kinds=["task"])
         first = asyncio.ensure_future(anext(stream))
         await cluster.until(lambda: any("/watch" in request for request in servers[0].requests))
@@ -175,7 +178,7 @@ async def test_a_watch_from_now_on_misses_nothing_when_its_server_dies_before_th
         await stream.aclose()
 
 
-async def test_the_synchronous_client_is_its_twin() -> None:
+async def test_the_synchronous_client_behaves_like_the_async_client() -> None:
     async with fake_servers() as (_cluster, servers):
 
         def use() -> list[str]:
@@ -190,7 +193,7 @@ async def test_the_synchronous_client_is_its_twin() -> None:
         assert await asyncio.to_thread(use) == ["ready", "1"]
 
 
-def test_a_task_is_written_with_what_was_set_alone() -> None:
+def test_a_task_serializes_only_the_fields_that_were_set() -> None:
     assert Task("t").to_wire() == {"task_type": "t"}
     wire = Task("t", [1], {"nlp": 0.5}, run_ms=5, deadline=datetime(2030, 1, 2, tzinfo=UTC), retry={"max_attempts": 1}).to_wire()
     assert wire["requirements"] == {"capabilities": {"nlp": 0.5}}
@@ -203,11 +206,12 @@ def test_a_task_is_written_with_what_was_set_alone() -> None:
 def test_ids_are_version_7_and_sort_by_time() -> None:
     ids = [uuid7() for _ in range(100)]
     assert all(item[14] == "7" and item[19] in "89ab" for item in ids)
-    assert [item[:13] for item in ids] == sorted(item[:13] for item in ids)
+    assert ids == sorted(ids) == [str(uuid.UUID(item)) for item in ids]
+    assert abs((uuid.UUID(ids[0]).int >> 80) / 1000 - time.time()) < 3_600
 
 
 @pytest.mark.parametrize("cut", range(1, 9))
-def test_events_come_whole_however_the_stream_is_cut(cut: int) -> None:
+def test_events_are_parsed_correctly_for_any_chunk_size(cut: int) -> None:
     raw = b': comment\nid: 7\ndata: {"a":1}\n\ndata: x\r\ndata: y\r\n\r\n'
     parser, found = SseParser(), []
     for at in range(0, len(raw), cut):

@@ -1,4 +1,4 @@
-"""The demo's parts that need no cluster: its computations, plan, board, report."""
+"""The parts of the demo that need no real cluster: its computations, its plan, its board and its report."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from taskquorum_server.tools.demo.corpus import NoCorpus, choose
 from taskquorum_server.tools.demo.drive import AGENTS
 from taskquorum_server.tools.demo.findings import Findings
 from taskquorum_server.tools.demo.plan import NEEDS, Plan, canonical
+from taskquorum_server.tools.demo.provider import Call
 from taskquorum_server.tools.demo.report import render
 
 from .fake import fake_servers
@@ -27,7 +28,7 @@ SENTENCES = ("quorum leader election term vote", "lexer token parser grammar syn
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """Twenty small files of three subjects."""
+    """A folder with twenty small text files about three subjects, and two files that the demo must skip."""
     for number in range(20):
         subject = SENTENCES[number % 3]
         body = f"{subject} number{number} " * 30 + f"\n{subject}s and the rest {'x' * number}\n"
@@ -53,7 +54,7 @@ def test_similar_files_are_found_by_their_subject(folder: Path) -> None:
     assert results["report"]["files"] == 20
 
 
-def test_a_changed_file_is_refused() -> None:
+def test_a_changed_file_is_rejected() -> None:
     with pytest.raises(text.InputChanged):
         text.extract("f", b"new", hashlib.sha256(b"old").hexdigest())
 
@@ -63,7 +64,7 @@ def test_computing_twice_gives_the_same_bytes(folder: Path) -> None:
     assert canonical(plan.compute()) == canonical(plan.compute())
 
 
-def test_every_task_of_the_dag_has_a_local_twin(folder: Path) -> None:
+def test_every_task_of_the_graph_is_also_computed_locally(folder: Path) -> None:
     plan = Plan(choose(folder, 20), "http://127.0.0.1/unused")
     dag = plan.dag("x")
     assert {task.name for task in dag.tasks} == set(plan.compute())
@@ -79,7 +80,7 @@ def test_each_stage_has_two_agents_so_that_one_can_be_lost() -> None:
         assert len(able) >= 2, (stage, able)
 
 
-async def test_agents_compute_what_one_process_does(folder: Path) -> None:
+async def test_agents_get_the_same_results_as_a_single_process(folder: Path) -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         plan = Plan(choose(folder, 20))
         agent = Agent(servers[0].url, slots=4)
@@ -98,8 +99,8 @@ def event(task_id: str, type_: str, agent: str | None = None, epoch: int = 0, st
     return WatchEvent(1, "task", type_, task_id, shown)
 
 
-def test_the_board_tells_when_a_killed_agents_tasks_run_elsewhere() -> None:
-    """x holds t1 and t2; t2's result was on its way; x is killed; t1 moves to y under the next epoch"""
+def test_the_board_records_when_a_killed_agents_tasks_run_elsewhere() -> None:
+    """Agent x is killed while it holds t1 and t2. The result of t2 was already sent, and t1 moves to agent y."""
     board = Board({"t1": "a", "t2": "b", "t3": "c"})
     board.apply(event("t1", "running", "x", 1), 1.0)
     board.apply(event("t2", "running", "x", 1), 1.0)
@@ -121,6 +122,13 @@ def test_the_board_tells_when_a_killed_agents_tasks_run_elsewhere() -> None:
 
 def test_a_job_that_never_reached_the_provider_does_not_pass() -> None:
     assert Findings(different=[], calls_needed=5).failures() == ["0 charges for 5 calls"]
+
+
+def test_a_repeated_step_is_noticed_although_its_idempotency_key_keeps_the_bill_right() -> None:
+    findings = Findings(different=[], calls_needed=2)
+    for part, charged in ((1, True), (2, True), (1, False), (2, False)):
+        findings.ledger.record(Call("task", part), charged=charged)
+    assert findings.failures() == ["1 recorded call sent again"]
 
 
 def test_percentiles_are_by_nearest_rank() -> None:

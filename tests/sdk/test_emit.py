@@ -1,4 +1,4 @@
-"""The agent's side of output against servers that do not take it: tasks end all the same, and memory stays bounded."""
+"""Checks that tasks still finish and memory stays bounded when servers do not accept the output of `ctx.emit`."""
 
 import asyncio
 import logging
@@ -45,7 +45,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(output, name, 60.0)
 
 
-async def test_a_server_of_an_earlier_release_costs_one_warning_and_no_wait(caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_older_server_causes_one_warning_and_no_delay(caplog: pytest.LogCaptureFixture) -> None:
     requests = []
 
     async def unknown(writes: list[dict]) -> web.Response:
@@ -58,10 +58,11 @@ async def test_a_server_of_an_earlier_release_costs_one_warning_and_no_wait(capl
             assert await sender.flush(("task", epoch), is_whole=True) == 0
             assert not sender.has_output(("task", epoch))
     warnings = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
-    assert warnings == ["output of ctx.emit is dropped: the server is of an earlier release"] and len(requests) == 1
+    assert len(warnings) == len(requests) == 1
+    assert warnings[0].startswith("ctx.emit output is being dropped") and "the server is too old" in warnings[0]
 
 
-async def test_the_end_of_an_attempt_waits_for_a_bounded_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_flushing_output_at_the_end_of_an_attempt_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     async def leaderless(_: list[dict]) -> web.Response:
         return web.json_response({"status": 503, "code": "no_leader"}, status=503)
 
@@ -95,8 +96,8 @@ async def test_many_attempts_share_the_agents_memory(monkeypatch: pytest.MonkeyP
     assert sent == [("task", 900, 900, 100)] * 8
 
 
-async def test_an_attempt_that_is_assigned_again_goes_on_behind_its_output() -> None:
-    """From offset 0 the leader would pass over the new text as a repeat."""
+async def test_a_reassigned_attempt_continues_after_its_earlier_output() -> None:
+    """If the offset restarted at 0, the leader would skip the new text as a duplicate."""
     seen: list[dict] = []
     async with sending_to(taking(seen)) as sender:
         sender.emit(KEY, "first run")

@@ -1,4 +1,4 @@
-"""Files and arguments that commands read: what is meant, or what is wrong and where."""
+"""Tests how commands parse files and arguments, and that errors show the position of the problem."""
 
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from taskquorum.cli import documents, files
         (b'"123456789012345678901234567890"', "123456789012345678901234567890"),
     ],
 )
-def test_a_file_is_read_however_it_was_saved(tmp_path: Path, raw: bytes, value: Any) -> None:
+def test_a_json_file_is_read_in_any_common_encoding(tmp_path: Path, raw: bytes, value: Any) -> None:
     (tmp_path / "a.json").write_bytes(raw)
     assert files.read_json(tmp_path / "a.json") == value
 
@@ -27,22 +27,22 @@ def test_a_file_is_read_however_it_was_saved(tmp_path: Path, raw: bytes, value: 
 @pytest.mark.parametrize(
     ("raw", "said"),
     [
-        (b'{"a": 1,\n "b": 2,}', "a.json is no JSON: trailing comma is not allowed: line 2, column 8"),
-        ('{"é": NaN}'.encode(), "column 7, at 'NaN}': JSON has no such number"),
+        (b'{"a": 1,\n "b": 2,}', "a.json is not valid JSON: trailing comma is not allowed: line 2, column 8"),
+        ('{"é": NaN}'.encode(), "column 7, at 'NaN}': JSON does not allow NaN"),
         (b"[1]\n\xe9", "a.json: line 2, column 1: the byte 0xE9 is not UTF-8"),
-        (b"[123456789012345678901]", "a.json: 123456789012345678901 has more than 64 bits"),
-        (b"", "the text ends before the value does"),
-        (b"\xff\xfe[", "a.json: it begins as UTF-16"),
+        (b"[123456789012345678901]", "a.json: the integer 123456789012345678901 has more than 64 bits"),
+        (b"", "the JSON is incomplete"),
+        (b"\xff\xfe[", "a.json: the file starts like UTF-16"),
     ],
 )
-def test_what_cannot_be_read_is_refused_with_its_place(tmp_path: Path, raw: bytes, said: str) -> None:
+def test_an_invalid_file_is_rejected_with_the_position_of_the_error(tmp_path: Path, raw: bytes, said: str) -> None:
     (tmp_path / "a.json").write_bytes(raw)
     with pytest.raises(ValueError) as caught:
         files.read_json(tmp_path / "a.json")
     assert said in str(caught.value)
 
 
-def test_an_argument_is_json_or_the_text_itself() -> None:
+def test_an_argument_is_parsed_as_json_or_kept_as_a_string() -> None:
     assert [files.read_value(text) for text in ("1.5", "true", '{"a":1}', "30 2 * * *", "NaN", "")] == [
         1.5, True, {"a": 1}, "30 2 * * *", "NaN", "",
     ]  # fmt: skip
@@ -50,8 +50,8 @@ def test_an_argument_is_json_or_the_text_itself() -> None:
         files.read_value("123456789012345678901")
 
 
-def test_members_of_documents_take_files_and_names_of_cron() -> None:
+def test_a_leading_at_sign_means_a_file_unless_it_is_a_cron_name_or_quoted() -> None:
     assert documents._pairs(["cron=@daily", "every_ms=5"]) == [("cron", "@daily"), ("every_ms", 5)]
-    with pytest.raises(ValueError, match="stands in quotes"):
+    with pytest.raises(ValueError, match="put it in JSON quotes"):
         documents._pairs(["reason=@oncall knows"])
     assert documents._pairs(['reason="@oncall knows"']) == [("reason", "@oncall knows")]

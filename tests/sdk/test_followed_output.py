@@ -1,4 +1,4 @@
-"""What `logs --follow` prints of a task's output."""
+"""Tests how `logs --follow` prints a task's output."""
 
 import sys
 
@@ -17,7 +17,7 @@ CHUNKS = [
 
 
 @pytest.mark.parametrize(("on_terminal", "printed"), [(True, "a\\x1b[2J\nbc\n"), (False, "a\x1b[2J\nbc")])
-def test_gaps_and_attempts_are_remarks_and_a_terminal_gets_no_control_characters(
+def test_gaps_and_new_attempts_are_noted_on_stderr_and_a_terminal_gets_escaped_text(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, on_terminal: bool, printed: str
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: on_terminal)

@@ -1,4 +1,4 @@
-"""The lease book-keeping: scenarios in the agent's own time, no clock."""
+"""Tests the agent's lease tracking. Times are passed explicitly, so no clock is involved."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from taskquorum.common.lease import REMEMBERED_MAX, Lease, LeaseState
 A, B = ("a", 1), ("b", 1)
 
 
-def test_the_lease_counts_from_when_the_beat_was_sent() -> None:
-    """beat sent at 10, answered at 12.9 → fenced at 13, not at 15.9"""
+def test_the_lease_counts_from_when_the_heartbeat_was_sent() -> None:
+    """A heartbeat sent at 6.5 s and answered at 9.3 s fences the agent at 9.5 s, not at 12.3 s."""
     lease = Lease()
     lease.grant(0.0, 4000)
     assert lease.take(A, 1.0)
@@ -20,7 +20,7 @@ def test_the_lease_counts_from_when_the_beat_was_sent() -> None:
     assert lease.remaining_s(9.5) == 0.0
 
 
-def test_only_a_reply_that_lists_an_attempt_resumes_it() -> None:
+def test_an_attempt_resumes_only_if_the_heartbeat_response_lists_it() -> None:
     lease = Lease()
     lease.grant(0.0, 4000)
     lease.take(A, 0.0)
@@ -31,7 +31,7 @@ def test_only_a_reply_that_lists_an_attempt_resumes_it() -> None:
     assert lease.state(B, 5.2) is LeaseState.LOST
 
 
-def test_a_reply_that_came_too_late_resumes_nothing() -> None:
+def test_a_late_heartbeat_response_resumes_no_attempt() -> None:
     lease = Lease()
     lease.grant(0.0, 4000)
     lease.take(A, 0.0)
@@ -39,7 +39,7 @@ def test_a_reply_that_came_too_late_resumes_nothing() -> None:
     assert lease.state(A, 4.5) is LeaseState.SUSPENDED
 
 
-def test_an_attempt_taken_after_the_beat_was_sent_is_not_lost_by_its_reply() -> None:
+def test_a_heartbeat_response_does_not_affect_attempts_taken_after_it_was_sent() -> None:
     lease = Lease()
     lease.grant(0.0, 4000)
     assert lease.take(A, 0.2)
@@ -47,7 +47,7 @@ def test_an_attempt_taken_after_the_beat_was_sent_is_not_lost_by_its_reply() -> 
     assert lease.state(A, 0.4) is LeaseState.HELD
 
 
-def test_a_lease_that_was_not_extended_still_tells_what_is_lost() -> None:
+def test_a_response_that_does_not_extend_the_lease_still_reports_lost_attempts() -> None:
     lease = Lease()
     lease.grant(0.0, 4000)
     lease.take(A, 0.0)
@@ -57,7 +57,7 @@ def test_a_lease_that_was_not_extended_still_tells_what_is_lost() -> None:
     assert lease.state(B, 3.0) is LeaseState.SUSPENDED
 
 
-def test_doubles_are_dropped_also_after_the_end() -> None:
+def test_duplicate_assignments_are_dropped_even_after_the_attempt_has_finished() -> None:
     lease = Lease()
     lease.grant(0.0, 4000)
     assert lease.take(A, 0.0)
@@ -67,8 +67,8 @@ def test_doubles_are_dropped_also_after_the_end() -> None:
     assert lease.take(("a", 2), 0.3)
 
 
-def test_what_was_lost_may_be_handed_over_again() -> None:
-    """a server that is behind does not list the attempt; the next one hands it over again"""
+def test_a_lost_attempt_can_be_assigned_again() -> None:
+    """A lagging server may omit the attempt from its response, and the next server may then assign it again."""
     lease = Lease()
     lease.grant(0.0, 4000)
     lease.take(A, 0.0)
@@ -79,7 +79,7 @@ def test_what_was_lost_may_be_handed_over_again() -> None:
     assert lease.take(A, 0.9)
 
 
-def test_what_is_remembered_is_bounded() -> None:
+def test_the_number_of_remembered_attempts_is_bounded() -> None:
     lease = Lease()
     lease.grant(0.0, 4000)
     for number in range(REMEMBERED_MAX + 1):
@@ -89,7 +89,7 @@ def test_what_is_remembered_is_bounded() -> None:
     assert not lease.take(("1", 1), 0.0)
 
 
-def test_registering_again_keeps_nothing() -> None:
+def test_registering_again_loses_all_attempts() -> None:
     lease = Lease()
     lease.grant(0.0, 4000)
     lease.take(A, 0.0)

@@ -1,4 +1,4 @@
-"""How a client finds a server that answers, and what it says when none does."""
+"""Tests how a client finds a working server, and the errors that it raises when there is none."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 from aiohttp import web
 
 from taskquorum import AsyncClient, ServerUnreachableError, Task
+from taskquorum.client import transport
 from taskquorum.errors import StorageFullError
 from taskquorum_server.tools.certificates import init
 
@@ -22,7 +23,7 @@ Answering = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 @asynccontextmanager
 async def answering(answer: Answering, host: str = "127.0.0.1", tls: ssl.SSLContext | None = None) -> AsyncIterator[str]:
-    """A server with one answer to all."""
+    """Starts a server that passes every request to the same handler, and yields its address."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", answer)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
@@ -55,7 +56,23 @@ async def test_a_full_disk_sends_the_client_to_the_next_server() -> None:
         assert list(cluster.tasks) == [submitted.id]
 
 
-async def test_full_disks_everywhere_are_said_at_once() -> None:
+async def test_a_last_try_that_runs_out_of_time_does_not_hide_the_earlier_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    link = transport.Link("http://127.0.0.1:1")
+    failures = [TimeoutError(), ConnectionResetError("reset by the proxy")]
+
+    async def once(*arguments: object, **options: object) -> None:
+        if len(failures) == 1:
+            monkeypatch.setattr(transport, "backoff_s", lambda attempt: 3_600.0)
+        raise failures.pop()
+
+    monkeypatch.setattr(link, "once", once)
+    monkeypatch.setattr(transport, "BRIEF_ATTEMPT_S", 60.0)
+    with pytest.raises(ServerUnreachableError, match=r"reset by the proxy.*The last try then ran out of time"):
+        await link.call("GET", "/tasks", timeout_s=30)
+    await link.close()
+
+
+async def test_the_client_raises_at_once_if_every_server_has_a_full_disk() -> None:
     async with (
         answering(full) as one,
         answering(full) as other,
@@ -67,12 +84,13 @@ async def test_full_disks_everywhere_are_said_at_once() -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-async def test_the_api_may_lie_below_a_path(host: str) -> None:
+async def test_the_server_url_can_have_a_path_prefix(host: str) -> None:
     async with answering(echo, host) as address, AsyncClient(f"http://{address}/taskquorum/") as client:
         assert (await client.cluster_status())["path"] == "/taskquorum/api/v1/cluster/status"
 
 
-async def test_what_is_configured_wrong_is_named(tmp_path: Path) -> None:
+@pytest.mark.usefixtures("three_tries")
+async def test_errors_explain_a_wrong_tls_configuration(tmp_path: Path) -> None:
     init(tmp_path / "certs", ["a"])
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.load_cert_chain(tmp_path / "certs/a.pem", tmp_path / "certs/a.key")
@@ -82,7 +100,7 @@ async def test_what_is_configured_wrong_is_named(tmp_path: Path) -> None:
             (f"https://{plain}", None, f"write http://{plain}"),
             (f"https://{secure}", None, "TASKQUORUM_CA"),
         ):
-            async with AsyncClient(url, timeout_s=0.5, ca=ca) as client:
+            async with AsyncClient(url, ca=ca) as client:
                 with pytest.raises(ServerUnreachableError, match=hint):
                     await client.cluster_status()
         async with AsyncClient(f"https://{secure}", ca=str(tmp_path / "none.pem")) as client:
@@ -90,7 +108,7 @@ async def test_what_is_configured_wrong_is_named(tmp_path: Path) -> None:
                 await client.cluster_status()
 
 
-async def test_a_redirect_is_not_taken_for_an_answer() -> None:
+async def test_a_redirect_raises_an_error_that_shows_its_target() -> None:
     async def redirect(request: web.Request) -> web.StreamResponse:
         raise web.HTTPPermanentRedirect("https://elsewhere.example/")
 

@@ -1,4 +1,4 @@
-"""What an agent reports of its machine."""
+"""Tests the machine load that an agent reports."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -8,8 +8,8 @@ import pytest
 from taskquorum.agent import machine_load
 
 
-def test_the_network_is_its_busiest_direction(monkeypatch: pytest.MonkeyPatch) -> None:
-    """100 Mbit/s, of which 2.5 MB were sent in one second: a fifth. Loopback and an idle interface say nothing."""
+def test_network_load_is_the_load_of_the_busiest_direction(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sending 2.5 MB in one second uses a fifth of 100 Mbit/s. Loopback and idle interfaces are ignored."""
     carried = {"lo": (0, 0), "eth0": (0, 0), "eth1": (0, 0)}
     now = [5.0]
 
@@ -27,8 +27,8 @@ def test_the_network_is_its_busiest_direction(monkeypatch: pytest.MonkeyPatch) -
     assert 0 < read["memory"] <= 1 and 0 <= read["cpu"] <= 1
 
 
-def test_in_a_container_its_own_limits_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two processors' worth of time, 1 GiB: half of both is used, whatever the host does. Files in its cache can be freed."""
+def test_load_in_a_container_is_relative_to_its_cgroup_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The container uses half of its two CPUs and half of its 1 GiB. Reclaimable file cache does not count as used."""
     files = {
         "cgroup.procs": "1",
         "cpu.max": "200000 100000\n",
@@ -45,7 +45,7 @@ def test_in_a_container_its_own_limits_count(tmp_path: Path, monkeypatch: pytest
     assert (group.cpu(2.0), group.memory()) == (0.5, 0.5)
 
 
-def test_without_limits_the_machine_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cgroup_without_limits_reports_no_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "cpu.max").write_text("max 100000\n")
     (tmp_path / "memory.max").write_text("max\n")
     monkeypatch.setattr(machine_load, "CGROUPS", tmp_path)

@@ -1,4 +1,4 @@
-"""Who of one process is let in: threads and tasks that use one lock, blocks in blocks, and waits that end early."""
+"""Tests locks within one process: threads and tasks that share a lock, nested blocks, and waits that end early."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from .fake_locks import fake_locks, in_a_thread
 
 @pytest.mark.parametrize("owner", [None, "me"])
 def test_threads_that_share_a_lock_take_turns(owner: str | None) -> None:
-    """one object for all, or one owner's name: both are one owner to the cluster, which lets it in again"""
+    """Threads that share a lock object or an owner name are one owner to the cluster, so the client must exclude them itself."""
     inside: list[int] = []
     with in_a_thread(fake_locks()) as (_, url), Client(url) as client:
         lock = client.lock("door", owner=owner)
@@ -61,7 +61,7 @@ async def test_tasks_that_share_a_lock_take_turns() -> None:
 
 
 async def test_the_locks_of_one_attempt_take_turns() -> None:
-    """`ctx.lock("door")` in several tasks of one function: the attempt is one owner, each call makes a lock of its own"""
+    """Several asyncio tasks of one attempt call `ctx.lock("door")`. Each gets its own lock object, but the owner is the same."""
     async with fake_locks() as (locks, url):
         link, inside = Link(url), []
 
@@ -79,7 +79,7 @@ async def test_the_locks_of_one_attempt_take_turns() -> None:
         await link.close()
 
 
-async def test_a_shared_lock_lets_all_in_and_ends_with_the_last() -> None:
+async def test_a_shared_lock_admits_all_readers_and_is_released_by_the_last() -> None:
     async with fake_locks() as (locks, url), AsyncClient(url) as client:
         lock, together = client.lock("door", mode="shared"), asyncio.Barrier(3)
 
@@ -93,7 +93,7 @@ async def test_a_shared_lock_lets_all_in_and_ends_with_the_last() -> None:
         assert locks.holders == {}
 
 
-def test_a_block_in_a_block_keeps_the_lock_to_the_outer_end() -> None:
+def test_a_nested_block_keeps_the_lock_until_the_outer_block_ends() -> None:
     with in_a_thread(fake_locks()) as (locks, url), Client(url) as client:
         lock = client.lock("door", owner="me")
         with lock:
@@ -106,7 +106,7 @@ def test_a_block_in_a_block_keeps_the_lock_to_the_outer_end() -> None:
             lock.check()
 
 
-async def test_who_waits_for_a_thread_of_the_same_program_waits_no_longer_than_asked() -> None:
+async def test_the_timeout_also_applies_when_the_same_process_holds_the_lock() -> None:
     async with fake_locks() as (_, url), AsyncClient(url) as client:
         lock = client.lock("door", timeout_s=0.05)
 
@@ -120,8 +120,8 @@ async def test_who_waits_for_a_thread_of_the_same_program_waits_no_longer_than_a
             await asyncio.create_task(again())
 
 
-async def test_a_wait_that_is_cancelled_as_it_ends_leaves_no_lock_behind() -> None:
-    """granted → the answer is on its way → cancelled: the server has done its part, nobody else would release it"""
+async def test_a_wait_cancelled_just_as_the_lock_is_granted_releases_it() -> None:
+    """The wait is cancelled while the response that grants the lock is in flight, so only the client can release it."""
     async with fake_locks() as (locks, url), AsyncClient(url) as client:
 
         async def hold() -> None:
@@ -136,7 +136,7 @@ async def test_a_wait_that_is_cancelled_as_it_ends_leaves_no_lock_behind() -> No
         assert locks.holders == {}
 
 
-async def test_a_block_that_is_cancelled_again_while_it_releases_still_releases() -> None:
+async def test_a_lock_is_released_even_if_the_release_is_cancelled() -> None:
     async with fake_locks() as (locks, url), AsyncClient(url) as client:
 
         async def hold() -> None:
@@ -149,7 +149,7 @@ async def test_a_block_that_is_cancelled_again_while_it_releases_still_releases(
         assert locks.holders == {}
 
 
-async def test_an_unanswered_wait_is_as_short_as_asked() -> None:
+async def test_the_lock_timeout_applies_when_the_server_does_not_respond() -> None:
     async with (
         await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0) as silent,
         AsyncClient(f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}") as client,
@@ -161,7 +161,7 @@ async def test_an_unanswered_wait_is_as_short_as_asked() -> None:
         assert time.monotonic() - began < 5
 
 
-def test_who_is_told_of_a_lost_lock_may_use_the_client() -> None:
+def test_a_when_lost_callback_can_use_the_client() -> None:
     with in_a_thread(fake_locks()) as (locks, url), Client(url) as client:
         seen: list[object] = []
         told = threading.Event()
@@ -170,15 +170,15 @@ def test_who_is_told_of_a_lost_lock_may_use_the_client() -> None:
             seen.append(client.show_lock("door")["holders"])
             told.set()
 
-        with pytest.raises(LockLost), client.lock("door", ttl=0.3) as lock:
+        with pytest.raises(LockLost), client.lock("door", ttl=2) as lock:
             lock.when_lost(lost)
             locks.holders.clear()
             assert told.wait(10)
         assert seen == [[]]
 
 
-def test_a_lock_is_lost_when_the_machine_slept_for_longer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An hour of sleep passes by the clock that counts it; by the other, which stands still, 30 s would be left."""
+def test_a_lock_is_lost_when_the_machine_is_suspended_for_longer_than_its_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The lease clock includes an hour of system sleep. The monotonic clock does not, and would still show 30 s left."""
     with in_a_thread(fake_locks()) as (_, url), Client(url) as client:
         with pytest.raises(LockLost), client.lock("door") as lock:
             lock.check()
@@ -188,11 +188,11 @@ def test_a_lock_is_lost_when_the_machine_slept_for_longer(monkeypatch: pytest.Mo
 
 
 def run_script(url: str, directory: Path, ttl: float = 30, child: str = "exec sleep 60") -> tuple[subprocess.Popen[bytes], int]:
-    """`lock run` with a script that has started a child; and that child."""
+    """Starts `lock run` with a shell script that starts a child. Returns the `lock run` process and the child's process id."""
     pipe = directory / "child"
     os.mkfifo(pipe)
     command = [sys.executable, "-m", "taskquorum", "lock", "run", "door", "--server", url, "--ttl", str(ttl), "--"]
-    # A shell starts background jobs with SIGINT ignored, which children inherit; a handler they do not.
+    # A shell starts background jobs with SIGINT ignored, and children inherit that. Install a handler, which is not inherited.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         running = subprocess.Popen([*command, "sh", "-c", f'({child}) & echo $! > "$0"; wait', pipe], env=os.environ)
@@ -202,8 +202,8 @@ def run_script(url: str, directory: Path, ttl: float = 30, child: str = "exec sl
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_command_is_ended_whole_before_its_lock_is_handed_on(tmp_path: Path, number: int) -> None:
-    """a script has started a child → the signal ends both → then the lock is free, and the exit code names the signal"""
+def test_lock_run_stops_all_processes_of_the_command_before_releasing_the_lock(tmp_path: Path, number: int) -> None:
+    """The signal stops both the script and its child. The lock is then released, and the exit code identifies the signal."""
     with in_a_thread(fake_locks()) as (locks, url):
         running, child = run_script(url, tmp_path)
         assert "door" in locks.holders
@@ -214,31 +214,31 @@ def test_a_command_is_ended_whole_before_its_lock_is_handed_on(tmp_path: Path, n
         assert locks.holders == {}
 
 
-def test_a_signal_that_comes_right_before_the_wait_ends_it() -> None:
+def test_a_signal_that_arrives_just_before_the_wait_is_not_missed() -> None:
     with signals() as next_signal:
         signal.raise_signal(signal.SIGCHLD)
         assert next_signal()
 
 
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this interpreter was built without pidfd_open")
-def test_a_command_ends_whole_when_what_has_started_it_is_killed(tmp_path: Path) -> None:
-    """`kill -9` reaches `lock run` alone → the script and its child, which ignores SIGTERM, end before the lock's time is over"""
+def test_all_processes_of_the_command_exit_when_lock_run_is_killed(tmp_path: Path) -> None:
+    """Only `lock run` receives SIGKILL. The script and its child, which ignores SIGTERM, must exit before the lock expires."""
     with in_a_thread(fake_locks()) as (_, url):
         running, child = run_script(url, tmp_path, ttl=6, child="trap '' TERM; exec sleep 60")
         ended = os.pidfd_open(child)
         running.kill()
         running.wait(20)
         try:
-            assert select.select([ended], [], [], 5)[0], "the child runs on"
+            assert select.select([ended], [], [], 5)[0], "the child is still running"
         finally:
             os.close(ended)
 
 
-def test_a_command_whose_lock_is_not_renewed_ends_while_it_is_held(tmp_path: Path) -> None:
+def test_lock_run_stops_the_command_before_an_unrenewed_lock_expires(tmp_path: Path) -> None:
     with in_a_thread(fake_locks()) as (locks, url):
         running, child = run_script(url, tmp_path, ttl=6)
         locks.renews = False
         assert running.wait(20) == 128 + signal.SIGTERM
         with pytest.raises(ProcessLookupError):
             os.kill(child, 0)
-        assert locks.holders == {}  # Released: it was not over yet.
+        assert locks.holders == {}  # The lock had not expired yet, so `lock run` released it.

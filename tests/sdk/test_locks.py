@@ -1,4 +1,4 @@
-"""Locks as a program sees them: held for a block, renewed, noticed when they are lost; and the fence that refuses old tokens."""
+"""Tests holding, renewing and losing a lock, and the `Fence` that rejects stale tokens."""
 
 from __future__ import annotations
 
@@ -28,11 +28,13 @@ from taskquorum.client.transport import Link
 
 from .fake_locks import in_a_thread
 
-TTL = 0.3
+TTL = 6.0
+EXPIRES_IN_MS = 4_200
+"""A lock is renewed when two thirds of its TTL are left. With this lifetime, a renewal is due soon but the expiry is far off."""
 
 
 class LockServer:
-    """One lock that is always free; it can be told to know no token any more."""
+    """A fake server with one lock that is always free. If `lost` is set, it rejects renewals and releases as stale."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[str, dict[str, Any]]] = []
@@ -47,7 +49,7 @@ class LockServer:
             self.renewed.set()
         if self.lost and verb != "acquire":
             return web.json_response({"code": "stale_token", "detail": "gone"}, status=409)
-        return web.json_response({"token": 7, "expires_in_ms": None if self.endless else int(TTL * 1000), "revision": 7})
+        return web.json_response({"token": 7, "expires_in_ms": None if self.endless else EXPIRES_IN_MS, "revision": 7})
 
     def verbs(self) -> set[str]:
         return {verb for verb, _ in self.calls}
@@ -72,6 +74,7 @@ async def test_a_lock_is_renewed_while_the_block_runs_and_released_after_it() ->
     async with lock_server() as (server, url), AsyncClient(url) as client:
         async with client.lock("door", ttl=TTL) as lock:
             assert lock.token == 7
+            server.renewed.clear()  # A slow acquire renews the lock before the block starts.
             async with asyncio.timeout(10):
                 await server.renewed.wait()
             lock.check()
@@ -82,7 +85,7 @@ async def test_a_lock_is_renewed_while_the_block_runs_and_released_after_it() ->
 
 
 async def test_a_lost_lock_interrupts_an_async_block() -> None:
-    """held → the cluster knows the token no more → the wait inside the block ends with LockLost"""
+    """When the cluster rejects the token, the `await` inside the block is interrupted and LockLost is raised."""
     async with lock_server() as (server, url), AsyncClient(url) as client:
         with pytest.raises(LockLost):
             async with client.lock("door", ttl=TTL):
@@ -94,8 +97,8 @@ async def test_a_lost_lock_interrupts_an_async_block() -> None:
         assert "release" not in server.verbs()
 
 
-async def test_a_lock_that_ends_with_an_attempt_is_looked_after(monkeypatch: pytest.MonkeyPatch) -> None:
-    """no time of its own → it is asked for all the same → the cluster knows the token no more → LockLost"""
+async def test_the_loss_of_a_lock_held_by_an_attempt_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The lock has no TTL, but the client still checks it periodically and raises LockLost when the token is rejected."""
     monkeypatch.setattr(lock_hold, "ATTEMPT_CHECK_S", 0.05)
     async with lock_server() as (server, url):
         server.endless, link = True, Link(url)
@@ -107,7 +110,7 @@ async def test_a_lock_that_ends_with_an_attempt_is_looked_after(monkeypatch: pyt
         await link.close()
 
 
-async def test_the_error_of_a_block_is_not_hidden_by_the_loss() -> None:
+async def test_losing_a_lock_does_not_hide_an_error_raised_in_its_block() -> None:
     async with lock_server() as (server, url), AsyncClient(url) as client:
         with pytest.raises(ValueError, match="mine"):
             async with client.lock("door", ttl=TTL):
@@ -115,7 +118,7 @@ async def test_the_error_of_a_block_is_not_hidden_by_the_loss() -> None:
                 raise ValueError("mine")
 
 
-def test_a_plain_block_learns_of_the_loss_by_check_and_at_its_end() -> None:
+def test_a_synchronous_block_raises_lock_lost_from_check_and_on_exit() -> None:
     with in_a_thread(lock_server()) as (server, url), Client(url) as client:
         lost = threading.Event()
         with pytest.raises(LockLost), client.lock("door", ttl=TTL) as lock:
@@ -129,7 +132,18 @@ def test_a_plain_block_learns_of_the_loss_by_check_and_at_its_end() -> None:
             lock.check()
 
 
-def test_a_fence_refuses_whoever_held_the_lock_before(tmp_path: Path) -> None:
+def test_a_callback_that_is_registered_after_the_loss_is_still_called() -> None:
+    with in_a_thread(lock_server()) as (server, url), Client(url) as client:
+        early, late, lock = threading.Event(), threading.Event(), client.lock("door", ttl=TTL)
+        lock.when_lost(early.set)
+        with pytest.raises(LockLost), lock:
+            server.lost = True
+            assert early.wait(10)
+            lock.when_lost(late.set)
+            assert late.wait(10)
+
+
+def test_a_fence_rejects_the_token_of_an_earlier_holder(tmp_path: Path) -> None:
     for path in (None, tmp_path / "fence"):
         fence = Fence(path)
         fence.check(5)
@@ -147,7 +161,7 @@ def test_a_fence_refuses_whoever_held_the_lock_before(tmp_path: Path) -> None:
 
 
 def test_a_fence_admits_one_effect_at_a_time(tmp_path: Path) -> None:
-    """two fences on one file, as two processes have them: the newer token waits until the effect of the older is done"""
+    """Two fences share a file, as two processes would. The newer token waits until the older token's effect has finished."""
     one, other = Fence(tmp_path / "fence"), Fence(tmp_path / "fence")
     order: list[str] = []
     with one.guard(3):
@@ -176,7 +190,7 @@ if child:
     assert (tmp_path / "count").read_text() == "600"
 
 
-def test_on_windows_a_fence_waits_longer_than_one_call_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_windows_a_fence_retries_when_the_file_lock_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[str] = []
 
     def locking(file: int, mode: str, size: int) -> None:

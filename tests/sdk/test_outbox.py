@@ -1,4 +1,4 @@
-"""What goes into which report: scenarios without a clock, a loop or a server."""
+"""Tests how the outbox batches progress and results into reports, without a clock, an event loop or a server."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from taskquorum.common.lease import Lease
 
 
 class Scene:
-    """An agent whose lease holds from 0 to 3 s."""
+    """The outbox of an agent whose lease is valid from 0 to 3 s."""
 
     def __init__(self) -> None:
         self.lease = Lease()
@@ -26,8 +26,8 @@ class Scene:
         return self.outbox.take(now)[0]
 
 
-def test_of_one_attempt_one_report_is_under_way() -> None:
-    """a logs; its report is under way; it logs again and ends → both go together once the first was answered"""
+def test_an_attempt_has_at_most_one_report_in_flight() -> None:
+    """An attempt logs again and finishes while its first report is in flight. Both are sent once that report is accepted."""
     scene = Scene()
     a = scene.begin("a")
     a.journal.log("one")
@@ -36,14 +36,14 @@ def test_of_one_attempt_one_report_is_under_way() -> None:
     a.journal.log("two")
     scene.end(a)
     assert not scene.take()
-    a.report = None  # It was accepted.
+    a.report = None  # The server accepted the first report.
     scene.outbox.complete(first)
     second = scene.take()
     assert [report.sequence for _, report in second.reports] == [2]
     assert second.results == [a]
 
 
-def test_what_got_no_answer_goes_again_as_it_was_and_before_what_came_later() -> None:
+def test_an_unanswered_report_is_resent_unchanged_before_later_reports() -> None:
     scene = Scene()
     a, b = scene.begin("a"), scene.begin("b")
     a.journal.log("one")
@@ -57,10 +57,10 @@ def test_what_got_no_answer_goes_again_as_it_was_and_before_what_came_later() ->
     assert again.entries == [a, b]
     [(_, report)] = again.reports
     assert [line["text"] for line in report.log] == ["one"]
-    assert again.results == [b], "the second line goes before the result of a"
+    assert again.results == [b], "the result of a must wait until its second log line is sent"
 
 
-def test_a_refused_request_is_sent_attempt_by_attempt() -> None:
+def test_a_rejected_batch_is_resent_one_attempt_at_a_time() -> None:
     scene = Scene()
     entries = [scene.begin(name) for name in "abc"]
     for entry in entries:
@@ -69,8 +69,8 @@ def test_a_refused_request_is_sent_attempt_by_attempt() -> None:
     assert [scene.take().results for _ in entries] == [[entry] for entry in entries]
 
 
-def test_a_result_goes_not_before_the_one_that_made_room() -> None:
-    """b began when a ended. With a, after it; while a is under way b waits"""
+def test_a_result_is_not_sent_before_the_result_that_freed_its_slot() -> None:
+    """The two results can share a batch, in order. If the earlier result is already in flight, the later one waits."""
     scene = Scene()
     a = scene.begin("a")
     scene.end(a)
@@ -84,8 +84,8 @@ def test_a_result_goes_not_before_the_one_that_made_room() -> None:
     assert scene.take().results == [c]
 
 
-def test_an_attempt_that_is_handed_over_again_goes_on_counting() -> None:
-    """The cluster passes over reports that are not newer than the last one of the attempt."""
+def test_a_reassigned_attempt_continues_its_report_sequence() -> None:
+    """The cluster ignores a report whose sequence number is not higher than the attempt's previous one."""
     scene = Scene()
     a = scene.begin("a")
     a.journal.log("one")
@@ -99,7 +99,7 @@ def test_an_attempt_that_is_handed_over_again_goes_on_counting() -> None:
     assert [report.sequence for _, report in scene.take().reports] == [2]
 
 
-def test_nothing_goes_while_the_lease_is_over_and_what_is_lost_never() -> None:
+def test_nothing_is_sent_while_the_lease_has_expired_and_lost_results_are_dropped() -> None:
     scene = Scene()
     a, b = scene.begin("a"), scene.begin("b")
     scene.end(a)
@@ -110,7 +110,7 @@ def test_nothing_goes_while_the_lease_is_over_and_what_is_lost_never() -> None:
     assert (batch.results, lost) == ([a], [b])
 
 
-def test_a_request_has_bounds_and_one_result_always_fits() -> None:
+def test_a_batch_has_a_size_limit_but_always_holds_at_least_one_result() -> None:
     scene = Scene()
     entries = [scene.begin(str(number)) for number in range(3)]
     for entry, size in zip(entries, (5 << 20, 3 << 20, 3 << 20), strict=True):

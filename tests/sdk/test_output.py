@@ -1,4 +1,4 @@
-"""What commands print on a terminal is what the text says, whoever wrote it."""
+"""Checks that commands show text literally on a terminal, even if it contains markup or control characters."""
 
 import re
 import sys
@@ -20,10 +20,10 @@ def test_text_in_brackets_and_control_characters_are_shown(
     assert "\x1b[2J" not in shown
 
 
-def test_what_names_a_row_stays_whole_in_a_narrow_terminal(
+def test_row_ids_are_not_truncated_in_a_narrow_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ids of tasks begin alike, so that a cut one says nothing: there the last eight characters stand, which commands take."""
+    """Task ids share a prefix, so a narrow table shows their last eight characters, which commands accept as an id."""
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "80")
     task = {"id": "01a2a03d-ff87-70d3-9f63-50427d649c82", "task_type": "x" * 50, "status": "completed"}

@@ -1,4 +1,4 @@
-"""Agents that ask and bid, against a fake server."""
+"""Tests agents that ask questions and bid. The fake server has no journal, so questions use the older requests."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from .fake import fake_servers
 from .test_agent import running
 
 
-async def test_an_attempt_ends_with_its_question_and_goes_on_with_the_answer() -> None:
-    """ask → suspended with the checkpoint, nothing held → input → the function runs again and gets both"""
+async def test_a_question_suspends_the_task_and_the_answer_resumes_it() -> None:
+    """The checkpoint is saved with the question. When the function runs again, it gets both the checkpoint and the answer."""
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -32,7 +32,31 @@ async def test_an_attempt_ends_with_its_question_and_goes_on_with_the_answer() -
         assert agent.counts.failed == agent.counts.lost == 0
 
 
-async def test_a_question_inside_a_task_group_is_a_question() -> None:
+async def test_a_question_passes_through_code_that_catches_exceptions() -> None:
+    async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
+        agent = Agent(servers[0].url)
+
+        @agent.task("pay")
+        def pay(ctx: Context, data: Any) -> Any:
+            try:
+                return [ctx.ask("Pay?", schema={"type": "boolean"}, otherwise=False), ctx.wait_for_signal("paid"), ctx.input]
+            except Exception as error:
+                raise AssertionError("a question is not a failure") from error
+
+        questions = [
+            ({"prompt": "Pay?", "schema": {"type": "boolean"}, "name": "Pay?", "otherwise": False}, True),
+            ({"signal": "paid", "name": "paid"}, 7),
+        ]
+        async with running(agent):
+            task = (await client.submit(Task("pay"))).id
+            for question, answer in questions:
+                await client.wait(task, until="input_required", timeout_s=30)
+                assert cluster.tasks[task]["waits_for"] == question
+                await client.give_input(task, answer)
+            assert (await client.wait(task, timeout_s=30)).result == [True, 7, 7]
+
+
+async def test_a_question_inside_a_task_group_suspends_the_task() -> None:
     async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)
 
@@ -52,7 +76,7 @@ async def test_a_question_inside_a_task_group_is_a_question() -> None:
             assert (await client.wait(task, timeout_s=10)).result == 5
 
 
-async def test_calls_are_answered_once_each_by_the_types_function() -> None:
+async def test_each_call_for_bids_is_answered_once_by_the_function_for_its_type() -> None:
     async with fake_servers() as (cluster, servers):
         agent, asked = Agent(servers[0].url), []
 
@@ -79,7 +103,7 @@ async def test_calls_are_answered_once_each_by_the_types_function() -> None:
         assert bids["1"] == {"task_id": "1", "round": 1, "p90_ms": 10, "cost": 3, "start_ms": 0, "valid_ms": 60_000}
         assert [bids[task]["refuse"] for task in ("2", "3", "4")] == [
             "nothing to do",
-            "this agent does not bid for such tasks",
+            "this agent has no bid function for this task type",
             "KeyError: 'x'",
         ]
         assert sorted(asked) == ["1", "2"]

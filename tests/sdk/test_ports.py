@@ -1,4 +1,4 @@
-"""Ports that a supervisor holds for servers that may be down."""
+"""Tests the ports that a supervisor reserves for servers while they are down."""
 
 import socket
 
@@ -7,8 +7,8 @@ import pytest
 from taskquorum.common.process import held_ports
 
 
-def test_a_held_port_is_for_who_names_it() -> None:
-    """Scenario: nobody listens → a plain bind is refused → one with SO_REUSEADDR listens → the block ends: the port is free."""
+def test_a_held_port_can_only_be_bound_with_so_reuseaddr() -> None:
+    """A plain bind fails while the port is held, and succeeds once the block has ended."""
     with held_ports(1) as (port,):
         with socket.socket() as other, pytest.raises(OSError, match="in use"):
             other.bind(("127.0.0.1", port))

@@ -1,4 +1,4 @@
-"""`isolation="process"`: what ends a function's process ends its attempt alone."""
+"""Tests `isolation="process"`, in which the death of a function's process fails only its own attempt."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .test_agent import running
 
 @pytest.fixture(autouse=True)
 def importable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """pytest imports these files without their folder in `sys.path`; a child needs it."""
+    """Adds the repository root to `sys.path`, so that child processes can import the task functions."""
     monkeypatch.syspath_prepend(str(Path(__file__).parents[isolated.__name__.count(".")]))
 
 
@@ -51,15 +51,15 @@ async def test_a_crash_fails_its_attempt_and_no_other() -> None:
         async with running(agent):
             ids = [(await client.submit(Task(kind))).id for kind in ("crash", "leave", "talk")]
             ended = [await client.wait(task_id, timeout_s=20) for task_id in ids]
-        messages = [state.error and (state.error["code"], state.error["message"]) for state in ended]
+        messages = [state.error and (state.error["code"], state.error["message"].partition(". ")[0]) for state in ended]
         assert messages == [
-            ("process_died", "the function's process was ended by SIGSEGV"),
-            ("process_died", "the function's process left with code 3"),
+            ("process_died", "the task function's process was killed by SIGSEGV"),
+            ("process_died", "the task function's process exited with code 3"),
             None,
         ]
 
 
-async def test_a_cancel_reaches_the_process_and_the_end_of_its_time_kills_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_cancel_reaches_the_process_and_a_timeout_kills_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process_isolation, "KILL_AFTER_S", 0.1)
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=2, isolation="process")
@@ -76,9 +76,9 @@ async def test_a_cancel_reaches_the_process_and_the_end_of_its_time_kills_it(mon
             assert state.error is not None and state.error["code"] == "timeout"
 
 
-async def test_a_function_that_no_process_can_import_is_told_at_the_start() -> None:
+async def test_a_function_that_a_child_cannot_import_is_rejected_at_startup() -> None:
     async with fake_servers() as (_, servers):
         agent = Agent(servers[0].url)
         agent.add("local", lambda ctx, data: 1, isolation="process")
-        with pytest.raises(ValueError, match="'local': isolation='process': a new process must be able to import"):
+        with pytest.raises(ValueError, match="'local' uses isolation='process', so a child process must be able to import"):
             await agent.serve()

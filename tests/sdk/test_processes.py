@@ -1,4 +1,4 @@
-"""Clients in programs that fork, that close them while they are used, and that never close them."""
+"""Tests clients in programs that fork, that close a client while it is in use, or that never close it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if (child := os.fork()) == 0:
 assert os.waitpid(child, 0)[1] == 0
 {ANSWERS}
 """
-"""As `multiprocessing` and preforking servers do. Nothing is closed."""
+"""A program that forks with an open client, as `multiprocessing` and preforking servers do."""
 
 FORKS_ASYNC = """
 import asyncio, os, signal, sys
@@ -45,10 +45,10 @@ asyncio.run(ask())
 
 
 @pytest.mark.parametrize("program", [FORKS, FORKS_ASYNC])
-async def test_a_client_works_in_parent_and_child(program: str) -> None:
+async def test_a_client_works_in_both_processes_after_a_fork(program: str) -> None:
     async with fake_servers() as (_, [server]), asyncio.timeout(60):
         pipe = asyncio.subprocess.PIPE
-        quiet = "-Wignore:This process:DeprecationWarning"  # Python 3.12 and later warn of every fork beside threads.
+        quiet = "-Wignore:This process:DeprecationWarning"  # Python 3.12+ warns when a threaded process forks.
         running = await asyncio.create_subprocess_exec(
             sys.executable, quiet, "-c", program, server.url, env=os.environ, stdout=pipe, stderr=asyncio.subprocess.STDOUT
         )
@@ -56,8 +56,8 @@ async def test_a_client_works_in_parent_and_child(program: str) -> None:
         assert (running.returncode, said) == (0, b"")
 
 
-async def test_closing_a_client_ends_what_waits() -> None:
-    """a watch in one thread, a wait in another → close → the watch ends, the wait raises"""
+async def test_closing_a_client_interrupts_its_pending_calls() -> None:
+    """A watch in one thread ends normally, and a wait in another thread raises an error."""
     async with fake_servers() as (cluster, [server]):
         client = Client(server.url)
         submitted = await asyncio.to_thread(client.submit, Task("echo"))
@@ -87,7 +87,7 @@ async def test_closing_an_asynchronous_client_ends_its_watch() -> None:
         assert await asyncio.wait_for(watching, 10) == 0
 
 
-def test_a_call_that_would_wait_for_itself_is_refused() -> None:
+def test_a_synchronous_call_on_the_clients_own_thread_raises_instead_of_deadlocking() -> None:
     with Client("http://127.0.0.1:1") as client:
         refused: list[BaseException] = []
 

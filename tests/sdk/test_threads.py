@@ -1,4 +1,4 @@
-"""Threads for plain functions: used again, and never waited for."""
+"""Tests the thread pool for plain functions, which reuses idle threads and never waits for a busy one."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from queue import SimpleQueue
 from taskquorum.agent.threads import Threads
 
 
-def test_a_thread_is_used_again_and_one_that_hangs_holds_up_nobody() -> None:
+def test_threads_are_reused_and_a_hanging_thread_blocks_no_other_call() -> None:
     threads, idents, release = Threads("test"), SimpleQueue[int](), threading.Event()
 
     def note() -> None:

@@ -1,4 +1,4 @@
-"""Optimistic transactions: what was read must still hold, reads are of one moment, and whoever loses runs again."""
+"""Tests optimistic transactions, which read from one revision and are retried if a key that they read has changed."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -13,7 +13,9 @@ from taskquorum.errors import ConflictError, GoneError, NotFoundError
 
 
 class Store(StateCalls):
-    """Keys with all their past, in memory. `before_commit` runs once ahead of the next transaction."""
+    """An in-memory key store with full history. Each entry of `before_commit` is written just before one commit, to cause a
+    conflict.
+    """
 
     def __init__(self, **values: Any) -> None:
         self.revision = 1
@@ -60,7 +62,7 @@ async def move(txn: Transaction) -> int:
     return int(await txn.get("a"))
 
 
-async def test_who_meets_another_runs_again_on_what_is_there_then() -> None:
+async def test_a_conflicting_transaction_is_retried_with_the_new_values() -> None:
     store = Store(a=5)
     store.before_commit = [{"a": 50}, {"b": 7}]
     assert await store.transaction(move) == 49
@@ -71,15 +73,15 @@ async def test_who_meets_another_runs_again_on_what_is_there_then() -> None:
     ]
 
 
-async def test_it_gives_up_after_so_many_runs_and_has_done_nothing() -> None:
+async def test_a_transaction_gives_up_after_its_last_attempt_without_writing() -> None:
     store = Store(a=5)
     store.before_commit = [{"a": number} for number in range(10)]
-    with pytest.raises(ConflictError, match="2 runs") as conflict:
+    with pytest.raises(ConflictError, match="each of its 2 attempts") as conflict:
         await store.transaction(move, attempts=2)
     assert (conflict.value.code, len(store.asked), "b" in store.past[-1]) == ("transaction_conflict", 2, False)
 
 
-async def test_all_reads_of_a_run_are_of_one_moment_and_reading_alone_asks_for_nothing_more() -> None:
+async def test_all_reads_see_one_revision_and_a_read_only_transaction_sends_no_commit() -> None:
     store = Store(a=1, b=1)
 
     async def read(txn: Transaction) -> tuple[int, int]:
@@ -91,7 +93,7 @@ async def test_all_reads_of_a_run_are_of_one_moment_and_reading_alone_asks_for_n
     assert store.asked == []
 
 
-async def test_a_run_whose_past_is_gone_begins_anew() -> None:
+async def test_a_transaction_restarts_if_its_revision_has_been_compacted() -> None:
     store = Store(a=1, b=1)
 
     async def slow(txn: Transaction) -> tuple[int, int]:
@@ -104,7 +106,7 @@ async def test_a_run_whose_past_is_gone_begins_anew() -> None:
     assert await store.transaction(slow) == (2, 2)
 
 
-async def test_what_was_deleted_is_gone_for_the_rest_of_the_run() -> None:
+async def test_a_deleted_key_is_missing_for_the_rest_of_the_transaction() -> None:
     store = Store(a=1)
 
     async def delete(txn: Transaction) -> str:

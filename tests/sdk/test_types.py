@@ -1,4 +1,4 @@
-"""Values as annotated types, and functions that are typed. All annotations here are text, as in most programs."""
+"""Tests typed task functions and the conversion of JSON to annotated types. Annotations here are strings, as in most programs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ import pytest
 
 import taskquorum
 from taskquorum import Agent, Dag, StepFailed, Task, TaskFailed, TaskState
-from taskquorum.agent.steps.plans import is_async
+from taskquorum.agent.callers import is_async
 from taskquorum.agent.typed_function import with_types
 from taskquorum.common.json_values import NotJsonError, decode, encode
 from taskquorum.common.typed_values import WrongTypeError, convert, converter
@@ -140,7 +140,7 @@ Positive = Annotated[int, pydantic.Field(gt=0)]
         (None, None),
     ],
 )
-def test_a_value_comes_back_as_it_was(kind, value):
+def test_a_typed_value_round_trips(kind, value):
     back = convert(decode(encode(value, "value")), kind)
     assert back == value and repr(back) == repr(value)
 
@@ -158,7 +158,7 @@ def test_a_value_comes_back_as_it_was(kind, value):
         (int, 1.5, "", "whole number"),
         (float, None, "", "got null"),
         (Decimal, "much", "", "decimal"),
-        (dict[int, int], {"a/b": 1}, "/a~1b", "as a key"),
+        (dict[int, int], {"a/b": 1}, "/a~1b", "invalid key"),
         (Options, {"colour": "blue"}, "/colour", "one of 'red'"),
         (Point, [1], "", "expected 2 items"),
         (set[Any], [[]], "", "unhashable"),
@@ -172,7 +172,7 @@ def test_a_value_comes_back_as_it_was(kind, value):
         (Annotated[int, msgspec.Meta(gt=0)], 0, "", ">= 1"),
     ],
 )
-def test_a_fault_has_its_place(kind, value, place, reason):
+def test_a_conversion_error_has_a_path_and_a_reason(kind, value, place, reason):
     with pytest.raises(WrongTypeError) as raised:
         convert(value, kind)
     assert raised.value.place == place and reason in raised.value.reason
@@ -188,17 +188,17 @@ def test_nested_unions_are_not_tried_in_every_combination():
 
 
 @pytest.mark.parametrize("kind", [bytes, list[Agent], "Order", Box[complex]])
-def test_a_type_that_json_cannot_become_is_refused_without_a_value(kind):
-    with pytest.raises(TypeError, match="no type that JSON can become"):
+def test_an_unsupported_type_is_rejected_before_any_value_is_converted(kind):
+    with pytest.raises(TypeError, match="JSON cannot be converted to"):
         converter(kind)
 
 
-def test_a_struct_that_is_no_json_is_refused_with_its_place():
-    with pytest.raises(NotJsonError, match="data at /0: object is no JSON value"):
+def test_a_struct_with_a_non_json_field_is_rejected_with_its_path():
+    with pytest.raises(NotJsonError, match="data at /0: object cannot be encoded as JSON"):
         encode([Struct(object())], "data")
 
 
-def test_dataclasses_need_neither_library_nor_does_testing_need_pytest_or_the_server():
+def test_typed_dataclasses_and_testing_work_without_optional_packages():
     program = """
 import sys
 sys.modules.update(dict.fromkeys(["pydantic", "msgspec", "pytest", "taskquorum_server", "numpy"]))
@@ -211,7 +211,7 @@ print(TaskEnvironment(typed=True).run(move, Point(1)))
 with LocalCluster(): pass
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
-    assert done.stdout == "[Point(x=2)]\n" and "install the package taskquorum" in done.stderr.splitlines()[-1]
+    assert done.stdout == "[Point(x=2)]\n" and "Install the taskquorum package" in done.stderr.splitlines()[-1]
 
 
 def first(ctx: Context, order: Order) -> Line:
@@ -228,7 +228,7 @@ class First:
 
 
 @pytest.mark.parametrize("function", [first, first_async, First(), First().__call__])
-def test_data_and_result_that_do_not_fit_fail_for_good(function):
+def test_data_or_a_result_of_the_wrong_type_fails_without_a_retry(function):
     assert TaskEnvironment(typed=True).run(function, {"lines": [{"item": "a"}]}) == Line("a")
     for data, code, message in [
         ({"lines": [{}]}, "data_wrong_type", "data at /lines/0/item: is missing"),
@@ -245,7 +245,7 @@ def test_a_typed_function_can_be_pickled():
     assert copy(None, {"lines": [{"item": "a"}]}) == Line("a")
 
 
-def test_only_what_asks_for_it_is_typed():
+def test_the_typed_option_of_a_function_overrides_that_of_the_agent():
     def kind(ctx, data: Line):
         return type(data)
 
@@ -261,7 +261,7 @@ def test_an_annotation_that_cannot_be_resolved_keeps_the_agent_from_starting():
     @agent.task
     def work(ctx, data: Context): ...
 
-    with pytest.raises(ValueError, match=r"task type 'work' is typed: .*'Context' is not defined"):
+    with pytest.raises(ValueError, match=r"task type 'work' has typed=True, .*'Context' is not defined"):
         agent.prepared_functions()
 
 
@@ -300,7 +300,7 @@ def test_steps_and_children_give_the_same_objects_in_every_attempt():
     assert seen == [[Line("a"), MODEL, Struct("b"), *[Line("c")] * 4, Point(1, 2.0)]] * 2
 
 
-def test_a_step_that_does_not_fit_is_paid_once_and_fails_in_every_attempt():
+def test_a_step_with_a_result_of_the_wrong_type_runs_once_and_fails_in_every_attempt():
     paid, task = [], TaskEnvironment()
     for _ in range(2):
         with pytest.raises(StepFailed, match=r"step_wrong_type: result at /item: is missing \(step 'ask'\)"):
@@ -310,7 +310,7 @@ def test_a_step_that_does_not_fit_is_paid_once_and_fails_in_every_attempt():
     assert paid == [1]
 
 
-def test_a_child_that_does_not_fit_stands_in_the_list_of_exceptions():
+def test_gather_returns_an_exception_for_a_child_result_of_the_wrong_type():
     def work(ctx, data):
         ends = ctx.gather(Task("good"), Task("odd"), Task("bad"), returns=Line, return_exceptions=True)
         return [getattr(end, "code", end) for end in ends]
@@ -319,7 +319,7 @@ def test_a_child_that_does_not_fit_stands_in_the_list_of_exceptions():
     assert task.run(work) == [{"item": "a", "count": 1}, "step_wrong_type", "broken"]
 
 
-def test_a_task_without_a_result_says_why():
+def test_result_as_on_a_failed_task_reports_its_error():
     state = TaskState({"id": "1", "status": "failed", "error": {"code": "c", "message": "m"}})
     with pytest.raises(ValueError, match=r"it is failed \(c: m\)"):
         state.result_as(Line | None)

@@ -1,4 +1,4 @@
-"""Names in paths reach what has that name, whatever takes URLs apart on the way."""
+"""Checks that any name survives as part of a URL path, even when clients and proxies normalize the URL."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ tricky = st.lists(st.sampled_from(["", ".", "..", "a", "%2F", "?", "#", "é", "e
 
 
 @given(names | tricky | st.sampled_from([".", ".."]))
-def test_a_name_is_one_segment_of_its_own(name: str) -> None:
-    """The standard resolution of relative references (RFC 3986, section 5.2) leaves it alone, and so does an HTTP client."""
+def test_a_name_is_encoded_as_exactly_one_path_segment(name: str) -> None:
+    """Neither the resolution of relative references (RFC 3986, section 5.2) nor an HTTP client changes the path."""
     path = f"/templates/{segment(name)}/x"
     assert path.count("/") == 3
     assert URL(url_of("http://h", path), encoded=True).raw_path == f"/api/v1{path}"
@@ -33,18 +33,18 @@ def test_a_name_is_one_segment_of_its_own(name: str) -> None:
 
 
 @given(names | tricky)
-def test_a_key_is_not_shortened(key: str) -> None:
+def test_the_path_of_a_key_has_no_empty_or_dot_segments(key: str) -> None:
     path = state_path(key)
     assert unquote(path) == f"/state/{key}"
     assert not {"", ".", ".."} & set(path.split("/")[1:])
 
 
 def test_plain_keys_look_like_paths() -> None:
-    """Proxies that refuse encoded slashes let them through."""
+    """Slashes in ordinary keys are not encoded, because some proxies reject encoded slashes."""
     assert state_path("a/b c") == "/state/a/b%20c"
 
 
-def test_names_that_are_no_names_are_refused() -> None:
+def test_empty_names_and_lone_surrogates_are_rejected() -> None:
     for wrong in ("", "half \ud800"):
         with pytest.raises(InvalidError):
             segment(wrong)
@@ -52,7 +52,7 @@ def test_names_that_are_no_names_are_refused() -> None:
             state_path(wrong)
 
 
-def test_servers_are_taken_as_people_write_them() -> None:
+def test_server_urls_are_normalized() -> None:
     assert parse_servers("http://a/, http://b") == ["http://a", "http://b"]
     assert parse_servers(" HTTPS://host:8443/taskquorum/ ") == ["https://host:8443/taskquorum"]
     assert parse_servers("http://[::1]:8080/api/v1/") == ["http://[::1]:8080"]
@@ -62,17 +62,17 @@ def test_servers_are_taken_as_people_write_them() -> None:
 @pytest.mark.parametrize(
     ("wrong", "hint"),
     [
-        ("", "no server"),
+        ("", "address is empty"),
         ("a:8080", "http://a:8080"),
         ("ftp://a", "http"),
-        ("http://", "no host"),
+        ("http://", "no valid host name"),
         ("http://a:port", "port"),
         ("http://a:99999", "[Pp]ort"),
         ("http://::1:8080", "brackets"),
-        ("http://a/?tenant=x", "path"),
-        ("http://a b", "no host"),
+        ("http://a/?tenant=x", "has a query"),
+        ("http://a b", "no valid host name"),
     ],
 )
-def test_what_is_no_server_is_refused_with_a_hint(wrong: str, hint: str) -> None:
+def test_an_invalid_server_url_is_rejected_with_a_hint(wrong: str, hint: str) -> None:
     with pytest.raises(ValueError, match=hint):
         parse_servers(wrong)

@@ -1,4 +1,4 @@
-"""The rule for values: what JSON each Python value becomes, and what is refused where."""
+"""Tests how Python values are encoded as JSON, and which values are rejected."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import enum
 import json
 import uuid
 from collections import Counter, deque, namedtuple
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import PurePosixPath
 from typing import Any
@@ -15,13 +15,14 @@ from typing import Any
 import numpy as np
 import pydantic
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from taskquorum.common.json_values import (
     NotJsonError,
     decode,
     encode,
+    encode_each,
     printable,
 )
 
@@ -39,6 +40,12 @@ class Page:
     words: dict[int, str]
 
 
+class Masked(str):
+    def __str__(self) -> str:
+        return "***"
+
+
+NANOSECONDS = np.array(["2030-01-02T03:04:05", "NaT"], dtype="datetime64[ns]")
 Point = namedtuple("Point", "x y")
 
 
@@ -47,9 +54,12 @@ Point = namedtuple("Point", "x y")
     [
         ({1: "a", None: 2, False: 3, 1.5: 4}, {"1": "a", "null": 2, "false": 3, "1.5": 4}),
         (Counter(len(word) for word in ("one", "two", "three")), {"3": 2, "5": 1}),
-        ([float("nan"), float("-inf")], [None, None]),
         ([Decimal("1.10"), 2**70, 2**64 - 1], ["1.10", str(2**70), 2**64 - 1]),
         ([date(2030, 1, 2), datetime(2030, 1, 2, tzinfo=UTC)], ["2030-01-02", "2030-01-02T00:00:00+00:00"]),
+        (time(1, 2, 3, 50_000), "01:02:03.050000"),
+        (datetime(1900, 1, 2, tzinfo=timezone(timedelta(seconds=3_599))), "1900-01-02T00:00:00+00:59:59"),
+        ([NANOSECONDS, NANOSECONDS[::-1]], [["2030-01-02T03:04:05", None], [None, "2030-01-02T03:04:05"]]),
+        ({Masked("key"): Masked("text")}, {"key": "text"}),
         ([uuid.UUID(int=1), Colour.RED, PurePosixPath("/a/b")], [str(uuid.UUID(int=1)), "red", "/a/b"]),
         ([Page({1: "x"}), Order(price=Decimal("2.5"))], [{"words": {"1": "x"}}, {"price": "2.5"}]),
         ([{3, 1, 2}, frozenset("ba"), deque([1]), range(2), Point(1, 2)], [[1, 2, 3], ["a", "b"], [1], [0, 1], [1, 2]]),
@@ -67,16 +77,20 @@ def test_values_become_json(value: Any, expected: Any) -> None:
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        (b"raw", "result: bytes are no text"),
-        ({"a/b": {"~": "\ud800"}}, "result at /a~1b/~0: the text holds half of a surrogate pair at character 0"),
-        ([object()], "result at /0: object is no JSON value"),
-        ({1: "a", "1": "b"}, "result: two of its keys are '1' as text"),
-        ({(1, 2): 3}, r"result: the key \(1, 2\) is no text"),
-        ([iter([1])], "result at /0: list_iterator can be read only once"),
+        (b"raw", "result: bytes cannot be encoded as JSON"),
+        ({"a/b": {"~": "\ud800"}}, "result at /a~1b/~0: the string contains a lone surrogate at character 0"),
+        (float("nan"), "result: JSON does not allow the number nan"),
+        ({"a": [None, float("-inf")]}, "result at /a/1: JSON does not allow the number -inf"),
+        ({"a": np.array([[0.5], [np.inf]], dtype=np.float32)}, "result at /a/1/0: JSON does not allow the number inf"),
+        ([{float("nan")}], "result at /0/0: JSON does not allow the number nan"),
+        ([object()], "result at /0: object cannot be encoded as JSON"),
+        ({1: "a", "1": "b"}, "result: two keys both become the string '1'"),
+        ({(1, 2): 3}, r"result: the key \(1, 2\) cannot be used in JSON"),
+        ([iter([1])], "result at /0: list_iterator is an iterator and can be read only once"),
         ([10**5000], "result at /0: Exceeds the limit"),
     ],
 )
-def test_what_json_cannot_hold_is_refused_with_its_place(value: Any, message: str) -> None:
+def test_a_non_json_value_is_rejected_with_its_path(value: Any, message: str) -> None:
     with pytest.raises(NotJsonError, match=message):
         encode(value, "result")
 
@@ -88,22 +102,22 @@ def nested(levels: int) -> Any:
     return value
 
 
-def test_64_levels_are_taken_and_no_more() -> None:
+def test_values_nested_deeper_than_64_levels_are_rejected() -> None:
     assert json.loads(encode(nested(63), "result")) == nested(63)
     endless: list[Any] = []
     endless.append(endless)
     for value in (nested(65), endless):
-        with pytest.raises(NotJsonError, match="deeper than 64 levels"):
+        with pytest.raises(NotJsonError, match="more than 64 levels deep"):
             encode(value, "result")
 
 
-def test_all_that_the_cluster_holds_can_be_read() -> None:
-    """Older servers took numbers that no double holds, and halves of surrogate pairs."""
+def test_every_value_that_a_cluster_may_hold_can_be_decoded() -> None:
+    """Older servers accepted lone surrogates and numbers that do not fit in a double."""
     assert decode(b'{"limit": 1e400, "n": 1.5}') == {"limit": Decimal("1E+400"), "n": 1.5}
     assert decode(b"[" + b"9" * 400 + b"]") == [int("9" * 400)]
     assert decode(b"1" + b"0" * 5000) == Decimal("1E+5000")
     assert decode(b'"\\ud800"') == "\ud800"
-    for text in (b"[NaN]", b"{", b""):
+    for text in (b"[NaN]", b"{", b"", b"[1e99999999999999999999]"):
         with pytest.raises(ValueError):
             decode(text)
 
@@ -116,15 +130,38 @@ PLAIN = st.recursive(
 )
 
 
+# Hypothesis builds a Unicode table when it draws the first string, which takes seconds on a busy machine.
+@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(PLAIN)
-def test_what_is_json_already_stays_as_it_is(value: Any) -> None:
+def test_a_json_value_is_encoded_unchanged(value: Any) -> None:
     assert json.loads(encode(value, "result")) == value
-    # A number among the keys takes the slow way: it must come to the same.
+    # A numeric key forces the slow path of the encoder, which must give the same result.
     assert json.loads(encode({1: value}, "result")) == {"1": value}
 
 
 @given(st.text())
-def test_text_for_people_can_always_be_stored(text: str) -> None:
+def test_printable_text_can_always_be_stored(text: str) -> None:
     shown = printable(text, 20)
     assert len(shown) <= 20 and "\0" not in shown
     shown.encode()
+
+
+def _nested(depth: int) -> Any:
+    return 1 if depth == 0 else [_nested(depth - 1)]
+
+
+@pytest.mark.parametrize(
+    "odd",
+    [None, 2**64, "\udcff", "null", float("nan"), {1: 2}, Decimal("1.10"), np.datetime64("NaT", "ns"), _nested(63), _nested(64)],
+    ids=lambda odd: ascii(odd)[:30],
+)
+def test_a_batch_is_encoded_and_rejected_like_its_single_values(odd: Any) -> None:
+    values = [{"text": "["}, {"odd": odd}, {"text": "]"}]
+    try:
+        alone = [encode(value, f"item {at}") for at, value in enumerate(values)]
+    except NotJsonError as error:
+        with pytest.raises(NotJsonError) as together:
+            encode_each(values, "item")
+        assert str(together.value) == str(error)
+    else:
+        assert encode_each(values, "item") == alone

@@ -1,4 +1,4 @@
-"""Workflows in WfFormat become graphs: by parents and files, with runtimes as hints; and the command that submits them."""
+"""Tests the conversion of WfFormat workflows to graphs, and the `import` command that submits them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from .test_cli import run
 
 
 def workflow() -> dict[str, Any]:
-    """split → two counts → sum, which names one parent and reads the file of the other; `count_ID02` never ran"""
+    """Returns a workflow with a split, two counts and a sum.
+
+    The sum lists one count as its parent and reads the output file of the other. `count_ID02` has no recorded runtime.
+    """
     tasks = [
         {"name": "split_ID01", "id": "s", "inputFiles": ["text"], "outputFiles": ["half1", "half2"], "parents": []},
         {"name": "count_ID01", "id": "c1", "inputFiles": ["half1"], "outputFiles": ["n1"], "parents": ["s"]},
@@ -45,15 +48,15 @@ def test_a_workflow_becomes_a_graph() -> None:
 
 
 @pytest.mark.parametrize("document", [None, [], {}, {"workflow": {"specification": {"tasks": [{"name": "x"}]}}}])
-def test_what_is_no_workflow_is_refused(document: Any) -> None:
+def test_a_document_that_is_not_a_workflow_is_rejected(document: Any) -> None:
     with pytest.raises(ValueError, match="WfFormat"):
         read_workflow(document)
 
 
-def test_what_is_wrong_with_a_number_is_said() -> None:
+def test_errors_name_an_invalid_runtime_and_an_old_schema_version() -> None:
     document = workflow()
     document["workflow"]["execution"]["tasks"][1]["runtimeInSeconds"] = "n/a"
-    with pytest.raises(ValueError, match="runtimeInSeconds of 'c1' is no number from 0 on: 'n/a'"):
+    with pytest.raises(ValueError, match="runtimeInSeconds of 'c1' must be a non-negative number, got 'n/a'"):
         read_workflow(document)
     document["schemaVersion"] = "1.4"
     del document["workflow"]["specification"]

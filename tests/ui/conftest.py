@@ -1,4 +1,4 @@
-"""One cluster at work, and one browser, for all tests of the live page."""
+"""Fixtures that give the dashboard tests a busy cluster and a browser."""
 
 import sys
 from collections.abc import Iterator
@@ -10,13 +10,16 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from taskquorum import Client
-from testkit.browser import browser, missing
-from testkit.cluster import Cluster
-from testkit.stage import at_work, fill
+from tests.support.browser import browser, missing
+from tests.support.cluster import Cluster
+from tests.support.stage import at_work, fill
+
+SETTINGS = "[alerts]\nassignment_ms = 600000\navailability = 0\nelection_failures = 1000\ndisk_free = 0\n"
+"""Keeps a busy or full test machine from raising alerts, which would last for minutes."""
 
 
 class Stage(NamedTuple):
-    """A cluster with something in each view: `ids` of tasks by name."""
+    """A cluster with data in every dashboard view, the ids of its tasks by name, and the browser."""
 
     cluster: Cluster
     ids: dict[str, str]
@@ -27,7 +30,7 @@ class Stage(NamedTuple):
 def stage() -> Iterator[Stage]:
     if missing():
         pytest.skip(missing())
-    with Cluster(3) as cluster, browser() as chromium:
+    with Cluster(3, settings=SETTINGS) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
             yield Stage(cluster, fill(client, seconds=4), chromium)

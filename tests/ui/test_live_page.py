@@ -1,4 +1,4 @@
-"""The live page in a real browser on a real cluster: every view, the actions, and a leader that is killed while it is open."""
+"""Tests the dashboard in a real browser on a real cluster: every view, the actions, and node failures while it is open."""
 
 import asyncio
 import itertools
@@ -10,30 +10,37 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, Client, Context, Task
-from testkit.browser import Watched
-from testkit.cluster import until
+from tests.support.browser import Watched
+from tests.support.cluster import until
 
 from .conftest import Stage
 
 pytestmark = pytest.mark.cluster
 
-FIRST_VIEW_MS_MAX = 1_000
 FIRST_VIEW_BYTES_MAX = 200_000
+
+
+def term(stage: Stage) -> int:
+    return int(stage.cluster.leader().call("GET", "/cluster/status").body["term"])
 
 
 @pytest.fixture
 def page(stage: Stage) -> Iterator[Watched]:
-    """A page at a node that does not lead. Whatever a test does with it, it must log no error and ask nobody else."""
-    watched = Watched(stage.chromium, stage.cluster.follower().url)
+    """The dashboard, served by a follower. The test fails if the page logs an error or contacts any other host."""
+    first_term, watched = term(stage), Watched(stage.chromium, stage.cluster.follower().url)
     yield watched
-    assert (watched.errors, watched.outside) == ([], [])
+    errors = list(watched.errors)
+    if errors and term(stage) != first_term:
+        # A stalled leader was replaced. The browser itself logs each 503 of that time, and the page loads its data again.
+        errors = [error for error in errors if "status of 503" not in error]
+    assert (errors, watched.outside) == ([], [])
     watched.close()
 
 
 @pytest.mark.parametrize(
     ("place", "texts"),
     [
-        ("cluster", ["node-3", "2 of 2|3 of 3", "agrees", "itself", "3 of 3 nodes answered."]),
+        ("cluster", ["node-3", "2 of 2|3 of 3", "agrees", "itself", "3 of 3 nodes responded."]),
         ("activity", ["Ready to assigned", r"\d/s", "Tasks by status"]),
         ("tasks", ["links", "check", "Older"]),
         ("tasks?status=failed", ["source_gone"]),
@@ -47,23 +54,24 @@ def page(stage: Stage) -> Iterator[Watched]:
         ("conflicts", ["doc:handbook", "won"]),
         ("locks", ["nightly-report", "scheduler-1"]),
         ("budgets", ["tides", "provider-a"]),
-        ("alerts", ["Nothing is wrong|no living agent can take them"]),
+        ("alerts", ["No alerts are firing|no available agent can run"]),
     ],
 )
-def test_every_view_shows_what_there_is(stage: Stage, page: Watched, place: str, texts: list[str]) -> None:
+def test_every_view_shows_its_data(stage: Stage, page: Watched, place: str, texts: list[str]) -> None:
     page.open(place.format(**stage.ids))
     for text in texts:
         page.page.locator("main").get_by_text(re.compile(text)).first.wait_for(state="attached")
 
 
-def test_an_action_asks_first_and_is_done_by_keyboard(stage: Stage, page: Watched) -> None:
-    """Scenario: a task that nobody can do → Cancel, keep it; Cancel again, confirm → it is cancelled, and the page says so."""
-    page.open(f"tasks/{stage.ids['nobody']}")
+def test_an_action_asks_for_confirmation_and_works_with_the_keyboard(stage: Stage, page: Watched) -> None:
+    """Dismissing the Cancel dialog keeps the task. Confirming it cancels the task, and the page shows the new status."""
+    with Client(stage.cluster.leader().url) as client:
+        page.open(f"tasks/{client.submit(Task('none')).id}")
     cancel = page.page.get_by_role("button", name="Cancel…")
     dialog = page.page.get_by_role("dialog")
     cancel.focus()
     page.page.keyboard.press("Enter")
-    dialog.get_by_text("No agent has it now.").wait_for()
+    dialog.get_by_text("No agent is running the task.").wait_for()
     page.page.keyboard.press("Escape")
     dialog.wait_for(state="hidden")
     assert page.page.locator(".headline .state").inner_text() == "ready"
@@ -74,21 +82,21 @@ def test_an_action_asks_first_and_is_done_by_keyboard(stage: Stage, page: Watche
 
 
 def test_an_open_conflict_is_decided_from_the_page(stage: Stage, page: Watched) -> None:
-    """Scenario: two tasks that nobody does yet write one file → the operator says that the later one goes first."""
+    """Two waiting tasks write the same resource, and the operator chooses the later task as the winner."""
     with Client(stage.cluster.leader().url) as client:
         first, second = (client.submit(Task("none", writes=["doc:minutes"])).id for _ in range(2))
         page.open("conflicts")
         page.page.locator("li", has_text="doc:minutes").get_by_role("button", name="Decide…").first.click()
         dialog = page.page.get_by_role("dialog")
-        dialog.get_by_label("Goes on").select_option(second)
-        dialog.get_by_label("The others").select_option("cancel")
+        dialog.get_by_role("combobox", name="Winner", exact=True).select_option(second)
+        dialog.get_by_label("Other tasks").select_option("cancel")
         dialog.get_by_role("button", name="Decide").click()
         page.page.get_by_role("status").get_by_text("Decided:").wait_for()
         assert (client.get(first).status, client.get(second).status) == ("cancelled", "ready")
 
 
-def test_a_node_that_wants_a_token_is_given_one(stage: Stage) -> None:
-    """Scenario: every call without the right token gets 401 → one dialog asks for it → all calls carry it, the stream too."""
+def test_the_dashboard_asks_for_a_token_after_a_401(stage: Stage) -> None:
+    """After a 401, one dialog asks for the token. All later requests carry it, including the event stream."""
     page = Watched(stage.chromium, stage.cluster.follower().url)
 
     def guard(route: Any) -> None:
@@ -116,8 +124,10 @@ def test_a_narrow_page_does_not_scroll_sideways(stage: Stage) -> None:
 
 
 def test_a_log_is_followed_and_a_long_text_stays_inside(stage: Stage, page: Watched) -> None:
-    """Scenario: a task tells its progress in 2,000 letters without a space and logs line after line → the page keeps its width,
-    and shows the newest line; the reader scrolls up → what is read stays, while the log grows."""
+    """A progress message of 2,000 characters without spaces does not widen the page.
+
+    The log follows the newest line until the user scrolls up, and then stays in place while it grows.
+    """
     loop, stop = asyncio.new_event_loop(), asyncio.Event()
     agent = Agent([node.url for node in stage.cluster.nodes.values()], id="chatty")
 
@@ -149,49 +159,42 @@ def test_a_log_is_followed_and_a_long_text_stays_inside(stage: Stage, page: Watc
         loop.close()
 
 
-def test_a_phone_has_the_button_for_the_token(stage: Stage) -> None:
+def test_the_token_button_is_visible_on_a_phone(stage: Stage) -> None:
     page = Watched(stage.chromium, stage.cluster.follower().url, viewport={"width": 390, "height": 844})
     page.open("cluster")
     assert page.page.locator("#token").is_visible()
     page.close()
 
 
-def test_the_first_view_is_quick_and_small(stage: Stage) -> None:
-    """The best of five: the machine has other things to do."""
-    times = []
-    for _ in range(5):
-        page = Watched(stage.chromium, stage.cluster.follower().url)
-        page.open()
-        page.page.wait_for_selector(".figures")
-        times.append(page.page.evaluate("performance.getEntriesByName('first-view')[0].startTime"))
-        entries = "[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
-        size = page.page.evaluate(f"{entries}.reduce((sum, one) => sum + one.transferSize, 0)")
-        page.close()
-    print(f"first view: {min(times):.0f} ms, {size:,} bytes")
-    assert min(times) <= FIRST_VIEW_MS_MAX
-    assert 20_000 < size <= FIRST_VIEW_BYTES_MAX
+def test_the_first_view_is_small(stage: Stage, page: Watched) -> None:
+    """The size includes the first page of tasks. bench/dashboard.py measures the load time."""
+    page.open()
+    page.page.get_by_role("region", name="Tasks").wait_for()
+    assert 20_000 < page.transferred_bytes() <= FIRST_VIEW_BYTES_MAX
 
 
-def test_a_dead_leader_is_seen_and_a_dead_node_says_where_to_go(stage: Stage) -> None:
-    """Scenario: the leader is killed → the page shows the next one, without an error; then the page's own node is killed → the
-    page names the others; it comes back → the page goes on by itself."""
+def test_the_dashboard_survives_a_dead_leader_and_links_to_other_nodes_if_its_own_dies(stage: Stage) -> None:
+    """When the leader is killed, the page shows the new leader without an error.
+
+    When the page's own node is killed, the page links to the other nodes. It reconnects by itself when the node is back.
+    """
     cluster = stage.cluster
     leader, own = cluster.leader(), cluster.follower()
     page = Watched(stage.chromium, own.url)
     page.open("cluster")
     leader.kill()
-    page.page.get_by_text(re.compile(r"node-\d leads, term")).wait_for()
+    page.page.get_by_text(re.compile(r"node-\d became the leader in term")).first.wait_for()
     page.page.locator("tr[data-key]", has_text=leader.name).get_by_text(re.compile("suspect|down")).first.wait_for()
     assert (page.errors, page.outside) == ([], [])
     cluster.restart(leader)
     own.kill()
-    page.see(f"{own.name} does not answer.")
+    page.see(f"{own.name} is not responding.")
     other = next(node for node in cluster.alive)
     link = page.page.get_by_role("link", name=f"{other.name}, 127.0.0.1:{other.http_port}")
     assert link.get_attribute("href") == f"{other.url}/ui/#/cluster"
     cluster.restart(own)
     page.page.locator("#node .state").get_by_text("live", exact=True).wait_for()
-    until(lambda: page.page.locator("#lost").inner_text() == "", "the page has its node again")
-    # What the browser itself says of a server that is gone is no error of the page.
+    until(lambda: page.page.locator("#lost").inner_text() == "", "the page has reconnected")
+    # Ignore the network errors that the browser itself logs while the server is down.
     assert [error for error in page.errors if "net::ERR_" not in error] == []
     page.close()

@@ -1,4 +1,4 @@
-# Takes the new pod taskquorum-3 into the cluster. Scale up first:
+# Adds the new pod taskquorum-3 to the cluster. Scale up first:
 #
 #   kubectl -n taskquorum scale statefulset taskquorum --replicas=4
 #   kubectl -n taskquorum create -f docker/kubernetes/jobs/add.yaml
@@ -10,7 +10,7 @@ metadata:
   generateName: taskquorum-add-
   labels: {taskquorum/job: add}
 spec:
-  # Asking again is safe: the change goes on from where it is.
+  # Retrying is safe, because the membership change resumes where it stopped.
   backoffLimit: 5
   activeDeadlineSeconds: 1800
   ttlSecondsAfterFinished: 3600

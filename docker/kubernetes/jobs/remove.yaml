@@ -1,18 +1,18 @@
-# Takes taskquorum-3 out of the cluster. Scale down afterwards, and delete its data, which is of no more use:
+# Removes taskquorum-3 from the cluster. Afterwards, scale down and delete its data, which cannot be used again:
 #
 #   kubectl -n taskquorum create -f docker/kubernetes/jobs/remove.yaml
 #   kubectl -n taskquorum wait --for=condition=complete --timeout=10m job -l taskquorum/job=remove
 #   kubectl -n taskquorum scale statefulset taskquorum --replicas=3
 #   kubectl -n taskquorum delete pvc data-taskquorum-3
 #
-# A StatefulSet gives up the pod with the highest number, so that one is removed.
+# Scaling down a StatefulSet deletes the pod with the highest number, so that is the node to remove.
 apiVersion: batch/v1
 kind: Job
 metadata:
   generateName: taskquorum-remove-
   labels: {taskquorum/job: remove}
 spec:
-  # Asking again is safe: the change goes on from where it is.
+  # Retrying is safe, because the membership change resumes where it stopped.
   backoffLimit: 5
   activeDeadlineSeconds: 1800
   ttlSecondsAfterFinished: 3600

@@ -1,4 +1,4 @@
-"""Agents: they run your functions. `Agent` is loaded when it is first used."""
+"""The agent package, which runs task functions. `Agent` is imported lazily on first use."""
 
 from __future__ import annotations
 

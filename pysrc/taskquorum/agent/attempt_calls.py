@@ -1,125 +1,144 @@
-"""Requests of a task's function to the cluster while it runs, from any thread; they run on the agent's event loop."""
+"""Sends the requests that a running task function makes to the cluster.
+
+The function can make them from any thread. They always run on the agent's event loop.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
+from taskquorum.agent.locks import attempt_lock
+from taskquorum.agent.persistence import persist
 from taskquorum.agent.steps.history import HistoryCache
-from taskquorum.agent.steps.journal import StepJournal
 from taskquorum.client.blob_transfer import BlobTransfer
-from taskquorum.client.locks import Hold, Lock
+from taskquorum.client.body_limits import send_fitted
+from taskquorum.client.locks import Lock
+from taskquorum.client.outages import is_limit
 from taskquorum.client.task import Submitted
-from taskquorum.client.transport import Link
+from taskquorum.client.transport import Answer, Link
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key
 from taskquorum.common.offloading import BlobAccess, load, offload_tasks
+from taskquorum.common.output import Event
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum.common.urls import state_path
 from taskquorum.errors import NotFoundError, ProblemError, StaleEpochError
 
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt_state import AttemptState
+
 T = TypeVar("T")
 
 
-class _AttemptHold(Hold):
-    async def acquire(self) -> None:
-        try:
-            await super().acquire()
-        except StaleEpochError as error:
-            raise LeaseLost(str(error)) from error
-
-
 class Calls:
-    """Made in the agent's loop. Each call raises LeaseLost when the attempt is no longer the agent's."""
+    """Sends requests on behalf of attempts. Must be created on the agent's event loop.
 
-    def __init__(self, link: Link, agent_id: str, emit: Callable[[Key, str], None], keeps_steps: bool = True) -> None:
-        """`keeps_steps`: between the attempts of a task, for who learns of new registrations and clears `histories` then."""
-        self.histories = HistoryCache()
+    Each request is retried through outages, and raises LeaseLost once the agent no longer holds the attempt.
+    """
+
+    def __init__(
+        self, link: Link, agent_id: str, emit: Callable[[Key, str | Event, str, bool], None], keeps_steps: bool = True
+    ) -> None:
+        """If `keeps_steps` is true, step histories are cached between attempts in `histories`.
+
+        The owner must clear that cache whenever the agent registers.
+        """
+        self.histories = HistoryCache() if keeps_steps else None
+        self.has_free_slot: Callable[[], bool] = lambda: True
         self._emit = emit
-        self._keeps_steps = keeps_steps
         self._link = link
-        self._agent_id = agent_id
-        self._loop = asyncio.get_running_loop()
+        self.agent_id = agent_id
+        self.loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
 
-    def expand(self, key: Key, body: dict[str, Any], blobs: BlobAccess) -> Future[Submitted]:
-        """Adds children to the attempt's task."""
-        return self.start(self._expand(key, body, blobs))
+    def expand(self, state: AttemptState, body: dict[str, Any]) -> Future[Submitted]:
+        """Adds child tasks to the attempt's task."""
+        return self.start(self._expand(state, state.key, body))
 
     def blobs(self, tenant: str) -> BlobAccess:
-        """Those of a task's tenant; for the agent's loop."""
+        """Returns access to a tenant's blobs. Use the returned object only on the agent's event loop."""
         return BlobTransfer(self._link, tenant)
 
     def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Runs it on the agent's loop."""
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
+        """Schedules a coroutine on the agent's event loop."""
+        return asyncio.run_coroutine_threadsafe(work, self.loop)
 
-    def read(self, tenant: str, key: str) -> Future[tuple[Any, int]]:
-        """A key's value and revision, None and 0 where there is none."""
-        return self.start(self._read(tenant, key))
+    def read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]:
+        """Reads a key's value and revision. A missing key gives `(None, 0)`."""
+        return self.start(for_attempt(state, lambda: self._read(state.tenant, key)))
 
-    def spend(self, key: Key, cost: dict[str, int]) -> Future[None]:
-        """Reserves more for the attempt. Raises BudgetExhausted."""
-        return self.start(self._spend(key, cost))
+    def spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]:
+        """Reserves more of the budget for the attempt. The future raises BudgetExhausted if too little is left."""
+        return self.start(self._spend(state, state.key, cost))
 
-    def emit(self, key: Key, text: str) -> None:
-        """Adds to the attempt's output. It neither waits nor raises: text of an attempt that is over is dropped."""
-        self._emit(key, text)
+    def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None:
+        """Appends text or an event to the attempt's output, without blocking or raising. Ignored if the attempt has finished."""
+        self._emit(key, item, step, begins)
 
-    def step_journal(self, key: Key) -> StepJournal:
-        """The requests for the attempt's steps."""
-        cache = self.histories if self._keeps_steps else HistoryCache()
-        return StepJournal(self._request, self._loop, self._agent_id, key, cache)
-
-    async def _request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
+    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
+        """Sends a request that is safe to retry, and returns the response body."""
         wait_ms = int(query.get("wait_ms", 0))
         return (await self._link.call(method, path, body=body, params=query or None, safe=True, wait_ms=wait_ms)).body
 
-    def lock(self, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
-        """A lock that the attempt will hold."""
-        return Lock(_AttemptHold(self._link, name, body, tenant=tenant, ttl_s=None, timeout_s=timeout_s), self._run)
+    def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
+        """Returns a lock that is owned by the attempt once it is acquired."""
+        return attempt_lock(self._link, self._run, state, name, body, tenant, timeout_s)
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        """From a plain function's thread. The agent's own loop would wait for itself."""
+        """Runs a coroutine and blocks until it finishes. Raises on the agent's event loop, where it would deadlock."""
         if threading.get_ident() == self._thread:
             work.close()
-            raise RuntimeError("use `async with` in an async function")
+            raise RuntimeError(
+                "`with ctx.lock(...)` would block the event loop. Use `async with ctx.lock(...)` in an async function."
+            )
         return self.start(work).result()
 
-    async def _expand(self, key: Key, body: dict[str, Any], blobs: BlobAccess) -> Submitted:
-        """Under an idempotency key, so that a server that dies before it answers costs no second set of children."""
-        body = {**body, "agent_id": self._agent_id}
-        if len(raw := encode(body, "the request")) > PAYLOAD_BYTES_MAX:
-            raw = encode(await offload_tasks(blobs, body), "the request")
+    async def _expand(self, state: AttemptState, key: Key, body: dict[str, Any]) -> Submitted:
+        """Adds the child tasks. An idempotency key prevents duplicates if a server dies before it responds."""
         headers = {"Idempotency-Key": uuid7()}
-        try:
-            answer = await self._link.call("POST", f"/tasks/{key[0]}/expand", body=raw, headers=headers, safe=True)
-        except StaleEpochError as error:
-            raise LeaseLost(str(error)) from error
+
+        async def send(wire: Mapping[str, Any]) -> Answer:
+            if len(raw := encode(wire, "the request")) > PAYLOAD_BYTES_MAX:
+                raw = encode(await offload_tasks(state.blobs, wire), "the request")
+            return await self._link.call("POST", f"/tasks/{key[0]}/expand", body=raw, headers=headers, safe=True)
+
+        answer = await for_attempt(state, lambda: send_fitted(send, {**body, "agent_id": self.agent_id}, lambda: state.blobs))
         return Submitted.from_wire(answer.body, answer.revision)
 
     async def _read(self, tenant: str, key: str) -> tuple[Any, int]:
         try:
             answer = await self._link.call("GET", state_path(key), params={"tenant": tenant})
-        except NotFoundError:
+        except NotFoundError as error:
+            if not error.is_from_node:
+                raise
             return None, 0
         value = await load(self.blobs(tenant), answer.body["value"]) if answer.has_blobs else answer.body["value"]
         return value, int(answer.body["revision"])
 
-    async def _spend(self, key: Key, cost: dict[str, int]) -> None:
-        """Under an idempotency key: a repeated request reserves once."""
-        body = {"agent_id": self._agent_id, "epoch": key[1], "cost": cost}
-        headers = {"Idempotency-Key": uuid7()}
+    async def _spend(self, state: AttemptState, key: Key, cost: dict[str, int]) -> None:
+        """Reserves the cost. An idempotency key ensures that a retried request reserves it only once."""
+        body = {"agent_id": self.agent_id, "epoch": key[1], "cost": cost}
+        path, headers = f"/tasks/{key[0]}/spend", {"Idempotency-Key": uuid7()}
         try:
-            await self._link.call("POST", f"/tasks/{key[0]}/spend", json=body, headers=headers, safe=True)
-        except StaleEpochError as error:
-            raise LeaseLost(str(error)) from error
+            await for_attempt(state, lambda: self._link.call("POST", path, json=body, headers=headers, safe=True))
         except ProblemError as error:
             if error.code != "budget_exhausted":
                 raise
             raise BudgetExhausted(str(error)) from error
+
+
+async def for_attempt(state: AttemptState, request: Callable[[], Awaitable[T]]) -> T:
+    """Sends a request for a task function and retries it through outages.
+
+    Errors for exceeded limits are raised instead of retried, because the function may want to handle them.
+    """
+    try:
+        return await persist(state, request, gives_up_on=is_limit)
+    except StaleEpochError as error:
+        raise LeaseLost(str(error)) from error

@@ -1,4 +1,8 @@
-"""How an agent bids for tasks: calls come like assignments, `@agent.bid` functions answer, the next report carries the bids."""
+"""Bidding for tasks.
+
+Calls for bids arrive on the same channel as assignments. The `@agent.bid` functions respond, and the next report carries their
+bids to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,10 @@ from typing import Any
 from taskquorum.common.json_values import printable, text_of
 
 CALLS_KEPT_MAX = 10_000
-"""Calls that are remembered as answered: nodes repeat a call until the answer has reached all of them."""
+"""Number of answered bid requests to remember, so that duplicates are ignored.
+
+Each node resends a request until it has received the bid.
+"""
 REFUSAL_MAX = 1_000
 
 log = logging.getLogger("taskquorum.agent")
@@ -21,47 +28,50 @@ log = logging.getLogger("taskquorum.agent")
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A task that the agent is asked to bid for."""
+    """A request to bid for a task. It is passed to the functions registered with `@agent.bid`."""
 
     raw: Mapping[str, Any]
-    """The call as the API has it."""
+    """All fields of the call, as the API sent them."""
 
     @property
     def task_id(self) -> str:
+        """The id of the task."""
         return str(self.raw["task_id"])
 
     @property
     def task_type(self) -> str:
+        """The type of the task."""
         return str(self.raw["task_type"])
 
     @property
     def data(self) -> Any:
-        """The task's data; None when it is larger than 64 KiB (`raw["task_bytes"]` says how large)."""
+        """The task's data, or None if it is larger than 64 KiB. `raw["task_bytes"]` gives its size."""
         return self.raw.get("task_data")
 
     @property
     def about(self) -> str:
-        """`deadline`, `capability` or `writes`: what decides between the bids."""
+        """The criterion by which the bids are compared: `deadline`, `capability` or `writes`."""
         return str(self.raw["about"])
 
     @property
     def deadline(self) -> str | None:
-        """RFC 3339, if the task has one."""
+        """The task's deadline as an RFC 3339 time, or None if it has no deadline."""
         deadline = self.raw.get("deadline")
         return None if deadline is None else str(deadline)
 
 
 @dataclass(frozen=True, slots=True)
 class Bid:
-    """What the agent promises; trust in its bids falls when awarded tasks end later."""
+    """An agent's offer to run a task. The cluster trusts an agent's bids less if its tasks finish later than promised."""
 
     p90_ms: int
-    """From the start to the end, in nine of ten cases."""
+    """The time in milliseconds within which the task will finish in nine out of ten cases, measured from its start."""
     cost: int = 0
-    """In whatever unit the agents have agreed on."""
+    """The price of running the task, in any unit that all bidding agents share."""
     start_ms: int = 0
-    """From the award until it can start."""
+    """The time in milliseconds between winning the task and being able to start it."""
     valid_ms: int = 60_000
+    """How long the offer remains valid, in milliseconds."""
 
     def to_wire(self) -> dict[str, Any]:
         amounts = {"p90_ms": self.p90_ms, "cost": self.cost, "start_ms": self.start_ms, "valid_ms": self.valid_ms}
@@ -69,7 +79,7 @@ class Bid:
 
 
 BidFunction = Callable[[Call], "Bid | str | Awaitable[Bid | str | None] | None"]
-"""Returns a bid, or why the agent refuses (None for no reason)."""
+"""A function that returns a bid, a string with the reason for declining, or None to decline without a reason."""
 
 
 def _refusal(reason: str) -> dict[str, str]:
@@ -77,7 +87,7 @@ def _refusal(reason: str) -> dict[str, str]:
 
 
 class Bidding:
-    """Answers each call once, and keeps the answers until a report has carried them."""
+    """Responds to each call for bids once, and keeps the bids until they have been sent in a report."""
 
     def __init__(self, functions: Mapping[str, BidFunction], wake: Callable[[], None]) -> None:
         self._functions = functions
@@ -100,10 +110,10 @@ class Bidding:
 
     async def _answer(self, key: tuple[str, int], call: Call) -> None:
         function = self._functions.get(call.task_type)
-        answer: dict[str, Any] = {"refuse": "this agent does not bid for such tasks"}
+        answer: dict[str, Any] = {"refuse": "this agent has no bid function for this task type"}
         if function is not None:
             try:
-                # A plain function may take its time: the loop must go on meanwhile.
+                # Run a plain function in a thread, so that a slow one does not block the event loop.
                 given = function(call) if inspect.iscoroutinefunction(function) else await asyncio.to_thread(function, call)
                 bid = await given if inspect.isawaitable(given) else given
                 answer = bid.to_wire() if isinstance(bid, Bid) else _refusal(str(bid or "no reason given"))
@@ -111,7 +121,11 @@ class Bidding:
                 raise
             except BaseException as error:
                 log.error(
-                    "the bid function failed for task %s %s: %s", call.task_type, call.task_id, text_of(error), exc_info=error
+                    "the bid function raised an exception for task %s %s, so the agent declined to bid: %s",
+                    call.task_type,
+                    call.task_id,
+                    text_of(error),
+                    exc_info=error,
                 )
                 answer = _refusal(f"{type(error).__name__}: {text_of(error)}")
         self._bids.append({"task_id": key[0], "round": key[1], **answer})
@@ -119,7 +133,7 @@ class Bidding:
 
     @property
     def waiting(self) -> bool:
-        """There are bids to send."""
+        """Whether any bids are waiting to be sent."""
         return bool(self._bids)
 
     def take(self, most: int) -> list[dict[str, Any]]:
@@ -127,5 +141,5 @@ class Bidding:
         return taken
 
     def requeue(self, bids: list[dict[str, Any]]) -> None:
-        """Sends them again: the request that carried them failed."""
+        """Puts bids back at the front of the queue after the request that carried them has failed."""
         self._bids[:0] = bids

@@ -1,6 +1,6 @@
-"""What an isolated function emits, on its way to the agent, which sends it on (`output.py`).
+"""Forwards `ctx.emit` output from an isolated child process to the agent, which sends it to the cluster (output.py).
 
-What always holds: while the agent does not read, the process keeps the newest `OUTPUT_BYTES_MAX` and counts the rest.
+While the agent is not reading, the child keeps the newest `OUTPUT_BYTES_MAX` bytes and counts the bytes that it drops.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from taskquorum.agent.output import utf8
+from taskquorum.agent.output import REPLAYING, Emitted, utf8
 from taskquorum.common.lease import Key
-from taskquorum.common.output import OUTPUT_BYTES_MAX, Tail
+from taskquorum.common.output import NO_STEP, OUTPUT_BYTES_MAX, REPLAYED, Event, Piece, Run
 
 
 class ChildOutput:
-    """Made in the process's loop. `emit` is for any thread, all else for that loop."""
+    """Buffers a child process's output. `emit` is thread-safe; everything else must run on the child's event loop."""
 
     def __init__(self, writer: asyncio.StreamWriter, send: Callable[[dict[str, Any], bytes], None]) -> None:
         self._writer = writer
@@ -24,7 +24,12 @@ class ChildOutput:
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
         self._key: Key | None = None
-        self._tail = Tail()
+        self._emitted = Emitted()
+        self._sent = 0
+        """The output offset up to which text has either been sent to the agent or been reported to it as dropped."""
+        self._sent_events = 0
+        self._announced: set[Run] = set()
+        """The step executions whose start has been reported to the agent."""
         self._is_due = False
 
     def begin(self, key: Key) -> None:
@@ -32,18 +37,18 @@ class ChildOutput:
             self._key = key
 
     def end(self) -> None:
-        """Sends the rest. What a thread of the function emits later belongs to no attempt."""
+        """Sends the remaining output. Text that the function's threads emit afterwards is discarded."""
         with self._lock:
             self._key = None
         self._send_kept()
+        self._emitted, self._sent, self._sent_events, self._announced = Emitted(), 0, 0, set()
 
-    def emit(self, key: Key, text: str) -> None:
-        encoded = utf8(text)
+    def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None:
+        encoded = utf8(item) if isinstance(item, str) else item
         with self._lock:
             if key != self._key:
                 return
-            self._tail.write(self._tail.end, encoded)
-            self._tail.trim(OUTPUT_BYTES_MAX)
+            self._emitted.add(encoded, step, begins, OUTPUT_BYTES_MAX)
             if self._is_due:
                 return
             self._is_due = True
@@ -55,7 +60,28 @@ class ChildOutput:
 
     def _send_kept(self) -> None:
         with self._lock:
-            tail, self._tail, self._is_due = self._tail, Tail(), False
-        if len(tail):
-            dropped, text = tail.read(0, OUTPUT_BYTES_MAX)
-            self._send({"output_dropped": dropped}, text)
+            tail, items = self._emitted.tail, list[Piece | Event]()
+            offset, lost_events, self._sent_events = tail.start, tail.events.start - self._sent_events, tail.events.end
+            for event in tail.events.since(0):
+                if event.offset > offset:
+                    items += tail.pieces(offset, event.offset - offset)
+                    offset = event.offset
+                items.append(event)
+            items += tail.pieces(offset, OUTPUT_BYTES_MAX)
+            tail.trim(0)
+            self._is_due = False
+        for item in items:
+            if isinstance(item, Event):
+                self._send({"output_dropped": lost_events, "event": item.type, **self._source(item.run)}, item.data)
+                lost_events = 0
+            else:
+                self._send({"output_dropped": item.offset - self._sent, **self._source(item.run)}, item.text)
+                self._sent = item.offset + len(item.text)
+
+    def _source(self, run: Run) -> dict[str, Any]:
+        if run in (NO_STEP, REPLAYED):
+            return {"step": REPLAYING} if run == REPLAYED else {}
+        # The start of a step's output may have been dropped, so mark the first item that is actually sent as its start.
+        begins = run not in self._announced
+        self._announced.add(run)
+        return {"step": run.step, "begins": begins}

@@ -1,29 +1,47 @@
-"""A process that runs functions for an agent (`process_isolation.py` is the other end).
+"""The child process that runs isolated task functions. The agent's side is in process_isolation.py.
 
-It calls them as the agent does (`executor.py`), with the same `ctx`. A function's reports and output go to the agent, which sends
-them on; its requests to the cluster (locks, keys, children) go to the servers from here."""
+The child calls functions in the same way as the agent (executor.py) and gives them the same `ctx`. Reports and output are sent
+through the agent. Requests for locks, keys and child tasks go directly from the child to the servers.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt import Ended
-    from taskquorum.agent.executor import Attempt, Executor
+    from taskquorum.agent.executor import Executor
     from taskquorum.agent.journal import Report
+    from taskquorum.agent.running_attempt import Attempt
 
 _is_importing = False
 
 
+@contextlib.contextmanager
+def importing() -> Iterator[None]:
+    """Marks a block that imports the user's program only to load its task functions."""
+    global _is_importing
+    _is_importing = True
+    try:
+        yield
+    finally:
+        _is_importing = False
+
+
 def is_importing() -> bool:
-    """Whether this process imports a program for its functions only: its `agent.run()` must not start an agent."""
+    """Returns whether this process is importing the user's program only to load its task functions.
+
+    During that import, `agent.run()` must not start an agent.
+    """
     return _is_importing
 
 
 def main(descriptor: int) -> None:
-    """Runs until the agent closes the socket."""
+    """Runs the child process until the agent closes the socket."""
     import asyncio
 
     from taskquorum.common.process import end_with_parent
@@ -51,11 +69,11 @@ async def _serve(connection: socket.socket) -> None:
             else:
                 getattr(child, kind)(**more)
     except (asyncio.IncompleteReadError, ConnectionError):
-        os._exit(1)  # The agent has ended, and its attempts with it.
+        os._exit(1)  # The agent has exited, so its attempts are over.
 
 
 class _Child:
-    """The functions of one agent here; each message of the agent calls the method of its name."""
+    """Runs an agent's task functions in the child process. Each message from the agent calls the method with the same name."""
 
     def __init__(self, writer: Any, config: Any, preparation: dict[str, Any], clock: int, log_level: int) -> None:
         import asyncio
@@ -88,64 +106,72 @@ class _Child:
         self._calls = Calls(self._link, config.id, self._output.emit, keeps_steps=False)
         self._preparation: dict[str, Any] | None = preparation
         self._executors: dict[tuple[str, bytes], Executor] = {}
-        """By task type and pickled function."""
+        """Executors keyed by task type and pickled function."""
         self._executor: Executor | None = None
         self._reports: dict[int, Report] = {}
         self._attempt: Attempt | None = None
         self._log_level, self._task_logs = log_level, config.task_logs
+        self._strict_replay: bool = config.strict_replay
+        self._records_inputs_of = config.records_inputs_of
         guard(self._loop)
 
     def _load(self, pickled: bytes) -> Any:
-        """The function, after what it takes to import it."""
+        """Unpickles the task function, importing the user's program first if necessary."""
         import logging
         import pickle
         from multiprocessing import spawn
 
-        from taskquorum.agent.task_logs import capture
+        from taskquorum.agent.task_logs import capture, show_warnings
+        from taskquorum.common.logs import TextLines
 
-        global _is_importing
-        _is_importing = True
-        try:
+        with importing():
             if self._preparation is not None:
                 spawn.prepare(self._preparation)
                 self._preparation = None
             function = pickle.loads(pickled)
-        finally:
-            _is_importing = False
         if not self._executors:
-            # Now, because a program may set up logging itself when it is imported.
-            logging.basicConfig(level=self._log_level, format="%(asctime)s %(levelname)s %(message)s")
+            # Configure logging only after the import, because the program may configure it itself.
+            handler = logging.StreamHandler()
+            handler.setFormatter(TextLines())
+            logging.basicConfig(level=self._log_level, handlers=[handler])
+            show_warnings()
             capture(self._task_logs)
         return function
 
-    def run(self, function: bytes, assignment: dict[str, Any], inputs: dict[str, Any]) -> None:
+    def run(self, function: bytes, assignment: dict[str, Any], inputs: dict[str, Any], has_free_slot: bool) -> None:
         from taskquorum.agent.attempt import ended_by
         from taskquorum.agent.context import Context
-        from taskquorum.agent.executor import Attempt, Executor, TaskType
+        from taskquorum.agent.executor import Executor, TaskType
         from taskquorum.agent.outbox import Entry
+        from taskquorum.agent.running_attempt import Attempt
 
-        context = Context(assignment, inputs, self._lease, self._wake, self._calls)
+        self._calls.has_free_slot = lambda: has_free_slot
+        context = Context(assignment, inputs, self._lease, self._wake, self._calls, self._strict_replay)
+        context._state.records_inputs = self._records_inputs_of(context.task_type)
+        key = context._state.key
         assignment = {name: value for name, value in assignment.items() if name not in ("inputs", "run_ms")}
-        attempt = Attempt(context.key, assignment, context, Entry(context.key, context.journal), self._loop.time())
+        attempt = Attempt(key, assignment, context, Entry(key, context._state.journal), self._loop.time())
         self._attempt = attempt
-        self._output.begin(context.key)
+        self._output.begin(key)
         try:
-            key = (context.task_type, function)
-            if key not in self._executors:
+            kind = (context.task_type, function)
+            if kind not in self._executors:
                 types = {context.task_type: TaskType(self._load(function))}
-                self._executors[key] = Executor(types, self._link, self._never, self._on_end)
+                self._executors[kind] = Executor(types, self._link, self._never, self._on_end, keeps_functions=False)
         except BaseException as error:  # noqa: BLE001 — importing runs the user's code.
             self._on_end(attempt, ended_by(error))
             return
-        self._executor = self._executors[key]
+        self._executor = self._executors[kind]
         self._executor.start(attempt)
 
     async def _never(self, attempt: Attempt) -> Ended:
-        raise AssertionError("a child process starts no others")
+        raise AssertionError(
+            "internal error: an isolated process tried to start another isolated process. Please report this bug."
+        )
 
     def note_over_budget(self) -> None:
         if self._attempt is not None:
-            self._attempt.context.note_over_budget()
+            self._attempt.context._state.is_over_budget = True
 
     def stop(self, stop: str) -> None:
         from taskquorum.agent.attempt import Stop
@@ -153,10 +179,8 @@ class _Child:
         attempt, why = self._attempt, Stop(stop)
         if attempt is None:
             return
-        if why is Stop.CANCEL:
-            attempt.context.ask_to_stop()
-        else:
-            attempt.context.lose(why.value)
+        if why is not Stop.CANCEL:
+            attempt.context._state.lose(why.value)
         if self._executor is not None:
             self._executor.interrupt(attempt, why)
 
@@ -166,12 +190,12 @@ class _Child:
         self._reports.pop(number).settle(None if error is None else LeaseLost(error))
 
     def _wake(self) -> None:
-        """From any thread."""
+        """Schedules the pending report to be sent. Thread-safe."""
         self._loop.call_soon_threadsafe(self._send_report)
 
     def _send_report(self) -> None:
-        """Sends what the function has reported."""
-        report = None if self._attempt is None else self._attempt.context.journal.take()
+        """Sends the function's pending progress, log lines and checkpoint to the agent."""
+        report = None if self._attempt is None else self._attempt.context._state.journal.take()
         if report is None:
             return
         fields = {"progress": report.progress, "message": report.message, "log": report.log, "dropped": report.dropped}
@@ -190,10 +214,11 @@ class _Child:
     def _on_end(self, attempt: Attempt, ended: Ended) -> None:
         self._send_report()
         self._output.end()
-        context, self._attempt = attempt.context, None
+        state, self._attempt = attempt.context._state, None
         accounts: dict[str, Any] = {"status": "completed"}
-        context.account(accounts)
+        state.account(accounts)
         fields = {"cost": accounts.get("cost", {}), "reads": accounts.get("read_revisions", {}), "trace": ended.trace}
-        # A checkpoint that replaced the steps went to the servers from here.
-        fields["checkpoint_is_saved"] = context.saved_checkpoint is not None and not context.journal.has_saved
+        # `forget_steps` saves its checkpoint directly on the servers, bypassing the agent. The flag stops the agent from
+        # overwriting it with an older checkpoint.
+        fields["checkpoint_is_saved"] = state.saved_checkpoint is not None and not state.journal.has_saved
         self._send({"ended": ended.wire, "is_lost": ended.is_lost, "question": ended.question, **fields}, ended.result or b"")

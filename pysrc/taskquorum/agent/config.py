@@ -1,85 +1,121 @@
-"""How an agent presents itself, and what it counts."""
+"""An agent's configuration and its counters."""
 
 from __future__ import annotations
 
 import logging
+import math
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 from taskquorum.common.protocol import HELD_MAX
+from taskquorum.common.urls import DEFAULT_SERVER as DEFAULT_SERVER
 
 if TYPE_CHECKING:
     from taskquorum.agent.context import Context
 
 TaskFunction = Callable[["Context", Any], Any | Awaitable[Any]]
-"""Called with the context and the task's data; returns JSON (or an awaitable of it), for a planning task a `Dag`."""
+"""An async or plain function that takes the context and the task's data, and returns a JSON value or a `Dag`."""
 Isolation = Literal["thread", "process"]
-"""Where a function runs: in the agent's own process (async ones in its event loop, plain ones in threads), or in one of its
-own."""
-TASK_TYPE_MAX = 50
+"""Where a task function runs: in the agent's own process ("thread") or in a child process ("process").
 
-DEFAULT_SERVER = "http://127.0.0.1:8080"
+In the agent's process, async functions run on the event loop and plain functions run in threads.
+"""
+TASK_TYPE_MAX = 50
 
 
 @dataclass(slots=True)
 class Counts:
-    """What an agent did since it started."""
+    """The number of attempts that an agent has handled since it started, by outcome."""
 
     completed: int = 0
     failed: int = 0
     refused: int = 0
-    """Results that the cluster refused, because another attempt holds or did the task."""
+    """Number of results that the cluster rejected because another attempt holds the task or has finished it."""
     lost: int = 0
-    """Attempts given up because the lease was lost."""
+    """Number of attempts that were abandoned because the lease was lost."""
 
 
 @dataclass(slots=True)
 class AgentConfig:
-    """How an agent presents itself. Levels are 0..1, amounts whole numbers."""
+    """The settings of an agent. Capability levels range from 0 to 1, and resource amounts are integers."""
 
     servers: str | list[str] = DEFAULT_SERVER
     id: str = ""
     node_id: str | None = None
     capabilities: Mapping[str, float] = field(default_factory=dict)
     slots: int = 1
-    """Attempts at once; a plain function runs in a thread of its own."""
+    """Number of attempts that can run at the same time. Each plain function runs in its own thread."""
     resources: Mapping[str, int] = field(default_factory=dict)
-    """`{"gpu_milli": 4000, "gpu_milli/device": 1000}` are four devices: a task that asks for up to 1000
-    shares one, one that asks for more gets whole ones."""
+    """The amount of each resource that the agent offers.
+
+    For example, `{"gpu_milli": 4000, "gpu_milli/device": 1000}` describes four devices. A task that asks for up to 1000 shares a
+    device, and a task that asks for more gets whole devices.
+    """
     labels: Mapping[str, str] = field(default_factory=dict)
     version: str = ""
     drain_grace_s: float = 30.0
-    """After SIGTERM, how long running attempts may go on before their tasks go back to the queue."""
+    """Seconds that running attempts get to finish after SIGTERM before their tasks go back to the queue."""
     token: str | None = field(default=None, repr=False)
-    """With the scope `work`; the environment's TASKQUORUM_TOKEN unless given."""
+    """An access token with the `work` scope. Defaults to TASKQUORUM_TOKEN."""
     ca: str | None = None
-    """PEM file of the authorities whose servers are trusted; TASKQUORUM_CA unless given."""
+    """Path of the CA certificate (PEM) used to verify the servers. Defaults to TASKQUORUM_CA."""
     isolation: Isolation = "thread"
-    """For functions that name none."""
+    """The default isolation mode for task functions that do not set their own."""
     task_logs: str = ""
-    """Lines of `logging` from this level on (`"INFO"`), written while a task's function runs, also go to the task's log."""
+    """A `logging` level such as "INFO". Records of at least this level that a task function logs are copied to the task's log."""
     typed: bool = False
-    """Data and results are converted and checked by the annotations of functions that do not say otherwise (docs/types.md)."""
+    """Whether task data and results are converted and validated using annotations by default (see docs/guides/types.md)."""
+    strict_replay: bool = False
+    """Whether a replay that may be incorrect fails the task instead of adding a warning (see docs/guides/steps.md)."""
+    max_tasks: int | None = None
+    """Number of attempts after which the agent leaves, or None for no limit."""
+    max_idle_s: float | None = None
+    """Seconds without a running attempt after which the agent leaves, or None for no limit."""
+    publish: bool = False
+    """Whether task types are published by default, so that MCP clients list them as tools."""
+    record_inputs: bool = False
+    """Whether steps record their arguments by default, so that the dashboard can show them (see docs/guides/steps.md)."""
+    record_inputs_by_type: dict[str, bool] = field(default_factory=dict)
+    """The `record_inputs` setting of each task type that overrides the default."""
+    has_read_environment: bool = field(default=False, repr=False, compare=False)
+    """Whether the `TASKQUORUM_AGENT_*` variables have been applied (see environment.py)."""
+
+    def records_inputs_of(self, task_type: str) -> bool:
+        return self.record_inputs_by_type.get(task_type, self.record_inputs)
 
     def validate(self) -> None:
-        """Raises ValueError that names the field."""
+        """Raises ValueError, naming the field, if a setting is invalid."""
+        if isinstance(cast(object, self.slots), str | None):
+            raise TypeError(f"slots must be an integer, got {self.slots!r}. Convert a string with int().")
         if not 1 <= self.slots < HELD_MAX:
-            raise ValueError(f"slots: 1 to {HELD_MAX - 1}")
+            raise ValueError(f"slots must be an integer from 1 to {HELD_MAX - 1}, got {self.slots!r}")
         if len(self.id) > 255:
-            raise ValueError("id: at most 255 characters")
+            raise ValueError(f"id must have at most 255 characters, got {len(self.id)}")
         for dimension, level in self.capabilities.items():
             if not 0.0 <= level <= 1.0:
-                raise ValueError(f"capabilities: {dimension} is {level}, not between 0 and 1")
+                raise ValueError(f"the level of the capability {dimension!r} must be a number from 0 to 1, got {level!r}")
+        if self.max_tasks is not None and (type(self.max_tasks) is not int or self.max_tasks < 1):
+            raise ValueError(f"max_tasks must be an integer of at least 1, got {self.max_tasks!r}")
+        if self.max_idle_s is not None and not (isinstance(self.max_idle_s, int | float) and 0 < self.max_idle_s < math.inf):
+            raise ValueError(f"max_idle_s must be a positive number of seconds, got {self.max_idle_s!r}")
         check_isolation(self.isolation)
         if self.task_logs and not isinstance(logging.getLevelName(self.task_logs.upper()), int):
-            raise ValueError(f"task_logs: {self.task_logs!r} is no level of logging, such as INFO")
+            raise ValueError(f"task_logs must be a logging level such as 'INFO', got {self.task_logs!r}")
+
+
+def strict_replay_by_default() -> bool:
+    """Returns the value of TASKQUORUM_STRICT_REPLAY. Raises ValueError if it is not a boolean."""
+    value = os.environ.get("TASKQUORUM_STRICT_REPLAY", "").strip().lower()
+    if value not in ("", "0", "false", "no", "off", "1", "true", "yes", "on"):
+        raise ValueError(f"TASKQUORUM_STRICT_REPLAY must be 1 or 0, got {value!r}")
+    return value in ("1", "true", "yes", "on")
 
 
 def check_isolation(isolation: str) -> None:
-    """Raises ValueError for anything else than a way to run functions."""
+    """Raises ValueError if the isolation mode is unknown or is not available on this platform."""
     if isolation not in ("thread", "process"):
-        raise ValueError(f"isolation: {isolation!r} is neither 'thread' nor 'process'")
+        raise ValueError(f"isolation must be 'thread' or 'process', got {isolation!r}")
     if isolation == "process" and not hasattr(os, "killpg"):
-        raise ValueError("isolation: 'process' needs process groups, which Windows lacks: use 'thread'")
+        raise ValueError("isolation='process' is not available on Windows, which has no process groups. Use isolation='thread'.")

@@ -1,78 +1,77 @@
-"""What a task's function sees of its attempt: `ctx`."""
+"""The `Context` class: the `ctx` object that a task function receives."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import dis
+import functools
+import math
 import os
+import random
+import sys
 import threading
-from collections import Counter
-from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
-from concurrent.futures import Future
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
-from operator import index
-from typing import Any, Generic, TypeVar, overload
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 
-from taskquorum.agent.attempt_calls import Calls
-from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended
-from taskquorum.agent.journal import Journal, Saving
-from taskquorum.agent.steps.calls import DurableCalls
-from taskquorum.agent.steps.runner import StepRunner
+from taskquorum.agent.attempt_calls import for_attempt
+from taskquorum.agent.attempt_state import AttemptState, enforces_budget
+from taskquorum.agent.callers import Reply, await_or_block, running_loop
+from taskquorum.agent.emitting import custom_event
+from taskquorum.agent.exceptions import Suspended, TaskFailed
+from taskquorum.agent.mistakes import warn_once
+from taskquorum.agent.steps import entries, recorded_inputs
+from taskquorum.agent.steps.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
+from taskquorum.agent.steps.open_step import OpenStep
+from taskquorum.agent.steps.retry import Retry
+from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Submitted, Task, rfc3339
 from taskquorum.common.blob import Blob
-from taskquorum.common.json_values import decode, encode, encode_bounded
-from taskquorum.common.lease import (
-    Key,
-    Lease,
-    LeaseState,
-    lease_clock,
-)
-from taskquorum.common.offloading import BlobAccess, Source
-from taskquorum.common.protocol import DEFAULT_TENANT, READS_MAX
+from taskquorum.common.json_values import decode, encode
+from taskquorum.common.lease import Key as AttemptKey
+from taskquorum.common.lease import Lease, lease_clock
+from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
+from taskquorum.common.offloading import Source
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, READS_MAX
+from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt_calls import Calls
 
 T = TypeVar("T")
+P = ParamSpec("P")
+Arguments = TypeVarTuple("Arguments")
+Key = str | int | None
+Amounts = Mapping[str, int | str] | None
 
 current: ContextVar[Context | None] = ContextVar("taskquorum_context", default=None)
-"""The attempt that the running code belongs to."""
-
-
-class Reply(Generic[T]):
-    """The cluster's answer to a call of `Context`: there at once in a plain function, after `await` in an async one."""
-
-    def __init__(self, answer: Future[Any], take: Callable[[Any], T]) -> None:
-        """`take` makes the value from the answer. Outside an event loop this waits, and raises what the call raised."""
-        self._answer = answer
-        self._take = take
-        if not _in_event_loop():
-            take(answer.result())
-
-    def __await__(self) -> Generator[Any, None, T]:
-        return self._take((yield from asyncio.wrap_future(self._answer).__await__()))
-
-    @property
-    def value(self) -> T:
-        """Raises RuntimeError in an async function that has not awaited it."""
-        if not self._answer.done():
-            raise RuntimeError("await the call first")
-        return self._take(self._answer.result())
+"""The context of the attempt that the current code is running in."""
 
 
 class Expansion(Reply[Submitted]):
-    """Children that `Context.expand` added."""
+    """The reply of `Context.expand`, which describes the child tasks that were added."""
 
     @property
     def tasks(self) -> Mapping[str, str]:
-        """Ids by name, once they are there as `value` is."""
+        """The ids of the child tasks, by name. An async function must await the reply before reading this."""
         return self.value.tasks
 
 
-class Context(DurableCalls):
-    """One attempt at a task; usable from the function's own thread and any it starts."""
+class Context:
+    """The first argument of every task function. It describes the current attempt and provides steps, waits and child tasks.
 
-    key: Key
-    """Task id and epoch: what names the attempt."""
+    In an async function, await the methods that contact the cluster. In a plain function, call the same methods without `await`;
+    they block until the result is available. The context can be used from the function's own thread and from any thread that the
+    function starts.
+
+    The return annotations describe async functions. To type-check a plain function, annotate its `ctx` as `SyncContext`.
+    """
 
     def __init__(
         self,
@@ -81,194 +80,705 @@ class Context(DurableCalls):
         lease: Lease,
         wake: Callable[[], None],
         calls: Calls | None = None,
+        strict_replay: bool = False,
     ) -> None:
-        self._assignment = assignment
-        self.key = (assignment["task_id"], assignment["epoch"])
-        self._calls = calls
-        self._cost: dict[str, int] = {}
-        self._over_budget = False
-        self._read_revisions: dict[str, int] = {}
-        self._lease = lease
-        self._lock = threading.Lock()
-        self._cancelled = False
-        self._lost = ""
-        self._stopping: threading.Event | None = None
-        self._asked: Counter[str] | None = None
-        self._answers: Sequence[Mapping[str, Any]] = assignment.get("answers") or ()
-        self.step_runner: StepRunner | None = None
-        """Made by the first step (the agent reads this)."""
-        self.journal = Journal(wake)
-        """Its reports (the agent reads this)."""
-        self.watches_cancel = False
-        """The function has read `cancelled`: it ends by itself after a cancel (the agent reads this)."""
-        self.saved_checkpoint: bytes | None = None
-        """What this attempt has saved last, as JSON."""
-        self.trace: str | None = assignment.get("traceparent")
-        """The W3C `traceparent` to send along with calls to others, None when the cluster does not trace (docs/tracing.md)."""
+        self._state = AttemptState(assignment, lease, wake, calls, strict_replay)
         self.inputs: Mapping[str, Any] = inputs
-        """Results of the dependencies by their names (else ids)."""
+        """The results of the task's dependencies, keyed by name, or by id for a dependency that has no name."""
 
-    @property
-    def _cluster(self) -> Calls:
-        if self._calls is None:
-            raise RuntimeError("this context belongs to no agent")
-        return self._calls
-
-    @property
-    def _steps(self) -> StepRunner:
-        with self._lock:
-            if self.step_runner is None:
-                self.step_runner = StepRunner(self, self._cluster.step_journal(self.key), self._assignment)
-            return self.step_runner
-
-    @property
-    def blobs(self) -> BlobAccess:
-        """Those of the task's tenant (the agent reads this)."""
-        return self._cluster.blobs(str(self._assignment.get("tenant") or DEFAULT_TENANT))
+    # ---- the attempt -----------------------------------------------------------------------------
 
     @property
     def task_id(self) -> str:
-        return str(self._assignment["task_id"])
+        """The id of the task. It is the same in every attempt."""
+        return str(self._state.key[0])
 
     @property
     def task_type(self) -> str:
-        return str(self._assignment["task_type"])
+        """The type of the task."""
+        return str(self._state.assignment["task_type"])
+
+    @property
+    def key(self) -> AttemptKey:
+        """The task's id and epoch, which together identify the attempt."""
+        self._state.note_use_of_attempt()
+        return self._state.key
 
     @property
     def fence(self) -> int:
-        """The epoch: pass it to whatever the task writes to, which should refuse a lower one."""
-        return int(self._assignment["epoch"])
+        """A fencing token that increases with every attempt. It is the attempt's epoch.
+
+        Send it with your writes to external systems, so that they can reject writes with a lower token. Because it changes with
+        every attempt, read it inside a step's function instead of passing it as an argument.
+        """
+        return int(self.key[1])
 
     @property
     def attempt(self) -> int:
-        """1 for the first."""
-        return int(self._assignment.get("attempt") or 1)
+        """The number of this attempt, starting at 1. A task also starts a new attempt each time it resumes after a suspension."""
+        return int(self._state.assignment.get("attempt") or 1)
+
+    @property
+    def trace(self) -> str | None:
+        """The W3C `traceparent` header for outgoing requests, or None if tracing is off (see docs/operations/tracing.md)."""
+        return self._state.trace
+
+    @trace.setter
+    def trace(self, trace: str | None) -> None:
+        self._state.trace = trace
 
     @property
     def checkpoint(self) -> Any:
-        """What was saved last, by this attempt or an earlier one; None before that. A copy: changing it saves nothing."""
-        return self._assignment.get("checkpoint") if self.saved_checkpoint is None else decode(self.saved_checkpoint)
+        """The last checkpoint saved by this or an earlier attempt, or None. Changing the value does not save it."""
+        return unwrapped(self._state.read_checkpoint())
+
+    @property
+    def saved_checkpoint(self) -> bytes | None:
+        """The last checkpoint saved by this attempt, encoded as JSON, or None if this attempt has saved none."""
+        return self._state.saved_checkpoint
 
     @property
     def deadline(self) -> str | None:
-        """RFC 3339 time at which the task fails, if it has one."""
-        deadline = self._assignment.get("deadline")
+        """The task's deadline as an RFC 3339 time, or None. The task fails if it has not finished by then."""
+        deadline = self._state.assignment.get("deadline")
         return None if deadline is None else str(deadline)
 
     @property
     def run_ms(self) -> int:
-        """Longest time of this attempt, 0 for none."""
-        return int(self._assignment.get("run_ms") or 0)
+        """The time limit of this attempt in milliseconds, or 0 if there is no limit."""
+        return int(self._state.assignment.get("run_ms") or 0)
 
     @property
     def quota(self) -> str | None:
-        """The quota that the attempt draws on, of those that the task names: call that provider."""
-        quota = self._assignment.get("quota")
+        """The name of the quota that this attempt counts against, or None.
+
+        If the task lists several alternative quotas, the function should call the provider that this quota stands for.
+        """
+        quota = self._state.assignment.get("quota")
+        if quota is not None:
+            self._state.note_use_of_attempt()
         return None if quota is None else str(quota)
 
     @property
+    def budget_units(self) -> frozenset[str]:
+        """The cost units, such as `"money"`, that the task's budgets or `max_cost` limit. Empty if there is no limit."""
+        return frozenset(self._state.assignment.get("budget_units") or ())
+
+    @property
+    def currency(self) -> str:
+        """The cluster's currency, such as `"USD"`."""
+        return str(self._state.assignment.get("currency") or DEFAULT_CURRENCY)
+
+    @property
+    def is_on_event_loop(self) -> bool:
+        """Whether the calling code runs on the agent's event loop, where it must not block."""
+        return running_loop() is self._state.calls.loop
+
+    @property
     def over_budget(self) -> bool:
-        """More was spent or promised of the task's budget than there is: come to an end with what there is."""
-        return self._over_budget
+        """Whether the task has overspent its budget. If so, the function should finish with the results that it already has."""
+        return self._state.is_over_budget
 
     @property
     def cost(self) -> Mapping[str, int]:
-        """What the attempt has cost so far: the sums of `add_cost` outside of steps."""
-        with self._lock:
-            return dict(self._cost)
+        """The totals that this attempt has reported with `add_cost` outside steps, keyed by unit, such as `{"tokens": 812}`."""
+        with self._state.lock:
+            return dict(self._state.cost)
 
     @property
     def cancelled(self) -> bool:
-        """A cancel of the task was requested. An async function that reads this is not interrupted by a cancel: it is to
-        end by itself, with what it has, before the cancel's grace is over (30 s unless the caller says otherwise)."""
-        self.watches_cancel = True
-        return self._cancelled
+        """Whether cancellation of the task has been requested.
+
+        Once an async function has read this property, a cancellation no longer interrupts it. The function must then stop by
+        itself within the cancellation's grace period, which is 30 s by default.
+        """
+        self._state.watches_cancel = True
+        return self._state.is_cancelled or (self._state.is_cancel_pending and not self._state.is_replaying)
 
     @property
     def stopping(self) -> threading.Event:
-        """Set when the attempt is to stop, for whatever reason; `check` says why."""
-        with self._lock:
-            if self._stopping is None:
-                self._stopping = threading.Event()
-        if self._cancelled or self._lost:
-            self._stopping.set()
-        return self._stopping
+        """An event that is set when the attempt should stop. Call `check` to get the reason as an exception."""
+        return self._state.stopping
 
     def check(self) -> None:
-        """Raises Cancelled after a cancel, LeaseLost when the agent may not work on this any more.
+        """Raises an exception if the attempt should stop. Call it before each side effect that is not inside a step.
 
-        Call it between steps, and before each effect on the outside world.
+        Raises:
+            Cancelled: Cancellation of the task was requested.
+            LeaseLost: This agent no longer holds the attempt. If an outage is the cause, the task runs again and the attempt does
+                not count as a failure.
         """
-        if self._lost or self._lease.state(self.key, lease_clock()) is not LeaseState.HELD:
-            raise LeaseLost(f"task {self.task_id} epoch {self.fence} is no longer ours{self._lost and ': ' + self._lost}")
-        if self._cancelled:
-            raise Cancelled(f"task {self.task_id} was cancelled")
+        self._state.check()
 
     def wait(self, timeout_s: float) -> None:
-        """Waits in this thread (async functions: `await asyncio.to_thread(ctx.wait, s)`) like `time.sleep`, but raises what
-        `check` raises as soon as the attempt is to stop."""
+        """Blocks the current thread like `time.sleep`, but raises as soon as the attempt should stop.
+
+        The wait is not recorded and keeps the agent's slot; use `sleep` for a durable wait. In an async function, call it as
+        `await asyncio.to_thread(ctx.wait, seconds)`.
+
+        Args:
+            timeout_s: The time to wait, in seconds.
+
+        Raises:
+            Cancelled: Cancellation of the task was requested.
+            LeaseLost: This agent no longer holds the attempt.
+        """
         until, stopping = lease_clock() + timeout_s, self.stopping
         while True:
             self.check()
             now = lease_clock()
             if now >= until:
                 return
-            # A lease ends by time alone; while it is extended this looks again as often as it would have ended.
-            stopping.wait(min(until - now, self._lease.remaining_s(now)))
+            # A lease can expire without any event, so wake up and check again when it would expire unless renewed.
+            stopping.wait(min(until - now, self._state.lease.remaining_s(now)))
 
-    def progress(self, fraction: float, message: str | None = None) -> None:
-        """Reports 0..1; only the newest of a few is sent. Raises ValueError outside 0..1."""
-        if not 0.0 <= fraction <= 1.0:
-            raise ValueError("progress is between 0 and 1")
-        self.journal.progress(float(fraction), None if message is None else str(message))
+    # ---- steps -----------------------------------------------------------------------------------
 
     @overload
-    def save_checkpoint(self, checkpoint: Any) -> Saving: ...
+    def step(
+        self, name: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, returns: type[T], key: Key = None,
+        quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
+        timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
-    def save_checkpoint(self, checkpoint: Any, *, forget_steps: bool) -> Any: ...
+    def step(
+        self, name: str, function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments, key: Key = None,
+        quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
+        timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
-    def save_checkpoint(self, checkpoint: Any, *, forget_steps: bool = False) -> Any:
-        """Saves JSON (≤ 1 MiB) that `checkpoint` shows from now on, here and in the next attempt.
+    @overload
+    def step(
+        self, name: str, function: Callable[[*Arguments], T], *arguments: *Arguments, key: Key = None, quota: str | None = None,
+        estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
-        The call returns at once, and the cluster has it some milliseconds later. To go on only when it is safe, whatever dies:
-        `await ctx.save_checkpoint(x)`, in a plain function `ctx.save_checkpoint(x).wait()`. What is saved is the value as it is
-        now. Raises NotJsonError or TooLargeError (taskquorum.common.json_values).
+    @overload
+    def step(
+        self, name: str, function: Callable[..., Awaitable[T]], *arguments: Any, kwargs: Mapping[str, Any], key: Key = None,
+        quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
+        timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
-        With `forget_steps` it replaces all recorded steps and answers, and their names count anew, so that a loop can go on for
-        ever (docs/steps.md). Async functions must `await` that, plain ones are held until it is saved.
+    @overload
+    def step(
+        self, name: str, function: Callable[..., T], *arguments: Any, kwargs: Mapping[str, Any], key: Key = None,
+        quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
+        timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def step(
+        self, name: str, function: Callable[..., Any], *arguments: Any, returns: Any, kwargs: Mapping[str, Any] | None = None,
+        key: Key = None, quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
+        timeout: float | None = None,
+    ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def step(  # type: ignore[misc]  # mypy cannot relate `*Arguments` to `*arguments: Any`.
+        self,
+        name: str,
+        function: Callable[..., Any],
+        *arguments: Any,
+        key: Key = None,
+        quota: str | None = None,
+        estimate: Amounts = None,
+        returns: Any = None,
+        match: Any = Default.AUTO,
+        retry: Retry | int | None = None,
+        timeout: float | None = None,
+        kwargs: Mapping[str, Any] | None = None,
+        **keywords: Any,
+    ) -> Any:
+        """Runs a function as a durable step and records its outcome (see docs/guides/steps.md).
+
+        If the task runs again after a crash, a wait or a retry, the recorded result is returned and the function is not called
+        again. A function that was interrupted before its outcome was recorded does run again; use `effect` if that is unsafe.
+
+        Args:
+            name: The name of the step. A replay finds the step's record by its name, `key` and arguments.
+            function: The async or plain function to call. Pass the function itself, without calling it.
+            *arguments: Positional arguments for the function.
+            key: Distinguishes calls that have the same name and the same arguments.
+            quota: The name of a quota. The step waits until the quota has capacity.
+            estimate: The amounts to reserve from the task's budget, such as `{"tokens": 4000}`. The actual cost, which the
+                function reports with `add_cost`, is charged when the step is recorded.
+            returns: The type to convert the recorded JSON to (see docs/guides/types.md).
+            match: A value that identifies the call instead of its arguments. If the value changes, the step runs again. With
+                None, the call is identified only by its position.
+            retry: The maximum number of times to call the function before its error is recorded, or a `Retry` policy.
+            timeout: The time in seconds after which one call of the function fails with TimeoutError.
+            kwargs: Keyword arguments for the function. Use this for names that are also options of `step`, such as `timeout`.
+            **keywords: Any other keyword arguments are passed to the function.
+
+        Returns:
+            The function's result after a round trip through JSON, converted to `returns` if that is given.
+
+        Raises:
+            StepFailed: The function raised `TaskFailed(retryable=False)`, or its result is not JSON or does not match `returns`.
+            Exception: The exception that the function raised, in this attempt or in an earlier one.
         """
-        raw = encode_bounded(checkpoint, "checkpoint")
-        if forget_steps:
-            return self._steps.run(self._steps.forget(raw))
-        self.saved_checkpoint = raw
-        return self.journal.save(raw)
+        _check_name_is_first("step", name)
+        work = entries.make_work(
+            function, arguments, {**keywords, **(kwargs or {})}, quota, estimate, retry, timeout, self.currency
+        )
+        return self._work("step", name, key, work, match, returns)
 
-    def add_cost(self, **amounts: int) -> None:
-        """Counts what was spent, by unit (`tokens=812, calls=1`); the result carries the sum, and inside a step its record.
-        A unit of the budget that is never counted costs what was reserved of it. Raises TypeError for what is no whole number,
-        ValueError below 0."""
-        counted = {unit: index(amount) for unit, amount in amounts.items()}
-        if min(counted.values(), default=0) < 0:
-            raise ValueError(f"a cost is never below 0: {amounts}")
-        step = None if self.step_runner is None else self.step_runner.outer()
-        cost = self._cost if step is None else step.cost
-        with self._lock:
-            for unit, amount in counted.items():
-                cost[unit] = cost.get(unit, 0) + amount
+    @overload
+    def effect(
+        self, name: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, returns: type[T],
+        verify: Callable[[*Arguments], Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
-    def spend(self, **cost: int) -> Reply[None]:
-        """Reserves more of the task's budget than it was estimated to cost, before that is spent.
+    @overload
+    def effect(
+        self, name: str, function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments,
+        verify: Callable[[*Arguments], Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
-        Async functions `await` it, plain ones are held until the cluster has answered. Raises BudgetExhausted when it does not
-        fit, LeaseLost when the attempt is no longer ours. Without a budget anything fits.
+    @overload
+    def effect(
+        self, name: str, function: Callable[[*Arguments], T], *arguments: *Arguments,
+        verify: Callable[[*Arguments], Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def effect(
+        self, name: str, function: Callable[..., Awaitable[T]], *arguments: Any, kwargs: Mapping[str, Any],
+        verify: Callable[..., Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def effect(
+        self, name: str, function: Callable[..., T], *arguments: Any, kwargs: Mapping[str, Any],
+        verify: Callable[..., Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def effect(
+        self, name: str, function: Callable[..., Any], *arguments: Any, returns: Any, kwargs: Mapping[str, Any] | None = None,
+        verify: Callable[..., Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+    ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
+
+    @overload
+    def effect(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def effect(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def effect(  # type: ignore[misc]
+        self,
+        name: str,
+        function: Callable[..., Any],
+        *arguments: Any,
+        verify: Callable[..., Any] | None = None,
+        key: Key = None,
+        quota: str | None = None,
+        estimate: Amounts = None,
+        returns: Any = None,
+        match: Any = Default.AUTO,
+        retry: Retry | int | None = None,
+        timeout: float | None = None,
+        kwargs: Mapping[str, Any] | None = None,
+        **keywords: Any,
+    ) -> Any:
+        """Runs a step that must not happen twice, such as a payment.
+
+        The start of the effect is recorded before the function is called, and its outcome is recorded afterwards. If the agent
+        crashes in between, the next attempt uses `verify` or asks a person to find out whether the effect happened.
+
+        Args:
+            name: The name of the effect.
+            function: The async or plain function to call.
+            *arguments: Positional arguments for the function.
+            verify: A function that checks whether the effect has already happened. It is called with the same arguments before
+                any retry. If it returns False, `function` is called. If it returns None, a person is asked. Any other value
+                becomes the effect's result. Without `verify`, a person is asked, and a yes becomes the result True, which
+                `returns` must allow.
+            key: Distinguishes calls that have the same name and the same arguments.
+            quota: The name of a quota to wait for, as in `step`.
+            estimate: The amounts to reserve from the task's budget, as in `step`.
+            returns: The type to convert the recorded JSON to.
+            match: A value that identifies the call instead of its arguments. If it changes after the effect has started, the task
+                fails.
+            retry: The maximum number of calls, or a `Retry` policy.
+            timeout: The time in seconds after which one call of the function fails with TimeoutError.
+            kwargs: Keyword arguments for the function whose names are also options of `effect`.
+            **keywords: Any other keyword arguments are passed to the function.
+
+        Returns:
+            The function's result after a round trip through JSON, converted to `returns` if that is given.
+
+        Raises:
+            StepFailed: The function raised `TaskFailed(retryable=False)`, or its result is not JSON or does not match `returns`.
+            Exception: The exception that the function raised, in this attempt or in an earlier one.
         """
-        return Reply(self._cluster.spend(self.key, dict(cost)), _same)
+        _check_name_is_first("effect", name)
+        work = entries.make_work(
+            function, arguments, {**keywords, **(kwargs or {})}, quota, estimate, retry, timeout, self.currency
+        )
+        return self._work("effect", name, key, work._replace(verify=verify), match, returns)
+
+    def _work(self, kind: str, name: str, key: Key, work: Work, match: Any, returns: Any, *, blocks: bool | None = None) -> Any:
+        convert = entries.converter_for(returns)
+        call = entries.draw(self._state, kind, name, key, (work.arguments, work.keywords), match, work)
+        return entries.perform_one(self._state, call, convert, blocks=blocks)
+
+    @overload
+    def open_step(
+        self, name: str, *, returns: type[T], key: Key = None, quota: str | None = None, estimate: Amounts = None,
+        match: Any = None,
+    ) -> OpenStep[T]: ...  # fmt: skip
+
+    @overload
+    def open_step(
+        self, name: str, *, key: Key = None, quota: str | None = None, estimate: Amounts = None, returns: Any = None,
+        match: Any = None,
+    ) -> OpenStep[Any]: ...  # fmt: skip
+
+    def open_step(
+        self,
+        name: str,
+        *,
+        key: Key = None,
+        quota: str | None = None,
+        estimate: Amounts = None,
+        returns: Any = None,
+        match: Any = None,
+    ) -> OpenStep[Any]:
+        """Records a block of code as a step. Use it for generators, and for frameworks with hooks before and after a call.
+
+        Example:
+            ```python
+            async with ctx.open_step("model", match=prompt) as step:
+                if not step.is_recorded:
+                    step.result = await ask_model(prompt)
+            ```
+
+        Args:
+            name: The name of the step.
+            key: Distinguishes steps that have the same name.
+            quota: The name of a quota to wait for, as in `step`.
+            estimate: The amounts to reserve from the task's budget, as in `step`.
+            returns: The type to convert the recorded JSON to.
+            match: A value that identifies the step. A block has no arguments, so pass its inputs here.
+
+        Returns:
+            A context manager with the attributes `is_recorded` and `result`.
+        """
+        opened: OpenStep[Any] = OpenStep(self._state, entries.converter_for(returns))
+        work = entries.make_work(opened._block, (), {}, quota, estimate, None, None, self.currency)._replace(is_block=True)
+        opened._call = entries.draw(self._state, "step", name, key, None, match, work)
+        return opened
+
+    @contextlib.contextmanager
+    def scope(self, name: str | int) -> Iterator[None]:
+        """Groups the durable calls of a `with` block under a name, so that they are not confused with calls outside the block.
+
+        The scope also applies to asyncio tasks that the block starts.
+
+        Args:
+            name: A string or an integer that is the same in every attempt.
+
+        Raises:
+            TypeError: `name` is neither a string nor an integer.
+        """
+        if not isinstance(name, str | int):
+            raise TypeError(f"a scope's name must be a string or an integer that is the same in every attempt, got {name!r:.100}")
+        outer = scope.get()
+        scope.set(f"{outer}{name}/")
+        try:
+            yield
+        finally:
+            scope.set(outer)
+
+    def record_inputs(self, is_on: bool = True) -> contextlib.AbstractContextManager[None]:
+        """Records the arguments of the steps, effects and model calls in a `with` block, so that the dashboard can show them.
+
+        Args:
+            is_on: With False, the block's arguments are not recorded even if the agent or the task type records inputs.
+        """
+        return recorded_inputs.choosing(bool(is_on))
+
+    def note_model(self, model: str, *, input_tokens: int | None = None, output_tokens: int | None = None) -> None:
+        """Records which model the current step calls, for the dashboard and the metrics. Outside a step, this does nothing.
+
+        The wrapped model clients call this themselves. It charges nothing, so use `add_cost` for budgets.
+
+        Args:
+            model: The model's name.
+            input_tokens: The tokens of the request, as the provider reported them.
+            output_tokens: The tokens of the response.
+        """
+        if (step := self._state.step) is not None:
+            step.note_model(model, input_tokens, output_tokens)
+
+    def note_retry(self, *, waited_ms: int = 0) -> None:
+        """Counts a retry that the current step's function makes by itself. Outside a step, this does nothing.
+
+        Args:
+            waited_ms: The pause before the retry, which the dashboard shows as part of the step's waiting time.
+        """
+        if (step := self._state.step) is not None:
+            step.count_in_notes("retries", 1)
+            step.count_in_notes("waited_ms", int(waited_ms))
+
+    def state_log(self, name: str) -> Coroutine[Any, Any, StateLog]:
+        """Opens a log in the task's journal, for a framework that saves its own state and resumes from it.
+
+        Args:
+            name: The name under which the log's entries are recorded.
+
+        Returns:
+            The log, with the values that earlier attempts have saved. Every call with this name returns the same object.
+        """
+        return open_log(self._state, name)  # type: ignore[no-any-return]
 
     @property
-    def input(self) -> Any:
-        """The newest answer that the task got, None before there is one."""
-        return self._answers[-1]["value"] if self._answers else None
+    def step_position(self) -> int | None:
+        """The number of earlier steps that have the same name and key as the current step, or None outside a step."""
+        step = self._state.step
+        return None if step is None or step.id is None else step.id.n
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether an earlier attempt has already run the code at this point. Use it to avoid logging or emitting twice."""
+        return self._state.is_replaying and self._state.step is None
+
+    # ---- time and randomness --------------------------------------------------------------------
+
+    def now(self) -> Coroutine[Any, Any, datetime]:
+        """Returns the current time in UTC. The value is recorded, so every replay gets the same time."""
+        return self._recorded("now", lambda: datetime.now(UTC).isoformat(), datetime.fromisoformat)
+
+    def uuid(self) -> Coroutine[Any, Any, uuid.UUID]:
+        """Returns a random UUID. The value is recorded, so every replay gets the same UUID."""
+        return self._recorded("uuid", lambda: str(uuid.UUID(bytes=os.urandom(16), version=4)), uuid.UUID)
+
+    def random(self) -> Coroutine[Any, Any, float]:
+        """Returns a random number that is at least 0 and less than 1. The value is recorded, so every replay gets the same
+        number.
+        """
+        return self._recorded("random", random.random, float)
+
+    def _recorded(self, name: str, make: Callable[[], Any], convert: Callable[[Any], T]) -> Coroutine[Any, Any, T]:
+        async def draw_value() -> Any:
+            return make()
+
+        call = entries.draw(self._state, "step", f"ctx.{name}", None, None, None, Work(draw_value))
+        return entries.perform_one(self._state, call, lambda value, _: convert(value))  # type: ignore[no-any-return]
+
+    def sleep(self, duration: float | timedelta | datetime, *, name: str = "sleep", key: Key = None) -> Coroutine[Any, Any, None]:
+        """Sleeps durably. The wake-up time is recorded, so a retry does not start the wait again.
+
+        While the task sleeps for more than a second, the agent can use its slot for other tasks (see docs/guides/waiting.md).
+
+        Args:
+            duration: A number of seconds, a `timedelta`, or a `datetime` with a time zone to sleep until.
+            name: The name under which the sleep is recorded.
+            key: Distinguishes sleeps that have the same name.
+
+        Raises:
+            RuntimeError: The method was called inside a step.
+        """
+        request = _sleep_request(duration)
+        call = entries.draw(self._state, "sleep", name, key, request)
+        call.request = request
+        return entries.perform_one(self._state, call)  # type: ignore[no-any-return]
+
+    @contextlib.asynccontextmanager
+    async def timeout(
+        self, seconds: float | timedelta | datetime, *, name: str = "timeout", key: Key = None
+    ) -> AsyncIterator[None]:
+        """Limits the time of an `async with` block, like `asyncio.timeout`, but keeps counting while the task is suspended.
+
+        Args:
+            seconds: A number of seconds, a `timedelta`, or a `datetime` with a time zone at which the timeout expires.
+            name: The name under which the timeout is recorded.
+            key: Distinguishes timeouts that have the same name.
+
+        Raises:
+            TimeoutError: The block did not finish in time.
+            RuntimeError: The method was called inside a step.
+        """
+        state, request = self._state, _sleep_request(seconds)
+        if state.step is not None:
+            raise RuntimeError(
+                f"ctx.timeout cannot be used inside the step {state.step.name!r}. Pass timeout= to the step, or use "
+                "asyncio.timeout."
+            )
+        call = entries.draw(state, "sleep", name, key, request)
+        call.request, call.is_time_limit = request, True
+        waiting = entries.perform_one(state, call)
+        expiry: list[BaseException] = []
+
+        async def expire() -> None:
+            try:
+                await waiting
+            except Suspended:
+                return
+            except Exception as error:  # noqa: BLE001 — it is raised from the block.
+                expiry.append(error)
+            limit.reschedule(0)
+
+        try:
+            async with asyncio.timeout(None) as limit:
+                timer = asyncio.ensure_future(expire())
+                state.unawaited.pop(call, None)
+                try:
+                    yield
+                finally:
+                    timer.cancel()
+        except TimeoutError as error:
+            if limit.expired() and expiry:
+                raise expiry[0] from error.__cause__
+            raise
+
+    # ---- children -------------------------------------------------------------------------------
+
+    @overload
+    def call(
+        self, task: Task, *, returns: type[T], key: Key = None, match: Any = ..., cancel_child: bool = False
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def call(
+        self, task: Task, *, key: Key = None, returns: Any = None, match: Any = ..., cancel_child: bool = False
+    ) -> Coroutine[Any, Any, Any]: ...
+
+    def call(
+        self, task: Task, *, key: Key = None, returns: Any = None, match: Any = Default.AUTO, cancel_child: bool = False
+    ) -> Any:
+        """Runs a child task and waits for its result. A replay gets the recorded result instead of starting another child.
+
+        While this task waits, the agent can use its slot for other tasks.
+
+        Args:
+            task: The child task. It is recorded under its name, or under its type if it has no name.
+            key: Distinguishes calls that have the same name, type and data.
+            returns: The type to convert the result to.
+            match: A value that identifies the call instead of the child's type and data.
+            cancel_child: Whether to cancel the child when this call is cancelled, for example by `ctx.timeout` or because it lost
+                a race. By default, the child keeps running until it or this task finishes.
+
+        Returns:
+            The child's result.
+
+        Raises:
+            StepFailed: The child failed or was cancelled.
+        """
+        return self._children([task], key, [returns], match, cancel_child, False, lambda results: results[0])
+
+    @overload
+    def gather(
+        self, *tasks: Task | Iterable[Task], returns: type[T], key: Key = None, return_exceptions: Literal[False] = False,
+        cancel_child: bool = False,
+    ) -> Coroutine[Any, Any, list[T]]: ...  # fmt: skip
+
+    @overload
+    def gather(
+        self, *tasks: Task | Iterable[Task], key: Key = None, return_exceptions: bool = False, returns: Any = None,
+        cancel_child: bool = False,
+    ) -> Coroutine[Any, Any, list[Any]]: ...  # fmt: skip
+
+    def gather(
+        self,
+        *tasks: Task | Iterable[Task],
+        key: Key = None,
+        return_exceptions: bool = False,
+        returns: Any = None,
+        cancel_child: bool = False,
+    ) -> Any:
+        """Runs several child tasks concurrently, like `call`, and waits until all of them have finished.
+
+        Args:
+            *tasks: The child tasks, given individually or as iterables.
+            key: Distinguishes calls that have the same names, types and data.
+            return_exceptions: Whether to return the StepFailed of each unsuccessful child in the list, instead of raising the
+                first one.
+            returns: The type of every result, or a list with one type for each child.
+            cancel_child: Whether to cancel the children when this call is cancelled.
+
+        Returns:
+            The children's results, in the order of `tasks`.
+
+        Raises:
+            StepFailed: A child failed or was cancelled, and `return_exceptions` is false.
+        """
+        children = [task for given in tasks for task in (given if isinstance(given, Iterable) else (given,))]
+        kinds = list(returns) if isinstance(returns, list | tuple) else [returns] * len(children)
+        if len(kinds) != len(children):
+            raise ValueError(
+                f"returns= has {len(kinds)} types for {len(children)} child tasks. Pass one type for each child, or a "
+                "single type for all of them."
+            )
+        return self._children(children, key, kinds, Default.AUTO, cancel_child, return_exceptions, list)
+
+    def _children(
+        self,
+        tasks: list[Task],
+        key: Key,
+        kinds: list[Any],
+        match: Any,
+        cancel_child: bool,
+        return_exceptions: bool,
+        shape: Callable[[list[Any]], Any],
+    ) -> Any:
+        for task in tasks:
+            if not isinstance(task, Task):
+                raise TypeError(
+                    f"a child task must be a Task, got {task!r:.100}. Pass Task('type', data), or use asyncio.gather to "
+                    "run steps concurrently."
+                )
+        converters = [entries.converter_for(kind, of_step=False) for kind in kinds]
+        # Encode and decode each task to copy it, so that later changes to the caller's data do not affect the child.
+        wires, calls = [decode(encode(task.to_wire(), "task")) for task in tasks], []
+        for task, wire in zip(tasks, wires, strict=True):
+            call = entries.draw(
+                self._state, "child", task.name or task.task_type, key, (task.task_type, wire.get("task_data")), match
+            )
+            call.request, call.cancels_child = {"task": wire}, cancel_child
+            calls.append(call)
+
+        def finish(outcomes: list[Outcome]) -> Any:
+            results, errors = [], []
+            for outcome, convert in zip(outcomes, converters, strict=True):
+                outcome.call.request = {}
+                try:
+                    results.append(entries.value_of(outcome, convert))
+                except TaskFailed as error:
+                    was_refused = outcome.child_id is None and outcome.exception is not None
+                    if was_refused:
+                        raise
+                    results.append(error)
+                    errors.append(error)
+            if errors and not return_exceptions:
+                raise errors[0]
+            return shape(results)
+
+        return entries.perform(self._state, calls, functools.partial(entries.outcomes, self._state, calls), finish)
+
+    # ---- questions and signals ------------------------------------------------------------------
 
     def ask(
         self,
@@ -277,186 +787,388 @@ class Context(DurableCalls):
         name: str | None = None,
         schema: Mapping[str, Any] | None = None,
         deadline: datetime | str | None = None,
-        otherwise: Any = None,
-    ) -> Any:
-        """What a person answers to `prompt`. Async functions `await` it.
+        otherwise: Any = Default.FAIL,
+        key: Key = None,
+        match: Any = Default.AUTO,
+    ) -> Coroutine[Any, Any, Any]:
+        """Asks a person a question and waits for the answer (see docs/guides/approvals.md).
 
-        Until there is an answer the attempt ends here: nothing is held while the task waits, and the function runs again from
-        its beginning, with `checkpoint`. Then this call returns the answer. So what comes before it should be repeatable, or
-        saved with `save_checkpoint` and skipped (docs/people.md). Answers belong to a `name`, by default the prompt: give one
-        when the prompt's text changes from attempt to attempt. `schema` is checked before an answer is taken. When the
-        deadline passes the task fails with `input_timeout`, or goes on with `otherwise`.
+        While the task waits, the agent can use its slot for other tasks.
+
+        Args:
+            prompt: The question to show.
+            name: The name under which the question is recorded. Defaults to the prompt.
+            schema: A JSON Schema that the answer must match.
+            deadline: If there is no answer by this time, the task fails with `input_timeout`.
+            otherwise: The answer to use at the deadline instead of failing. It may be None.
+            key: Distinguishes questions that have the same name and prompt.
+            match: A value that identifies what is being approved, instead of the prompt. If it changes, the person is asked
+                again.
+
+        Returns:
+            The answer, as a JSON value.
         """
-        return self._answer_to(name or _short(prompt), {"prompt": prompt, "schema": schema}, deadline, otherwise)
+        if not name and not isinstance(cast(object, prompt), str):
+            raise TypeError(f"the prompt of ctx.ask must be a string, got {prompt!r:.100}. Format the question as text.")
+        question = {"name": name or _short(prompt), "prompt": prompt, "schema": schema}
+        return self._question("question", question, deadline, otherwise, key, match, sys._getframe(1))
 
-    def wait_for_signal(self, name: str, *, deadline: datetime | str | None = None, otherwise: Any = None) -> Any:
-        """The value of a signal that comes from now on, or came up to 24 hours ago and was not returned yet; otherwise as
-        `ask`."""
-        return self._answer_to(name, {"signal": name}, deadline, otherwise)
+    def wait_for_signal(
+        self, name: str, *, deadline: datetime | str | None = None, otherwise: Any = Default.FAIL, key: Key = None
+    ) -> Coroutine[Any, Any, Any]:
+        """Waits for a signal and returns its value. While the task waits, the agent can use its slot for other tasks.
 
-    def _answer_to(self, name: str, question: dict[str, Any], deadline: datetime | str | None, otherwise: Any) -> Any:
-        answer = self.answer_now(name, question, deadline, otherwise)
-        return _awaited(answer) if _in_event_loop() else answer
+        Signals addressed to this task are delivered first, in the order in which they were sent. If there are none, the task
+        receives the latest signal sent to the whole tenant, provided that it is at most 24 hours old and the task has not
+        received it before.
 
-    def answer_now(
-        self, name: str, question: dict[str, Any], deadline: datetime | str | None = None, otherwise: Any = None
-    ) -> Any:
-        """The next answer under a name. Raises Suspended while there is none (the agent calls this)."""
-        if self._asked is None:
-            self._asked = Counter()
-        before = self._asked[name]
-        self._asked[name] += 1
-        given = [answer["value"] for answer in self._answers if answer["name"] == name]
-        if before >= len(given):
-            more = {"name": name, "deadline": None if deadline is None else rfc3339(deadline), "otherwise": otherwise}
-            asked = {field: value for field, value in (question | more).items() if value is not None}
-            encode(asked, "question")  # An invalid question raises here, where it was written.
-            if self.step_runner is not None:
-                self.step_runner.is_asking = True
-            raise Suspended(asked)
-        return given[before]
+        Args:
+            name: The name of the signal.
+            deadline: If no signal arrives by this time, the task fails with `input_timeout`.
+            otherwise: The value to return at the deadline instead of failing. It may be None.
+            key: Distinguishes waits for the same signal.
+
+        Returns:
+            The signal's value.
+        """
+        return self._question("signal", {"name": name, "signal": name}, deadline, otherwise, key, None, sys._getframe(1))
+
+    @property
+    def input(self) -> Any:
+        """The most recent answer or signal that the task has received, or None if it has received none."""
+        state = self._state
+        if state.replay is not None and (newest := state.replay.waits.newest_answer) is not None:
+            return decode(newest.result)
+        return state.old_answers[-1]["value"] if state.old_answers else None
+
+    def _question(
+        self,
+        kind: str,
+        question: dict[str, Any],
+        deadline: datetime | str | None,
+        otherwise: Any,
+        key: Key,
+        match: Any,
+        caller: FrameType,
+    ) -> Coroutine[Any, Any, Any]:
+        question = {name: value for name, value in question.items() if value is not None}
+        if deadline is not None:
+            question["deadline"] = rfc3339(deadline)
+        if otherwise is not Default.FAIL and (otherwise is not None or deadline is not None):
+            question["otherwise"] = otherwise
+        # Encode now, so that an invalid question raises at the user's call site.
+        request = {"question": decode(encode(question, "question"))}
+        state, replay = self._state, self._state.ensure_replay()
+        call = entries.draw(state, kind, question["name"], key, question.get("prompt"), match)
+        call.request = request
+        if running_loop() is replay.loop and replay.is_loaded and _discards_result(caller):
+            replay.waits.pass_or_suspend(call)
+            return None  # type: ignore[return-value]
+        return entries.perform_one(state, call)  # type: ignore[no-any-return]
+
+    # ---- progress, checkpoints and cost ----------------------------------------------------------
+
+    def progress(self, fraction: float, message: str | None = None) -> None:
+        """Reports the task's progress. If several updates are made in quick succession, only the latest is sent.
+
+        Args:
+            fraction: The share of the work that is done, from 0 to 1.
+            message: A short description of the current state.
+
+        Raises:
+            ValueError: `fraction` is not between 0 and 1.
+        """
+        if not 0.0 <= fraction <= 1.0:
+            raise ValueError(f"progress must be a fraction from 0 to 1, got {fraction!r}. Divide a percentage by 100.")
+        self._state.journal.progress(float(fraction), None if message is None else str(message))
+
+    @overload
+    def save_checkpoint(self, checkpoint: Any, *, forget_steps: Literal[False] = False) -> Reply[None]: ...
+
+    @overload
+    def save_checkpoint(self, checkpoint: Any, *, forget_steps: bool) -> Awaitable[None]: ...
+
+    def save_checkpoint(self, checkpoint: Any, *, forget_steps: bool = False) -> Any:
+        """Saves a value that `ctx.checkpoint` returns from now on, including in later attempts.
+
+        The method returns immediately, and the checkpoint reaches the cluster a few milliseconds later. To continue only when the
+        checkpoint is durable, await the call, or use `ctx.save_checkpoint(x).wait()` in a plain function.
+
+        Args:
+            checkpoint: A JSON value of up to 1 MiB.
+            forget_steps: Whether to delete all recorded steps as well, so that a loop can run forever (see
+                docs/guides/waiting.md). With this option, an async function must await the call, and a plain function blocks
+                until it is done.
+
+        Returns:
+            An awaitable that completes when the checkpoint is durable.
+
+        Raises:
+            NotJsonError: The value cannot be stored as JSON.
+            TooLargeError: The value is larger than 1 MiB.
+        """
+        state, raw = self._state, encode_wrapped(checkpoint, "checkpoint", PAYLOAD_BYTES_MAX)
+        if not forget_steps:
+            state.check_not_ending()
+            return Reply(state.save_checkpoint(raw), _same, blocks=False)
+        return entries.perform(state, [Call("checkpoint", "forget_steps", "")], lambda: self._forget_steps(raw), _same)
+
+    async def _forget_steps(self, checkpoint: bytes) -> None:
+        state, replay = self._state, self._state.ensure_replay()
+        if not replay.is_loaded:
+            await replay.load()
+        if replay.ending is not None or replay.is_closed:
+            raise replay.interruption()
+        if state.step is not None or replay.pending or any(not call.is_over for call in replay.running):
+            raise RuntimeError(
+                "save_checkpoint(forget_steps=True) cannot be used while a step is in progress. Call it outside any step, "
+                "and await all other steps first."
+            )
+        replay.catch_up()
+        await replay.execution.spawn(replay.journal.forget(checkpoint))
+        state.begin_anew(checkpoint)
+        replay.begin()
+
+    def add_cost(self, **amounts: int | str) -> None:
+        """Reports what the task has spent, as in `ctx.add_cost(tokens=812, calls=1)`.
+
+        Inside a step, the cost is charged when the step is recorded. Outside a step, it is charged when the attempt finishes, and
+        a replay of the same call does not charge it again. If the task never reports a unit of its budget, the full reserved
+        amount of that unit is charged.
+
+        Args:
+            **amounts: The amount spent of each unit, as a non-negative integer. Money is in millionths, or is text such as
+                `"0.003 USD"`.
+
+        Raises:
+            TypeError: An amount is not an integer.
+            ValueError: An amount is negative.
+        """
+        counted = entries.integer_amounts(amounts, "ctx.add_cost", self.currency)
+        if min(counted.values(), default=0) < 0:
+            raise ValueError(f"the amounts passed to add_cost must not be negative, got {amounts}")
+        self._state.add_cost(counted)
+
+    def spend(self, **cost: int | str) -> Reply[None]:
+        """Reserves more of the task's budget, beyond its cost estimate. Call it before spending the extra amount.
+
+        If the task has no budget, every reservation succeeds.
+
+        Args:
+            **cost: The amount to reserve of each unit.
+
+        Returns:
+            A reply that an async function must await.
+
+        Raises:
+            BudgetExhausted: The budget has too little left.
+            LeaseLost: This agent no longer holds the attempt.
+        """
+        state = self._state
+        return Reply(state.calls.spend(state, parse_amounts(cost, self.currency)), _same, on_error=state.enforce_budget)
+
+    @contextlib.contextmanager
+    def enforce_budget(self) -> Iterator[None]:
+        """Makes an exhausted budget inside a `with` block fail the task, even if the code in the block catches the exception.
+
+        Use it around a framework that turns exceptions into messages for a model. It applies to steps, child tasks and `spend`,
+        also in the asyncio tasks that the block starts. No further step starts after the budget has run out.
+        """
+        outer = enforces_budget.get()
+        enforces_budget.set(True)
+        try:
+            yield
+        except TaskFailed as error:
+            self._state.enforce_budget(error)
+            raise
+        finally:
+            enforces_budget.set(outer)
+
+    # ---- graphs, locks, keys and blobs -----------------------------------------------------------
 
     def expand(self, tasks: Sequence[Task], *, join: str | None = None, count: int | None = None) -> Expansion:
-        """Adds children to this task: all or none. They are fenced by this attempt and cancelled if it fails; once it
-        has completed, the task waits until they have ended (docs/graphs.md).
+        """Atomically adds child tasks to this task, without waiting for them (see docs/guides/graphs.md).
 
-        Async functions `await` it, plain ones are held until the cluster has the children. Dependencies are names
-        among `tasks`, or ids of children added before and of tasks that have ended. Raises LeaseLost when the
-        attempt is no longer ours, ProblemError when the children were refused.
+        The children are cancelled if this attempt fails. If it completes, the task waits until its children have finished. To use
+        a child's result inside the function, use `call` or `gather` instead.
+
+        Args:
+            tasks: The child tasks. A dependency can be the name of another task in this list, the id of a child that was added
+                earlier, or the id of a finished task.
+            join: The join policy, which decides how many children must complete.
+            count: The number of children that must complete, for a policy that takes one.
+
+        Returns:
+            A reply whose `tasks` property has the children's ids. An async function must await it.
+
+        Raises:
+            LeaseLost: This agent no longer holds the attempt.
+            ProblemError: The cluster rejected the children.
         """
-        body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in tasks]}
+        self._state.check_not_ending()
+        children = list(tasks) if isinstance(tasks, Iterable) else None
+        if children is None or not all(hasattr(task, "to_wire") for task in children):
+            given = "a single Task" if isinstance(tasks, Task) else f"{tasks!r:.100}"
+            raise TypeError(f"ctx.expand takes a list of tasks, got {given}. Write ctx.expand([Task('type', data)]).")
+        body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in children]}
         if join is not None:
             body["join"] = {"policy": join} | ({} if count is None else {"count": count})
-        return Expansion(self._cluster.expand(self.key, body, self.blobs), _same)
+        return Expansion(self._state.calls.expand(self._state, body), _same)
 
     def lock(self, name: str, *, timeout_s: float | None = None, mode: str = "exclusive", order: str = "fifo") -> Lock:
-        """A lock for a block: `with ctx.lock("door") as lock:`, in async functions `async with`.
+        """Returns a cluster-wide lock to use with `async with`, or with `with` in a plain function (see docs/guides/locks.md).
 
-        It ends with the attempt, whatever becomes of this process. `lock.token` fences what the block writes; `lock.check()`
-        raises LockLost some seconds after an older owner has taken it. With `order="priority"` tasks of a higher priority get it
-        first. Raises ConflictError `lock_held` after `timeout_s`, `deadlock` when tasks would wait for each other, LeaseLost when
-        the attempt is no longer ours.
+        The task keeps the lock while it sleeps, waits for child tasks or waits for an answer. Use `lock.token` as a fencing token
+        for the block's writes. `lock.check()` raises LockLost a few seconds after another owner has taken the lock.
+
+        Args:
+            name: The name of the lock.
+            timeout_s: The maximum time to wait for the lock, in seconds. By default there is no limit.
+            mode: `"exclusive"` or `"shared"`.
+            order: The order in which waiting tasks get the lock: `"fifo"`, or `"priority"` to serve higher priorities first.
+
+        Returns:
+            A context manager that acquires the lock when its block is entered.
+
+        Raises:
+            ConflictError: Entering the block failed. The code is `lock_held` after `timeout_s`, or `deadlock` if tasks would wait
+                for each other.
+            LeaseLost: This agent no longer holds the attempt.
         """
-        body = {"task_id": self.task_id, "epoch": self.fence, "mode": mode, "order": order}
-        return self._cluster.lock(name, body, self._assignment.get("tenant"), timeout_s)
+        state = self._state
+        body = {"task_id": state.key[0], "epoch": state.key[1], "mode": mode, "order": order}
+        return state.calls.lock(state, name, body, state.assignment.get("tenant"), timeout_s)
 
     def read(self, key: str) -> Reply[Any]:
-        """Reads a key on which the result will rest: if it changes before the task completes, that is a conflict, and by
-        default the task begins again (docs/conflicts.md). The first read of a key counts.
+        """Reads a key from the cluster and makes the task's result depend on it.
 
-        Async functions `await` it for the value, plain ones are held until it is there, in `value`.
+        If the key changes between the first read and the task's completion, the task has a conflict. By default it then runs
+        again (see docs/guides/conflicts.md).
+
+        Args:
+            key: The key to read.
+
+        Returns:
+            A reply with the key's value, which is None for a missing key. An async function awaits the reply, and a plain
+            function reads its `value`.
         """
+        state = self._state
+        state.note_use_of_attempt()
 
         def remember(found: tuple[Any, int]) -> Any:
             value, revision = found
-            with self._lock:
-                if len(self._read_revisions) >= READS_MAX and key not in self._read_revisions:
-                    raise ValueError(f"a result rests on at most {READS_MAX} keys: read the others with a client")
-                self._read_revisions.setdefault(key, revision)
+            with state.lock:
+                if len(state.reads) >= READS_MAX and key not in state.reads:
+                    raise ValueError(
+                        f"a task can read at most {READS_MAX} keys with ctx.read. Read the remaining keys with a client."
+                    )
+                state.reads.setdefault(key, revision)
             return value
 
-        return Reply(self._cluster.read(str(self._assignment.get("tenant") or DEFAULT_TENANT), key), remember)
+        return Reply(state.calls.read(state, key), remember)
 
-    def upload_blob(self, source: Source) -> Any:
-        """Stores bytes, or the file at a path; returns a `Blob` for a result, a step or a child's data (docs/blobs.md). Async
-        functions `await` it."""
-        return self._waited_for(self.blobs.upload(source))
+    def upload_blob(self, source: Source) -> Awaitable[Blob]:
+        """Stores data in the cluster as a blob (see docs/guides/files.md).
 
-    def read_blob(self, blob: Blob) -> Any:
-        """The bytes of a blob of the task's tenant. Async functions `await` it."""
-        return self._waited_for(self.blobs.read(blob))
+        Args:
+            source: The bytes to store, or the path of a file.
 
-    def download_blob(self, blob: Blob, path: str | os.PathLike[str]) -> Any:
-        """Writes a blob to a file, which appears when it is whole. Async functions `await` it."""
-        return self._waited_for(self.blobs.download(blob, path))
+        Returns:
+            A `Blob` reference, which can be included in a result or in a child task's data.
+        """
+        return self._transfer(lambda: self._state.blobs.upload(source))
 
-    def _waited_for(self, work: Coroutine[Any, Any, Any]) -> Any:
-        done = self._cluster.start(work)
-        return asyncio.wrap_future(done) if _in_event_loop() else done.result()
+    def read_blob(self, blob: Blob) -> Awaitable[bytes]:
+        """Reads a blob into memory.
 
-    def charge(self, cost: Mapping[str, int], reads: Mapping[str, int]) -> None:
-        """Takes over what the function's own process has counted (the agent calls this)."""
-        self._cost, self._read_revisions = dict(cost), dict(reads)
+        Args:
+            blob: A blob that belongs to the task's tenant.
 
-    def read_revisions(self) -> dict[str, int]:
-        """The keys that were read (the agent calls this)."""
-        with self._lock:
-            return dict(self._read_revisions)
+        Returns:
+            The blob's content.
+        """
+        return self._transfer(lambda: self._state.blobs.read(blob))
 
-    def rest_on(self, reads: Mapping[str, int]) -> None:
-        """Recorded steps rest on these keys, as they were then (the agent calls this)."""
-        with self._lock:
-            self._read_revisions.update(reads)
+    def download_blob(self, blob: Blob, path: str | os.PathLike[str]) -> Awaitable[None]:
+        """Downloads a blob to a file. The file appears only when the download is complete.
 
-    def begin_anew(self, checkpoint: bytes) -> None:
-        """This checkpoint has replaced steps and answers (the agent calls this)."""
-        self.saved_checkpoint, self._answers, self._asked = checkpoint, (), None
+        Args:
+            blob: A blob that belongs to the task's tenant.
+            path: The path of the file to write.
+        """
+        return self._transfer(lambda: self._state.blobs.download(blob, path))
 
-    def check_held(self) -> None:
-        """Raises LeaseLost once the cluster has taken the attempt back (the agent calls this)."""
-        if self._lost:
-            raise LeaseLost(f"task {self.task_id} epoch {self.fence} is no longer ours: {self._lost}")
+    def _transfer(self, request: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        return await_or_block(self._state.calls.start(for_attempt(self._state, request)))  # type: ignore[no-any-return]
 
-    def is_stopping(self) -> bool:
-        """A cancel came, and the function does not watch for it (the agent calls this)."""
-        return self._cancelled and not self.watches_cancel
-
-    def account(self, wire: dict[str, Any]) -> None:
-        """Adds to the attempt's end what it has cost, and to a result the keys that it rests on (the agent calls this)."""
-        if self._cost:
-            wire["cost"] = dict(self._cost)
-        if self._read_revisions and wire["status"] == "completed":
-            wire["read_revisions"] = dict(self._read_revisions)
+    # ---- logs and output -------------------------------------------------------------------------
 
     def log(self, text: str, level: str = "info") -> None:
-        """Adds a line to the attempt's log."""
-        self.journal.log(str(text), str(level))
+        """Adds a line to the task's log. Do not await this method.
 
-    def emit(self, text: str) -> None:
-        """Streams text to the task's watchers, and never waits. It is kept in memory only, and what exceeds a limit shows as a
-        gap (docs/output.md). Raises TypeError for what is no text."""
-        if not isinstance(text, str):
-            raise TypeError(f"emit takes text, not {type(text).__name__}")
-        self._cluster.emit(self.key, text)
+        Args:
+            text: The line to add.
+            level: The line's log level, such as `"info"`, `"warning"` or `"error"`.
+        """
+        self._state.journal.log(str(text), str(level))
 
-    def ask_to_stop(self) -> None:
-        """A cancel came (the agent calls this)."""
-        self._cancelled = True
-        self._note_stop()
+    def emit(self, text: Any, *, kind: str | None = None) -> None:
+        """Streams text or a custom event to the clients that follow the task (see docs/guides/streaming.md).
 
-    def note_over_budget(self) -> None:
-        """The budget is gone (the agent calls this)."""
-        self._over_budget = True
+        Do not await this method. The cluster keeps the output in memory only, and output beyond the size limit appears as a gap.
+        Output that is emitted inside a step is labelled with that step.
 
-    def lose(self, reason: str = "") -> None:
-        """The attempt is no longer ours, even if the same one is assigned again (the agent calls this)."""
-        self._lost = reason or "the cluster has taken it back"
-        self._note_stop()
+        Args:
+            text: The text to append to the task's output. With `kind`, it is the event's value: up to 64 KiB of any JSON.
+            kind: Makes the value a custom event of this kind, such as `"tool"`. `client.follow` delivers such events.
 
-    def _note_stop(self) -> None:
-        with self._lock:
-            if self._stopping is not None:
-                self._stopping.set()
+        Raises:
+            TypeError: Without `kind`, `text` is not a string. With `kind`, it cannot be encoded as JSON.
+            ValueError: The event is too large, or `kind` is empty or too long.
+        """
+        if kind is None and not isinstance(text, str):
+            raise TypeError(
+                f"ctx.emit takes a string, got {type(text).__name__}. Convert the value with str() or json.dumps(), or pass "
+                'kind="NAME" to send it as a custom event.'
+            )
+        self._state.emitter.emit(text if kind is None else custom_event(kind, text))
 
 
-def _in_event_loop() -> bool:
-    """Whether the caller is an async function, which must not be held."""
+def _same(value: Any) -> Any:
+    return value
+
+
+def _check_name_is_first(method: str, name: object) -> None:
+    if callable(name):
+        function = getattr(name, "__name__", "function")
+        raise TypeError(f"ctx.{method} takes a name before the function. Write ctx.{method}({function!r}, {function}, ...).")
+
+
+def _sleep_request(duration: float | timedelta | datetime) -> dict[str, Any]:
+    if isinstance(duration, datetime):
+        return {"until": rfc3339(duration)}
     try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
-
-
-def _same(answer: T) -> T:
-    return answer
-
-
-async def _awaited(answer: Any) -> Any:
-    return answer
+        seconds = duration.total_seconds() if isinstance(duration, timedelta) else float(duration)
+    except (TypeError, ValueError) as error:
+        raise type(error)(
+            f"the duration must be a number of seconds, a timedelta or a datetime with a time zone, got {duration!r:.100}"
+        ) from None
+    if not math.isfinite(seconds):
+        raise ValueError(f"the duration must be a finite number of seconds, got {seconds}")
+    if isinstance(cast(object, duration), str):
+        warn_once(f"a duration was given as the string {duration!r:.100}. Pass a number of seconds, such as {seconds:g}.")
+    return {"sleep_ms": round(max(0.0, seconds) * 1000)}
 
 
 def _short(prompt: str) -> str:
-    """A name for a prompt: itself, or what stands for it when it is too long."""
+    """Returns the default name of a question: its prompt, or the prompt's digest if the prompt is too long."""
     text = prompt.encode()
-    return prompt if len(text) <= 255 else blake2b(text, digest_size=16).hexdigest()
+    return prompt if len(text) <= NAME_BYTES_MAX else blake2b(text, digest_size=16).hexdigest()
+
+
+def _discards_result(frame: FrameType) -> bool:
+    """Returns whether the call that the frame is executing is a bare statement, whose result is neither awaited nor used."""
+    code, at = frame.f_code.co_code, frame.f_lasti + 2
+    while at < len(code) and dis.opname[code[at]] == "CACHE":
+        at += 2
+    return at < len(code) and dis.opname[code[at]] == "POP_TOP"

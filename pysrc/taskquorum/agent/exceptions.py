@@ -1,4 +1,4 @@
-"""What ends an attempt before its function returns: raised into the function, or by it."""
+"""Exceptions that stop an attempt early. The agent raises some of them in a task function, and the function raises others."""
 
 from __future__ import annotations
 
@@ -8,18 +8,29 @@ from taskquorum.errors import TaskquorumError
 
 
 class LeaseLost(TaskquorumError):
-    """The agent may no longer work on this attempt: stop, its result would be refused."""
+    """Raised in a task function when the agent no longer holds the attempt. Stop, because the result would be rejected."""
+
+
+class LeaseSuspended(LeaseLost):
+    """Raised when the agent could not renew its lease in time. The attempt is abandoned, but does not count as a failure."""
 
 
 class Cancelled(TaskquorumError):
-    """A cancel of this task was requested: stop soon and undo what needs undoing."""
+    """Raised in a task function when the task is cancelled. The function should clean up and stop soon."""
 
 
 class TaskFailed(TaskquorumError):
-    """Raised by a task's function to fail its attempt with a code of its own."""
+    """Raise this in a task function to fail the attempt with your own error code."""
 
     def __init__(self, code: str, message: str = "", *, retryable: bool = True, retry_after_ms: int | None = None) -> None:
-        """`code` ≤ 255 characters; `retryable` whether another attempt may help, `retry_after_ms` its least pause."""
+        """Creates the error.
+
+        Args:
+            code: A machine-readable error code, at most 255 characters.
+            message: A description of the failure.
+            retryable: Whether the task should be retried if it has attempts left.
+            retry_after_ms: The minimum delay before the next attempt, in milliseconds.
+        """
         super().__init__(f"{code}: {message}" if message else code)
         self.code = code
         self.message = message
@@ -28,28 +39,49 @@ class TaskFailed(TaskquorumError):
 
 
 class BudgetExhausted(TaskFailed):
-    """The budget has less left than the task still needs. Left alone, it ends the task; what was saved as checkpoint stays."""
+    """Raised when the task's budget has too little left. If it is not caught, the task fails, but keeps its checkpoint."""
 
     def __init__(self, message: str = "") -> None:
         super().__init__("budget_exhausted", message, retryable=False)
 
 
 class StepFailed(TaskFailed):
-    """A step has failed for good, or an awaited child did not complete. Every attempt gets it again; left alone, it ends the task
-    with the same `code`."""
+    """Raised when a step has failed permanently, or when an awaited child task did not complete.
+
+    Every replay raises the same error again. If it is not caught, the task fails with the same `code`.
+    """
 
     def __init__(self, code: str, message: str = "", *, step: str = "", child_id: str | None = None) -> None:
-        """`step` is the step's name, `child_id` the child's id."""
+        """Creates the error.
+
+        Args:
+            code: The error code of the step or child task.
+            message: A description of the failure.
+            step: The name of the step or child task.
+            child_id: The id of the child task, or None for a step.
+        """
         where = f"step {step!r}" if child_id is None else f"child {step} {child_id}"
         super().__init__(code, f"{message} ({where})" if message else where, retryable=False)
         self.step = step
         self.child_id = child_id
 
 
+def is_budget_exhausted(error: BaseException | None) -> bool:
+    """Returns whether the error is `BudgetExhausted`, or the failure of a child task for the same reason."""
+    return isinstance(error, TaskFailed) and error.code == "budget_exhausted"
+
+
 class Suspended(BaseException):
-    """The attempt ends here: its task waits for an answer, a time or children. No Exception, so that `except Exception` does
-    not catch it; a function that must tidy up does so in `finally`."""
+    """Unwinds a task function when its attempt stops early, usually to wait for a sleep, a child task or an answer.
+
+    It does not derive from `Exception`, so `except Exception` does not catch it. Catching it has no effect on the task: no
+    further step starts, and the function is replayed when the wait is over.
+    """
 
     def __init__(self, question: dict[str, Any]) -> None:
-        super().__init__(question.get("prompt") or question.get("signal") or "the task waits without a slot")
+        super().__init__(
+            question.get("prompt")
+            or question.get("signal")
+            or "the task was suspended and will resume in a later attempt. Do not catch this exception."
+        )
         self.question = question

@@ -1,101 +1,66 @@
-"""Runs tasks' functions: async ones in the agent's loop, plain ones in threads, isolated ones in processes of their own.
+"""Runs task functions: async ones on the agent's event loop, plain ones in threads, and isolated ones in child processes.
 
-What always holds: an attempt that was started ends exactly once, by `on_end`, whatever its function does; the only exception is
-one that was given up (`Stop.LOST`), whose end is not reported. A function that goes on after that stays in `working` until it has
-ended, so that the same attempt, assigned again, does not run beside it."""
+Invariants:
+
+* `on_end` is called exactly once for every attempt that was started, whatever its function does. The outcome of an abandoned
+  attempt (`Stop.LOST`) is not reported to the cluster.
+* An abandoned attempt stays in `working` until its function returns. If the same attempt is assigned again, it therefore does not
+  run twice at the same time.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import inspect
+import functools
 import logging
-from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from concurrent.futures import Future
-from contextvars import copy_context
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
+from types import MethodType
 from typing import Any
 
-from taskquorum.agent.attempt import (
-    Ended,
-    Stop,
-    completed,
-    ended_by,
-)
-from taskquorum.agent.context import Context, current
-from taskquorum.agent.exceptions import TaskFailed
-from taskquorum.agent.outbox import Entry
-from taskquorum.agent.steps.plans import is_async
-from taskquorum.agent.steps.runner import StepRunner
-from taskquorum.agent.threads import Threads
+from taskquorum.agent.attempt import Ended, Stop, ended_by
+from taskquorum.agent.callers import is_async
+from taskquorum.agent.context import Context
+from taskquorum.agent.exceptions import Suspended, TaskFailed
+from taskquorum.agent.invocation import invoke
+from taskquorum.agent.kept_functions import KeptFunctions, Run
+from taskquorum.agent.persistence import persist
+from taskquorum.agent.results import completed
+from taskquorum.agent.running_attempt import Attempt
 from taskquorum.agent.tracing import running
 from taskquorum.client.transport import Link
+from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key
 from taskquorum.common.offloading import load, offload
 from taskquorum.common.protocol import API_BASE, PAYLOAD_BYTES_MAX
 
 CLEANUP_S = 10.0
-"""So long a function that was interrupted may clean up before it is interrupted again."""
+"""Seconds that an interrupted function gets to clean up before it is interrupted again."""
 CLOSE_S = 3.0
-"""So long an agent that ends waits for them."""
+"""Seconds that a stopping agent waits for interrupted functions to clean up."""
 
 log = logging.getLogger("taskquorum.agent")
 
 
 @dataclass(frozen=True, slots=True)
 class TaskType:
-    """How tasks of one type are done."""
+    """The function for one task type, and how to run it."""
 
     function: Callable[[Context, Any], Any]
     isolated: bool = False
-    """In a process of its own."""
+    """Whether the function runs in a child process."""
 
     @property
     def is_async(self) -> bool:
         return is_async(self.function)
 
 
-class Attempt:
-    """One attempt that runs here."""
-
-    __slots__ = (
-        "assignment",
-        "context",
-        "ended",
-        "entry",
-        "interrupt",
-        "is_suspending",
-        "key",
-        "started_at",
-        "stop",
-        "task",
-        "timer",
-    )
-
-    def __init__(self, key: Key, assignment: Mapping[str, Any], context: Context, entry: Entry, started_at: float) -> None:
-        self.key = key
-        self.assignment = assignment
-        self.context = context
-        self.entry = entry
-        self.started_at = started_at
-        """On the loop's clock."""
-        self.stop: Stop | None = None
-        self.ended = False
-        self.is_suspending = False
-        """The request that ends it is in flight: the cluster may say that it is over before it answers."""
-        self.task: asyncio.Task[None] | None = None
-        self.timer: asyncio.TimerHandle | None = None
-        self.interrupt: Callable[[Stop | None], None] | None = None
-        """Interrupts the process in which the function runs, instead of cancelling `task`; with None its budget is exhausted."""
-
-
 RunIsolated = Callable[[Attempt], Coroutine[Any, Any, Ended]]
-"""Runs an attempt in a process of its own (process_isolation.py)."""
+"""A function that runs an attempt in a child process (see process_isolation.py)."""
 
 
 class Executor:
-    """The attempts of one agent."""
+    """Starts, interrupts and finishes the attempts of one agent."""
 
     def __init__(
         self,
@@ -103,61 +68,80 @@ class Executor:
         link: Link,
         run_isolated: RunIsolated,
         on_end: Callable[[Attempt, Ended], None],
+        *,
+        keeps_functions: bool = True,
     ) -> None:
         self._types = {name: (kind.function, kind.is_async, kind.isolated) for name, kind in types.items()}
         self._link = link
         self._run_isolated = run_isolated
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
-        self._threads = Threads("taskquorum-task")
-        self._done: deque[tuple[Attempt, Ended | Awaitable[Any]]] = deque()
-        self._done_noted = False
+        self._keeps_functions = keeps_functions
+        self.kept = KeptFunctions(self._loop)
         self._interrupted: set[asyncio.Task[None]] = set()
         self.working: set[Key] = set()
-        """Attempts whose functions have not ended, given up or not."""
+        """The attempts whose functions are still running, including abandoned attempts."""
 
     def start(self, attempt: Attempt) -> None:
-        """Calls the function for the attempt."""
+        """Starts the task function for an attempt."""
+        assignment = attempt.assignment
+        confirms_start, inputs = assignment.get("confirm_start"), assignment.get("inputs")
+        attempt.context._state.start_needs_confirmation = not confirms_start
         self.working.add(attempt.key)
-        if run_ms := attempt.assignment.get("run_ms"):
-            attempt.timer = self._loop.call_later(run_ms / 1000, self.interrupt, attempt, Stop.TIMEOUT)
-        inputs = attempt.assignment.get("inputs")
-        large = {name: str(entry["href"]) for name, entry in inputs.items() if "href" in entry} if inputs else None
-        if large or attempt.assignment.get("confirm_start") or "has_blobs" in attempt.assignment:
+        self._limit_time(attempt)
+        large = _links(inputs) if inputs else None
+        if large or confirms_start or "has_blobs" in assignment:
             self._spawn(attempt, self._prepare(attempt, large or {}))
         else:
             self._begin(attempt)
 
+    def _limit_time(self, attempt: Attempt) -> None:
+        if run_ms := attempt.assignment.get("run_ms"):
+            attempt.timer = self._loop.call_later(run_ms / 1000, self.interrupt, attempt, Stop.TIMEOUT)
+
     def interrupt(self, attempt: Attempt, stop: Stop) -> None:
-        """Interrupts the function: an async one at its next `await`. One that reads `ctx.cancelled` ends by itself after a
-        cancel."""
-        before, attempt.stop = attempt.stop, stop
+        """Interrupts an attempt's function. An async function is interrupted at its next `await`.
+
+        A cancellation does not interrupt a function that has read `ctx.cancelled`, because such a function stops by itself.
+        """
+        before, attempt.stop, state = attempt.stop, stop, attempt.context._state
         if attempt.ended:
             return
         if stop is Stop.TIMEOUT:
-            attempt.context.lose("it took longer than run_ms")
+            state.lose("the attempt took longer than run_ms")
         if attempt.interrupt is not None:
             attempt.interrupt(stop)
             return
         if stop is Stop.LOST:
             self._loop.call_later(CLEANUP_S, self._check_stuck, attempt, CLEANUP_S)
-        if attempt.task is None or (stop is Stop.CANCEL and attempt.context.watches_cancel):
+        if stop is Stop.CANCEL:
+            state.ask_to_stop()
+            if state.root is not None or state.replay is not None:
+                return
+        if attempt.task is None or state.is_in_thread:
             return
         if stop is Stop.LOST and before is Stop.TIMEOUT:
-            return  # It was interrupted a moment ago, and cleans up.
-        attempt.task.cancel()
+            return  # The timeout has just interrupted the function, and it is still cleaning up.
+        if getattr(attempt.task.get_coro(), "cr_suspended", True) or attempt.task is asyncio.current_task(self._loop):
+            attempt.task.cancel()
+        else:  # A coroutine that is cancelled before it starts never runs, so nothing would finish the attempt.
+            self._loop.call_soon(attempt.task.cancel)
         self._interrupted.add(attempt.task)
         attempt.task.add_done_callback(self._interrupted.discard)
 
     def _check_stuck(self, attempt: Attempt, after_s: float) -> None:
-        """Logs a function that goes on long after its attempt was given up, and interrupts it again; a thread cannot be."""
+        """Logs a warning if a function is still running long after its attempt was abandoned.
+
+        An async function is also interrupted again. A thread cannot be interrupted.
+        """
         if attempt.ended:
             return
-        if attempt.task is not None:
+        if attempt.task is not None and not attempt.context._state.is_in_thread:
             attempt.task.cancel()
         log.warning(
-            "the function of task %s %s still runs %.0f s after its attempt was given up; its slot is used for other tasks "
-            "(%d functions run here; with isolation='process' the agent can kill them)",
+            "the function of task %s %s is still running %.0f s after its attempt was abandoned, and its slot has been "
+            "reused (functions now running: %d). Call ctx.check() regularly, or use isolation='process' so that the "
+            "agent can kill it.",
             attempt.context.task_type,
             attempt.context.task_id,
             after_s,
@@ -166,25 +150,34 @@ class Executor:
         self._loop.call_later(after_s * 2, self._check_stuck, attempt, after_s * 3)
 
     async def close(self) -> None:
-        """Waits for functions that were interrupted to clean up, for `CLOSE_S` at most."""
+        """Waits up to `CLOSE_S` seconds for interrupted functions to clean up."""
+        self._interrupted.update(self.kept.evict_all())
         if going := [task for task in self._interrupted if not task.done()]:
             await asyncio.wait(going, timeout=CLOSE_S)
 
     def _spawn(self, attempt: Attempt, work: Coroutine[Any, Any, None]) -> None:
-        attempt.task = asyncio.Task(work, loop=self._loop)  # Not by the loop's factory, which guards what functions start.
+        # Bypass the loop's task factory, which wraps the asyncio tasks that task functions start.
+        attempt.task = asyncio.Task(work, loop=self._loop)
 
     # ---- how functions are called ---------------------------------------------------------------
 
     async def _prepare(self, attempt: Attempt, large: Mapping[str, str]) -> None:
-        """What the function needs before it starts: inputs over the inline limit, which came as links; values that were
-        offloaded; and, where an earlier attempt ended without a result, that the cluster has recorded the start."""
+        """Does the work that must precede the task function, and then starts the function.
+
+        It fetches large inputs, which arrive as links, and loads values that were offloaded to blobs. If an earlier attempt
+        finished without a result, it first waits until the cluster has recorded the start of this one.
+        """
         try:
             if attempt.assignment.get("confirm_start"):
                 recorded: asyncio.Future[bool] = self._loop.create_future()
                 attempt.entry.on_begun = lambda accepted: None if recorded.done() else recorded.set_result(accepted)
                 await recorded
             if large:
-                found = await asyncio.gather(*(self._link.call("GET", href.removeprefix(API_BASE)) for href in large.values()))
+                # The header names the task that needs these results as inputs. Without it, a token that is restricted to certain
+                # task types could not read the results of other types.
+                get = functools.partial(self._link.call, "GET", headers={"Taskquorum-Input-Of": attempt.key[0]})
+                reads = [functools.partial(get, href.removeprefix(API_BASE)) for href in large.values()]
+                found = await asyncio.gather(*(persist(attempt.context._state, read) for read in reads))
                 more = {name: one.body for name, one in zip(large, found, strict=True)}
                 attempt.context.inputs = {**attempt.context.inputs, **more}
             if large or "has_blobs" in attempt.assignment:
@@ -197,9 +190,13 @@ class Executor:
         self._begin(attempt)
 
     async def _load_values(self, attempt: Attempt) -> None:
+        state, checkpoint = attempt.context._state, attempt.assignment.get("checkpoint")
         try:
             given = [attempt.assignment.get("task_data"), dict(attempt.context.inputs)]
-            data, attempt.context.inputs = await load(attempt.context.blobs, given)
+            data, attempt.context.inputs = await persist(state, lambda: load(state.blobs, given))
+            if isinstance(checkpoint, OffloadedValue):
+                loaded = {"checkpoint": await persist(state, lambda: load(state.blobs, checkpoint))}
+                attempt.assignment, state.assignment = {**attempt.assignment, **loaded}, {**state.assignment, **loaded}
         except ValueError as error:
             raise TaskFailed("data_not_readable", str(error), retryable=False) from error
         attempt.assignment = {name: one for name, one in attempt.assignment.items() if name != "has_blobs"} | {"task_data": data}
@@ -210,68 +207,50 @@ class Executor:
         if unreadable := attempt.assignment.get("unreadable"):
             self._end(attempt, ended_by(TaskFailed("data_not_readable", str(unreadable), retryable=False)))
         elif function is None:
-            unknown = TaskFailed("unknown_task_type", f"this agent has no function for {context.task_type!r}")
+            unknown = TaskFailed(
+                "unknown_task_type",
+                f"this agent has no function for the task type {context.task_type!r}. Register one with "
+                f"@agent.task({context.task_type!r}).",
+            )
             self._end(attempt, ended_by(unknown))
         elif isolated:
             self._spawn(attempt, self._isolated(attempt))
-        elif awaited:
-            self._spawn(attempt, self._awaited(attempt, function))
         else:
-            attempt.task = None
-            self._threads.call(lambda: copy_context().run(self._in_thread, attempt, function))
+            run = Run(attempt)
+            if self._keeps_functions:
+                context._state.keep = MethodType(self._keep, run)  # This binds the run like `functools.partial`, in less time.
+            self._spawn(attempt, self._invoke(run, function, awaited))
+            run.task = attempt.task
 
-    async def _awaited(self, attempt: Attempt, function: Callable[[Context, Any], Awaitable[Any]]) -> None:
-        context = attempt.context
+    async def _invoke(self, run: Run, function: Callable[[Context, Any], Any], is_coroutine: bool) -> None:
+        context, data = run.attempt.context, run.attempt.assignment.get("task_data")
         try:
-            if attempt.stop is not None:
-                raise asyncio.CancelledError  # Before its first step.
-            current.set(context)
-            if context.trace is None:
-                result = await function(context, attempt.assignment.get("task_data"))
+            if run.attempt.stop is not None and not context._state.is_cancel_pending:
+                raise asyncio.CancelledError  # The attempt was stopped before its function started.
+            if context._state.trace is None:
+                result = await invoke(context, function, data, is_coroutine)
             else:
                 with running(context):
-                    result = await function(context, attempt.assignment.get("task_data"))
-            ended = completed(result)
+                    result = await invoke(context, function, data, is_coroutine)
+            ended = await completed(context._state, result)
         except BaseException as error:  # noqa: BLE001 — whatever the function raises ends this attempt, and no other.
-            ended = ended_by(error, attempt.stop)
-        current.set(None)
-        self._end(attempt, ended)
+            ended = ended_by(error, run.attempt.stop)
+        context._state.keep = None  # The callback refers to the run, and would keep the attempt alive in a reference cycle.
+        if not run.attempt.ended:
+            self._end(run.attempt, ended)
 
-    def _in_thread(self, attempt: Attempt, function: Callable[[Context, Any], Any]) -> None:
-        """In a thread, and in a contextvars.Context of its own."""
-        context = attempt.context
-        done: Ended | Awaitable[Any]
-        try:
-            current.set(context)
-            if context.trace is None:
-                result = function(context, attempt.assignment.get("task_data"))
-            else:
-                with running(context):
-                    result = function(context, attempt.assignment.get("task_data"))
-            done = result if inspect.isawaitable(result) else completed(result)
-        except BaseException as error:  # noqa: BLE001 — as above.
-            done = ended_by(error, attempt.stop)
-        self._done.append((attempt, done))
-        if not self._done_noted:
-            # One wake-up for all that end before the loop looks.
-            self._done_noted = True
-            with contextlib.suppress(RuntimeError):  # The loop has ended meanwhile.
-                self._loop.call_soon_threadsafe(self._take_done)
+    def _keep(self, run: Run, suspension: Suspended) -> None:
+        """Suspends the attempt, but keeps its function in memory at the point where it is waiting."""
+        self.kept.add(run)
+        run.attempt.task = None
+        self._end(run.attempt, ended_by(suspension))
 
-    def _take_done(self) -> None:
-        self._done_noted = False
-        while self._done:
-            attempt, done = self._done.popleft()
-            if isinstance(done, Ended):
-                self._end(attempt, done)
-            else:
-                # A plain function that returned an awaitable, as a lambda around an async one does.
-                awaitable = done
-
-                async def result(context: Context, data: Any, awaitable: Awaitable[Any] = awaitable) -> Any:
-                    return await awaitable
-
-                self._spawn(attempt, self._awaited(attempt, result))
+    def resume(self, attempt: Attempt, run: Run) -> None:
+        """Resumes a function that was kept in memory, as part of the task's next attempt."""
+        attempt.context._state.start_needs_confirmation = True
+        self.working.add(attempt.key)
+        self._limit_time(attempt)
+        run.attempt, attempt.task = attempt, run.task
 
     async def _isolated(self, attempt: Attempt) -> None:
         try:
@@ -282,33 +261,16 @@ class Executor:
             ended = ended_by(error, attempt.stop)
         self._end(attempt, ended)
 
-    async def _await_steps(self, attempt: Attempt, ended: Ended, steps: StepRunner, settled: Future[None]) -> None:
-        """Steps of other branches are being paid for: they are recorded before the attempt ends."""
-        try:
-            await asyncio.wrap_future(settled)
-        except asyncio.CancelledError as error:
-            steps.cancel()
-            ended = ended_by(error, attempt.stop)
-        self._end(attempt, ended)
-
     async def _offload_result(self, attempt: Attempt, result: bytes) -> None:
         try:
-            ended = Ended({"status": "completed"}, await offload(attempt.context.blobs, result, "result"))
+            state = attempt.context._state
+            reference = await persist(state, lambda: offload(state.blobs, result, "result"))
+            ended = Ended({"status": "completed"}, reference)
         except BaseException as error:  # noqa: BLE001 — as for a function.
             ended = ended_by(error, attempt.stop)
         self._end(attempt, ended)
 
     def _end(self, attempt: Attempt, ended: Ended) -> None:
-        steps = attempt.context.step_runner
-        if steps is not None and not steps.is_closed:
-            # Whatever the function has made of `Suspended`, as `gather(return_exceptions=True)` does, it has not got its values.
-            if steps.waits.suspension is not None and ended.question is None and not ended.is_lost and attempt.stop is None:
-                ended = Ended(question={"await": steps.waits.suspension})
-            if (settled := steps.close()) is not None:
-                if ended.result is None and not ended.is_lost and attempt.stop is None:
-                    self._spawn(attempt, self._await_steps(attempt, ended, steps, settled))
-                    return
-                steps.cancel()
         if ended.result is not None and len(ended.result) > PAYLOAD_BYTES_MAX and attempt.stop is not Stop.LOST:
             self._spawn(attempt, self._offload_result(attempt, ended.result))
             return
@@ -317,3 +279,8 @@ class Executor:
         if attempt.timer is not None:
             attempt.timer.cancel()
         self._on_end(attempt, ended)
+
+
+def _links(inputs: Mapping[str, Any]) -> dict[str, str]:
+    """Returns the addresses of the inputs that were too large to be part of the assignment."""
+    return {name: str(entry["href"]) for name, entry in inputs.items() if "href" in entry}

@@ -1,7 +1,7 @@
-"""An agent's heartbeats: a thread with a connection of its own, so that no task can delay them.
+"""Sends an agent's heartbeats from a dedicated thread with its own connection.
 
-It uses the standard library's blocking HTTP client on purpose: nothing that a task's function does
-to the event loop, and nothing that the poll waits for, can delay a heartbeat.
+The thread deliberately uses the standard library's blocking HTTP client. As a result, neither a task function that blocks the
+event loop nor a slow poll can delay a heartbeat.
 """
 
 from __future__ import annotations
@@ -19,26 +19,33 @@ import orjson
 
 from taskquorum.agent.machine_load import Load
 from taskquorum.client.transport import Credentials
+from taskquorum.common.forward_proxy import ForwardProxy, basic_credentials
 from taskquorum.common.lease import Key, Lease, lease_clock
 from taskquorum.common.protocol import API_BASE
-from taskquorum.common.urls import segment
+from taskquorum.common.urls import segment, without_userinfo
 from taskquorum.errors import ProblemError, problem_error
 
 TIMEOUT_S = 1.0
-"""Longest time for one heartbeat's answer; two servers can be tried before the agent fences itself."""
+"""Timeout for one heartbeat request, in seconds. It leaves time to try two servers before the agent's lease runs out."""
 RETRY_S = 0.1
-"""Pause after a heartbeat that failed on every server."""
+"""Seconds to pause after a heartbeat has failed on every server."""
 AFTER_START_S = 0.4
-"""The next heartbeat follows the start of an attempt within this time; the leader revokes after 2 s what no heartbeat lists."""
+"""Maximum delay between the start of an attempt and the next heartbeat, in seconds.
+
+The leader revokes an attempt that no heartbeat has listed within 2 s.
+"""
 STALL_S = 2 * TIMEOUT_S + 0.2
-"""No server can delay one heartbeat for longer: this process was blocked."""
+"""If a heartbeat is late by more than this many seconds, the agent's process was blocked.
+
+A slow server cannot cause such a long delay, because requests time out sooner.
+"""
 ANSWER_BYTES_MAX = 8 << 20
 
 log = logging.getLogger("taskquorum.agent")
 
 
 class HeartbeatThread:
-    """Heartbeats of one registration. The thread ends by `stop`, or with the registration."""
+    """Sends the heartbeats for one registration. The thread exits when `stop` is called or the registration ends."""
 
     def __init__(
         self,
@@ -49,15 +56,22 @@ class HeartbeatThread:
         heartbeat_ms: int,
         lease: Lease,
         *,
+        proxies: Mapping[str, ForwardProxy | None],
         running: Callable[[], Sequence[Key]],
         on_reply: Callable[[Sequence[Mapping[str, Any]]], None],
         on_lost: Callable[[Sequence[Key]], None],
         on_unregistered: Callable[[ProblemError], None],
         on_failure: Callable[[str], None],
     ) -> None:
-        """The callbacks run on this thread: attempts whose functions were called, a reply's commands (often none), attempts
-        lost by it, the registration has ended, a server did not answer."""
+        """Creates the thread without starting it. All callbacks run on the heartbeat thread.
+
+        `running` returns the attempts whose functions have been called. `on_reply` receives the commands of each response, and
+        `on_lost` receives the attempts that a response no longer lists. `on_unregistered` is called when the registration has
+        ended, and `on_failure` when a server does not respond.
+        """
         self._servers = list(servers)
+        # The proxies are those of the agent's link, so that a task that sets a variable cannot divert the heartbeats.
+        self._proxies = {server: proxies[without_userinfo(server)] for server in servers}
         self._credentials = credentials
         self._headers = {"Content-Type": "application/json", **credentials.headers}
         self._path = f"{API_BASE}/agents/{segment(agent_id)}/heartbeat"
@@ -68,39 +82,52 @@ class HeartbeatThread:
         self._on_reply, self._on_lost, self._on_unregistered, self._on_failure = on_reply, on_lost, on_unregistered, on_failure
         self._running = running
         self.reports_starts = False
-        """For servers of older releases, which take an attempt for started only when a poll says so: this thread reports it while
-        a function blocks the agent's loop. Newer ones take it from the heartbeats."""
+        """Whether this thread reports the start of attempts, in case a task function is blocking the event loop.
+
+        Older servers need this, because they only learn about starts from polls. Newer servers learn about them from heartbeats.
+        """
         self._reported: set[Key] = set()
         self._seen: set[Key] = set()
         self._load = Load()
         self._stop, self._woken = threading.Event(), threading.Event()
         self._start_due: float | None = None
-        """When the next heartbeat is due at the latest, because an attempt has started."""
+        """The deadline for the next heartbeat, set when an attempt has just started."""
         self._connection: http.client.HTTPConnection | None = None
+        self._base = ""
+        """The prefix to put before API paths in requests on the current connection."""
+        self._route_headers: dict[str, str] = {}
+        """Headers with the proxy credentials for the current connection."""
         self._thread = threading.Thread(target=self._run, name="taskquorum-heartbeat", daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
-    def stop(self) -> None:
-        """Ends the thread and waits for it (at most two timeouts)."""
+    def request_stop(self) -> None:
+        """Makes the thread exit after its current request, without waiting for it."""
         self._stop.set()
         self._woken.set()
+
+    def stop(self) -> None:
+        """Stops the thread and waits for it to exit, for at most twice `TIMEOUT_S`."""
+        self.request_stop()
         self._thread.join(TIMEOUT_S * 2)
 
     def send_soon(self) -> None:
-        """An attempt starts. Idle agents send few heartbeats, and while a function blocks the agent's loop only a heartbeat shows
-        that it has started: the next one must follow soon."""
+        """Brings the next heartbeat forward because an attempt is starting.
+
+        Idle agents send few heartbeats. If the function blocks the event loop, only a heartbeat can show the cluster that it
+        started.
+        """
         if self._start_due is None and self._interval_s > 2 * AFTER_START_S:
             self._start_due = time.monotonic() + AFTER_START_S
             self._woken.set()
 
     def _wait(self, until: float) -> None:
-        """Until the next heartbeat is due, or the thread is to end."""
+        """Sleeps until the next heartbeat is due or the thread is stopped."""
         while not self._stop.is_set():
             start_due, now = self._start_due, time.monotonic()
             if start_due is not None and now >= start_due and not self._lease.held():
-                self._start_due = None  # What has started has ended: there is nothing to list.
+                self._start_due = None  # The attempts that started have already finished, so no early heartbeat is needed.
                 continue
             due = until if start_due is None else min(until, start_due)
             if now >= due:
@@ -122,24 +149,25 @@ class HeartbeatThread:
                 failures += 1
                 failed = self._servers.pop(0)
                 self._servers.append(failed)
-                self._on_failure(failed)
+                self._on_failure(without_userinfo(failed))
                 self._close()
                 pause = RETRY_S if failures % len(self._servers) == 0 else 0.0
             self._wait(time.monotonic() + max(0.0, pause))
             if (late_s := time.monotonic() - began - max(0.0, pause)) > STALL_S:
                 log.warning(
-                    "this process was blocked for %.1f s: a function held the GIL, or the machine is out of CPU. After 3 s its "
-                    "tasks go to other agents; isolation='process' runs such a function outside the agent",
+                    "the agent process was blocked for %.1f s, because a function held the GIL or the machine is short of "
+                    "CPU. After 3 s, its tasks are given to other agents. Use isolation='process' to run such a function "
+                    "outside the agent.",
                     late_s,
                 )
         self._close()
 
     def note_reported(self, keys: Sequence[Key]) -> None:
-        """A poll has reported that these have started."""
+        """Notes that a poll has reported the start of these attempts."""
         self._reported.update(keys)
 
     def _report_starts(self) -> None:
-        """Reports what has run since the last heartbeat and no poll has reported."""
+        """Reports the start of attempts that have been running since the previous heartbeat and that no poll has reported."""
         running = set(self._running())
         self._reported &= running
         for task_id, epoch in (running & self._seen) - self._reported:
@@ -150,14 +178,14 @@ class HeartbeatThread:
         self._seen = running
 
     def _read_load(self) -> dict[str, float] | None:
-        """None when it cannot be read: a process without free file descriptors must go on sending heartbeats."""
+        """Returns the machine's load, or None if it cannot be read. Heartbeats must continue without free file descriptors."""
         try:
             return self._load.read()
         except OSError:
             return None
 
     def _send(self) -> bool:
-        """One heartbeat to the first server; False when another should be tried."""
+        """Sends one heartbeat to the first server in the list. Returns False if the next server should be tried."""
         held = self._lease.held()
         body = orjson.dumps(
             {
@@ -171,7 +199,8 @@ class HeartbeatThread:
             status, reply = self._post(body)
         except (OSError, http.client.HTTPException, orjson.JSONDecodeError):
             return False
-        if status in (401, 403, 404, 409):
+        # A proxy may respond with 404 while no node is behind it, so only trust a 404 that comes from a node.
+        if status in (401, 403) or (status in (404, 409) and problem_error(status, reply).is_from_node):
             self._stop.set()
             self._on_unregistered(problem_error(status, reply))
             return True
@@ -190,18 +219,29 @@ class HeartbeatThread:
 
     def _post(self, body: bytes, path: str = "") -> tuple[int, dict[str, Any]]:
         if self._connection is None:
-            url = urlsplit(self._servers[0])
-            host = url.hostname or ""
-            if url.scheme == "https":
-                tls = self._credentials.tls()
-                self._connection = http.client.HTTPSConnection(host, url.port, timeout=TIMEOUT_S, context=tls)
-            else:
-                self._connection = http.client.HTTPConnection(host, url.port, timeout=TIMEOUT_S)
-        self._connection.request("POST", urlsplit(self._servers[0]).path + (path or self._path), body, self._headers)
+            self._connection = self._connect(self._servers[0])
+        self._connection.request("POST", self._base + (path or self._path), body, self._headers | self._route_headers)
         response = self._connection.getresponse()
         raw = response.read(ANSWER_BYTES_MAX)
         answer = orjson.loads(raw) if raw else {}
         return response.status, answer if isinstance(answer, dict) else {}
+
+    def _connect(self, server: str) -> http.client.HTTPConnection:
+        url, proxy = urlsplit(server), self._proxies[server]
+        self._base, self._route_headers = url.path, basic_credentials(url, "Authorization")
+        first_hop = url if proxy is None else urlsplit(proxy.url)
+        port = first_hop.port or (443 if first_hop.scheme == "https" else 80)
+        if url.scheme == "https":
+            secure = http.client.HTTPSConnection(
+                first_hop.hostname or "", port, timeout=TIMEOUT_S, context=self._credentials.tls()
+            )
+            if proxy is not None:
+                secure.set_tunnel(url.hostname or "", url.port or 443, proxy.headers)
+            return secure
+        if proxy is not None:
+            self._base = f"http://{url.netloc.rpartition('@')[2]}{url.path}"
+            self._route_headers |= proxy.headers
+        return http.client.HTTPConnection(first_hop.hostname or "", port, timeout=TIMEOUT_S)
 
     def _close(self) -> None:
         if self._connection is not None:

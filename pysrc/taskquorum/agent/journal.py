@@ -1,15 +1,18 @@
-"""What an attempt reports while it runs: progress, checkpoints and log lines, collected until the agent sends them.
+"""Collects an attempt's progress, checkpoints and log lines until the agent sends them.
 
-A function writes from any thread, the agent's loop takes. What always holds: what was taken together is sent together and again
-as it is until a server has answered (`sequence` lets the cluster pass over a repeat); all texts and values can be stored, because
-what cannot is refused, or made visible, when the function hands it over.
+The task function writes from any thread, and the agent's event loop takes the collected report.
+
+Invariants:
+
+* Once a report has been taken, it is sent unchanged until a server responds. The cluster uses `sequence` to ignore duplicates.
+* Every string and value in a report can be stored, because invalid ones are rejected or escaped when the function passes them in.
 """
 
 from __future__ import annotations
 
-import asyncio
+import contextvars
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -22,33 +25,33 @@ from taskquorum.common.json_values import printable
 from taskquorum.common.lease import Key
 
 LOG_LINES_MAX = 256
-"""Log lines kept between two reports; the oldest are dropped and counted in a line of their own."""
+"""Maximum number of log lines kept between two reports. The oldest are dropped, and an extra line gives their count."""
 LOG_TEXT_MAX = 4_096
-"""Characters of one log line; the rest is cut."""
+"""Maximum number of characters in a log line. Longer lines are truncated."""
 TRACEBACK_MAX = 16_000
-"""Characters of a traceback in the log: its end, which says what happened."""
+"""Maximum number of characters of a logged traceback. The end is kept, because it contains the error."""
 
 
 @dataclass(slots=True)
 class Report:
-    """What has changed in an attempt since the last report was taken."""
+    """The changes to an attempt since the previous report was taken."""
 
     sequence: int = 0
-    """Position among the attempt's reports, from 1."""
+    """The position of this report among the attempt's reports, starting at 1."""
     progress: float | None = None
     message: str | None = None
     checkpoint: bytes | None = None
-    """JSON."""
+    """The checkpoint, encoded as JSON."""
     log: list[dict[str, str]] = field(default_factory=list)
     dropped: int = 0
     waiting: list[Future[None]] = field(default_factory=list)
-    """Done once a majority has this."""
+    """Futures that complete when a majority of the nodes has stored this report."""
     is_saved: bool = False
-    """An older server has taken it by a call of its own."""
+    """True if an older server has already accepted this report through a separate request."""
 
     @property
     def size(self) -> int:
-        """Bytes, roughly."""
+        """The approximate size of the report in bytes."""
         return len(self.checkpoint or b"") + sum(len(line["text"]) for line in self.log)
 
     def to_wire(self, key: Key) -> dict[str, Any]:
@@ -60,11 +63,20 @@ class Report:
         if self.checkpoint is not None:
             wire["checkpoint"] = orjson.Fragment(self.checkpoint)
         if self.dropped:
-            note = {"t": _now(), "level": "warn", "text": f"{self.dropped} earlier lines were dropped"}
+            note = {
+                "t": _now(),
+                "level": "warn",
+                "text": f"{self.dropped} earlier log lines were dropped because the task logged too quickly",
+            }
             wire["log"] = [note, *self.log]
         elif self.log:
             wire["log"] = self.log
         return wire
+
+    def drop_older_half_of_log(self) -> None:
+        half = len(self.log) // 2
+        del self.log[:half]
+        self.dropped += half
 
     def follow(self) -> Future[None]:
         waiting: Future[None] = Future()
@@ -72,11 +84,11 @@ class Report:
         return waiting
 
     def drop(self) -> None:
-        """It will not be sent."""
+        """Discards the report. Callers that are waiting for it get LeaseLost."""
         self.settle(_over())
 
     def settle(self, error: Exception | None = None) -> None:
-        """Ends the calls that wait for this."""
+        """Completes the futures that are waiting for this report, with `error` if one is given."""
         for waiting in self.waiting:
             if not waiting.done():
                 if error is None:
@@ -85,57 +97,33 @@ class Report:
                     waiting.set_exception(error)
 
 
-class Saving:
-    """A checkpoint on its way. `await` it in an async function, `wait()` for it in a plain one: it is saved when a majority of
-    the nodes has it."""
-
-    __slots__ = ("_saved",)
-
-    def __init__(self, saved: Future[None]) -> None:
-        self._saved = saved
-
-    def __await__(self) -> Generator[Any, None, None]:
-        return asyncio.wrap_future(self._saved).__await__()
-
-    def wait(self, timeout_s: float | None = None) -> None:
-        """Raises LeaseLost when the attempt is no longer the agent's, TimeoutError after `timeout_s`."""
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            self._saved.result(timeout_s)
-        else:
-            raise RuntimeError("await ctx.save_checkpoint(…) in an async function")
-
-    def on_saved(self, call: Callable[[BaseException | None], None]) -> None:
-        """Calls, in any thread, with None or why it was not saved."""
-        self._saved.add_done_callback(lambda saved: call(saved.exception()))
-
-
 class Journal:
-    """The open report of one attempt."""
+    """Collects the next report of one attempt."""
 
     __slots__ = ("_is_closed", "_lock", "_report", "_wake", "has_saved", "sequence", "urgent")
 
     def __init__(self, wake: Callable[[], None]) -> None:
-        """`wake` is called, from any thread, when there is something to take, and again when that became urgent."""
+        """`wake` is called, from any thread, when a report becomes available and again when it becomes urgent."""
         self._lock = threading.Lock()
         self._wake = wake
         self._report: Report | None = None
         self.sequence = 0
-        """Of the report that was taken last. The cluster passes over an attempt's reports whose number is not higher."""
+        """The sequence number of the last report taken. The cluster ignores a report unless its number is higher than the
+        previous one.
+        """
         self._is_closed = False
         self.has_saved = False
-        """A checkpoint may be on its way that no `sync` has followed."""
+        """True if this attempt has queued a checkpoint, and has not called `sync` since."""
         self.urgent = False
-        """A checkpoint is among it: it is sent at once."""
+        """True if the pending report must be sent immediately, for example because it contains a checkpoint."""
 
     @property
     def is_open(self) -> bool:
-        """There is something to take."""
+        """Whether a report is waiting to be taken."""
         return self._report is not None
 
     def progress(self, fraction: float | None, message: str | None) -> None:
-        """Of several before one report, only the newest is sent."""
+        """Sets the progress of the pending report, replacing any earlier update that has not been sent."""
         with self._lock:
             if self._is_closed:
                 return
@@ -145,14 +133,14 @@ class Journal:
             if message is not None:
                 report.message = printable(message, LOG_TEXT_MAX)
         if first:
-            self._wake()
+            self._notify()
 
-    def save(self, checkpoint: bytes) -> Saving:
-        """Takes JSON."""
-        return Saving(self._send_now(checkpoint))
+    def save(self, checkpoint: bytes) -> Future[None]:
+        """Queues a JSON-encoded checkpoint. The future completes when a majority of the nodes has stored it."""
+        return self._send_now(checkpoint)
 
     def sync(self) -> Future[None]:
-        """Ends once the cluster knows that the attempt has begun, and has all that it has reported."""
+        """Returns a future that completes when the cluster has recorded the attempt's start and everything reported so far."""
         return self._send_now(None)
 
     def _send_now(self, checkpoint: bytes | None) -> Future[None]:
@@ -168,11 +156,13 @@ class Journal:
             report.waiting.append(saved)
             first, self.urgent = not self.urgent, True
         if first:
-            self._wake()
+            self._notify()
         return saved
 
     def flush(self) -> Future[None] | None:
-        """Ends once a majority has what is open now; None when nothing is."""
+        """Returns a future that completes when a majority of the nodes has stored the pending report, or None if there is no
+        report.
+        """
         with self._lock:
             if self._report is None:
                 return None
@@ -180,7 +170,7 @@ class Journal:
             return self._report.follow()
 
     def close(self) -> None:
-        """Nothing more will be sent: waiting for a checkpoint raises LeaseLost."""
+        """Stops accepting reports. Callers that are waiting for a checkpoint get LeaseLost."""
         with self._lock:
             self._is_closed, report, self._report = True, self._report, None
         if report is not None:
@@ -194,7 +184,7 @@ class Journal:
         self.extend([{"t": _now(), "level": "error", "text": printable(cut, TRACEBACK_MAX)}])
 
     def extend(self, lines: list[dict[str, str]], dropped: int = 0) -> None:
-        """Adds lines as `log` makes them."""
+        """Adds log lines that are already in the format that `log` produces."""
         with self._lock:
             if self._is_closed:
                 return
@@ -204,10 +194,10 @@ class Journal:
             del report.log[:over]
             report.dropped += over + dropped
         if first:
-            self._wake()
+            self._notify()
 
     def take(self) -> Report | None:
-        """What is to be sent, once."""
+        """Removes and returns the pending report, or returns None if there is none."""
         if self._report is None:
             return None
         with self._lock:
@@ -217,8 +207,13 @@ class Journal:
                 report.sequence = self.sequence
             return report
 
+    def _notify(self) -> None:
+        # Run `wake` with empty context variables. Otherwise the asyncio tasks that it starts would look as if the task function
+        # had started them.
+        contextvars.Context().run(self._wake)
+
     def _open(self) -> tuple[bool, Report]:
-        """Whether it has just been opened, and the report."""
+        """Returns whether a new pending report had to be created, and the pending report."""
         if self._report is None:
             self._report = Report()
             return True, self._report
@@ -226,7 +221,10 @@ class Journal:
 
 
 def _over() -> LeaseLost:
-    return LeaseLost("the attempt is over")
+    return LeaseLost(
+        "the attempt has already finished, so nothing more can be saved. Do not use ctx after the task function has "
+        "returned or lost its lease."
+    )
 
 
 def _now() -> str:

@@ -1,6 +1,6 @@
-"""Load of an agent's machine, for its heartbeats: cpu, memory and network, 0..1.
+"""Measures the CPU, memory and network load of an agent's machine for its heartbeats. Each value ranges from 0 to 1.
 
-In a container that has limits of its own, cpu and memory are shares of those, whatever else runs on the host.
+In a container with its own limits, CPU and memory load are relative to those limits, regardless of what else runs on the host.
 """
 
 from __future__ import annotations
@@ -12,21 +12,23 @@ from pathlib import Path
 import psutil
 
 NETWORK_MBIT = 1_000
-"""Capacity of an interface in each direction where the system does not name one."""
+"""Assumed capacity of a network interface in each direction, in Mbit/s, if the system does not report one."""
 CGROUPS = Path("/sys/fs/cgroup")
 
 
 class Load:
-    """Utilisation since the last reading."""
+    """Measures the machine's utilisation between consecutive readings."""
 
     def __init__(self) -> None:
-        psutil.cpu_percent()  # The first reading has nothing to compare with.
+        psutil.cpu_percent()  # The first call only sets the baseline for the next reading.
         self._cgroup = Cgroup()
         self._at = time.monotonic()
         self._carried = _carried()
 
     def read(self) -> dict[str, float]:
-        """{"cpu", "memory", "network"}; the network is its busiest interface, in its busier direction."""
+        """Returns the `cpu`, `memory` and `network` load. The network load is that of the busiest interface in its busier
+        direction.
+        """
         now, carried = time.monotonic(), _carried()
         elapsed_s, self._at = max(now - self._at, 0.001), now
         speeds = psutil.net_if_stats()
@@ -46,8 +48,10 @@ class Load:
 
 
 class Cgroup:
-    """Limits of the control group (version 2) that this process runs in, and what it uses of them. The tightest limit on the way
-    up counts: a container's limit may stand above the group of a service in it."""
+    """Reads the limits and usage of the cgroup (version 2) that this process runs in.
+
+    It uses the tightest limit of the cgroup and its ancestors, because a container's limit may be set on a parent cgroup.
+    """
 
     def __init__(self) -> None:
         groups = _groups() if sys.platform == "linux" else []
@@ -56,14 +60,14 @@ class Cgroup:
         self._used_us = self._usage_us()
 
     def cpu(self, elapsed_s: float) -> float | None:
-        """Share of the quota that was used since the last call; None without a quota."""
+        """Returns the share of the CPU quota used since the last call, or None if there is no quota."""
         if self._cpu is None:
             return None
         before, self._used_us = self._used_us, self._usage_us()
         return (self._used_us - before) / 1_000_000 / elapsed_s / self._cpu[0]
 
     def memory(self) -> float | None:
-        """Share of the limit that is used, without what the kernel could free at once; None without a limit."""
+        """Returns the share of the memory limit in use, excluding inactive file cache, or None if there is no limit."""
         if self._memory is None:
             return None
         limit, group = self._memory
@@ -75,22 +79,22 @@ class Cgroup:
 
 
 def _groups() -> list[Path]:
-    """This process's group and those above it."""
+    """Returns the paths of this process's cgroup and of its ancestors."""
     text = _text(Path("/proc/self/cgroup"))
     own = next((line[3:] for line in text.splitlines() if line.startswith("0::")), "/").strip("/")
-    # In a container the path may be the host's, of which nothing is mounted: its own group is then the root.
+    # In a container, the path may refer to the host's hierarchy, which is not mounted. The container's cgroup is then the root.
     group = CGROUPS / own if (CGROUPS / own / "cgroup.procs").exists() else CGROUPS
     return [group, *(above for above in group.parents if above.is_relative_to(CGROUPS))]
 
 
 def _quota(group: Path) -> float | None:
-    """Processors' worth of time; None without a limit."""
+    """Returns the cgroup's CPU quota as a number of processors, or None if it has no limit."""
     quota, _, period = _text(group / "cpu.max").strip().partition(" ")
     return int(quota) / int(period) if quota.isdigit() and period.isdigit() and int(period) else None
 
 
 def _number(file: Path) -> int | None:
-    """None for `max`, and for a file that is not there."""
+    """Reads an integer from a cgroup file. Returns None if the file is missing or contains `max`."""
     text = _text(file).strip()
     return int(text) if text.isdigit() else None
 
@@ -108,7 +112,7 @@ def _text(file: Path) -> str:
 
 
 def _carried() -> dict[str, tuple[int, int]]:
-    """(received, sent) bytes of every interface but loopback."""
+    """Returns the bytes received and sent by each network interface except loopback."""
     counters = psutil.net_io_counters(pernic=True)
     return {name: (one.bytes_recv, one.bytes_sent) for name, one in counters.items() if not name.startswith("lo")}
 

@@ -1,11 +1,15 @@
-"""What an agent has to report, by attempt. Pure bookkeeping: nothing here waits or sends.
+"""Tracks what an agent still has to report for each attempt. This module does no I/O.
 
-Three things are reported of an attempt: that it has started, its progress while it runs, and how it ended. What always holds:
+An attempt reports its start, its progress while it runs, and its outcome.
 
-* At most one report of an attempt is in flight, so its items arrive in order.
-* What was taken is kept, and sent again as it is, until it is settled: answered for, or no longer the agent's.
-* A result is sent only while its attempt is HELD, and not before those of its predecessors, whose ends freed its slot.
-* An item that was refused is settled by itself. When a server refuses a whole request, its attempts are sent one by one.
+Invariants:
+
+* At most one request per attempt is in flight, so its items arrive in order.
+* An item is kept and resent unchanged until it is settled. It is settled when a server has responded to it or the agent no longer
+  holds the attempt.
+* A result is sent only while its attempt is HELD, and never before the results of its predecessors (the attempts that freed its
+  slot).
+* A rejected item does not affect other items. If a server rejects a whole request, its attempts are resent one at a time.
 """
 
 from __future__ import annotations
@@ -17,17 +21,20 @@ from typing import Any
 
 from taskquorum.agent.journal import Journal, Report
 from taskquorum.common.lease import Key, Lease, LeaseState
+from taskquorum.common.protocol import DEFAULT_TENANT
 
 ITEMS_MAX = 500
-"""Most attempts in one request."""
+"""Maximum number of attempts in one request."""
 SEQUENCES_MAX = 1_000
-"""Attempts that were given up and are remembered."""
+"""Maximum number of abandoned attempts whose report sequence numbers are remembered."""
 BYTES_MAX = 4 << 20
-"""Most bytes of results and reports in one request (one attempt's are always sent)."""
+"""Maximum size of the results and reports in one request. A single attempt's items are sent even if they are larger."""
+PROXY_BYTES_MIN = 32 << 10
+"""The smallest value to which `BYTES_MAX` is reduced when a proxy rejects large requests."""
 
 
 class Entry:
-    """What one attempt has to report."""
+    """The items that one attempt still has to report."""
 
     __slots__ = (
         "begun",
@@ -41,20 +48,25 @@ class Entry:
         "result",
         "send_alone",
         "size",
+        "tenant",
     )
 
     def __init__(self, key: Key, journal: Journal, predecessors: tuple[Entry, ...] = ()) -> None:
         self.key = key
+        self.tenant = DEFAULT_TENANT
         self.journal = journal
         self.predecessors = predecessors
-        """Attempts whose ends freed the slot for this one: their results go first."""
+        """The attempts that freed the slot for this one. Their results must be sent first."""
         self.begun = False
-        """Its start is to be reported."""
+        """True if the attempt's start still has to be reported."""
         self.on_begun: Callable[[bool], None] | None = None
-        """Called with whether the cluster accepted the start."""
+        """Callback that receives True if the cluster accepted the attempt's start, and False otherwise."""
         self.report: Report | None = None
         self.result: dict[str, Any] | None = None
-        """As the API takes it; stays after it was settled, for attempts that it is a predecessor of."""
+        """The attempt's result or failure, in the API's format.
+
+        It is kept after the server has acknowledged it, because later attempts in the same slot may still refer to this entry.
+        """
         self.size = 0
         self.delivered: Callable[[], None] | None = None
         self.in_flight = False
@@ -63,7 +75,7 @@ class Entry:
 
 @dataclass(slots=True)
 class Batch:
-    """What goes in one request."""
+    """The items that are sent in one request."""
 
     entries: list[Entry] = field(default_factory=list)
     begun: list[Entry] = field(default_factory=list)
@@ -77,7 +89,10 @@ class Batch:
 
 @dataclass(slots=True)
 class Answers:
-    """A server's answer for each item of a batch, in its order; None where the kind of request has none: all are accepted."""
+    """A server's response to each item of a batch, in the batch's order.
+
+    A field is None if this kind of request has no per-item responses, which means that all items were accepted.
+    """
 
     begun: Sequence[Mapping[str, Any]] | None = None
     reports: Sequence[Mapping[str, Any]] | None = None
@@ -85,17 +100,18 @@ class Answers:
 
 
 class Outbox:
-    """All attempts of one registration that are not settled."""
+    """The attempts of one registration that are still running or whose results have not been acknowledged."""
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
+        self._bytes_max = BYTES_MAX
         self._entries: dict[Key, Entry] = {}
         self._ready: dict[Entry, None] = {}
-        """Those that may have something to send, oldest first."""
+        """The entries that may have something to send, oldest first."""
         self._ended: dict[str, Entry] = {}
-        """Attempts whose results are not settled, by task."""
+        """Finished attempts whose results have not been acknowledged, by task id."""
         self._sequences: dict[Key, int] = {}
-        """Of attempts that were given up: one that is assigned again goes on counting."""
+        """The last report sequence number of each abandoned attempt, so that numbering continues if it is assigned again."""
 
     def open(self, key: Key, journal: Journal, predecessors: tuple[Entry, ...] = ()) -> Entry:
         entry = self._entries[key] = Entry(key, journal, predecessors)
@@ -103,19 +119,19 @@ class Outbox:
         return entry
 
     def mark_ready(self, entry: Entry) -> None:
-        """The attempt has something to send."""
+        """Marks the attempt as having something to send."""
         if not entry.in_flight and self._entries.get(entry.key) is entry:
             self._ready[entry] = None
 
     def end(self, entry: Entry, wire: dict[str, Any], size: int) -> None:
-        """The attempt has ended; `wire` is its result as the API takes it."""
+        """Queues the outcome of a finished attempt. `wire` is the outcome in the API's format."""
         entry.result, entry.size = wire, size
         self._ended[entry.key[0]] = entry
         self.mark_ready(entry)
 
     @property
     def unsettled(self) -> int:
-        """Ended attempts whose results no server has answered for."""
+        """Number of finished attempts whose results no server has acknowledged yet."""
         return len(self._ended)
 
     def entry(self, key: Key) -> Entry | None:
@@ -129,11 +145,11 @@ class Outbox:
         return bool(self._ready)
 
     def ended_among(self, task_ids: Sequence[str]) -> tuple[Entry, ...]:
-        """Attempts at these tasks that have ended and are not settled."""
+        """Returns the finished attempts of these tasks whose results have not been acknowledged."""
         return tuple(self._ended[task_id] for task_id in task_ids if task_id in self._ended)
 
     def drop(self, entry: Entry) -> None:
-        """Nothing more is sent of the attempt: it is settled, or no longer the agent's."""
+        """Removes an attempt whose result was acknowledged or that the agent no longer holds. Nothing more is sent for it."""
         if self._entries.get(entry.key) is entry:
             del self._entries[entry.key]
         if self._ended.get(entry.key[0]) is entry:
@@ -148,20 +164,20 @@ class Outbox:
             self._sequences[entry.key] = entry.journal.sequence
 
     def clear(self) -> None:
-        """The registration has ended."""
+        """Removes all attempts. Called when the registration has ended."""
         for entry in list(self._entries.values()):
             self.drop(entry)
         self._sequences.clear()
 
     def flush(self, entry: Entry) -> Future[None] | None:
-        """Ends once the cluster has all that the attempt has reported so far; None when it has."""
+        """Returns a future that completes when the cluster has everything the attempt has reported, or None if it already has."""
         self.mark_ready(entry)
         if (flushed := entry.journal.flush()) is not None:
             return flushed
         return None if entry.report is None else entry.report.follow()
 
     def take(self, now: float) -> tuple[Batch, list[Entry]]:
-        """What may be sent now, and attempts that turned out to be lost."""
+        """Returns the batch that can be sent now, and the attempts that were found to be lost."""
         batch, lost, size = Batch(), [], 0
         for entry in list(self._ready):
             if not self._lease.is_held(entry.key, now):
@@ -176,7 +192,7 @@ class Outbox:
             if entry.report is None:
                 entry.report = entry.journal.take()
             size += entry.size + (entry.report.size if entry.report is not None else 0)
-            if batch.entries and size > BYTES_MAX:
+            if batch.entries and size > self._bytes_max:
                 break
             del self._ready[entry]
             if not (entry.begun or entry.report is not None or entry.result is not None):
@@ -187,7 +203,9 @@ class Outbox:
         return batch, lost
 
     def _is_blocked(self, entry: Entry, batch: Batch) -> bool:
-        """Whether a predecessor's result is neither settled nor in the same request, before it."""
+        """Returns whether the attempt's items must wait, because the result of an earlier attempt in its slot has to be sent
+        first.
+        """
         entry.predecessors = tuple(other for other in entry.predecessors if self._entries.get(other.key) is other)
         return any(other not in batch.results for other in entry.predecessors)
 
@@ -198,11 +216,15 @@ class Outbox:
             batch.begun.append(entry)
         if entry.report is not None:
             batch.reports.append((entry, entry.report))
-        if entry.result is not None and not entry.journal.is_open:  # Else the last report goes first.
+        # Hold the result back if the attempt has further progress or log lines to report, because they must arrive first.
+        if entry.result is not None and not entry.journal.is_open:
             batch.results.append(entry)
 
     def requeue(self, batch: Batch, *, separately: bool = False) -> None:
-        """Sends the batch again: no server answered, or one refused all of it, and each attempt is to go `separately`."""
+        """Queues a batch again after no server responded or a server rejected all of it.
+
+        If `separately` is true, each attempt is resent in its own request.
+        """
         before = self._ready
         self._ready = {}
         for entry in batch.entries:
@@ -211,8 +233,15 @@ class Outbox:
             self.mark_ready(entry)
         self._ready |= before
 
+    def reduce_batches(self) -> bool:
+        """Halves the size limit of later batches after a proxy has rejected one. Returns False if the limit is already at its
+        minimum.
+        """
+        before, self._bytes_max = self._bytes_max, max(PROXY_BYTES_MIN, self._bytes_max // 2)
+        return self._bytes_max < before
+
     def complete(self, batch: Batch) -> None:
-        """All items of the batch are settled or to be retried: what came up meanwhile may be sent."""
+        """Marks a batch as no longer in flight, so that retried items and items added in the meantime can be sent."""
         for entry in batch.entries:
             entry.in_flight = entry.send_alone = False
             if entry.begun or entry.report is not None or entry.result is not None or entry.journal.is_open:

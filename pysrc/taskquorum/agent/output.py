@@ -1,10 +1,13 @@
-"""Sends what functions emit to the leader, beside the log (docs/output.md).
+"""Sends `ctx.emit` output to the leader, bypassing the Raft log (see docs/guides/streaming.md).
 
-The agent keeps a tail of each attempt's output and sends from the offset that the leader says it has. So a repeat adds nothing,
-and a new leader, which has nothing, gets all that is kept.
+The agent keeps the tail of each attempt's output and sends from the offset that the leader has acknowledged. Retries are
+therefore idempotent, and a new leader, which starts with no output, receives the whole tail.
 
-What always holds: `emit` never waits for the network; one request is in flight at most; an attempt that emits nothing has no
-state here, and an agent whose attempts emit nothing has no connection and no timer for it.
+Invariants:
+
+* `emit` never waits for the network.
+* At most one request is in flight.
+* An attempt that emits nothing has no state here. If no attempt emits anything, there is no connection and no timer.
 """
 
 from __future__ import annotations
@@ -16,65 +19,139 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from hashlib import blake2b
+from itertools import islice
 from typing import Any
 
 import aiohttp
 import orjson
 
+from taskquorum.client.body_limits import is_too_large_for_proxy
 from taskquorum.client.transport import Link, backoff_s, may_repeat
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import Key
-from taskquorum.common.output import OUTPUT_BYTES_MAX, WRITE_BYTES_MAX, WRITES_MAX, Tail
+from taskquorum.common.output import (
+    NO_STEP,
+    OUTPUT_BYTES_MAX,
+    REPLAYED,
+    STEP_CHARACTERS_MAX,
+    WRITE_BYTES_MAX,
+    WRITE_EVENTS_MAX,
+    WRITE_SPANS_MAX,
+    WRITES_MAX,
+    Event,
+    Run,
+    Tail,
+)
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
 AGENT_BYTES_MAX = 64 << 20
-"""Kept of all attempts together; beyond it each keeps an equal share."""
+"""Maximum output kept for all attempts together. When the limit is reached, each attempt keeps an equal share."""
 REQUEST_BYTES = 512 << 10
-"""A request that has reached so many bytes of text takes no further attempt."""
+"""No further attempt's output is added to a request once it contains this many bytes of text."""
+PROXY_REQUEST_BYTES_MIN = 8 << 10
+"""The smallest value to which `REQUEST_BYTES` is reduced when a proxy rejects large requests."""
 BATCH_S = 0.02
-"""After a request, so long output is collected for the next one, unless an attempt ends."""
+"""Seconds for which output is collected between two requests. The wait is cut short when an attempt finishes."""
 PROBE_S = 2.0
-"""So often silent attempts ask what the leader has: an agent does not learn of elections."""
+"""Seconds between checks of how much output the leader has, for attempts that have nothing new to send.
+
+A newly elected leader has no output, and these checks are how the agent finds out that it must resend it.
+"""
 REQUEST_S = 2.0
 FLUSH_S = 3.0
-"""So long the end of an attempt waits for its output."""
+"""Seconds for which a finished attempt waits for its output to reach the leader."""
 REFUSED_S = 30.0
-"""So long nothing is sent after a refusal that no repeat mends, as by a server of an earlier release."""
+"""Seconds to stop sending after a rejection that a retry cannot fix, such as one from an older server."""
 LOST_MAX = 1_000
-"""Attempts that were given up and whose sizes are remembered."""
+"""Maximum number of abandoned attempts whose output size is remembered."""
+RUNS_MAX = 20_000
+"""Maximum number of steps per attempt for which the current execution is tracked."""
+SPAN_BYTES_PER_TEXT_BYTE = 8
+"""An attempt may use this many times as much memory for the step labels of its output as for the text itself."""
+REPLAYING = "\0"
+"""A placeholder step name that marks replayed text, which an earlier attempt has already emitted.
+
+It cannot collide with a real step, because step names never contain NUL.
+"""
+_EVENT_FIELDS = ("events", "first_event", "oldest_event", "event_count")
 
 log = logging.getLogger("taskquorum.agent")
 
 
 def utf8(text: str) -> bytes:
-    """Text as the cluster takes it."""
+    """Encodes text as UTF-8, replacing characters that the cluster does not accept."""
     return printable(text, sys.maxsize).encode()
 
 
-class _Output:
-    """Of one attempt."""
+class Emitted:
+    """The most recent output of one attempt, labelled with the step executions that emitted it."""
 
-    __slots__ = ("acknowledged", "flushed", "is_deferred", "is_whole", "key", "tail")
+    __slots__ = ("_runs", "tail")
 
-    def __init__(self, key: Key, start: int) -> None:
+    def __init__(self, start: int = 0, first_event: int = 0) -> None:
+        self.tail = Tail(start, first_event)
+        self._runs: dict[str, Run] = {}
+
+    def add(self, item: bytes | Event, step: str, begins: bool, bytes_max: int, dropped: int = 0) -> None:
+        """Appends text or an event, and trims the buffer to at most `bytes_max` bytes.
+
+        `dropped` is the number of bytes that are missing before the text, or the number of events missing before the event.
+        """
+        if isinstance(item, Event):
+            event = item._replace(offset=self.tail.end, run=self._run(step, begins, self.tail.end) if step else NO_STEP)
+            self.tail.events.write(self.tail.events.end + dropped, [event])
+        else:
+            offset = self.tail.end + dropped
+            self.tail.write(offset, item, [(offset, self._run(step, begins, offset))] if step else ())
+        self.tail.trim(bytes_max)
+        while self.tail.span_bytes > SPAN_BYTES_PER_TEXT_BYTE * bytes_max:
+            self.tail.trim(len(self.tail) * 7 // 8)
+
+    def _run(self, step: str, begins: bool, offset: int) -> Run:
+        if step == REPLAYING:
+            return REPLAYED
+        run = self._runs.pop(step, None)
+        if run is None or begins:
+            run = Run(_identifier(step), offset)
+        self._runs[step] = run
+        if len(self._runs) > RUNS_MAX:
+            del self._runs[next(iter(self._runs))]
+        return run
+
+
+def _identifier(step: str) -> str:
+    """Returns the step's identifier in a form that the server accepts. Different steps keep different identifiers."""
+    if (shown := printable(step, STEP_CHARACTERS_MAX)) == step:
+        return step
+    return f"{shown[: STEP_CHARACTERS_MAX - 17]}~{blake2b(step.encode(errors='surrogatepass'), digest_size=8).hexdigest()}"
+
+
+class _Output(Emitted):
+    """The output of one attempt, and how much of it has been sent."""
+
+    __slots__ = ("acknowledged", "acknowledged_events", "flushed", "is_deferred", "is_whole", "key")
+
+    def __init__(self, key: Key, start: int, first_event: int) -> None:
+        super().__init__(start, first_event)
         self.key = key
-        self.tail = Tail(start)
         self.acknowledged = start
-        """The offset up to which the leader has it."""
+        """The offset up to which the leader has acknowledged the output."""
+        self.acknowledged_events = first_event
         self.is_deferred = False
-        """The leader has asked for a pause."""
+        """True if the leader has asked the agent to pause sending this output."""
         self.flushed: asyncio.Future[None] | None = None
-        """Made when the function has ended."""
+        """Created when the task function has finished. Completes when there is nothing more to send."""
         self.is_whole = False
-        """The function has ended, and all that it emitted has come here."""
+        """True if the task function has finished and all of its output has reached the agent."""
 
 
 class OutputSender:
-    """Made in the agent's loop. `emit` and `append` are for any thread, all else for that loop."""
+    """Sends the output of all attempts. `emit` and `append` are thread-safe; the rest must run on the agent's event loop."""
 
     def __init__(self, link: Link, agent_id: str, is_running: Callable[[Key], bool]) -> None:
-        """`link` is its own: a failure here must not move the agent's assignments to another server."""
+        """`link` must not be shared, because a failed output request must not move the agent's assignments to another server."""
         self._link = link
         self._path = f"/agents/{segment(agent_id)}/output"
         self._is_running = is_running
@@ -82,37 +159,45 @@ class OutputSender:
         self._lock = threading.Lock()
         self._outputs: dict[Key, _Output] = {}
         self._due: dict[Key, _Output] = {}
-        """Those that have something to send, longest waiting first."""
-        self._lost: dict[Key, int] = {}
-        """An attempt that is assigned again goes on behind what it has emitted."""
+        """The outputs that have text to send, longest waiting first."""
+        self._lost: dict[Key, tuple[int, int]] = {}
+        """The output size and event count of each abandoned attempt. If the attempt is assigned again, its output continues from
+        there.
+        """
         self._share = OUTPUT_BYTES_MAX
         self._sending: asyncio.Task[None] | None = None
         self._has_due, self._has_ended = asyncio.Event(), asyncio.Event()
         self._is_refused = self._has_warned = False
+        self._request_bytes = REQUEST_BYTES
+        self._omitted_until: dict[str, float] = {}
+        """The request fields that an older leader has rejected, each with the event loop time until which it is left out."""
 
-    def emit(self, key: Key, text: str) -> None:
-        self.append(key, utf8(text))
+    def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None:
+        """Queues text or an event for sending. `step` identifies the emitting step, and `begins` is true for the first item of
+        each execution.
+        """
+        self.append(key, utf8(item) if isinstance(item, str) else item, 0, step, begins)
 
-    def append(self, key: Key, text: bytes, dropped: int = 0) -> None:
-        """`dropped` bytes came before the text and did not reach the agent."""
-        if not text or not self._is_running(key):
+    def append(self, key: Key, item: bytes | Event, dropped: int = 0, step: str = "", begins: bool = False) -> None:
+        """Queues encoded text or an event. `dropped` counts the bytes or events before it that never reached the agent."""
+        if not (item or begins) or not self._is_running(key):
             return
         with self._lock:
             output = self._outputs.get(key) or self._open(key)
             if output.flushed is not None:
                 return
-            output.tail.write(output.tail.end + dropped, text)
-            output.tail.trim(self._share)
+            output.add(item, step, begins, self._share, dropped)
             if key in self._due or output.is_deferred:
                 return
             self._due[key] = output
-        with contextlib.suppress(RuntimeError):  # The loop has ended meanwhile.
-            # Not in the function's context: the sender's warnings are no lines of that task's log.
+        with contextlib.suppress(RuntimeError):  # The event loop has already been closed.
+            # Use an empty context, so that the sender's warnings are not copied to the emitting task's log.
             self._loop.call_soon_threadsafe(self._wake, context=contextvars.Context())
 
     def _open(self, key: Key) -> _Output:
-        output = self._outputs[key] = _Output(key, self._lost.pop(key, 0))
-        # A power of two, so that all tails are trimmed only when their number has doubled.
+        output = self._outputs[key] = _Output(key, *self._lost.pop(key, (0, 0)))
+        # Each attempt's share of the memory is rounded down to a power of two. Existing buffers then need trimming only when the
+        # number of attempts doubles.
         share = min(OUTPUT_BYTES_MAX, AGENT_BYTES_MAX >> (len(self._outputs) - 1).bit_length())
         if share < self._share:
             for other in self._outputs.values():
@@ -124,7 +209,9 @@ class OutputSender:
         return key in self._outputs
 
     async def flush(self, key: Key, is_whole: bool) -> int:
-        """Ends the attempt's output, and waits up to `FLUSH_S` until the leader has it; the bytes that it has not by then."""
+        """Closes the attempt's output and waits up to `FLUSH_S` for the leader to receive it. Returns the number of undelivered
+        bytes.
+        """
         output = self._outputs.get(key)
         if output is None:
             return 0
@@ -142,13 +229,13 @@ class OutputSender:
         return 0
 
     def drop(self, key: Key) -> None:
-        """The attempt is no longer the agent's."""
+        """Discards the output of an attempt that the agent no longer holds."""
         if (output := self._outputs.get(key)) is not None:
             self._remove(output)
             with self._lock:
                 if len(self._lost) >= LOST_MAX:
                     del self._lost[next(iter(self._lost))]
-                self._lost[key] = output.tail.end
+                self._lost[key] = output.tail.end, output.tail.events.end
 
     async def close(self) -> None:
         if self._sending is not None:
@@ -180,7 +267,7 @@ class OutputSender:
             self._sending = asyncio.Task(self._send_all(), loop=self._loop, context=contextvars.Context())
 
     async def _send_all(self) -> None:
-        """As long as any attempt has output."""
+        """Sends output for as long as any attempt has some."""
         probe_at, failures = self._loop.time() + PROBE_S, 0
         while self._outputs:
             if self._loop.time() >= probe_at:
@@ -210,20 +297,34 @@ class OutputSender:
         batch: list[tuple[_Output, dict[str, Any]]] = []
         size = 0
         with self._lock:
-            while self._due and size < REQUEST_BYTES and len(batch) < WRITES_MAX:
+            while self._due and size < self._request_bytes and len(batch) < WRITES_MAX:
                 output = self._due.pop(next(iter(self._due)))
-                offset, text = output.tail.read(output.acknowledged, WRITE_BYTES_MAX)
-                write = {"task_id": output.key[0], "epoch": output.key[1], "offset": offset, "text": text.decode()}
-                batch.append((output, write | {"oldest": output.tail.start, "size": output.tail.end, "last": output.is_whole}))
-                size += len(text)
+                write, write_bytes = _next_write(output, min(WRITE_BYTES_MAX, self._request_bytes))
+                batch.append((output, write))
+                size += write_bytes
         return batch
 
     async def _send(self, batch: list[tuple[_Output, dict[str, Any]]]) -> None:
         ending = [output.flushed is not None for output, _ in batch]
-        body = orjson.dumps({"writes": [write for _, write in batch]})
-        answer = await self._link.once("POST", self._path, body=body, timeout_s=REQUEST_S)
-        for (output, _), had_ended, written in zip(batch, ending, answer.body["items"], strict=True):
+        answer = await self._post([write for _, write in batch])
+        for (output, write), had_ended, written in zip(batch, ending, answer["items"], strict=True):
+            if written["status"] == "ok" and "events" in write:
+                # A leader that runs an older release does not store events or return `event_count`. Treat the events as
+                # delivered.
+                output.acknowledged_events = written.get("event_count", write["first_event"] + len(write["events"]))
             self._on_written(output, had_ended, written)
+
+    async def _post(self, writes: list[dict[str, Any]]) -> Any:
+        if omitted := {name for name, until in self._omitted_until.items() if self._loop.time() < until}:
+            writes = [{name: value for name, value in write.items() if name not in omitted} for write in writes]
+        try:
+            return (await self._link.once("POST", self._path, body=orjson.dumps({"writes": writes}), timeout_s=REQUEST_S)).body
+        except ProblemError as error:
+            newest = next((names for names in (_EVENT_FIELDS, ("spans",)) if any(names[0] in write for write in writes)), None)
+            if error.code != "unknown_field" or newest is None:
+                raise
+        self._omitted_until |= dict.fromkeys(newest, self._loop.time() + REFUSED_S)
+        return await self._post(writes)
 
     def _on_written(self, output: _Output, had_ended: bool, written: Mapping[str, Any]) -> None:
         if written["status"] == "stale_epoch":
@@ -235,30 +336,81 @@ class OutputSender:
             self._loop.call_later(written["retry_after_ms"] / 1000, self._resume, output)
         else:
             output.acknowledged = written["offset"]
-            if output.acknowledged < output.tail.end:
+            if output.acknowledged < output.tail.end or output.acknowledged_events < output.tail.events.end:
                 self._mark_due(output)
             elif had_ended:
                 self._remove(output)
 
     async def _pause_after(self, error: Exception, failures: int) -> None:
-        if isinstance(error, ProblemError) and error.status == 429:
-            await asyncio.sleep(1.0)  # The token's requests are needed for heartbeats and results.
-        elif not isinstance(error, ProblemError) or may_repeat(error, True):
+        if is_too_large_for_proxy(error) and self._request_bytes > PROXY_REQUEST_BYTES_MIN:
+            self._request_bytes //= 2
+        elif isinstance(error, ProblemError) and error.status == 429:
+            # The token is rate limited. Pause, so that heartbeats and results can use the remaining requests.
+            await asyncio.sleep(1.0)
+        elif not isinstance(error, ProblemError) or may_repeat(error, True) or (error.status == 404 and not error.is_from_node):
             await asyncio.sleep(min(backoff_s(failures), FLUSH_S / 10))
-        elif failures >= len(self._link.servers):  # In a rolling upgrade another node may take it.
+        # Try every server first. During a rolling upgrade, another node may accept the output.
+        elif failures >= len(self._link.servers):
             await self._pause_refused(error)
 
     async def _pause_refused(self, problem: ProblemError) -> None:
         if not self._has_warned:
             self._has_warned = True
             is_old = problem.code in ("no_such_call", "method_not_allowed")
-            log.warning("output of ctx.emit is dropped: %s", "the server is of an earlier release" if is_old else problem)
+            log.warning(
+                "ctx.emit output is being dropped because the cluster rejected it: %s",
+                "the server is too old to support streaming. Upgrade the cluster." if is_old else problem,
+            )
         self._is_refused = True
         for output in list(self._outputs.values()):
             if output.flushed is not None:
                 self._remove(output)
         await asyncio.sleep(REFUSED_S)
         self._is_refused = False
+
+
+def _next_write(output: _Output, bytes_max: int) -> tuple[dict[str, Any], int]:
+    """Returns the write that continues where the leader's copy ends, and its approximate size in bytes."""
+    tail = output.tail
+    offset, first_event = max(output.acknowledged, tail.start), max(output.acknowledged_events, tail.events.start)
+    events, size = list[Event](), 0
+    for event in islice(tail.events.since(first_event), WRITE_EVENTS_MAX):
+        if events and size + event.size > bytes_max:
+            break
+        events.append(event)
+        size += event.size
+    # Stop the text at the first event that does not fit in this request. Otherwise clients would receive that event after text
+    # that was emitted later.
+    if (unsent := tail.events.get(first_event + len(events))) is not None:
+        bytes_max = min(bytes_max, unsent.offset - offset)
+    pieces = list(islice(tail.pieces(offset, bytes_max), WRITE_SPANS_MAX)) if bytes_max > 0 else []
+    text = b"".join(piece.text for piece in pieces)
+    size += len(text)
+    write: dict[str, Any] = {
+        "task_id": output.key[0],
+        "epoch": output.key[1],
+        "offset": pieces[0].offset if pieces else offset,
+        "text": text.decode(),
+        "oldest": tail.start,
+        "size": tail.end,
+        "last": output.is_whole,
+    }
+    if tail.events.end:
+        write |= {"first_event": first_event, "oldest_event": tail.events.start, "event_count": tail.events.end}
+        write["events"] = [
+            {
+                "type": one.type,
+                "data": one.data.decode(),
+                "offset": one.offset,
+                "step": one.run.step,
+                "run": one.run.start,
+            }
+            for one in events
+        ]
+    if all(piece.run == NO_STEP for piece in pieces):
+        return write, size
+    spans = orjson.dumps([{"offset": piece.offset, "step": piece.run.step, "run": piece.run.start} for piece in pieces])
+    return write | {"spans": orjson.Fragment(spans)}, size + len(spans)
 
 
 async def _wait(event: asyncio.Event, timeout_s: float) -> None:

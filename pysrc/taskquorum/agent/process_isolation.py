@@ -1,11 +1,12 @@
-"""Functions in processes of their own (`isolation="process"`).
+"""Runs task functions in child processes (`isolation="process"`). The child's side is in child_process.py.
 
-A crash in C code, memory that runs out or a held interpreter lock then ends one attempt, and no agent. A process does one
-attempt at a time and is used again for the next; it gets frames (a length, then a pickle) through a socket and sends frames
-back (a length, then a line of JSON and the bytes of a value). `child_process.py` is what runs in it.
+With isolation, a crash in C code, running out of memory or holding the GIL affects one attempt instead of the whole agent. A
+child runs one attempt at a time and is reused for the next. The two sides exchange length-prefixed frames over a socket. The
+agent sends pickles, and the child sends a line of JSON followed by the bytes of a value.
 
-What always holds: no process outlives the agent. The agent kills them all when it ends; if it cannot, the closed socket ends
-them, and on Linux the kernel."""
+No child outlives the agent. The agent kills its children when it exits. If it cannot, they exit when the socket closes, and on
+Linux the kernel also kills them.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +29,15 @@ import orjson
 
 from taskquorum.agent.attempt import Ended, Stop, failure
 from taskquorum.agent.config import AgentConfig
-from taskquorum.agent.executor import Attempt, TaskType
-from taskquorum.agent.journal import Saving
+from taskquorum.agent.executor import TaskType
 from taskquorum.agent.output import OutputSender
+from taskquorum.agent.running_attempt import Attempt
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.lease import Lease
+from taskquorum.common.output import Event
 
 KILL_AFTER_S = 5.0
-"""After a timeout or a lost lease, so long a function may clean up before its process is killed."""
+"""Seconds that a function gets to clean up after a timeout or a lost lease before its process is killed."""
 FRAME = struct.Struct("!I")
 UNTIL = struct.Struct("d")
 _CHILD = "import sys; sys.path[:] = sys.argv[2:]; from taskquorum.agent.child_process import main; main(int(sys.argv[1]))"
@@ -47,7 +49,7 @@ class Processes:
     """The child processes of one agent."""
 
     def __init__(self, config: AgentConfig, types: Mapping[str, TaskType], lease: Lease, output: OutputSender) -> None:
-        """Raises ValueError for an isolated function that another process cannot import."""
+        """Raises ValueError if an isolated function cannot be imported by a child process."""
         self._config = config
         self._lease = lease
         self._output = output
@@ -56,7 +58,7 @@ class Processes:
         self._idle: list[Child] = []
 
     async def run(self, attempt: Attempt) -> Ended:
-        """Does the attempt in a free process, or a new one."""
+        """Runs the attempt in an idle child process, or in a new one if none is idle."""
         child = next((child for child in iter(self._take_idle, None) if child.is_alive), None) or Child(self._lease, self._output)
         self._children.add(child)
         try:
@@ -80,7 +82,7 @@ class Processes:
         await child.close()
 
     async def close(self) -> None:
-        """Kills what still runs."""
+        """Kills all remaining child processes."""
         self._idle.clear()
         await asyncio.gather(*(self._end(child) for child in list(self._children)))
 
@@ -89,12 +91,15 @@ def _pickled(task_type: str, kind: TaskType) -> bytes:
     try:
         return pickle.dumps(kind.function)
     except Exception as error:
-        why = "a new process must be able to import its function by name"
-        raise ValueError(f"task type {task_type!r}: isolation='process': {why} ({error})") from error
+        why = "a child process must be able to import its function by name"
+        raise ValueError(
+            f"the task type {task_type!r} uses isolation='process', so {why} ({error}). Define the function at the top "
+            "level of a module."
+        ) from error
 
 
 class Child:
-    """One process."""
+    """The agent's handle for one child process."""
 
     def __init__(self, lease: Lease, output: OutputSender) -> None:
         self._lease = lease
@@ -104,10 +109,10 @@ class Child:
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
         self._clock: mmap.mmap | None = None
-        """Shared memory that holds the time until which the attempt may go on: the child reads it even while this process is
-        busy."""
+        """Shared memory that holds the expiry time of the attempt's lease. The child can read it even while the agent is busy."""
         self._blob_member = MEMBER_BYTES
-        """What marks references to blobs in its JSON."""
+        """The marker with which this child process flags blob references in its JSON. The agent replaces it with its own marker.
+        """
         self._killing: asyncio.TimerHandle | None = None
 
     @property
@@ -115,7 +120,9 @@ class Child:
         return self._process is not None and self._process.returncode is None and self._killing is None
 
     async def start(self, config: AgentConfig, needs_main: bool) -> None:
-        """`needs_main`: a function is defined in the program itself, which the child then has to import."""
+        """Starts the process. `needs_main` is true if the child must import the main module, because a task function is defined
+        there.
+        """
         ours, theirs = socket.socketpair()
         with theirs, tempfile.TemporaryFile() as shared:
             shared.truncate(mmap.PAGESIZE)
@@ -128,7 +135,7 @@ class Child:
                 *(path or os.getcwd() for path in sys.path),
                 stdin=asyncio.subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(), shared.fileno()),
-                start_new_session=True,  # Ctrl-C reaches the agent alone.
+                start_new_session=True,  # Ctrl-C must reach only the agent, not its children.
             )
             self._reader, self._writer = await asyncio.open_connection(sock=ours)
             preparation = spawn.get_preparation_data("taskquorum-task")
@@ -137,7 +144,7 @@ class Child:
             preparation.pop("authkey", None)
             log_level = logging.getLogger().getEffectiveLevel()
             self._send("start", config=config, preparation=preparation, clock=shared.fileno(), log_level=log_level)
-            # It has opened the descriptors that it was passed.
+            # The child sends this marker once it has opened the file descriptors that it inherited.
             self._blob_member = await self._reader.readexactly(len(MEMBER_BYTES))
 
     def _send(self, kind: str, **more: Any) -> None:
@@ -146,14 +153,15 @@ class Child:
             self._writer.write(FRAME.pack(len(frame)) + frame)
 
     async def run(self, attempt: Attempt, function: bytes) -> Ended:
-        """Until the function has ended, or the process has."""
+        """Runs an attempt in the child, and returns when the function finishes or the process dies."""
         assert self._reader is not None and self._clock is not None
         clock = self._clock
         attempt.interrupt = self._interrupt
         self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
         try:
             assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
-            self._send("run", function=function, assignment=assignment, inputs=dict(attempt.context.inputs))
+            inputs, has_free_slot = dict(attempt.context.inputs), attempt.context._state.calls.has_free_slot()
+            self._send("run", function=function, assignment=assignment, inputs=inputs, has_free_slot=has_free_slot)
             if attempt.stop is not None:
                 self._interrupt(attempt.stop)
             while True:
@@ -168,23 +176,25 @@ class Child:
             self._lease.follow(attempt.key, None)
 
     def _take(self, attempt: Attempt, message: dict[str, Any], value: bytes) -> Ended | None:
-        context = attempt.context
+        state = attempt.context._state
         if "report" in message:
             if message["progress"] is not None or message["message"] is not None:
-                context.journal.progress(message["progress"], message["message"])
+                state.journal.progress(message["progress"], message["message"])
             if message["log"] or message["dropped"]:
-                context.journal.extend(message["log"], message["dropped"])
+                state.journal.extend(message["log"], message["dropped"])
             if message["saves"]:
-                context.saved_checkpoint = value
-                context.journal.save(value).on_saved(lambda error: self._saved(message["report"], error))
+                state.save_checkpoint(value).add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
             elif message["waits"]:
-                Saving(context.journal.sync()).on_saved(lambda error: self._saved(message["report"], error))
+                state.journal.sync().add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
         elif "output_dropped" in message:
-            self._output.append(attempt.key, value, message["output_dropped"])
+            item = Event(message["event"], value) if "event" in message else value
+            self._output.append(
+                attempt.key, item, message["output_dropped"], message.get("step", ""), message.get("begins", False)
+            )
         elif "ended" in message:
-            context.charge(message["cost"], message["reads"])
+            state.cost, state.reads = dict(message["cost"]), dict(message["reads"])
             if message["checkpoint_is_saved"]:
-                context.saved_checkpoint = None
+                state.saved_checkpoint = None
             result = value if message["ended"].get("status") == "completed" else None
             return Ended(message["ended"], result, message["is_lost"], message["question"], message["trace"])
         return None
@@ -203,7 +213,7 @@ class Child:
             self._killing = self._loop.call_later(KILL_AFTER_S, self._kill)
 
     def _kill(self) -> None:
-        """With all that the function has started."""
+        """Kills the child and every process that the task function has started."""
         if self._process is not None and self._process.returncode is None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._process.pid, signal.SIGKILL)
@@ -212,12 +222,26 @@ class Child:
         assert self._process is not None
         code = await self._process.wait()
         if attempt.stop is Stop.TIMEOUT:
-            return Ended(failure("timeout", "the attempt took longer than run_ms"))
+            return Ended(
+                failure("timeout", "the attempt took longer than run_ms. Raise the task's run_ms timeout if it needs more time.")
+            )
         if code >= 0:
-            return Ended(failure("process_died", f"the function's process left with code {code}"))
+            return Ended(
+                failure(
+                    "process_died",
+                    f"the task function's process exited with code {code}. Check the agent's stderr for the cause, and return "
+                    "or raise instead of exiting.",
+                )
+            )
         name = {number.value: number.name for number in signal.Signals}.get(-code, f"signal {-code}")
-        memory = ": the kernel does so when memory runs out" if name == "SIGKILL" else ""
-        return Ended(failure("process_died", f"the function's process was ended by {name}{memory}"))
+        memory = ", which usually means that it ran out of memory" if name == "SIGKILL" else ""
+        return Ended(
+            failure(
+                "process_died",
+                f"the task function's process was killed by {name}{memory}. Check the agent's stderr and the system log for "
+                "the cause.",
+            )
+        )
 
     async def close(self) -> None:
         if self._killing is not None:

@@ -1,4 +1,4 @@
-"""Registers an agent with the cluster, and waits while another process has its id."""
+"""Registers an agent with the cluster. If another process is using the agent's id, registration waits until the id is free."""
 
 from __future__ import annotations
 
@@ -13,18 +13,20 @@ from typing import Any
 from taskquorum.agent.config import AgentConfig
 from taskquorum.client.transport import Link
 from taskquorum.common.lease import lease_clock
-from taskquorum.common.protocol import LABELS_MAX, STEPS_LABEL
+from taskquorum.common.protocol import JOURNAL_LABEL, LABELS_MAX, STEPS_LABEL
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
 DEFAULT_LEASE_MS, DEFAULT_HEARTBEAT_MS = 4_000, 500
 IN_USE_FIRST_S, IN_USE_MAX_S = 1.0, 5.0
-"""Pauses while another process has the id: its lease ends 4 s after it died."""
+"""First and longest retry delay while another process is using the agent's id. That process's lease expires 4 s after it dies."""
 AGAIN_FIRST_S, AGAIN_MAX_S = 0.5, 30.0
-"""Pauses before a registration that follows a short-lived one: two processes with one id must not replace each other in a tight
-loop."""
+"""First and longest delay before registering again after a short-lived registration.
+
+The delay keeps two processes with the same id from replacing each other in a tight loop.
+"""
 STABLE_S = 60.0
-"""After a registration that lasted so long the next one follows at once."""
+"""If a registration lasted at least this many seconds, the agent registers again without a delay."""
 
 log = logging.getLogger("taskquorum.agent")
 
@@ -32,7 +34,7 @@ _process = (0, "")
 
 
 def process_id() -> str:
-    """Identifies this process, also among those that it forks."""
+    """Returns a random id for this process. A forked process gets a new one."""
     global _process
     if _process[0] != os.getpid():
         _process = (os.getpid(), os.urandom(16).hex())
@@ -41,29 +43,29 @@ def process_id() -> str:
 
 @dataclass(frozen=True, slots=True)
 class Registered:
-    """What a server granted."""
+    """The terms of a successful registration."""
 
     agent_epoch: int
     sent_at: float
-    """When the request was sent: the lease counts from then."""
+    """The time at which the registration request was sent. The lease is measured from this time."""
     lease_ms: int
     heartbeat_ms: int
     has_streams: bool
-    """The servers have streams and reports; else the agent polls."""
+    """Whether the servers support event streams and reports. If not, the agent polls."""
 
 
 def cordoned(agent_id: str, left_ms: int) -> str:
-    """For operators: why an agent that has lost too many leases gets no tasks, and what to do."""
+    """Returns a message that explains why a cordoned agent gets no tasks and what the operator can do."""
     minutes = max(1, round(left_ms / 60_000))
     return (
-        f"agent {agent_id} gets no new tasks for {minutes} min: it was lost again and again while it worked. See to what "
-        "stopped it (killed, too little memory or CPU, a function that holds Python's interpreter lock, the network); "
-        f"then `taskquorum agents reset {agent_id}` gives it work at once"
+        f"agent {agent_id} gets no new tasks for {minutes} min because it repeatedly lost its lease while running tasks. "
+        "Check whether it was killed, ran short of memory or CPU, was blocked by a function holding the GIL, or lost its "
+        f"network. Then run `taskquorum agents reset {agent_id}` to give it tasks again immediately."
     )
 
 
 class Registration:
-    """Registers one agent, as often as it must be."""
+    """Registers one agent, and registers it again whenever its registration ends."""
 
     def __init__(self, config: AgentConfig, task_types: Iterable[str], link: Link) -> None:
         self._link = link
@@ -76,6 +78,10 @@ class Registration:
             "task_types": sorted(task_types),
             "prefetch": 1,
         }
+        if config.max_tasks is not None:
+            # Offer no more capacity than the agent will use, so that tasks are not assigned only to be handed back.
+            self._body["resources"]["slots"] = min(self._body["resources"]["slots"], config.max_tasks)
+            self._body["prefetch"] = 0
         if config.version:
             self._body["version"] = config.version
         if config.node_id is not None:
@@ -84,7 +90,7 @@ class Registration:
         self._at = 0.0
 
     async def register(self) -> Registered:
-        """Returns once a server has registered the agent. Raises ProblemError when none ever will."""
+        """Retries until a server has registered the agent. Raises ProblemError if the registration is rejected permanently."""
         await self._pause()
         own = {"process": process_id(), "request": os.urandom(16).hex()}
         in_use = 0
@@ -93,13 +99,17 @@ class Registration:
             try:
                 answer = (await self._link.call("POST", "/agents", json=self._body | own, safe=True)).body
             except ServerUnreachableError as error:
-                log.warning("registration failed, retrying: %s", error)
+                log.warning("the agent could not register and will keep retrying: %s", error)
+                await asyncio.sleep(AGAIN_FIRST_S)
             except ProblemError as problem:
                 if own and _is_unknown_field(problem):
-                    own = {}  # A server of an older release.
+                    own = {}  # Older servers do not know these fields.
                 elif problem.code == "agent_id_in_use":
                     in_use += 1
                     await self._wait_for_id(problem, in_use)
+                elif self._link.is_outage(problem):
+                    log.warning("the agent could not register and will keep retrying: %s", problem)
+                    await asyncio.sleep(AGAIN_FIRST_S)
                 else:
                     raise
             else:
@@ -113,14 +123,14 @@ class Registration:
                 )
 
     async def warn_if_cordoned(self) -> None:
-        """Logs why the agent gets no tasks for a while, if it has lost too many leases before."""
+        """Logs a warning if the agent is cordoned because it has lost too many leases."""
         with contextlib.suppress(TaskquorumError):
             answer = await self._link.call("GET", f"/agents/{segment(self._id)}", params={"consistency": "local"})
             if answer.body.get("cordoned_ms"):
                 log.warning("%s", cordoned(self._id, answer.body["cordoned_ms"]))
 
     async def _pause(self) -> None:
-        """Before another registration, longer each time that one did not last."""
+        """Waits before registering again. The delay doubles with each consecutive short-lived registration."""
         if not self._at:
             return
         lasted = lease_clock() - self._at
@@ -133,19 +143,23 @@ class Registration:
         pause = min(IN_USE_MAX_S, max(float(problem.retry_after_s or 0), IN_USE_FIRST_S * 1.5 ** (times - 1)))
         if times == 1:
             log.warning(
-                "another process works as agent %s (%s): waiting until it has left or its lease is over; "
-                "to run both, give each an id of its own (--id)",
+                "another process is already registered as agent %s (%s). Waiting until it exits or its lease expires. To "
+                "run both, give each its own id with Agent(id=...) or --id.",
                 self._id,
                 problem.detail,
             )
         else:
-            log.info("agent id %s is still in use: retrying in %.1f s", self._id, pause)
+            log.info("agent id %s is still in use; retrying in %.1f s", self._id, pause)
         await asyncio.sleep(pause)
 
 
 def _with_steps_label(labels: Mapping[str, str]) -> dict[str, str]:
-    """An agent that has all the labels that it may have keeps them, and gets no tasks with steps."""
-    return {**labels, STEPS_LABEL: "true"} if len(labels) < LABELS_MAX else dict(labels)
+    """Adds the labels that show the scheduler that this agent supports steps, if they fit within the limit on labels.
+
+    If the user's own labels fill the limit, they are all kept, and the agent is not given tasks that have steps.
+    """
+    added = (STEPS_LABEL, JOURNAL_LABEL)[: max(0, LABELS_MAX - len(labels))]
+    return {**labels, **dict.fromkeys(added, "true")}
 
 
 def _is_unknown_field(problem: ProblemError) -> bool:

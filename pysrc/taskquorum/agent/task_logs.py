@@ -1,4 +1,4 @@
-"""Where log lines of an agent go: its own, and those that a task's function writes by `logging` (`Agent(task_logs="INFO")`)."""
+"""Logging setup for an agent: shows the agent's own messages, and copies task functions' `logging` records to task logs."""
 
 from __future__ import annotations
 
@@ -7,23 +7,24 @@ from collections.abc import Callable
 from typing import TextIO
 
 from taskquorum.agent.context import current
+from taskquorum.common.logs import escape_records
 
 
 class TaskLogs(logging.Handler):
-    """Adds what is written while a function runs to its attempt's log, with the bounds of `ctx.log`."""
+    """Copies records that are logged inside a task function to the task's log, with the same limits as `ctx.log`."""
 
     def emit(self, record: logging.LogRecord) -> None:
         context = current.get()
         if context is None or record.name.startswith("taskquorum."):
-            return  # The agent's own lines are about the task, not of it.
+            return  # Skip records from outside a task, and the SDK's own records.
         try:
-            context.journal.log(self.format(record), record.levelname.lower())
+            context._state.journal.log(self.format(record), record.levelname.lower())
         except Exception:  # noqa: BLE001 — as every handler of logging does.
             self.handleError(record)
 
 
 class Unconfigured(logging.StreamHandler[TextIO]):
-    """Shows the agent's warnings with their time in a program that has not set up logging, as long as it has not."""
+    """Prints the agent's warnings to stderr with a timestamp, for as long as the program has not configured logging."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -36,14 +37,32 @@ class Unconfigured(logging.StreamHandler[TextIO]):
 
 
 def show_warnings() -> None:
-    """So that a program without any logging set up still shows why its tasks fail."""
+    """Installs a fallback handler, so that a program that has not configured logging still shows why its tasks fail."""
     agent = logging.getLogger("taskquorum.agent")
+    escape_records(agent)
     if not agent.handlers:
         agent.addHandler(Unconfigured())
 
 
+def announce(message: str) -> None:
+    """Logs a message at INFO level, and makes sure that it reaches stderr unless the program has configured logging itself."""
+    notices, agent = logging.getLogger("taskquorum.say"), logging.getLogger("taskquorum.agent")
+    if notices.handlers:  # The command line has set up this logger, which is shown even without --verbose.
+        notices.info("%s", message)
+        return
+    agent.info("%s", message)
+    package = logging.getLogger("taskquorum")
+    if len(agent.handlers) == 1 and isinstance(agent.handlers[0], Unconfigured) and not (agent.level or package.level):
+        record = agent.makeRecord(agent.name, logging.INFO, __file__, 0, message, (), None)
+        if not package.handlers and agent.filter(record):
+            agent.handlers[0].handle(record)
+
+
 def capture(level: str) -> Callable[[], None]:
-    """Begins to capture; returns what ends it. What other handlers show stays as it was."""
+    """Starts copying records of at least `level` to task logs, and returns a function that stops it.
+
+    Other handlers continue to show the same records as before.
+    """
     if not level:
         return lambda: None
     root, handler = logging.getLogger(), TaskLogs(level.upper())

@@ -1,7 +1,7 @@
-"""Plain functions in threads that end with the process, whatever they do.
+"""Runs plain functions in daemon threads, which never prevent the process from exiting.
 
-A thread that has ended one call takes the next, but no call depends on one that is busy: for each that waits there is a free
-thread, or a new one. So a function that hangs holds up no other, and no exit, as it would in a pool of the standard library.
+Idle threads are reused, but a call never waits for a busy thread: a new thread is started if none is free. Unlike in the standard
+library's thread pool, a function that hangs therefore delays neither other calls nor the process's exit.
 """
 
 from __future__ import annotations
@@ -11,25 +11,25 @@ from collections.abc import Callable
 from queue import Empty, SimpleQueue
 
 IDLE_S = 10.0
-"""A thread that has had nothing to do for so long ends."""
+"""A thread exits after it has been idle for this many seconds."""
 
 Work = Callable[[], None]
 
 
 class Threads:
-    """Threads for functions that block."""
+    """An unbounded pool of daemon threads for blocking functions."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._lock = threading.Lock()
         self._queue: SimpleQueue[Work] = SimpleQueue()
         self._waiting = 0
-        """Calls in the queue."""
+        """Number of calls in the queue."""
         self._free = 0
-        """Threads that will look into the queue before they run anything else: never fewer than calls that wait."""
+        """Number of threads that are available to take a call from the queue. It is never less than `_waiting`."""
 
     def call(self, work: Work) -> None:
-        """Runs `work`, which raises nothing, in a thread at once."""
+        """Runs `work` in a thread immediately. `work` must not raise."""
         with self._lock:
             self._waiting += 1
             is_short = self._free < self._waiting
@@ -41,7 +41,7 @@ class Threads:
     def _run(self) -> None:
         while (work := self._next()) is not None:
             work()
-            del work  # What it holds must not live on while the thread waits.
+            del work  # Release the objects that the call refers to while the thread is idle.
             with self._lock:
                 self._free += 1
 

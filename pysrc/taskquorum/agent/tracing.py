@@ -1,7 +1,7 @@
-"""An attempt as spans in the trace of its task, where the agent's program uses OpenTelemetry.
+"""Adds an attempt's spans to its task's trace if the agent's program uses OpenTelemetry.
 
-The agent needs no package and configures nothing: it uses the program's own tracer provider. A program that does not
-import OpenTelemetry pays for a look into a dictionary.
+The agent does not depend on OpenTelemetry or configure it, but uses the program's own tracer provider. If the program does not
+import OpenTelemetry, the only cost is one dictionary lookup.
 """
 
 from __future__ import annotations
@@ -16,25 +16,40 @@ if TYPE_CHECKING:
 
 
 def _tracing(context: Context) -> tuple[Any, Any] | None:
-    """(tracer, the task's own context), None when there is no trace to continue."""
+    """Returns the tracer and the task's trace context, or None if there is no trace to continue."""
     api = sys.modules.get("opentelemetry.trace")
     if api is None or context.trace is None:
         return None
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    return api.get_tracer("taskquorum"), TraceContextTextMapPropagator().extract({"traceparent": context.trace})
+    carrier = {"traceparent": context.trace, "tracestate": context._state.assignment.get("tracestate", "")}
+    return api.get_tracer("taskquorum"), TraceContextTextMapPropagator().extract(carrier)
 
 
 @contextmanager
 def running(context: Context) -> Iterator[None]:
-    """The span `run`, current while the task's function runs; an exception marks it as failed."""
+    """Opens the `run` span, which is current while the task function runs. An exception marks the span as failed.
+
+    The span's kind and `messaging.*` attributes follow OpenTelemetry's conventions for a consumer that processes a message.
+    """
     tracing = _tracing(context)
     if tracing is None:
         yield
         return
+    from opentelemetry.trace import SpanKind
+
     tracer, parent = tracing
-    about = {"taskquorum.task_id": context.task_id, "taskquorum.task_type": context.task_type, "taskquorum.epoch": context.fence}
-    with tracer.start_as_current_span("run", parent, attributes=about) as span:
+    about = {
+        "messaging.system": "taskquorum",
+        "messaging.operation.name": "run",
+        "messaging.operation.type": "process",
+        "messaging.destination.name": context.task_type,
+        "messaging.message.id": context.task_id,
+        "taskquorum.task_id": context.task_id,
+        "taskquorum.task_type": context.task_type,
+        "taskquorum.epoch": context._state.key[1],
+    }
+    with tracer.start_as_current_span("run", parent, SpanKind.CONSUMER, attributes=about) as span:
         own = span.get_span_context()
         if own.is_valid:
             context.trace = f"00-{own.trace_id:032x}-{own.span_id:016x}-{own.trace_flags:02x}"
@@ -42,7 +57,7 @@ def running(context: Context) -> Iterator[None]:
 
 
 def delivering(context: Context) -> Callable[[], None] | None:
-    """Begins the span `complete`, from the function's end until the cluster has the result; what ends it."""
+    """Starts the `complete` span, which lasts until the cluster has the result. Returns the function that ends the span."""
     tracing = _tracing(context)
     if tracing is None:
         return None

@@ -1,7 +1,7 @@
 """The `taskquorum` command.
 
-Each command converts its arguments, makes one call of the client and prints what came back. It
-exits 0 when the thing asked for was done, 1 when it was refused or failed, 2 for wrong usage.
+Each command parses its arguments, calls the client and prints the response. The exit code is 0 for success, 1 if the request was
+rejected or failed, and 2 for incorrect usage.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Final
 
+from taskquorum.cli.plain_output import print_failure, set_up_streams
 from taskquorum.common.process import die_with_parent
 from taskquorum.common.release import has_server
 from taskquorum.errors import TaskquorumError
@@ -20,13 +21,12 @@ _EXTRA_CLI: Final = ("typer", "rich", "msgspec")
 
 
 def main() -> None:
-    """Runs the command line of this process and exits."""
+    """Runs the command line and exits."""
     die_with_parent()
+    set_up_streams()
     try:
         _dispatch(sys.argv[1:])
     except (TaskquorumError, TimeoutError, ValueError, OSError) as error:
-        from taskquorum.cli.plain_output import print_failure
-
         print_failure(error)
         sys.exit(1)
     except KeyboardInterrupt:
@@ -34,13 +34,15 @@ def main() -> None:
 
 
 def _dispatch(arguments: list[str]) -> None:
-    """Nodes and agents start without the other commands, which take longer to load than they do."""
+    """Runs the right parser. `serve`, `agent` and `exec` start faster by not importing the other commands."""
     command = arguments[0] if arguments else ""
     if command in SERVER_COMMANDS and not has_server():
-        raise ValueError(f"`{command}` needs the server, and only the client is installed: install the package taskquorum")
-    if command == "serve":
+        raise ValueError(
+            f"`{command}` needs the server, but only the client is installed. To get it, install the package taskquorum"
+        )
+    if command == "serve" and "--help" not in arguments:
         import_module("taskquorum_server.cli.serve").alone(arguments[1:])
-    elif (command == "agent" and "--help" not in arguments) or not all(map(find_spec, _EXTRA_CLI)):
+    elif (command in ("agent", "exec") and "--help" not in arguments) or not all(map(find_spec, _EXTRA_CLI)):
         from taskquorum.cli import plain_parser
 
         plain_parser.main(arguments)

@@ -1,100 +1,155 @@
-"""What `taskquorum agent` does once its arguments are parsed. It needs neither typer nor rich."""
+"""Implements `taskquorum agent` after its arguments have been parsed. It needs neither typer nor rich."""
 
 from __future__ import annotations
 
 import importlib
 import inspect
+import math
+import os
 import sys
-from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, Final, TypeVar, cast
+from dataclasses import asdict, dataclass
+from typing import Any, Final, cast
 
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.config import Isolation
+from taskquorum.agent.environment import apply_environment, parse_pairs
 from taskquorum.cli.plain_output import print_json
-from taskquorum.client.transport import DEFAULT_SERVER
 from taskquorum.common import logs
+from taskquorum.common.urls import DEFAULT_SERVER, default_servers
 
-V = TypeVar("V")
 HELP: Final = {
-    "targets": "Functions, or one Agent object.",
-    "capability": "DIMENSION=LEVEL with a level 0..1; may be given several times.",
-    "slots": "Tasks at once.",
-    "label": "KEY=VALUE; may be given several times.",
-    "resource": "NAME=AMOUNT; may be given several times.",
-    "task_type": "Type of the tasks of a single function; default its name.",
-    "agent_id": "Default: made of host, process and chance.",
-    "node_id": "Node whose failure domain it shares; default where it registers.",
-    "isolation": "thread, or process: each function in a process of its own.",
-    "task_logs": "Lines of `logging` from this level on (INFO) also go to the log of the task that writes them.",
-    "typed": "Convert and check data and results by the functions' annotations.",
-    "grace": "Seconds for running tasks after SIGTERM.",
-    "verbose": "Tell what happens on standard error.",
-    "log_format": "text, or json: one object a line.",
-    "server": "URL[,URL…] of any servers of the cluster.",
-    "json": "Print the answer as JSON.",
+    "targets": "One or more task functions, or a single Agent object, such as worker:agent.",
+    "capability": "A capability of the agent, as NAME=LEVEL with a level from 0 to 1. Can be repeated.",
+    "slots": "Number of tasks to run at the same time.",
+    "label": "A label of the agent, as KEY=VALUE. Can be repeated.",
+    "resource": "A resource of the agent, as NAME=AMOUNT. Can be repeated.",
+    "task_type": "The task type that a single function handles. Default: the function's name.",
+    "agent_id": "The agent's id. Default: the host name, the process id and a random suffix.",
+    "node_id": "The node whose failure domain the agent shares. Default: the node that it registers with.",
+    "isolation": "thread, or process to run each task in a separate process.",
+    "task_logs": "Copy `logging` records of this level and above, such as INFO, to the log of the task that wrote them.",
+    "typed": "Convert and validate data and results according to the functions' type annotations.",
+    "publish": "Publish the task types with their docstrings and input schemas, so that MCP clients list them as tools.",
+    "tasks": "Exit after running this many tasks.",
+    "idle": "Exit after having no task to run for this many seconds.",
+    "strict_replay": "Fail a task whose replay may be wrong, instead of warning. Same as TASKQUORUM_STRICT_REPLAY=1.",
+    "record_inputs": "Record the arguments of steps and model calls, so that the dashboard can show them.",
+    "grace": "Seconds that running tasks have to finish after SIGTERM. The default is the agent's drain_grace_s, normally 30.",
+    "verbose": "Log more details to standard error.",
+    "log_format": "Log format: text, or json for one object per line.",
+    "server": "Address of a node, or several separated by commas.",
+    "json": "Print the agent's task counts as JSON when it exits.",
 }
 
 
-@dataclass(frozen=True)
-class AgentOptions:
-    """As `HELP` describes them. None leaves what an Agent object has."""
+@dataclass(frozen=True, kw_only=True)
+class SharedOptions:
+    """The options of both `agent` and `exec`, which `HELP` describes. An option that is None keeps the agent's own value."""
 
-    targets: list[str]
     capability: list[str] | None
     slots: int | None
     label: list[str] | None
     resource: list[str] | None
-    task_type: str | None
     agent_id: str | None
     node_id: str | None
-    isolation: str | None
-    task_logs: str | None
-    grace: float
+    publish: bool
+    tasks: int | None
+    idle: float | None
+    grace: float | None
     verbose: bool
     log_format: str
     server: str
     json: bool
-    typed: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class AgentOptions(SharedOptions):
+    """The parsed options of `agent`."""
+
+    targets: list[str]
+    task_type: str | None
+    isolation: str | None
+    task_logs: str | None
+    typed: bool
+    strict_replay: bool
+    record_inputs: bool
 
 
 def run_agent(options: AgentOptions) -> None:
-    """Run an agent from Python functions until SIGTERM, then drain."""
-    logs.set_up("info" if options.verbose else "warning", options.log_format)
+    """Run an agent that executes tasks with your Python functions."""
+    set_up_logs(options)
     if "" not in sys.path:
         sys.path.insert(0, "")
-    loaded = [_load(target) for target in options.targets]
+    loaded = [load_target(target) for target in options.targets]
     runner = _assemble(loaded, options.task_type)
     config = runner.config
-    if options.server != DEFAULT_SERVER or not isinstance(loaded[0], Agent):
+    config.isolation = cast(Isolation, options.isolation or config.isolation)
+    config.task_logs = options.task_logs or config.task_logs
+    config.typed = options.typed or config.typed
+    config.strict_replay = options.strict_replay or config.strict_replay
+    config.record_inputs = options.record_inputs or config.record_inputs
+    configure(runner, options)
+    runner.run()
+    print_counts(runner, options)
+
+
+def set_up_logs(options: SharedOptions) -> None:
+    logs.set_up("info" if options.verbose else "warning", options.log_format)
+
+
+def configure(runner: Agent, options: SharedOptions) -> None:
+    """Overrides the agent's settings with the environment variables, and those with the options. Raises ValueError."""
+    config = runner.config
+    apply_environment(config)
+    # An address in the Agent's own code is kept unless --server or TASKQUORUM_SERVER names another one.
+    if options.server != DEFAULT_SERVER or config.servers == default_servers():
         config.servers = options.server
     config.id = options.agent_id or config.id
     config.node_id = options.node_id or config.node_id
     config.slots = options.slots or config.slots
-    config.isolation = cast(Isolation, options.isolation or config.isolation)
-    config.task_logs = options.task_logs or config.task_logs
-    config.typed = options.typed or config.typed
-    config.drain_grace_s = options.grace
-    config.capabilities = {**config.capabilities, **_pairs(options.capability, float)}
-    config.labels = {**config.labels, **_pairs(options.label, str)}
-    config.resources = {**config.resources, **_pairs(options.resource, int)}
-    counts = runner.run()
+    config.publish = options.publish or config.publish
+    config.max_tasks = options.tasks or config.max_tasks
+    if options.idle is not None:
+        if not 0 < options.idle < math.inf:
+            raise ValueError(f"--idle must be a positive number of seconds, got {options.idle:g}")
+        config.max_idle_s = options.idle
+    if options.grace is not None:
+        config.drain_grace_s = options.grace
+    config.capabilities = {**config.capabilities, **parse_pairs("--capability", options.capability, float, "gpu=0.8")}
+    config.labels = {**config.labels, **parse_pairs("--label", options.label, str, "region=eu")}
+    config.resources = {**config.resources, **parse_pairs("--resource", options.resource, int, "gpus=2")}
+    config.validate()
+
+
+def print_counts(runner: Agent, options: SharedOptions) -> None:
     if options.json:
-        print_json({"id": config.id, **{name: getattr(counts, name) for name in ("completed", "failed", "refused", "lost")}})
+        print_json({"id": runner.config.id, **asdict(runner.counts)})
 
 
-def _load(target: str) -> Any:
+def load_target(target: str) -> Any:
+    """Imports the function or the agent that `MODULE:NAME` names. Raises ValueError."""
     module, _, name = target.partition(":")
-    if not module or not name:
-        raise ValueError(f"{target!r}: give MODULE:FUNCTION")
+    # A name that ends in ".py" could also be a submodule called `py`, so it counts as a path only if the file exists.
+    is_path = "/" in module or (module.endswith(".py") and os.path.isfile(module))
+    if is_path or not module or not name:
+        example = f"{module.removeprefix('./').removesuffix('.py').replace('/', '.') or 'worker'}:{name or 'agent'}"
+        raise ValueError(f"expected MODULE:FUNCTION or MODULE:AGENT, got {target!r}. Use the import name, such as {example}")
     try:
         found: Any = importlib.import_module(module)
     except ModuleNotFoundError as error:
-        raise ValueError(f"{target!r}: {error}") from error
+        is_target = f"{module}.".startswith(f"{error.name}.")
+        advice = "Run the command in the directory that contains the module" if is_target else "Install the missing package"
+        raise ValueError(f"cannot load {target!r}: {error}. {advice}") from error
+    defined = [
+        key
+        for key, value in vars(found).items()
+        if isinstance(value, Agent) or (inspect.isfunction(value) and value.__module__ == module)
+    ]
     for part in name.split("."):
         found = getattr(found, part, None)
     if found is None:
-        raise ValueError(f"{target!r}: {module} has no {name}")
+        advice = f"Choose one of: {', '.join(defined[:10])}" if defined else "Define an Agent or a task function in it"
+        raise ValueError(f"cannot load {target!r}: the module {module} has no {name}. {advice}")
     return found
 
 
@@ -103,19 +158,12 @@ def _assemble(loaded: list[Any], task_type: str | None) -> Agent:
         return loaded[0]
     runner = Agent()
     if task_type is not None and len(loaded) > 1:
-        raise ValueError("--task-type goes with a single function")
+        raise ValueError(
+            f"--task-type can be used with only one function, got {len(loaded)}. Without it, each function's name is its "
+            "task type"
+        )
     for function in loaded:
         if not inspect.isroutine(function):
-            raise ValueError(f"{function!r} is neither a function nor an Agent")
+            raise ValueError(f"{function!r} is not a function. Pass one or more task functions, or exactly one Agent object")
         runner.add(task_type or function.__name__, function)
     return runner
-
-
-def _pairs(given: list[str] | None, convert: Callable[[str], V]) -> dict[str, V]:
-    pairs: dict[str, V] = {}
-    for item in given or []:
-        name, separator, value = item.partition("=")
-        if not name or not separator:
-            raise ValueError(f"{item!r}: give NAME=VALUE")
-        pairs[name] = convert(value)
-    return pairs

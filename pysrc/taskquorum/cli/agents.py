@@ -1,7 +1,8 @@
-"""`taskquorum agents`: who works, how it has gone, and what keeps an agent from work."""
+"""The `taskquorum agents` command, which lists agents and resets their statistics."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
@@ -10,16 +11,18 @@ import typer
 from taskquorum.agent.registration import cordoned
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_json, print_rows, say
 from taskquorum.client.sync_client import Client
+from taskquorum.common.urls import SERVER_VARIABLE
 
-app = typer.Typer(help="The agents, and what keeps them from work.", invoke_without_command=True)
+app = typer.Typer(help="List the connected agents, or reset one.", invoke_without_command=True)
 
 _COLUMNS: Final = ("agent_id", "status", "node_id", "held", "slots", "completed", "failed", "leases_lost")
 
 
 @app.callback()
 def listing(context: typer.Context, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """List the agents, but for those that left."""
+    """List the agents, except for those that have deregistered."""
     if context.invoked_subcommand is not None:
+        os.environ[SERVER_VARIABLE] = server  # Passes `agents --server URL` on to the subcommand.
         return
     with Client(server) as client:
         page = client.agents()
@@ -40,7 +43,7 @@ def listing(context: typer.Context, server: ServerOption = SERVER, json: JsonOpt
 def reset(
     agent_id: Annotated[str, typer.Argument(metavar="ID")], server: ServerOption = SERVER, json: JsonOption = False
 ) -> None:
-    """Forget what was learned of an agent, its lost leases too: it gets work again at once."""
+    """Clear an agent's statistics and lost leases, so that a cordoned agent gets tasks again."""
     with Client(server) as client:
         answer = client.reset_agent(agent_id)
     if json:

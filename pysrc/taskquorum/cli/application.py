@@ -1,6 +1,6 @@
-"""All commands of the command line, as one application.
+"""Assembles all commands into one typer application.
 
-Those that need the server are its own: they are added where it is installed, and nothing else here knows of it.
+The commands that need the server are defined in `taskquorum_server.cli`, and are added only if that package is installed.
 """
 
 from __future__ import annotations
@@ -16,21 +16,29 @@ from taskquorum.cli import (
     budgets,
     cluster,
     conflicts,
+    demand,
     documents,
+    follow,
     graphs,
     human_input,
     kv,
     lock,
+    mcp,
+    pool,
+    replay,
+    root,
     steps,
     submit,
     tasks,
     tokens,
+    usage,
 )
 from taskquorum.common.release import has_server
 
 app = typer.Typer(
     name="taskquorum",
-    help="A task coordinator for fleets of AI agents that keeps its promise when machines die.",
+    help="Run tasks for AI agents, and resume them from their recorded steps when a process or a machine fails.",
+    cls=root.RootCommand,
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -38,9 +46,15 @@ app = typer.Typer(
 if has_server():
     import_module("taskquorum_server.cli").register(app)
 agent.register(app)
+pool.register(app)
+demand.register(app)
+mcp.register(app)
 submit.register(app)
 tasks.register(app)
 steps.register(app)
+replay.register(app)
+usage.register(app)
+follow.register(app)
 graphs.register(app)
 human_input.register(app)
 app.add_typer(cluster.app, name="cluster")
@@ -57,4 +71,4 @@ app.add_typer(documents.schedules, name="schedule")
 app.add_typer(budgets.budgets, name="budget")
 app.add_typer(budgets.quotas, name="quota")
 app.add_typer(tokens.tokens, name="token")
-app.callback()(tokens.credentials)
+app.callback()(root.options)

@@ -1,4 +1,4 @@
-"""Commands on budgets and quotas: `budget put research tokens=100000`, `quota put openai concurrency=8`."""
+"""The `taskquorum budget` and `taskquorum quota` commands."""
 
 from __future__ import annotations
 
@@ -9,18 +9,41 @@ import typer
 
 from taskquorum.cli.documents import NameArgument, commands
 from taskquorum.cli.files import read_amounts
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, amounts_text, print_fields, print_json
+from taskquorum.cli.output import (
+    SERVER,
+    JsonOption,
+    ServerOption,
+    amount_text,
+    amounts_text,
+    on_terminal,
+    print_fields,
+    print_json,
+)
 from taskquorum.client.sync_client import Client
+from taskquorum.common.money import MONEY
 
 _NO_UNITS: Final = ("parent", "when_exhausted")
 
 
 def _budget(body: Any) -> Any:
-    """Members are limits by unit, but for `parent` and `when_exhausted`; a document from a file is as the API has it."""
+    """Moves the `UNIT=LIMIT` arguments into `limits`. A body that already has `limits` is sent unchanged."""
     if not isinstance(body, dict) or "limits" in body:
         return body
     limits = {unit: limit for unit, limit in body.items() if unit not in _NO_UNITS}
     return {"limits": limits} | {name: body[name] for name in _NO_UNITS if name in body}
+
+
+def _readable(budget: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Replaces the millionths in a budget with amounts in its currency. Piped output keeps the integers for scripts."""
+    if "currency" not in budget or not on_terminal():
+        return budget
+    shown = dict(budget)
+    currency, question = shown.pop("currency"), budget.get("question")
+    money = {name: amount_text(MONEY, amount, currency) for name, amount in budget["units"][MONEY].items()}
+    shown["units"] = {**budget["units"], MONEY: money}
+    if question and question["unit"] == MONEY:
+        shown["question"] = {**question, "missing": amount_text(MONEY, question["missing"], currency)}
+    return shown
 
 
 def _question(question: Mapping[str, Any]) -> str:
@@ -29,14 +52,19 @@ def _question(question: Mapping[str, Any]) -> str:
 
 budgets = commands(
     "budgets",
-    "What tasks may spend, by unit: `budget put NAME tokens=100000 when_exhausted=ask`.",
+    "Limit how many tokens, calls or other units tasks can spend.",
+    "Fields: one UNIT=LIMIT for each unit (tokens, calls, money, or a name of your own), parent (a budget that is also "
+    "charged), and when_exhausted (fail, the default, or ask to make tasks wait for `budget answer`). Write money as in "
+    "money='5.00 USD'. A plain integer is a number of millionths.",
     ("id", "parent", "units", "question"),
     _budget,
     cells={"question": _question},
+    readable=_readable,
 )
 quotas = commands(
     "quotas",
-    "What providers allow to all agents together.",
+    "Share a model provider's rate limits among all agents.",
+    "Fields: requests_per_minute, tokens_per_minute and concurrency. The default of each is 0, which means no limit.",
     ("id", "requests_per_minute", "tokens_per_minute", "concurrency", "running", "closed_until", "this_minute"),
     cells={"this_minute": amounts_text},
 )
@@ -45,19 +73,21 @@ quotas = commands(
 @budgets.command()
 def answer(
     name: NameArgument,
-    amounts: Annotated[list[str] | None, typer.Argument(metavar="[UNIT=N…]", help="Added to the limits.")] = None,
-    decline: Annotated[bool, typer.Option("--decline", help="Add nothing: the tasks that wait fail.")] = False,
-    question: Annotated[int | None, typer.Option(min=1, help="Only this question, by the id that `list` shows.")] = None,
+    amounts: Annotated[list[str] | None, typer.Argument(metavar="[UNIT=N…]", help="The amounts to add to the limits.")] = None,
+    decline: Annotated[bool, typer.Option("--decline", help="Keep the limits, and fail the waiting tasks.")] = False,
+    question: Annotated[
+        int | None, typer.Option(min=1, help="Answer only the question with this id, as `list` shows it.")
+    ] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Answer an exhausted budget's question: raise its limits, which wakes its tasks, or decline."""
+    """Raise the limits of an exhausted budget so that its tasks resume, or decline to."""
     if decline == bool(amounts):
-        raise typer.BadParameter("give either what to add, as tokens=5000, or --decline")
+        raise typer.BadParameter("pass either the amounts to add, such as tokens=5000, or --decline")
     raise_by = read_amounts(amounts or ())
     with Client(server) as client:
         shown = client.answer_budget(name, raise_by, question=question or 0)
     if json:
         print_json(shown)
     else:
-        print_fields(shown)
+        print_fields(_readable(shown))

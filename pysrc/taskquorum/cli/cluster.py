@@ -1,19 +1,28 @@
-"""Commands on the cluster: status, nodes, drain, add, remove, replace, transfer, snapshot."""
+"""The `taskquorum cluster` commands, which show the cluster's status and manage its nodes."""
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any
 
 import typer
 
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows
+from taskquorum.cli.output import (
+    SERVER,
+    JsonOption,
+    ServerOption,
+    on_terminal,
+    print_fields,
+    print_json,
+    print_line,
+    print_rows,
+    say,
+)
 from taskquorum.client.sync_client import Client
 from taskquorum.errors import NotFoundError
 
-app = typer.Typer(help="The cluster and its nodes.", no_args_is_help=True)
+app = typer.Typer(help="Show the cluster's status, and add, remove or drain nodes.", no_args_is_help=True)
 NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="The node's id.")]
 _VERIFY_COLUMNS = ("node_id", "agrees", "computed", "kept", "rows", "bytes", "error")
 _NODE_COLUMNS = ("node_id", "node_role", "state", "status", "parent", "address", "match_index", "lag", "load_factor", "agents")
@@ -21,11 +30,16 @@ _NODE_COLUMNS = ("node_id", "node_role", "state", "status", "parent", "address",
 
 @app.command()
 def status(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Show leader, term, quorum and state hash; exit 1 without a leader or quorum."""
+    """Show whether the cluster is available, and the state of its nodes.
+
+    Exits with 1 if there is no leader or no quorum.
+    """
     with Client(server) as client:
         answer = client.cluster_status()
     if json:
         print_json(answer)
+    elif on_terminal():
+        _print_summary(answer)
     else:
         print_fields({name: value for name, value in answer.items() if name != "nodes"})
         _print_nodes(answer.get("nodes") or [])
@@ -33,9 +47,40 @@ def status(server: ServerOption = SERVER, json: JsonOption = False) -> None:
         raise typer.Exit(1)
 
 
+def _print_summary(cluster: Mapping[str, Any]) -> None:
+    """Prints whether the cluster works and what needs attention, followed by its nodes."""
+    quorum, leader = cluster.get("quorum") or {}, cluster.get("leader")
+    voters = f"{quorum.get('healthy', '?')} of {quorum.get('voters', '?')} voting nodes are healthy"
+    if leader and quorum.get("has_quorum", True):
+        print_line(f"The cluster is available. The leader is {leader}, and {voters}.")
+    else:
+        print_line(f"The cluster is unavailable, because it has no {'quorum' if leader else 'leader'}. {voters}.")
+    agrees = (cluster.get("state_hash") or {}).get("agrees")
+    states = {True: "identical on all compared nodes", False: "DIFFERS between nodes. Run `taskquorum cluster verify`"}
+    print_fields(
+        {
+            "writes stopped": cluster.get("writes_stopped"),
+            "fenced": cluster.get("fenced"),
+            "agents": cluster.get("live_agents"),
+            "unfinished tasks": cluster.get("live_tasks"),
+            "state": None if agrees is None else states[agrees],
+            "term": cluster.get("term"),
+            "version": cluster.get("version"),
+        }
+    )
+    for alert in cluster.get("alerts") or ():
+        print_line(f"Alert {alert['name']} ({alert['severity']}): {alert['summary']}")
+    for change in (cluster.get("membership") or {}).get("changes") or ():
+        print_line(f"Membership change for {change['node_id']}: {change['progress']}")
+    columns = ("node_id", "node_role", "state", "status", "address", "lag", "agents")
+    rows = [[node.get(column) for column in columns] for node in cluster.get("nodes") or ()]
+    print_rows(("node", "role", *columns[2:]), rows)
+    print_line("Use --json to see every field.")
+
+
 @app.command()
 def nodes(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """List the nodes."""
+    """List the nodes with their role, status and replication lag."""
     with Client(server) as client:
         answer = client.nodes()
     if json:
@@ -51,13 +96,17 @@ def _print_nodes(items: Any) -> None:
 @app.command()
 def drain(
     node_id: NodeArgument,
-    deadline_ms: Annotated[int | None, typer.Option(help="Until when its agents may finish; default 1 h.")] = None,
-    undo: Annotated[bool, typer.Option("--undo", help="End the drain.")] = False,
-    wait: Annotated[bool, typer.Option("--wait", help="Until its agents hold nothing, by the deadline at the latest.")] = False,
+    deadline_ms: Annotated[
+        int | None, typer.Option(help="Milliseconds that the node's agents have to finish their tasks. Default: one hour.")
+    ] = None,
+    undo: Annotated[bool, typer.Option("--undo", help="Stop draining the node.")] = False,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait until the node's agents have no tasks left, or until the deadline.")
+    ] = False,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Take a node's agents and leadership away from it, or end that with --undo."""
+    """Move leadership and work away from a node, for example before maintenance."""
     with Client(server) as client:
         if undo:
             client.undrain_node(node_id)
@@ -66,7 +115,7 @@ def drain(
         answer = client.drain_node(node_id, deadline_ms=deadline_ms)
         if wait and answer["state"] == "draining":
             left = "many" if answer["remaining"] is None else answer["remaining"]
-            print(f"tasks left: {left}; until {answer['deadline']} at the latest", file=sys.stderr)
+            say(f"waiting until {answer['deadline']} at the latest; tasks left: {left}")
             news = client.watch(kinds=("node",), from_revision=answer["revision"] + 1)
             of_node = (event.type for event in news if event.id == node_id)
             state = next(kind for kind in of_node if kind in ("drained", "resumed", "removed"))
@@ -76,30 +125,40 @@ def drain(
         raise typer.Exit(1)
 
 
-AddressOption = Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Its Raft address, as others reach it.")]
-WaitOption = Annotated[int, typer.Option(min=0, max=3600, help="Seconds to wait until it is done; the change goes on anyway.")]
+AddressOption = Annotated[
+    str | None, typer.Option(metavar="HOST:PORT", help="The node's Raft address, as the other nodes reach it.")
+]
+WaitOption = Annotated[
+    int, typer.Option(min=0, max=3600, help="Seconds to wait for the change. It continues in the background after that.")
+]
 _WAIT_S = 120
 _WAIT_MS_EACH = 30_000
-"""Longest wait of one call; the command asks again until its own wait is over."""
+"""The longest wait in one request. The command sends more requests until its own `--wait` is over."""
 
 
 @app.command()
 def add(
     node_id: NodeArgument,
     address: AddressOption = None,
-    role: Annotated[str, typer.Option(help="voter, learner (a spare) or observer.")] = "voter",
+    role: Annotated[str, typer.Option(help="The node's role: voter, learner (a spare) or observer.")] = "voter",
     wait: WaitOption = _WAIT_S,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Take in the node that waits at the address with an empty directory, or change a member's role."""
+    """Add a node to the cluster, or change a member's role.
+
+    A new node must already be running at the address, with an empty data directory.
+    """
     with Client(server) as client:
         _finish(lambda wait_ms: client.add_member(node_id, address, role, wait_ms=wait_ms), wait, json)
 
 
 @app.command()
 def remove(node_id: NodeArgument, wait: WaitOption = _WAIT_S, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Remove a node; leadership is handed over first. Refused where the quorum would be lost."""
+    """Remove a node from the cluster.
+
+    A leader transfers its leadership first. The request is rejected if the cluster would lose its quorum.
+    """
     with Client(server) as client:
         _finish(lambda wait_ms: client.remove_member(node_id, wait_ms=wait_ms), wait, json)
 
@@ -112,13 +171,13 @@ def replace(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Give the place of a node that is lost for good to the empty directory of the same name."""
+    """Replace a permanently lost node with a new one that has the same id and an empty data directory."""
     with Client(server) as client:
         _finish(lambda wait_ms: client.replace_member(node_id, address, wait_ms=wait_ms), wait, json)
 
 
 def _finish(ask: Callable[[int], Mapping[str, Any]], wait_s: int, json: bool) -> None:
-    """Asks, and again while the change is under way (that is safe), at most for `wait_s`; exit 1 if it is not done by then."""
+    """Repeats an idempotent membership request until the change is done. Exits with 1 if that takes longer than `wait_s`."""
     deadline = time.monotonic() + wait_s
     answer: Mapping[str, Any] | None = None
     while answer is None or not answer["done"]:
@@ -128,7 +187,7 @@ def _finish(ask: Callable[[int], Mapping[str, Any]], wait_s: int, json: bool) ->
         try:
             answer = ask(max(0, min(left_ms, _WAIT_MS_EACH)))
         except NotFoundError:
-            # It was there when this command first asked: by now it is gone.
+            # If an earlier request found the node, then NotFoundError means that its removal has finished.
             if answer is None:
                 raise
             answer = {**answer, "done": True, "progress": "removed"}
@@ -139,29 +198,35 @@ def _finish(ask: Callable[[int], Mapping[str, Any]], wait_s: int, json: bool) ->
 
 @app.command()
 def transfer(
-    to: Annotated[str | None, typer.Argument(metavar="[NODE]", help="Default: the most caught-up one.")] = None,
+    to: Annotated[
+        str | None, typer.Argument(metavar="[NODE]", help="The new leader. Default: the most up-to-date follower.")
+    ] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Hand leadership over."""
+    """Transfer leadership to another node."""
     with Client(server) as client:
         _print(client.transfer_leader(to), json)
 
 
 @app.command()
 def snapshot(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Have a node take a snapshot of its state now."""
+    """Make the responding node take a snapshot of its state."""
     with Client(server) as client:
         _print(client.snapshot(), json)
 
 
 @app.command()
 def verify(
-    timeout_s: Annotated[float, typer.Option(help="How long to wait for the nodes.", min=0.1, max=3600)] = 60.0,
+    timeout_s: Annotated[float, typer.Option(help="Seconds to wait for the nodes.", min=0.1, max=3600)] = 60.0,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Have every node recompute its state hash over all rows at one index; exit 1 if any differs or is silent."""
+    """Check that all nodes have the same state.
+
+    Each node recomputes its state hash from all rows at the same log index. Exits with 1 if a hash differs or a node does not
+    respond.
+    """
     with Client(server, timeout_s=timeout_s + 10) as client:
         answer = client.verify(timeout_ms=int(timeout_s * 1000))
     if json:

@@ -1,4 +1,4 @@
-"""Commands on conflicts: list, show, resolve, watch."""
+"""The `taskquorum conflicts` commands, which list, show, resolve and watch conflicts between tasks."""
 
 from __future__ import annotations
 
@@ -7,20 +7,23 @@ from typing import Annotated, Any
 
 import typer
 
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows, text
+from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_line, print_rows, text
 from taskquorum.client.sync_client import Client
 
-app = typer.Typer(help="Who clashed with whom, who won, and why.", no_args_is_help=True)
-ConflictArgument = Annotated[str, typer.Argument(metavar="CONFLICT", help="Its id, as `list` shows it.")]
+app = typer.Typer(help="Inspect and resolve conflicts between tasks.", no_args_is_help=True)
+ConflictArgument = Annotated[str, typer.Argument(metavar="CONFLICT", help="The conflict's id, as `list` shows it.")]
 _COLUMNS = ("id", "kind", "subject", "open", "winner", "why")
 
 
 @app.command("list")
 def listing(
-    kind: Annotated[str | None, typer.Option(help="resource, dependency, timing or state.")] = None,
-    task: Annotated[str | None, typer.Option(help="Those in which this task took part.")] = None,
-    open: Annotated[bool | None, typer.Option("--open/--settled", help="Those in which a party still waits.")] = None,
-    limit: Annotated[int, typer.Option(min=1, max=1000)] = 100,
+    kind: Annotated[str | None, typer.Option(help="Only conflicts of this kind: resource, dependency, timing or state.")] = None,
+    task: Annotated[str | None, typer.Option(help="Only conflicts that involve this task.")] = None,
+    open: Annotated[
+        bool | None,
+        typer.Option("--open/--settled", help="Only conflicts in which a task is still waiting, or only resolved ones."),
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, max=1000, help="Maximum number of conflicts to list.")] = 100,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
@@ -35,7 +38,7 @@ def listing(
 
 @app.command()
 def show(conflict: ConflictArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Show one conflict."""
+    """Show a conflict, with its winner and the reason."""
     with Client(server) as client:
         _print(client.conflict(conflict), json)
 
@@ -43,26 +46,26 @@ def show(conflict: ConflictArgument, server: ServerOption = SERVER, json: JsonOp
 @app.command()
 def resolve(
     conflict: ConflictArgument,
-    winner: Annotated[str, typer.Option(help="The task that goes on.")],
-    loser: Annotated[str, typer.Option(help="What becomes of the others: wait, rollback or cancel.")] = "wait",
+    winner: Annotated[str, typer.Option(help="The id of the task that continues.")],
+    loser: Annotated[str, typer.Option(help="What happens to the other tasks: wait, rollback or cancel.")] = "wait",
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Decide an open conflict."""
+    """Resolve an open conflict in favor of one task."""
     with Client(server) as client:
         _print(client.resolve_conflict(conflict, winner, loser=loser), json)
 
 
 @app.command()
 def watch(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Print each conflict as it is found or settled, until interrupted."""
+    """Print each conflict when it is detected or resolved, until Ctrl-C."""
     with Client(server) as client:
         for event in client.watch(kinds=("conflict",)):
             found = client.conflict(event.id)
             if json:
                 print_json({"type": event.type, "conflict": found})
             else:
-                typer.echo("\t".join(text(cell) for cell in (event.type, *(found[column] for column in _COLUMNS))))
+                print_line(event.type, *(text(found[column]) for column in _COLUMNS))
 
 
 def _print(conflict: Mapping[str, Any], json: bool) -> None:

@@ -1,7 +1,7 @@
-"""Commands on the operator's documents: settings, tenant, pause, template, schedule.
+"""The commands for configuration documents: settings, tenant, pause, template and schedule.
 
-Their members are given as `name=value`, a value as JSON or as plain text; `@FILE` takes the value, or the whole document,
-from a JSON file, and `-` the whole document from standard input.
+Fields are given as `name=value`, where the value is JSON or a plain string. `@FILE` reads a value or the whole document from a
+JSON file, and `-` reads the whole document from standard input.
 """
 
 from __future__ import annotations
@@ -13,19 +13,35 @@ from typing import Annotated, Any
 import typer
 
 from taskquorum.cli.files import read_argument, read_json
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, print_rows
+from taskquorum.cli.output import (
+    SERVER,
+    JsonOption,
+    ServerOption,
+    amounts_text,
+    on_terminal,
+    print_fields,
+    print_json,
+    print_rows,
+)
 from taskquorum.client.sync_client import Client
+from taskquorum.common.money import DEFAULT_CURRENCY
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME")]
-MembersArgument = Annotated[list[str], typer.Argument(metavar="NAME=VALUE…|@FILE|-")]
-MatchOption = Annotated[int | None, typer.Option("--if-match", help="Only when it is at this revision.")]
+MembersArgument = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="NAME=VALUE…|@FILE|-",
+        help="The fields. A value is JSON, a plain string or @FILE. A single @FILE, or - for standard input, gives all fields.",
+    ),
+]
+MatchOption = Annotated[int | None, typer.Option("--if-match", help="Write only if the document is at this revision.")]
 
-settings = typer.Typer(help="Score weights, retention and limits of the cluster.", no_args_is_help=True)
+settings = typer.Typer(help="Show or change the cluster's limits, retention and scheduling weights.", no_args_is_help=True)
 
 
 @settings.command("show")
 def show_settings(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Show the settings."""
+    """Show the cluster's settings."""
     with Client(server) as client:
         _print(client.document("settings"), json)
 
@@ -36,19 +52,30 @@ def set_settings(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Change some settings and keep the others: `settings set retention.tasks_max=1000`."""
+    """Change the given settings, and keep all others.
+
+    The currency belongs to no group, so it is set as in currency=EUR.
+    """
     with Client(server) as client:
         now = client.document("settings")
         body = copy.deepcopy({name: value for name, value in now.items() if isinstance(value, dict)})
+        if now.get("currency", DEFAULT_CURRENCY) != DEFAULT_CURRENCY:
+            body["currency"] = now["currency"]
         for path, value in _pairs(members):
+            if path == "currency":
+                body[path] = value
+                continue
             group, _, name = path.partition(".")
+            if not name:
+                groups = ", ".join(sorted(body.keys() - {"currency"}))
+                raise ValueError(f"expected GROUP.NAME=VALUE, such as retention.tasks_max=1000, got {path!r}. Groups: {groups}")
             body.setdefault(group, {})[name] = value
         _print(client.put_document("settings", "", body, if_match=now["revision"]), json)
 
 
 @settings.command("reset")
 def reset_settings(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Put every setting back to its default."""
+    """Reset every setting to its default."""
     with Client(server) as client:
         _print(client.put_document("settings", "", {}), json)
 
@@ -60,35 +87,46 @@ def _as_given(body: Any) -> Any:
 def commands(
     kind: str,
     about: str,
+    fields: str,
     columns: Sequence[str],
     shape: Callable[[Any], Any] = _as_given,
     cells: Mapping[str, Callable[[Any], str]] = {},
+    terminal_columns: Sequence[str] = (),
+    readable: Callable[[Any], Any] = _as_given,
 ) -> typer.Typer:
-    """put, get, list and delete for one kind of document; `shape` makes its body of what was given, `cells` the text of some
-    columns."""
-    app = typer.Typer(help=about, no_args_is_help=True)
+    """Returns the commands put, get, list and delete for one kind of document.
 
-    @app.command()
+    Args:
+        kind: The plural name of the document in the API, such as `schedules`.
+        about: The help text of the group.
+        fields: The part of the help of `put` that describes the document's fields.
+        columns: The fields that `list` prints.
+        shape: Converts the arguments of `put` into the request body.
+        cells: Functions that format the values of some columns.
+        terminal_columns: Extra columns for a terminal. They are not added to piped output, which scripts parse.
+        readable: Converts a document into the form that is shown without `--json`.
+    """
+    app = typer.Typer(help=about, no_args_is_help=True)
+    noun = kind.removesuffix("s")
+
+    @app.command(help=f"Create or replace a {noun}. Fields that you leave out get their defaults.\n\n{fields}")
     def put(
         name: NameArgument, members: MembersArgument, if_match: MatchOption = None, server: ServerOption = SERVER,
         json: JsonOption = False,
     ) -> None:  # fmt: skip
-        """Write it whole."""
         with Client(server) as client:
-            _print(client.put_document(kind, name, shape(_body(members)), if_match=if_match), json)
+            _print(client.put_document(kind, name, shape(_body(members)), if_match=if_match), json, readable)
 
-    @app.command()
+    @app.command(help=f"Show a {noun}.")
     def get(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-        """Show one."""
         with Client(server) as client:
-            _print(client.document(kind, name), json)
+            _print(client.document(kind, name), json, readable)
 
     def cell(column: str, value: Any) -> Any:
         return cells[column](value) if column in cells and value is not None else value
 
-    @app.command("list")
+    @app.command("list", help=f"List all {kind}, sorted by name.")
     def listing(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-        """List all by name."""
         items: list[Mapping[str, Any]] = []
         with Client(server) as client:
             page = client.documents(kind)
@@ -99,11 +137,11 @@ def commands(
         if json:
             print_json({"items": items})
         else:
-            print_rows(columns, [[cell(column, item.get(column)) for column in columns] for item in items])
+            shown = [*columns, *terminal_columns] if on_terminal() else columns
+            print_rows(shown, [[cell(column, item.get(column)) for column in shown] for item in map(readable, items)])
 
-    @app.command()
+    @app.command(help=f"Delete a {noun}.")
     def delete(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-        """Delete one."""
         with Client(server) as client:
             client.delete_document(kind, name)
         if json:
@@ -112,25 +150,69 @@ def commands(
     return app
 
 
-tenants = commands("tenants", "Weights and limits of tenants.", ("id", "weight", "max_live", "max_bytes", "max_blob_bytes"))
-pauses = commands("pauses", "Tasks that are taken and not assigned.", ("id", "all", "task_type", "tenant", "label", "reason"))
-templates = commands("templates", "Stored graphs with parameters.", ("name", "version", "task_type"))
+tenants = commands(
+    "tenants",
+    "Manage the weights, limits and shares of tenants.",
+    "Fields: weight (its part of the agents relative to other tenants, 1 to 1000, default 1), max_live (unfinished tasks), "
+    "max_bytes (data of those tasks), max_blob_bytes (blobs), and shares (a JSON object that overrides the shares in the "
+    "settings).",
+    ("id", "weight", "max_live", "max_bytes", "max_blob_bytes"),
+    cells={"shares": amounts_text},
+    terminal_columns=("shares",),
+)
+pauses = commands(
+    "pauses",
+    "Stop assigning some tasks to agents. Paused tasks are still accepted.",
+    "Fields: exactly one of task_type, tenant, label (as label=KEY=VALUE) and all=true selects the tasks. "
+    "reason is an optional note. Delete the pause to resume.",
+    ("id", "all", "task_type", "tenant", "label", "reason"),
+)
+templates = commands(
+    "templates",
+    "Manage templates, which are stored graphs with parameters.",
+    "Fields: graph (required; a graph as JSON, with placeholders), parameters (a JSON object with the type, default and "
+    "description of each parameter), and task_type (the type of the graph's parent task).",
+    ("name", "version", "task_type"),
+)
 schedules = commands(
-    "schedules", "Tasks that are submitted by the calendar.", ("id", "cron", "every_ms", "timezone", "next_at", "last_at")
+    "schedules",
+    "Submit tasks on a cron schedule or at a fixed interval.",
+    "Fields: task (required; the task as JSON), either cron or every_ms, timezone (default UTC), overlap (skip, queue or "
+    "cancel, for when the previous task has not finished; default skip), and catch_up_ms (how late a missed run may still "
+    "start; default 60000).",
+    ("id", "cron", "every_ms", "timezone", "next_at", "last_at"),
 )
 
 
-def _print(document: Mapping[str, Any], json: bool) -> None:
+@schedules.command()
+def runs(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """List the tasks of a schedule's last 20 due times, newest first."""
+    with Client(server) as client:
+        items = client.schedule_runs(name)
+    if json:
+        print_json({"items": items})
+    else:
+        columns = ("id", "status", "created_at", "completed_at")
+        print_rows(columns, [[item[column] for column in columns] for item in items])
+
+
+def _print(document: Mapping[str, Any], json: bool, readable: Callable[[Any], Any] = _as_given) -> None:
     if json:
         print_json(document)
     else:
-        print_fields(document)
+        print_fields(readable(document))
 
 
 def _body(members: Sequence[str]) -> Any:
-    """The document that arguments describe. Raises ValueError or OSError."""
+    """Builds a document from the command's arguments. Raises ValueError or OSError."""
     if len(members) == 1 and "=" not in members[0]:
-        return read_json("-") if members[0] == "-" else read_argument(members[0])
+        body = read_json("-") if members[0] == "-" else read_argument(members[0])
+        if not isinstance(body, dict):
+            raise ValueError(
+                f"expected NAME=VALUE pairs or a JSON object, got {members[0]!r}. "
+                "To read a file, write @FILE. Use --help to see the fields"
+            )
+        return body
     return dict(_pairs(members))
 
 
@@ -138,6 +220,6 @@ def _pairs(members: Sequence[str]) -> list[tuple[str, Any]]:
     pairs = [member.partition("=") for member in members]
     wrong = next((name for name, equals, _ in pairs if not equals), None)
     if wrong is not None:
-        raise ValueError(f"{wrong!r} is not NAME=VALUE")
-    # Cron's own names, as @daily, name no file.
+        raise ValueError(f"{wrong!r} is not NAME=VALUE. Put quotes around a value that contains spaces, as in cron='30 2 * * *'")
+    # A cron expression such as `@daily` starts with @, but is not a file name.
     return [(name, text if name == "cron" else read_argument(text)) for name, _, text in pairs]

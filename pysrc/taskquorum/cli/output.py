@@ -1,33 +1,37 @@
-"""How commands print: tables on a terminal, plain lines elsewhere, JSON when asked.
+"""Formats the output of commands: tables on a terminal, plain lines in a pipe, and JSON on request.
 
-What always holds: standard output carries the answer and nothing else; failures go to standard error.
+Standard output carries only the result, and errors go to standard error. Users' text is escaped as `plain_output.py` describes.
 """
 
 from __future__ import annotations
 
-import re
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
-import orjson
 import typer
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from taskquorum.cli.plain_output import as_shown as as_shown
+from taskquorum.cli.plain_output import json_text as json_text
 from taskquorum.cli.plain_output import on_terminal as on_terminal
+from taskquorum.cli.plain_output import print_entry as print_entry
 from taskquorum.cli.plain_output import print_json as print_json
+from taskquorum.cli.plain_output import print_line as print_line
+from taskquorum.cli.plain_output import print_text as print_text
 from taskquorum.cli.plain_output import say as say
 from taskquorum.client.transport import DEFAULT_SERVER
 from taskquorum.common.blob import Blob
+from taskquorum.common.control_characters import one_line
+from taskquorum.common.money import MONEY, format_money
 
 ServerOption = Annotated[
     str,
-    typer.Option("--server", envvar="TASKQUORUM_SERVER", help="URL[,URL…] of any servers of the cluster.", show_default=False),
+    typer.Option(
+        "--server", metavar="URL", envvar="TASKQUORUM_SERVER", help="Address of a node, or several separated by commas."
+    ),
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="Print the answer as JSON.")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
 SERVER = DEFAULT_SERVER
 
 STYLES = {
@@ -48,37 +52,35 @@ STYLES = {
 }
 
 
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-
-
 def print_rows(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str | None = None) -> None:
-    """A table on a terminal; elsewhere a line per row, tab between, without a heading."""
+    """Prints a table on a terminal. In a pipe, prints one tab-separated line per row, without a header."""
     if not on_terminal():
         for row in rows:
-            sys.stdout.write("\t".join(text(cell) for cell in row) + "\n")
-        sys.stdout.flush()
+            print_line(*map(text, row))
         return
     table = Table(title=title, header_style="bold", title_justify="left")
     for at, column in enumerate(columns):
-        table.add_column(column, no_wrap=at == 0)  # What names the row stays whole where the others do not fit.
+        table.add_column(column, no_wrap=at == 0)  # The first column identifies the row, so it is never wrapped.
     for row in rows:
-        cells = [visible(text(cell)) for cell in row]
+        cells = [one_line(text(cell)) for cell in row]
         table.add_row(*(Text(cell, STYLES.get(cell, "")) for cell in cells))
     Console().print(table)
 
 
 def print_fields(fields: Mapping[str, Any]) -> None:
-    """Name and value, one a line; what is None or empty is left out."""
+    """Prints each field's name and value on a line, and skips empty values."""
     shown = {name: value for name, value in fields.items() if value not in (None, "", [], {})}
     width = max(map(len, shown), default=0)
     for name, value in shown.items():
-        line = f"{name:<{width}}  {visible(text(value))}" if on_terminal() else f"{name}\t{text(value)}"
-        sys.stdout.write(line + "\n")
-    sys.stdout.flush()
+        if on_terminal():
+            # Continuation lines are indented to the value's column, so they cannot be mistaken for fields.
+            print_text(f"{one_line(name):<{width}}  " + text(value).replace("\n", "\n" + " " * (width + 2)) + "\n")
+        else:
+            print_line(name, text(value))
 
 
 def text(value: Any) -> str:
-    """One cell: nothing for None, JSON for what has structure."""
+    """Formats a value for a table cell. None becomes an empty string, and containers become JSON."""
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -86,15 +88,20 @@ def text(value: Any) -> str:
     if isinstance(value, float):
         return f"{value:.3f}".rstrip("0").rstrip(".")
     if isinstance(value, Mapping | list | tuple | Blob):
-        return orjson.dumps(value, default=as_shown).decode()
+        return json_text(value)
     return str(value)
 
 
-def amounts_text(amounts: Mapping[str, int] | None) -> str:
-    """As commands take them: `tokens=812 calls=1`."""
-    return " ".join(f"{unit}={amount}" for unit, amount in (amounts or {}).items())
+def stored_text(value: Any) -> str:
+    """Like `text`, but does not round floats, because the value is a user's data."""
+    return json_text(value) if isinstance(value, float) else text(value)
 
 
-def visible(shown: str) -> str:
-    """Text with its control characters written out: a terminal would obey them, whoever they come from."""
-    return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", shown)
+def amount_text(unit: str, amount: int, currency: str | None) -> str:
+    """Formats an amount without its unit. Money stays in millionths if the server did not report its currency."""
+    return format_money(amount, currency) if unit == MONEY and currency else str(amount)
+
+
+def amounts_text(amounts: Mapping[str, int] | None, currency: str | None = None) -> str:
+    """Formats amounts in the syntax that commands accept, such as `tokens=812 money=0.25 USD`."""
+    return " ".join(f"{unit}={amount_text(unit, amount, currency)}" for unit, amount in (amounts or {}).items())

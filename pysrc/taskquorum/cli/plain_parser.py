@@ -1,60 +1,118 @@
-"""`taskquorum agent` by argparse: typer and rich would double the size of taskquorum-client, and an agent's time to start.
+"""Parses `agent` and `exec` with argparse, because typer and rich would double the client's size and an agent's start time.
 
-`tests/packaging/test_client.py` holds its options to those of the whole command line.
+`tests/packaging/test_client.py` checks that these options match those of the full command line.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Mapping
 from typing import Any, Final
 
+from taskquorum.cli import exec_runner
 from taskquorum.cli.agent_runner import HELP, AgentOptions, run_agent
-from taskquorum.client.transport import DEFAULT_SERVER
+from taskquorum.cli.exec_runner import ExecOptions, run_exec
 from taskquorum.common.release import release
+from taskquorum.common.urls import default_servers
 
-_OTHERS: Final = "other commands than `agent` need: pip install 'taskquorum-client[cli]'"
+SERVER_HELP: Final = HELP["server"]
+TOKEN_HELP: Final = "API token. Prefer setting TASKQUORUM_TOKEN, because other users can see a process's arguments."
+CA_HELP: Final = "CA certificate (PEM) used to verify the servers. Default: TASKQUORUM_CA."
+COMMANDS: Final = ("agent", "exec")
+_OTHERS: Final = (
+    "commands other than `agent` and `exec` need extra packages. Install them with: pip install 'taskquorum-client[cli]'"
+)
 
 
 def main(arguments: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="taskquorum", epilog=_OTHERS, allow_abbrev=False)
-    parser.add_argument("--token", help="Shown to the servers; better in TASKQUORUM_TOKEN.")
-    parser.add_argument("--ca", help="PEM file of who issued the servers' certificates; TASKQUORUM_CA.")
+    parser.add_argument("--server", help=SERVER_HELP)
+    _add_credentials(parser)
     parser.add_argument("--version", action="version", version=f"taskquorum {release()}")
-    parser.add_argument("command", metavar="agent", nargs=argparse.PARSER, help=run_agent.__doc__)
+    parser.add_argument(
+        "command", metavar="{agent,exec}", nargs=argparse.PARSER, help="Run an agent with Python functions or with a program."
+    )
     given = parser.parse_args(arguments)
-    if given.command[0] != "agent":
+    if given.command[0] not in COMMANDS:
         parser.exit(2, f"taskquorum: {_OTHERS}\n")
-    for variable, value in (("TASKQUORUM_TOKEN", given.token), ("TASKQUORUM_CA", given.ca)):
-        if value is not None:
-            os.environ[variable] = value
-    run_agent(parse_agent(given.command[1:]))
+    _export(TASKQUORUM_SERVER=given.server, TASKQUORUM_TOKEN=given.token, TASKQUORUM_CA=given.ca)
+    if given.command[0] == "agent":
+        run_agent(parse_agent(given.command[1:]))
+    else:
+        run_exec(parse_exec(given.command[1:]))
+
+
+def _add_credentials(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--token", help=TOKEN_HELP)
+    parser.add_argument("--ca", help=CA_HELP)
+
+
+def _export(**variables: str | None) -> None:
+    """Stores options in the environment, where the agent's client reads them."""
+    os.environ.update({name: value for name, value in variables.items() if value is not None})
 
 
 def parse_agent(arguments: list[str]) -> AgentOptions:
-    """Exits with 2 for wrong usage."""
-    parser = argparse.ArgumentParser(prog="taskquorum agent", description=run_agent.__doc__, allow_abbrev=False)
+    """Parses the options of `agent`. Exits with 2 if they are invalid."""
+    parser = _Parser("agent", run_agent.__doc__, HELP)
+    parser.option("targets", metavar="MODULE:FUNCTION", nargs="+")
+    for flag in ("--task-type", "--isolation", "--task-logs"):
+        parser.option(flag)
+    for flag in ("--typed", "--strict-replay", "--record-inputs"):
+        parser.option(flag, action="store_true")
+    return AgentOptions(**parser.checked(parser.parse_intermixed_args(arguments)))
 
-    def option(*flags: str, **more: Any) -> None:
-        action = parser.add_argument(*flags, **more)
-        action.help = HELP[action.dest]
 
-    option("targets", metavar="MODULE:FUNCTION", nargs="+")
-    for flag in ("--capability", "--label", "--resource"):
-        option(flag, action="append")
-    for flag in ("--task-type", "--node-id", "--isolation", "--task-logs"):
-        option(flag)
-    option("--id", dest="agent_id")
-    option("--slots", type=int)
-    option("--typed", action="store_true")
-    option("--grace", type=float, default=30.0)
-    option("--verbose", "-v", action="store_true")
-    option("--log-format", default=os.environ.get("TASKQUORUM_LOG_FORMAT") or "text")
-    option("--server", default=os.environ.get("TASKQUORUM_SERVER") or DEFAULT_SERVER)
-    option("--json", action="store_true")
-    options = AgentOptions(**vars(parser.parse_intermixed_args(arguments)))
-    if options.slots is not None and options.slots < 1:
-        parser.error("--slots: at least 1")
-    if options.grace < 0:
-        parser.error("--grace: at least 0")
-    return options
+def parse_exec(arguments: list[str]) -> ExecOptions:
+    """Parses the options of `exec`. Everything from the program's name on belongs to the program. Exits with 2 if invalid."""
+    parser = _Parser("exec", run_exec.__doc__, exec_runner.HELP)
+    parser.option("--task-type", required=True)
+    parser.option("--kill-after", type=float, default=exec_runner.KILL_AFTER_S)
+    parser.option("--no-retry-code", type=int, action="append")
+    for flag in ("--description", "--schema"):
+        parser.option(flag)
+    parser.option("command", metavar="PROGRAM", nargs=argparse.REMAINDER)
+    given = parser.parse_args(arguments)
+    if given.command[:1] == ["--"]:
+        del given.command[0]
+    if not given.command:
+        parser.error("the program is missing. Name it after --, as in: taskquorum exec --task-type train -- ./train.sh")
+    return ExecOptions(**parser.checked(given))
+
+
+class _Parser(argparse.ArgumentParser):
+    """A parser that has the options of `SharedOptions`."""
+
+    def __init__(self, command: str, description: str | None, texts: Mapping[str, str]) -> None:
+        super().__init__(prog=f"taskquorum {command}", description=description, allow_abbrev=False)
+        self._texts = texts
+        for flag in ("--capability", "--label", "--resource"):
+            self.option(flag, action="append")
+        self.option("--id", dest="agent_id")
+        self.option("--node-id")
+        for flag in ("--slots", "--tasks"):
+            self.option(flag, type=int)
+        for flag in ("--idle", "--grace"):
+            self.option(flag, type=float)
+        for flag in ("--publish", "--json"):
+            self.option(flag, action="store_true")
+        self.option("--verbose", "-v", action="store_true")
+        self.option("--log-format", default=os.environ.get("TASKQUORUM_LOG_FORMAT") or "text")
+        self.option("--server", default=default_servers())
+        _add_credentials(self)
+
+    def option(self, *flags: str, **more: Any) -> None:
+        action = self.add_argument(*flags, **more)
+        action.help = self._texts[action.dest]
+
+    def checked(self, parsed: argparse.Namespace) -> dict[str, Any]:
+        """Checks the ranges of the options and returns them, except for the credentials, which go into the environment."""
+        given = vars(parsed)
+        _export(TASKQUORUM_TOKEN=given.pop("token"), TASKQUORUM_CA=given.pop("ca"))
+        for name in ("slots", "tasks"):
+            if given[name] is not None and given[name] < 1:
+                self.error(f"--{name} must be at least 1, got {given[name]}")
+        if given["grace"] is not None and given["grace"] < 0:
+            self.error(f"--grace must not be negative, got {given['grace']:g}")
+        return given

@@ -1,7 +1,7 @@
-"""A command that is ended as a whole: itself, and what it has started.
+"""Runs a command in its own process group, so that it can be stopped together with everything that it starts.
 
-What always holds: once `wait` has returned, nothing of the command's process group runs any more; nor does it run on when this
-process is killed. What should live on has to leave the group (`setsid`).
+After `wait` returns, no process of the group is running. The group is also stopped if this process is killed. A process that
+should survive must leave the group with `setsid`.
 """
 
 from __future__ import annotations
@@ -15,67 +15,88 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 from types import FrameType
+from typing import IO, Any, ClassVar
 
 from taskquorum.common.process import adopt_orphans, end_with_parent
 
 GRACE_S = 10.0
-"""After SIGTERM, until SIGKILL: as long as container engines wait."""
-_WATCH = 'read group && ! read ended && kill -s TERM -- "-$group" && sleep "$1" && kill -s KILL -- "-$group"'
-"""For a shell that outlives this process: its input ends with it, without a second line if that was not meant to be."""
+"""Time between SIGTERM and SIGKILL. Container engines use the same default."""
+_WATCH = """
+read group && ! read ended || exit
+kill -s TERM -- "-$group" && sleep "$1" && kill -s KILL -- "-$group"
+[ -z "$2" ] || rm -rf -- "$2"
+"""
+"""A watchdog shell script that reads the group's id. If its input closes without a second line, it kills the group and removes
+the job's temporary directory.
+"""
 FORWARDED = (signal.SIGTERM, signal.SIGINT, *([signal.SIGHUP] if hasattr(signal, "SIGHUP") else []))
 
 
 class Job:
-    """Used by the main thread, which alone is told of signals."""
+    """A running command. Use it from the main thread, because only that thread receives signals."""
 
     def __init__(self) -> None:
         self.has_begun = False
         self._group = 0
         self.has_ended = False
         self._early: list[int] = []
-        """Signals that came while it was being started."""
+        """Signals that arrived while the command was starting. They are delivered once it runs."""
 
     def start(self, command: Sequence[str], environment: Mapping[str, str], grace_s: float = GRACE_S) -> None:
-        """`grace_s` is how long the job may take to end if this process is killed, `GRACE_S` at most. Raises OSError when there
-        is no such program."""
+        """Starts the command. Raises OSError if the program cannot be executed.
+
+        `grace_s` is how long the command has to exit if this process is killed. It is capped at `GRACE_S`.
+        """
+        self._start(command, environment, grace_s, "", process_group=0)
+
+    def _start(self, command: Sequence[str], environment: Mapping[str, str], grace_s: float, folder: str, **options: Any) -> None:
         adopt_orphans()
         self.has_begun = True
         self._watch = subprocess.Popen(
-            ["/bin/sh", "-c", _WATCH, "sh", f"{min(grace_s, GRACE_S):.3f}"],
+            ["/bin/sh", "-c", _WATCH, "sh", f"{min(grace_s, GRACE_S):.3f}", folder],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             start_new_session=True,
         )
+
+        def before_exec() -> None:
+            """The child reports its own group, because this process can be killed as soon as the command runs."""
+            self._tell_watch(os.getpid())
+            end_with_parent()
+
         try:
-            self._process = subprocess.Popen(command, env=environment, process_group=0, preexec_fn=end_with_parent)
+            self._process = subprocess.Popen(command, env=environment, preexec_fn=before_exec, **options)
         except OSError:
-            self._watch.communicate()
+            self._watch.communicate(b"ended\n")
             raise
         self._group = self._process.pid
-        self._tell_watch(self._group)
         for number in self._early:
             self.send(number)
 
     def send(self, number: int) -> None:
-        """A signal to all that runs of it; from any thread."""
+        """Sends a signal to every process of the job. Thread-safe."""
         if not self._group:
             self._early.append(number)
         elif not self.has_ended:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._group, number)
 
-    def end(self, within_s: float = GRACE_S) -> None:
-        """Asks all of it to end, and makes it after that time; from any thread."""
+    def end(self, within_s: float = GRACE_S) -> threading.Timer:
+        """Sends SIGTERM to the job, and returns the timer that sends SIGKILL after `within_s`. Thread-safe."""
         self.send(signal.SIGTERM)
         killing = threading.Timer(max(0.0, within_s), self.send, (signal.SIGKILL,))
         killing.daemon = True
         killing.start()
+        return killing
 
     def wait(self) -> int:
-        """Waits for the command, then ends what it has left. Returns its exit code, 128 and the signal's number for one that a
-        signal ended, as shells do."""
+        """Waits for the command, stops any processes that it left behind, and returns its exit code.
+
+        As in a shell, the code is 128 plus the signal's number if a signal killed the command.
+        """
         with _terminal_for(self._group) as terminal, signals() as next_signal:
             while True:
                 changed, status = os.waitpid(self._group, os.WUNTRACED | os.WNOHANG)
@@ -86,22 +107,28 @@ class Job:
                 elif terminal.stopped(os.WSTOPSIG(status)):
                     self.send(signal.SIGCONT)
         code = self._process.returncode = os.waitstatus_to_exitcode(status)
+        self.stop()
+        return code if code >= 0 else 128 - code
+
+    def stop(self, within_s: float = GRACE_S) -> None:
+        """Ends the processes of the group that are still running, as `end` does, and waits for all of them."""
         if self._is_running():
-            self.end()
+            killing = self.end(within_s)
+            self._process.wait()
             self._reap()
+            killing.cancel()
         self.has_ended = True
         self._tell_watch("ended")
         self._watch.communicate()
-        return code if code >= 0 else 128 - code
 
     def _tell_watch(self, line: object) -> None:
         assert self._watch.stdin is not None
-        with contextlib.suppress(BrokenPipeError):  # Somebody has ended it.
+        with contextlib.suppress(BrokenPipeError):  # The watchdog has been killed.
             self._watch.stdin.write(f"{line}\n".encode())
             self._watch.stdin.flush()
 
     def _reap(self) -> None:
-        """What has lost its parent is this process's child on Linux; elsewhere nobody tells of its end."""
+        """Waits for the rest of the group. On Linux, orphans become our children. Other systems have to be polled."""
         with contextlib.suppress(ChildProcessError):
             while True:
                 os.waitpid(-self._group, 0)
@@ -116,12 +143,60 @@ class Job:
         return True
 
 
+class BackgroundJob(Job):
+    """A command that has pipes instead of a terminal. Any thread can run one, but that thread must live until `stop` returns.
+
+    A process that uses this class must start no other children, because it collects the exit status of all unknown ones.
+    """
+
+    _lock: ClassVar = threading.Lock()
+    _children: ClassVar[set[int]] = set()
+    """The process ids of all running commands and watchdogs."""
+
+    def __init__(self, folder: Path) -> None:
+        """`folder` is a temporary directory that is removed if this process is killed while the command runs."""
+        super().__init__()
+        self._folder = folder
+
+    def start_with_pipes(
+        self, command: Sequence[str], environment: Mapping[str, str], stdin: IO[bytes], grace_s: float
+    ) -> tuple[IO[bytes], IO[bytes]]:
+        """Like `start`, but returns the command's standard output and standard error, which the caller must close."""
+        streams = {"stdin": stdin, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        with self._lock:
+            self._start(command, environment, grace_s, str(self._folder), start_new_session=True, **streams)
+            self._children.update((self._group, self._watch.pid))
+        assert self._process.stdout is not None and self._process.stderr is not None
+        return self._process.stdout, self._process.stderr
+
+    def exit_code(self, timeout_s: float) -> int | None:
+        """Waits up to `timeout_s` for the command. Returns its exit code, the negative number of a fatal signal, or None."""
+        try:
+            return self._process.wait(timeout_s)
+        except subprocess.TimeoutExpired:
+            return None
+
+    def stop(self, within_s: float = GRACE_S) -> None:
+        super().stop(within_s)
+        with self._lock:
+            self._children.difference_update((self._group, self._watch.pid))
+            if sys.platform == "linux":
+                self._reap_adopted()
+
+    def _reap_adopted(self) -> None:
+        """Collects adopted processes that left their group and have exited since. They would otherwise remain as zombies."""
+        with contextlib.suppress(ChildProcessError):
+            while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) and ended.si_pid not in self._children:
+                os.waitpid(ended.si_pid, 0)
+
+
 @contextlib.contextmanager
 def signals() -> Iterator[Callable[[], object]]:
-    """Gives a function that returns as soon as a signal has come since its last call, the end of a child (SIGCHLD) among them.
+    """Yields a function that blocks until a signal, including SIGCHLD, has arrived since its previous call.
 
-    A system call that waits for the child would not notice a signal that comes right before it: Python would hand that on only
-    when the child has ended by itself."""
+    A blocking `waitpid` would miss a signal that arrives just before it. Python would then run the handler only after the child
+    has exited.
+    """
     here, there = socket.socketpair()
     with here, there:
         there.setblocking(False)
@@ -135,14 +210,14 @@ def signals() -> Iterator[Callable[[], object]]:
 
 
 class _Terminal:
-    """Standard input, if it is a terminal: the command's group must be in its foreground to read from it."""
+    """The terminal on standard input, if there is one. The command must be its foreground group in order to read from it."""
 
     def __init__(self, group: int) -> None:
         self._group = group
         self._is_there = sys.stdin is not None and sys.stdin.isatty()
 
     def give(self, sender: int, to: int) -> None:
-        """Hands the foreground on, if `sender` has it."""
+        """Makes the group `to` the foreground group, if `sender` is currently in the foreground."""
         if self._is_there and os.tcgetpgrp(0) == sender:
             previous = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
             with contextlib.suppress(OSError):
@@ -150,8 +225,11 @@ class _Terminal:
             signal.signal(signal.SIGTTOU, previous)
 
     def stopped(self, number: int) -> bool:
-        """The command was stopped. Returns whether it should go on: at once if it has read too early, after Ctrl-Z when the shell
-        lets this process go on too; a SIGSTOP is somebody else's matter."""
+        """Handles a stop of the command, and returns whether to continue it.
+
+        A command that read from the terminal too early continues immediately. After Ctrl-Z, it continues when the shell resumes
+        this process. After SIGSTOP, it stays stopped.
+        """
         if not self._is_there or number == signal.SIGSTOP:
             return False
         if os.tcgetpgrp(0) != os.getpgrp():
@@ -173,8 +251,11 @@ def _terminal_for(group: int) -> Iterator[_Terminal]:
 
 @contextlib.contextmanager
 def forwarding(job: Job) -> Iterator[None]:
-    """Hands on the signals that end programs. Before the job has begun they end this one, by SystemExit, so that it can clean up;
-    those that are ignored (`nohup`) stay ignored."""
+    """Forwards termination signals to the job.
+
+    Before the job has started, they raise SystemExit instead, so that this process can clean up. Signals that are ignored, as
+    under `nohup`, stay ignored.
+    """
 
     def forward(number: int, frame: FrameType | None) -> None:
         if job.has_begun:

@@ -1,7 +1,7 @@
-"""`taskquorum submit`: a task, a graph, or a file of many.
+"""The `taskquorum submit` command, which submits a task, a graph or a file with many of them.
 
-A file of many is sent in batches, each item under an idempotency key of its own: a batch whose answer was lost is sent again, and
-so is a whole file after a failure, without taking anything twice.
+A file with many items is sent in batches, and each item gets its own idempotency key. A batch or the whole file can therefore be
+sent again after a failure without creating duplicates.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ import orjson
 import typer
 from rich.progress import track
 
-from taskquorum.cli.files import read_text
+from taskquorum.cli.files import read_max_cost, read_text
 from taskquorum.cli.graphs import print_plan
+from taskquorum.cli.outcomes import print_outcomes
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, on_terminal, print_json, print_rows, say
 from taskquorum.cli.tasks import follow, print_tasks
 from taskquorum.client.sync_client import Client
@@ -26,14 +27,14 @@ from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX
 from taskquorum.errors import ServerUnreachableError, TaskquorumError
 
 ATTEMPTS: Final = 3
-"""Of a batch without an answer."""
+"""Number of times a batch is sent if it gets no response."""
 SAID_MAX: Final = 20
-"""Refused items that are explained; all are counted."""
+"""Maximum number of rejected items, and of warnings, that are printed individually."""
 _OPENED: Final = re.compile(rb"\s*\{(?=\s*\")")
 
 
 class Item(NamedTuple):
-    """One task or graph of a file, and where it stands there."""
+    """One task or graph from a file, with its position in the file for error messages."""
 
     place: str
     text: bytes
@@ -45,20 +46,45 @@ def register(app: typer.Typer) -> None:
 
 
 def submit(
-    file: Annotated[str, typer.Argument(metavar="FILE|-", help="JSON: a task, a DAG or an array; or one a line (NDJSON).")],
-    wait: Annotated[bool, typer.Option(help="Wait until every task ended; exit 1 unless all completed.")] = False,
-    key: Annotated[str | None, typer.Option("--idempotency-key", help="Submitting again with it changes nothing.")] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what it would come to and submit nothing.")] = False,
+    file: Annotated[
+        str,
+        typer.Argument(
+            metavar="FILE|-",
+            help="A JSON file with a task, a graph, an array of them, or one per line. Use - for standard input.",
+        ),
+    ],
+    wait: Annotated[
+        bool, typer.Option(help="Wait for the tasks to finish, and show the outcome. Exit with 1 unless all of them completed.")
+    ] = False,
+    key: Annotated[
+        str | None, typer.Option("--idempotency-key", help="Submitting again with the same key creates no duplicates.")
+    ] = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show the estimated duration and cost without submitting anything.")
+    ] = False,
+    max_cost: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="AMOUNT|UNIT=N",
+            help="Limit what each task may spend together with its children, as in '0.50 USD' or tokens=5000. Can be repeated. "
+            "A max_cost in the file takes precedence.",
+        ),
+    ] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Submit what a file (or standard input) describes."""
+    """Submit tasks from a JSON file or from standard input."""
     text = read_text(file)
+    limits = read_max_cost(max_cost or ())
     with Client(server) as client:
         if dry_run:
             print_plan(client.plan(text), json)
             return
         items = split(text)
+        if limits and items is None:
+            text = _with_default(text, "max_cost", limits)
+        elif limits and items is not None:
+            items = [Item(item.place, _with_default(item.text, "max_cost", limits)) for item in items]
         if items is None:
             answer = client.submit_raw(text, "application/json", key)
             found = [(Item("", text), answer)]
@@ -69,7 +95,10 @@ def submit(
         if wait:
             ids = [str(one["id"]) for _, one in found if "id" in one]
             ended = [follow(client, ids[0], quiet=json)] if len(ids) == 1 else client.wait_many(ids)
-            print_tasks([state.raw for state in ended], json)
+            if on_terminal() and not json:
+                print_outcomes(ended)
+            else:
+                print_tasks([state.raw for state in ended], json)
             failed += sum(not state.succeeded for state in ended)
         elif json:
             print_json(answer)
@@ -80,22 +109,22 @@ def submit(
 
 
 def split(text: bytes) -> list[Item] | None:
-    """The items of an array, or of NDJSON; None for a single document, also for one that is no JSON: the server says why."""
+    """Splits a JSON array or NDJSON into items. Returns None for a single or invalid document, which is sent as it is."""
     if text.lstrip()[:1] == b"[":
-        import msgspec  # Only here: agents start with the same command.
+        import msgspec  # Imported here because only arrays need it.
 
         try:
             items = msgspec.json.decode(text, type=list[msgspec.Raw])
         except msgspec.DecodeError:
             return None
-        # What stands between the lines of an item is white space: in texts line ends are escaped.
+        # An item can be joined into one line, because a line break in JSON is always whitespace and never part of a string.
         return [Item(f"item {at}", b" ".join(bytes(item).splitlines())) for at, item in enumerate(items, 1)] or None
     lines = [Item(f"line {at}", line) for at, line in enumerate(text.splitlines(), 1) if line.strip()]
     return lines if len(lines) > 1 and any(_is_whole(line.text) for line in lines[:2]) else None
 
 
 def _is_whole(line: bytes) -> bool:
-    """Whether a line is a document by itself: then its neighbours are others."""
+    """Returns whether a line is a complete JSON object, which indicates that the file is NDJSON."""
     try:
         return isinstance(orjson.loads(line), dict)
     except orjson.JSONDecodeError:
@@ -103,13 +132,16 @@ def _is_whole(line: bytes) -> bool:
 
 
 def _batches(items: Sequence[Item]) -> list[list[Item]]:
-    """As large as one request may be. Raises ValueError for an item that is larger."""
+    """Groups the items into batches that each fit into one request. Raises ValueError if a single item is too large."""
     batches: list[list[Item]] = [[]]
     room = BATCH_BODY_BYTES_MAX
     for item in items:
         size = len(item.text) + 1
         if size > BATCH_BODY_BYTES_MAX:
-            raise ValueError(f"{item.place} has {size} bytes: at most {BATCH_BODY_BYTES_MAX} go into one submit")
+            raise ValueError(
+                f"{item.place} has {size} bytes, but a request can have at most {BATCH_BODY_BYTES_MAX}. Split it, or move "
+                "its large data into a blob"
+            )
         if len(batches[-1]) == BATCH_ITEMS_MAX or size > room:
             batches.append([])
             room = BATCH_BODY_BYTES_MAX
@@ -119,8 +151,10 @@ def _batches(items: Sequence[Item]) -> list[list[Item]]:
 
 
 def _submit_all(client: Client, items: Sequence[Item], key: str) -> Mapping[str, Any]:
-    """What one request with all of them would answer."""
-    batches = _batches([Item(item.place, _under(item.text, f"{key}/{at}")) for at, item in enumerate(items, 1)])
+    """Submits the items in batches, and returns the combined responses in the form of a single response."""
+    batches = _batches(
+        [Item(item.place, _with_default(item.text, "idempotency_key", f"{key}/{at}")) for at, item in enumerate(items, 1)]
+    )
     answers: list[Any] = []
     revision = 0
     for batch in track(batches, transient=True) if on_terminal() and len(batches) > 1 else batches:
@@ -128,7 +162,7 @@ def _submit_all(client: Client, items: Sequence[Item], key: str) -> Mapping[str,
             answer = _submit_batch(client, batch)
         except TaskquorumError:
             if answers:
-                again = f"the same command with --idempotency-key {key} submits the rest, and nothing twice"
+                again = f"to submit the rest without duplicates, run the same command with --idempotency-key {key}"
                 say(f"{len(answers)} of {len(items)} were submitted: {again}")
             raise
         answers += answer["items"]
@@ -142,31 +176,34 @@ def _submit_batch(client: Client, batch: Sequence[Item]) -> Mapping[str, Any]:
         try:
             return client.submit_raw(body, "application/x-ndjson")
         except ServerUnreachableError:
-            continue  # Its items are known by their keys if they arrived.
+            continue  # Retrying is safe, because each item has an idempotency key.
     return client.submit_raw(body, "application/x-ndjson")
 
 
-def _under(item: bytes, key: str) -> bytes:
-    """The item with an idempotency key. One of its own counts, as of two members the last does."""
-    opened = _OPENED.match(item)
-    return item if opened is None else b'{"idempotency_key":%b,%b' % (orjson.dumps(key), item[opened.end() :])
+def _with_default(item: bytes, field: str, value: Any) -> bytes:
+    """Returns the item with a field added at the front. If the item already has that field, its own value comes later and wins.
+
+    An item that is not JSON is sent unchanged, so that the column in the server's error matches the file.
+    """
+    opened = _OPENED.match(item) if _is_whole(item) else None
+    return item if opened is None else b'{"%b":%b,%b' % (field.encode(), orjson.dumps(value), item[opened.end() :])
 
 
 def _explain(found: Sequence[tuple[Item, Mapping[str, Any]]]) -> int:
-    """Says what was refused and what is likely to go wrong; how many were refused."""
+    """Prints the rejected items and the server's warnings, and returns the number of rejected items."""
     refused = [(item, one["error"]) for item, one in found if "error" in one]
     for item, error in refused[:SAID_MAX]:
-        at = error.get("field", "").split("/", 2)[2:]  # Behind the item's position in its batch.
-        say(f"{item.place} was refused: {error['code']}{' at /' + at[0] if at else ''}: {error['detail']}")
+        at = error.get("field", "").split("/", 2)[2:]  # Drops the item's index in the batch from the JSON pointer.
+        say(f"{item.place} was rejected: {error['code']}{' at /' + at[0] if at else ''}: {error['detail']}")
     if len(refused) > SAID_MAX:
-        say(f"{len(refused)} were refused in all")
+        say(f"{len(refused)} items were rejected in total, of which the first {SAID_MAX} are shown")
     for line in warned((_types(item.text), one["warnings"]) for item, one in found if one.get("warnings"))[:SAID_MAX]:
         say(line)
     return len(refused)
 
 
 def _types(text: bytes) -> list[str]:
-    """The task types of a task or graph that was taken, in the order of its tasks; "" for one that is written in another way."""
+    """Returns the task types in an accepted task or graph, in order. A task without `task_type` gives an empty string."""
     spec = orjson.loads(text.removeprefix(codecs.BOM_UTF8))
     return [task.get("task_type", "") for task in spec.get("tasks", [spec])]
 

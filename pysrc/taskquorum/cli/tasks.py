@@ -1,105 +1,153 @@
-"""Commands on tasks: get, list, watch, cancel, reschedule, retry, logs."""
+"""The commands for single tasks and task lists: get, explain, list, watch, cancel, reschedule and logs."""
 
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import islice
 from shutil import get_terminal_size
 from typing import Annotated, Any, Final
 
 import typer
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
-from taskquorum.cli.files import read_amounts, read_argument, read_json
 from taskquorum.cli.output import (
     SERVER,
     JsonOption,
     ServerOption,
     amounts_text,
     on_terminal,
+    print_entry,
     print_fields,
     print_json,
+    print_line,
     print_rows,
     say,
+    stored_text,
     text,
-    visible,
 )
+from taskquorum.cli.step_text import question_text, step_name
 from taskquorum.cli.task_output import print_output
+from taskquorum.cli.task_search import OptionalTaskArgument, YesOption, change_all, check_target, with_filters
 from taskquorum.client.output import OutputChunk
 from taskquorum.client.sync_client import Client
 from taskquorum.client.task import TaskState, WatchEvent
 from taskquorum.common.explanation import phrase
 from taskquorum.common.ids import is_uuid
-from taskquorum.common.protocol import LIST_LIMIT_MAX, SCORE_TERMS, SETTLED_STATUSES
-from taskquorum.errors import NotFoundError
+from taskquorum.common.protocol import SCORE_TERMS, SETTLED_STATUSES
+from taskquorum.errors import InvalidError, NotFoundError, TaskquorumError
 
-TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task's id, or the 8 characters that the live page shows.")]
+TaskArgument = Annotated[
+    str, typer.Argument(metavar="ID", help="The task's id, or its last 8 characters as the dashboard shows them.")
+]
 SEARCHED_MAX: Final = 10_000
-"""Tasks that are looked through for a shortened id, newest first."""
+"""Number of recent tasks that are searched to resolve a shortened id, if the server cannot search by id."""
+SAME_ID_MAX: Final = 100
+"""Number of matches after which the search for a shortened id stops."""
 _PART: Final = re.compile(r"(?=.*[0-9a-f]{4})[0-9a-f-]{4,35}")
 WIDE: Final = 110
-"""Columns of a terminal that has room for whole ids."""
+"""The terminal width from which full ids are shown."""
 LONG: Final = 200
-"""Characters of a value that `get` shows behind the others."""
+"""`get` moves values that are longer than this to the end of its output."""
 SHOWN_MAX: Final = 2_000
-"""Characters of a value that fit a terminal."""
+"""On a terminal, `get` truncates values that are longer than this."""
+_LISTED: Final = ("children", "warnings", "questions")
+"""The fields of a task that `get` shows with a line for each item."""
+_STORED: Final = ("task_data", "result", "checkpoint")
+"""The fields of a task that hold a user's own value."""
+_AMOUNTS: Final = ("cost", "cost_estimate", "max_cost")
+"""The fields of a task that map units to amounts."""
 
 
 def register(app: typer.Typer) -> None:
     """Adds the commands to the application."""
-    for function in (get, explain, watch, cancel, reschedule, retry, logs):
+    for function in (get, explain, watch, cancel, reschedule, logs):
         app.command()(function)
     app.command("list")(list_tasks)
 
 
 def whole_id(client: Client, given: str) -> str:
-    """The id of the task that is meant by it, or by its beginning or end. Raises NotFoundError, or ValueError for several."""
+    """Expands a prefix or suffix of a task's id. Raises NotFoundError if no task matches, and ValueError if several do."""
     part = given.strip().strip("….").lower()
     if is_uuid(part) or not _PART.fullmatch(part):
-        return given.strip()  # What is no id at all the server refuses.
-    found: list[str] = []
-    cursor, seen = None, 0
-    while seen < SEARCHED_MAX:
-        page = client.list(limit=LIST_LIMIT_MAX, cursor=cursor)
-        ids = [str(item["id"]) for item in page.items]
-        found += [task_id for task_id in ids if task_id.startswith(part) or task_id.endswith(part)]
-        cursor, seen = page.next_cursor, seen + len(ids)
-        if cursor is None:
-            break
+        return given.strip()  # If this is not an id at all, the server reports the error.
+    try:
+        found, among = [task.id for task in islice(client.search(id=part), SAME_ID_MAX)], "no task"
+    except InvalidError as error:
+        if error.code != "unknown_parameter":
+            raise
+        # A node of an earlier release cannot search by id.
+        found, among = [task.id for task in islice(client.search(), SEARCHED_MAX)], f"none of the newest {SEARCHED_MAX:,} tasks"
+    found = [task_id for task_id in found if task_id.startswith(part) or task_id.endswith(part)]
     if not found:
-        among = "no task" if cursor is None else f"none of the newest {seen:,} tasks"
-        raise NotFoundError(f"{among} has an id that begins or ends with {part}: give the whole id, as `list` shows it")
+        raise NotFoundError(
+            f"{among} has an id that begins or ends with {part}. Pass the full id, as `taskquorum list --json` shows it"
+        )
     if len(found) > 1:
-        raise ValueError(f"{len(found)} tasks have an id that begins or ends with {part}: {', '.join(found[:5])}")
+        raise ValueError(
+            f"{'at least ' * (len(found) == SAME_ID_MAX)}{len(found)} tasks have an id that begins or ends with {part}: "
+            f"{', '.join(found[:5])}. Pass the full id"
+        )
     return found[0]
 
 
 def get(
     task_id: TaskArgument,
-    wait: Annotated[bool, typer.Option(help="Wait until it ended; exit 1 unless it completed.")] = False,
-    children: Annotated[bool, typer.Option(help="Show a DAG's tasks too.")] = False,
+    wait: Annotated[bool, typer.Option(help="Wait for the task to finish. Exit with 1 unless it completed.")] = False,
+    children: Annotated[bool, typer.Option(help="Also show the task's children.")] = False,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Show a task."""
+    """Show a task's status, data and result."""
     with Client(server) as client:
         task_id = whole_id(client, task_id)
         state = client.wait(task_id) if wait else client.get(task_id, include=["children"] if children else [])
+        cost = {} if json else cost_of(client, state.raw)
     if json:
         print_json(state.raw)
     else:
-        print_fields(_readable({name: value for name, value in state.raw.items() if name != "children"}))
+        print_fields(_readable({name: value for name, value in state.raw.items() if name not in _LISTED}, cost))
+        _print_warnings_and_questions(state)
         if state.raw.get("children"):
             print_tasks(state.raw["children"], json=False)
     if wait and not state.succeeded:
         raise typer.Exit(1)
 
 
-def _readable(task: Mapping[str, Any]) -> dict[str, Any]:
-    """Status and error first, long values last, and on a terminal cut."""
+def cost_of(client: Client, task: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Returns the total cost of a task and its children, for display on a terminal.
+
+    The result is empty if the task can have no cost, if the server is too old to report it, or if the output is piped. Piped
+    output keeps money in millionths, because scripts parse it.
+    """
+    if not on_terminal() or not any(task.get(name) for name in (*_AMOUNTS, "steps", "join", "retry_count")):
+        return {}
+    try:
+        return client.cost(task["id"])
+    except NotFoundError:
+        return {}
+
+
+def _total_cost(cost: Mapping[str, Any]) -> str:
+    total = amounts_text(cost.get("total"), cost.get("currency"))
+    return f"at least {total}" if total and not cost["complete"] else total
+
+
+def _print_warnings_and_questions(state: TaskState) -> None:
+    for warning in state.raw.get("warnings", ()):
+        print_fields({"warning": f"{warning['code']}: {warning['message']}"})
+    for question in state.raw.get("questions", ()):
+        print_fields({f"question {question['id']}": question_text(question)})
+
+
+def _readable(task: Mapping[str, Any], cost: Mapping[str, Any]) -> dict[str, Any]:
+    """Orders a task's fields with the status and error first and long values last. On a terminal, long values are truncated."""
     first = {name: task[name] for name in ("id", "status", "error") if name in task}
-    task = {**task, "steps": _steps_summary(task)}
+    currency = cost.get("currency")
+    amounts = {name: amounts_text(task[name], currency) for name in _AMOUNTS if task.get(name) and on_terminal()}
+    stored = {name: stored_text(task[name]) for name in _STORED if task.get(name)}
+    task = {**task, **amounts, **stored, "steps": _steps_summary(task, currency), "total_cost": _total_cost(cost)}
     shown = {name: text(value) for name, value in {**first, **task}.items() if value not in (None, "", [], {})}
     ordered = sorted(shown, key=lambda name: name not in first and len(shown[name]) > LONG)
     if on_terminal():
@@ -109,14 +157,14 @@ def _readable(task: Mapping[str, Any]) -> dict[str, Any]:
     return {name: shown[name] for name in ordered}
 
 
-def _steps_summary(task: Mapping[str, Any]) -> str | None:
-    """None for a task without steps."""
+def _steps_summary(task: Mapping[str, Any], currency: str | None) -> str | None:
+    """Summarizes a task's steps in one line. Returns None if the task has no steps."""
     steps = task.get("steps")
     if not steps:
         return None
     parts = {
-        "cost": amounts_text(steps["cost"]),
-        "cost of calls that were not recorded": amounts_text(steps["cost_unrecorded"]),
+        "cost": amounts_text(steps["cost"], currency),
+        "cost of calls that were not recorded": amounts_text(steps["cost_unrecorded"], currency),
         "children running": steps["children_running"],
         "sleeps until": steps["sleeps_until"],
     }
@@ -126,11 +174,11 @@ def _steps_summary(task: Mapping[str, Any]) -> str | None:
 
 def explain(
     task_id: TaskArgument,
-    agents: Annotated[int, typer.Option(min=0, max=1000, help="Agents shown, best first.")] = 20,
+    agents: Annotated[int, typer.Option(min=0, max=1000, help="Maximum number of agents to show, best first.")] = 20,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Say why a task is where it is, what would make it run, and how each agent stands to it."""
+    """Explain why a task has its status, and what would make it run."""
     with Client(server) as client:
         explained = client.explain(whole_id(client, task_id), agents=agents)
     if json:
@@ -150,29 +198,49 @@ def explain(
         print_rows(("agent", "", "score", *SCORE_TERMS), [[*row, *[None] * (3 + len(SCORE_TERMS) - len(row))] for row in rows])
 
 
+@with_filters
 def list_tasks(
-    status: Annotated[str | None, typer.Option(help="Only this status.")] = None,
-    task_type: Annotated[str | None, typer.Option("--type", help="Only this task type.")] = None,
-    parent: Annotated[str | None, typer.Option(help="Only children of this task.")] = None,
-    label: Annotated[str | None, typer.Option(help="Only tasks with this label, KEY=VALUE.")] = None,
-    limit: Annotated[int, typer.Option(min=1, max=1000)] = 50,
-    cursor: Annotated[str | None, typer.Option(help="Where the page before ended.")] = None,
+    filters: dict[str, Any],
+    by_error: Annotated[bool, typer.Option("--by-error", help="Count failed and parked tasks by their errors.")] = False,
+    limit: Annotated[int, typer.Option(min=1, max=1000, help="Maximum number of tasks or errors to list.")] = 50,
+    cursor: Annotated[str | None, typer.Option(help="Continue from the cursor that the previous page printed.")] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """List tasks, newest first."""
+    """List or search tasks, newest first."""
     with Client(server) as client:
-        page = client.list(status=status, task_type=task_type, parent=parent, label=label, limit=limit, cursor=cursor, count=True)
+        if by_error:
+            _print_failures(client.failures(**filters), limit, json)
+            return
+        page = client.list(**filters, limit=limit, cursor=cursor, count=True)
+        # A request searches for a limited time, so a rare match can take several.
+        while page.next_cursor and len(page.items) < limit:
+            more = client.list(**filters, limit=limit - len(page.items), cursor=page.next_cursor)
+            page = replace(page, items=[*page.items, *more.items], next_cursor=more.next_cursor)
     if json:
         print_json({"items": page.items, "next_cursor": page.next_cursor, "revision": page.revision, "count": page.count})
         return
     print_tasks(page.items, json=False)
     if page.next_cursor:
-        say(f"{len(page.items)} of {page.count}; more with --cursor {page.next_cursor}")
+        total = "tasks" if page.count is None else f"of {page.count}"
+        say(f"showing {len(page.items)} {total}; for the next page, add --cursor {page.next_cursor}")
+
+
+def _print_failures(groups: Sequence[Mapping[str, Any]], limit: int, json: bool) -> None:
+    if json:
+        print_json({"items": groups[:limit], "count": len(groups)})
+        return
+    rows = [
+        (group["count"], group["error_code"], group["error_message"], ", ".join(group["task_types"]), group["example"]["id"][-8:])
+        for group in groups[:limit]
+    ]
+    print_rows(("tasks", "error", "message", "types", "example"), rows)
+    if len(groups) > limit:
+        say(f"showing {limit} of {len(groups)} errors; to see more, raise --limit")
 
 
 def print_tasks(items: Sequence[Any], json: bool) -> None:
-    """A row a task; as JSON one task stands alone."""
+    """Prints one row per task. As JSON, a single task is printed as an object instead of an array."""
     if json:
         print_json(items[0] if len(items) == 1 else items)
         return
@@ -180,30 +248,43 @@ def print_tasks(items: Sequence[Any], json: bool) -> None:
     rows = [[item.get(column) for column in columns] for item in items]
     if on_terminal():
         columns = ("id", "type", "status", "agent", "retries", "created")
-        # As the live page shows them, where there is no room: commands take these too.
+        # A narrow terminal gets the last 8 characters of each id, as in the dashboard. Commands accept this short form.
         start = 0 if get_terminal_size().columns >= WIDE else -8
         rows = [[str(row[0])[start:], *row[1:-1], str(row[-1] or "")[5:16].replace("T", " ")] for row in rows]
     print_rows(columns, rows)
 
 
 def watch(
-    task_id: Annotated[str | None, typer.Argument(metavar="[ID]", help="A task: ends with it. Without: everything.")] = None,
-    kinds: Annotated[str, typer.Option(help="Kinds of events, commas between.")] = "task,node,agent",
-    from_revision: Annotated[int | None, typer.Option(help="Begin with this revision.")] = None,
+    task_id: Annotated[
+        str | None, typer.Argument(metavar="[ID]", help="The task to follow. Without it, all events are shown.")
+    ] = None,
+    kinds: Annotated[str, typer.Option(help="The kinds of events to show, separated by commas.")] = "task,node,agent",
+    from_revision: Annotated[int | None, typer.Option(help="Start at this revision. Default: only new events.")] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Watch a task until it ended (exit 1 unless it completed), or all events until Ctrl-C."""
+    """Follow a task until it finishes, or print all events.
+
+    With an ID, exits with 1 unless the task completed. Without one, runs until Ctrl-C.
+    """
     with Client(server) as client:
         if task_id is not None:
             task_id = whole_id(client, task_id)
         if task_id is not None and not json:
             state = follow(client, task_id, quiet=False)
-            shown = {"id": state.id, "status": state.status, "result": state.result, "error": state.error}
-            print_fields(shown | {"steps": _steps_summary(state.raw)})
+            shown = {
+                "id": state.id,
+                "status": state.status,
+                "result": state.result and stored_text(state.result),
+                "error": state.error,
+            }
+            cost = cost_of(client, state.raw)
+            shown["steps"] = _steps_summary(state.raw, cost.get("currency"))
+            print_fields(shown | ({"total_cost": _total_cost(cost)} if cost.get("total") else {}))
+            _print_warnings_and_questions(state)
             raise typer.Exit(0 if state.succeeded else 1)
         if task_id is not None and from_revision is None:
-            # Asked for before the task is looked at: whatever comes after that look is watched.
+            # The revision is read before the task, so that no change between the two reads is missed.
             from_revision = client.list(limit=1).revision + 1
             state = client.get(task_id)
             if state.status in SETTLED_STATUSES:
@@ -222,27 +303,29 @@ def _print_event(event: WatchEvent, json: bool) -> None:
         print_json({**fields, "object": event.object})
     else:
         status, agent = event.object.get("status"), event.object.get("assigned_agent_id")
-        line = f"{event.revision:>8}  {event.kind:<6} {event.type:<12} {event.id}"
-        sys.stdout.write(line + "".join(f"  {part}" for part in (status, agent) if part) + "\n")
-        sys.stdout.flush()
+        rest = [cell for part in (status, agent) if part for cell in ("", str(part))]
+        print_line(str(event.revision), "", event.kind, event.type, event.id, *rest, separator=" ", widths=(-8, 0, 6, 12))
 
 
 def follow(client: Client, task_id: str, *, quiet: bool) -> TaskState:
-    """Waits for a task, with a bar on a terminal (over its children, when it has some)."""
+    """Waits for a task. On a terminal, shows a progress bar, which counts the finished children if the task has any."""
     if quiet or not on_terminal():
         return client.wait(task_id)
     columns = (TextColumn("{task.description}"), BarColumn(), TextColumn("{task.percentage:>3.0f}%"), TimeElapsedColumn())
     with Progress(*columns, transient=True) as progress:
         bar = progress.add_task(task_id[:18], total=1.0)
         while True:
-            state = client.get(task_id)
-            _advance(progress, bar, state)
-            if state.status in SETTLED_STATUSES:
-                return client.wait(task_id)
             try:
+                state = client.get(task_id)
+                _advance(progress, bar, state)
+                if state.status in SETTLED_STATUSES:
+                    break
                 client.wait(task_id, timeout_s=0.5)
             except TimeoutError:
                 continue
+            except TaskquorumError:
+                break  # The wait below survives an outage, and raises any other error again.
+    return client.wait(task_id)
 
 
 def _advance(progress: Progress, bar: TaskID, state: TaskState) -> None:
@@ -253,68 +336,75 @@ def _advance(progress: Progress, bar: TaskID, state: TaskState) -> None:
     )
 
 
+@with_filters
 def cancel(
-    task_id: TaskArgument,
-    kill: Annotated[bool, typer.Option(help="Revoke at once instead of asking the agent first.")] = False,
-    grace_ms: Annotated[int | None, typer.Option(help="How long the agent may take before it is revoked.")] = None,
+    filters: dict[str, Any],
+    task_id: OptionalTaskArgument = None,
+    kill: Annotated[
+        bool, typer.Option(help="Revoke the running attempt immediately, instead of asking the agent to stop first.")
+    ] = False,
+    grace_ms: Annotated[
+        int | None, typer.Option(help="Milliseconds that the agent has to stop before the attempt is revoked.")
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="With filters, only count the matching tasks.")] = False,
+    yes: YesOption = False,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Cancel a task and its children."""
+    """Cancel a task and its children, or all tasks that match filters."""
+    check_target(task_id, filters, kill, grace_ms)
+    if task_id is None:
+        change_all(server, "cancel", filters, dry_run=dry_run, yes=yes, json=json)
+        return
+    if dry_run:
+        raise typer.BadParameter(f"--dry-run works only with filters. To preview one task, pass --id {task_id}")
     with Client(server) as client:
         _print_done(client.cancel(whole_id(client, task_id), kill=kill, grace_ms=grace_ms), json)
 
 
 def reschedule(
     task_id: TaskArgument,
-    exclude: Annotated[list[str] | None, typer.Option(help="Agents that must not get it again.")] = None,
-    priority: Annotated[int | None, typer.Option(min=-10, max=10)] = None,
-    not_before: Annotated[str | None, typer.Option(help="RFC 3339 time.")] = None,
+    exclude: Annotated[
+        list[str] | None, typer.Option(help="An agent that must not be assigned the task again. Can be repeated.")
+    ] = None,
+    priority: Annotated[int | None, typer.Option(min=-10, max=10, help="A new priority. Higher starts first.")] = None,
+    not_before: Annotated[str | None, typer.Option(help="The earliest start time, such as 2030-01-31T09:00:00Z.")] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Put a live task back into the queue; a running attempt is revoked."""
+    """Put an unfinished task back into the queue.
+
+    If the task is running, its attempt is revoked.
+    """
     with Client(server) as client:
         task_id = whole_id(client, task_id)
         answer = client.reschedule(task_id, exclude_agents=exclude or [], priority=priority, not_before=not_before)
         _print_done(answer, json)
 
 
-def retry(
-    task_id: TaskArgument,
-    data: Annotated[str | None, typer.Option(metavar="VALUE|@FILE|-", help="Replaces the task's data: JSON, or a text.")] = None,
-    budget: Annotated[list[str] | None, typer.Option(metavar="UNIT=N", help="A new limit of the task's budget.")] = None,
-    server: ServerOption = SERVER,
-    json: JsonOption = False,
-) -> None:
-    """Make a parked or failed task ready again, with its steps; a graph that has ended goes on with what did not complete."""
-    value = None if data is None else read_json("-") if data == "-" else read_argument(data)
-    if data is not None and value is None:
-        raise ValueError("--data null would leave the data as it is: give another value, as {}")
-    limits = read_amounts(budget) if budget else None
-    with Client(server) as client:
-        _print_done(client.retry(whole_id(client, task_id), data=value, budget=limits), json)
-
-
 def _print_done(answer: Any, json: bool) -> None:
     if json:
         print_json(answer)
-    else:
-        print_fields(answer)
+        return
+    kept = [step_name(effect) for effect in answer.get("kept", ())]
+    if (unlisted := answer.get("kept_count", 0) - len(kept)) > 0:
+        kept.append(f"and {unlisted:,} more")
+    fields = {name: value for name, value in answer.items() if name not in ("kept", "kept_count")}
+    print_fields(fields | {"effects kept": ", ".join(kept)})
 
 
 def logs(
     task_id: TaskArgument,
     attempt: Annotated[
-        int | None, typer.Option(min=1, help="Which attempt; default the newest, or all that are followed.")
+        int | None, typer.Option(min=1, help="The attempt to show. Default: the latest, or all attempts with --follow.")
     ] = None,
     follows: Annotated[
-        bool, typer.Option("--follow", "-f", help="Print what it emits until it ended; exit 1 unless it completed.")
+        bool, typer.Option("--follow", "-f", help="Stream the task's output until it finishes. Exit with 1 unless it completed.")
     ] = False,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Print what a task's attempt logged, or follow the task's output."""
+    """Print a task's log, or follow its output."""
     with Client(server) as client:
         task_id = whole_id(client, task_id)
         if follows:
@@ -325,18 +415,17 @@ def logs(
         print_json(lines)
         return
     for line in lines:
-        shown = f"{line.get('t', '')}  {line.get('level', ''):<5}  {line.get('text', '')}\n"
-        sys.stdout.write(visible(shown) if on_terminal() else shown)
+        print_entry(f"{line.get('t', '')}  {line.get('level', ''):<5}  {line.get('text', '')}")
 
 
 def _follow_output(client: Client, task_id: str, attempt: int | None, json: bool) -> None:
     def is_wanted(chunk: OutputChunk) -> bool:
-        # A gap without a size may cover later attempts too.
+        # A gap of unknown size may also cover later attempts.
         return attempt is None or chunk.attempt == attempt or (chunk.dropped is None and chunk.attempt < attempt)
 
     print_output(filter(is_wanted, client.output(task_id)), json)
     state = client.get(task_id)
     if not state.succeeded:
         error = state.raw.get("error")
-        say(visible(f"the task is {state.status}" + (f": {error['code']}: {error['message']}" if error else "")))
+        say(f"the task is {state.status}" + (f": {error['code']}: {error['message']}" if error else ""))
         raise typer.Exit(1)

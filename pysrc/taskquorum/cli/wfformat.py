@@ -1,4 +1,4 @@
-"""Workflows in WfFormat (https://github.com/wfcommons/WfFormat, schema 1.5) as graphs of tasks. Pure."""
+"""Converts a workflow in WfFormat (https://github.com/wfcommons/WfFormat, schema 1.5) into a graph of tasks."""
 
 from __future__ import annotations
 
@@ -14,11 +14,15 @@ TASK_TYPE_MAX: Final = 50
 
 
 def read_workflow(document: Any, *, scale: float = 1.0, task_type: str | None = None) -> Dag:
-    """The graph of a workflow: its tasks under their ids, each behind its parents and behind those that write its input files.
+    """Returns a workflow as a graph. Each task depends on its parents and on the tasks that write its input files.
 
-    Runtimes of an earlier run, times `scale`, are expected durations and stand in the tasks' data as `seconds`. A task's
-    type is its name without the instance number (its last 50 characters), or `task_type` for all. Raises ValueError for what
-    is no such workflow.
+    Args:
+        document: The parsed workflow.
+        scale: A factor for the recorded runtimes, which become each task's expected duration and the `seconds` in its data.
+        task_type: The type of all tasks. By default, it is the last 50 characters of a task's name without its instance number.
+
+    Raises:
+        ValueError: The document is not a valid workflow.
     """
     try:
         workflow = document["workflow"]
@@ -34,19 +38,21 @@ def read_workflow(document: Any, *, scale: float = 1.0, task_type: str | None = 
         version = document.get("schemaVersion") if isinstance(document, dict) else None
         note = f" (its schemaVersion is {version})" if version not in (None, "1.5") else ""
         what = f"{error} is missing" if isinstance(error, KeyError) else str(error)
-        raise ValueError(f"no workflow in WfFormat 1.5{note}: {what}") from error
+        raise ValueError(
+            f"not a valid workflow in WfFormat 1.5{note}: {what}. See https://github.com/wfcommons/WfFormat for the schema"
+        ) from error
     return Dag(tasks, labels={"workflow": str(document.get("name", "workflow"))[:255]})
 
 
 def _number(item: Mapping[str, Any], name: str) -> float:
-    """A member that is a number from 0 on; 0 where it is missing. Raises ValueError that names it."""
+    """Returns a numeric field, or 0 if it is missing. Raises ValueError unless it is a finite, non-negative number."""
     value = item.get(name)
     try:
         number = float(value or 0)
     except ValueError:
         number = math.nan
     if not 0 <= number < math.inf:
-        raise ValueError(f"{name} of {item['id']!r} is no number from 0 on: {value!r}")
+        raise ValueError(f"{name} of {item['id']!r} must be a non-negative number, got {value!r}")
     return number
 
 

@@ -1,4 +1,4 @@
-"""Clients: they submit tasks and read what became of them. Each is loaded when it is first used."""
+"""The synchronous and asynchronous clients, which submit tasks and read their results. Each one is imported on first use."""
 
 from __future__ import annotations
 

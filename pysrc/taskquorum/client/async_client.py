@@ -1,28 +1,39 @@
-"""The asynchronous client: every call of the HTTP API that a program needs.
+"""The asynchronous client for the HTTP API.
 
-One `AsyncClient` belongs to one event loop and may be used by many coroutines at once. Writes that
-make something carry an id or an idempotency key, so that they are repeated safely on another
-server when one dies under them.
+An `AsyncClient` belongs to one event loop, and many coroutines can use it at the same time. Requests that create something carry
+an id or an idempotency key, so they can be retried on another node without creating a duplicate.
 """
 
 from __future__ import annotations
 
-import asyncio
+import math
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from contextlib import aclosing
+from datetime import datetime
+from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Self, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
 import aiohttp
 
+from taskquorum.client.base import page
 from taskquorum.client.batches import BatchCalls, log_warnings
+from taskquorum.client.blobs import BlobCalls
 from taskquorum.client.budgets import BudgetCalls
+from taskquorum.client.demand import DemandCalls
+from taskquorum.client.follow import TaskEvent, follow_task
 from taskquorum.client.human_input import HumanInputCalls
+from taskquorum.client.large_graphs import whole_graph, whole_task
 from taskquorum.client.lock_calls import LockCalls
-from taskquorum.client.operations import page
+from taskquorum.client.mistakes import spec_to_wire
+from taskquorum.client.operations import OperatorCalls
+from taskquorum.client.outages import Patience
 from taskquorum.client.output import OutputChunk, follow_output
+from taskquorum.client.reports import ReportCalls
+from taskquorum.client.search import SearchCalls, filter_params
 from taskquorum.client.state import StateCalls
+from taskquorum.client.steps import StepCalls
 from taskquorum.client.task import (
     Dag,
     Page,
@@ -31,40 +42,71 @@ from taskquorum.client.task import (
     TaskState,
     WatchEvent,
 )
+from taskquorum.client.task_types import TaskTypeCalls
 from taskquorum.client.transport import (
-    DEFAULT_SERVER,
     Answer,
     Credentials,
     Link,
-    backoff_s,
-    may_repeat,
 )
 from taskquorum.common.ids import uuid7
-from taskquorum.common.json_values import decode, encode
-from taskquorum.common.offloading import offload_member
-from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, SETTLED_STATUSES, WAIT_MS_MAX
-from taskquorum.common.urls import segment
+from taskquorum.common.json_values import decode
+from taskquorum.common.protocol import SETTLED_STATUSES
+from taskquorum.common.urls import default_servers, segment
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
+SUBMIT_WAIT_MS = 50
+"""How long the submit request of `submit(wait=True)` itself waits for the task, so that a short task needs only one request.
 
-class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCalls):
-    """A connection to a cluster: `servers` is one URL, several with commas between, or a list.
+It is short, because the response with the warnings comes only after it, and the request occupies a connection until then.
+"""
 
-    Raises from every call: ProblemError (and its subclasses) for a refusal, ServerUnreachableError when no server
-    answered within `timeout_s` (on top of what the call itself waits for).
+
+class AsyncClient(
+    BatchCalls,
+    StepCalls,
+    SearchCalls,
+    ReportCalls,
+    StateCalls,
+    BlobCalls,
+    LockCalls,
+    HumanInputCalls,
+    BudgetCalls,
+    DemandCalls,
+    TaskTypeCalls,
+    OperatorCalls,
+):
+    """An asynchronous connection to a cluster.
+
+    If a node fails, the client retries the request on the other addresses that it was given. Methods that wait without a timeout
+    keep waiting through an outage (docs/guides/tasks.md).
+
+    Every method can raise ProblemError or one of its subclasses when the cluster rejects the request, and ServerUnreachableError
+    when no node responds in time.
     """
 
     def __init__(
         self,
-        servers: str | list[str] | tuple[str, ...] = DEFAULT_SERVER,
+        servers: str | list[str] | tuple[str, ...] | None = None,
         *,
         timeout_s: float = 30.0,
         tenant: str | None = None,
         token: str | None = None,
         ca: str | None = None,
     ) -> None:
-        """`token` and `ca` as in `Credentials`: the environment's unless given."""
-        self.link = Link(servers, timeout_s=timeout_s, credentials=Credentials(token, ca))
+        """Creates a client. It connects when the first request is made.
+
+        Args:
+            servers: A URL, several URLs separated by commas, or a list of URLs. The default is TASKQUORUM_SERVER, or
+                `http://127.0.0.1:8080` if that is not set.
+            timeout_s: How long to keep retrying a request, in addition to the time that the method itself waits.
+            tenant: The tenant to make requests for.
+            token: The API token. The default is TASKQUORUM_TOKEN.
+            ca: The path of the CA certificate (PEM) used to verify the servers. The default is TASKQUORUM_CA, or else the
+                system's CAs.
+        """
+        self.link = Link(
+            default_servers() if servers is None else servers, timeout_s=timeout_s, credentials=Credentials(token, ca)
+        )
         self.tenant = tenant
 
     async def __aenter__(self) -> Self:
@@ -73,8 +115,16 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self.close()
 
+    if not TYPE_CHECKING:  # Hide these methods from type checkers, so that they still report a plain `with` as an error.
+
+        def __enter__(self) -> Self:
+            raise TypeError("AsyncClient needs `async with`. In code that is not async, use Client instead.")
+
+        def __exit__(self, *details: object) -> None:
+            """Never runs. It must exist, because Python looks up `__exit__` before it calls `__enter__`."""
+
     async def close(self) -> None:
-        """Closes the connections; the client can be used again afterwards."""
+        """Closes the connections. The client reconnects if it is used again."""
         await self.link.close()
 
     # ---- submit ---------------------------------------------------------------------------------
@@ -105,100 +155,161 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         timeout_s: float | None = None,
         idempotency_key: str | None = None,
     ) -> Submitted | TaskState:
-        """Submits one task or a DAG, durably: it is on a quorum of disks when this returns.
+        """Submits a task or a graph.
 
-        With `wait` it returns the task (a DAG's parent) once that has ended or is parked, and
-        raises TimeoutError after `timeout_s`, which cancels nothing.
+        When this method returns, the task has been written to disk on a majority of the nodes.
+
+        Args:
+            spec: The task or graph.
+            wait: Whether to wait until the task has finished or is parked.
+            timeout_s: How long to wait with `wait=True`. None means no limit.
+            idempotency_key: Submitting again with the same key returns the first task instead of creating another one.
+
+        Returns:
+            A `Submitted` with the task's id. With `wait=True`, the `TaskState` of the task, or of the graph's parent task.
+
+        Raises:
+            TimeoutError: The task did not finish within `timeout_s`. It is not cancelled.
         """
         started = time.monotonic()
-        wire = self._with_tenant(spec.to_wire())
+        wire = self._with_tenant(spec_to_wire(spec, "submit"))
         if isinstance(spec, Task) and idempotency_key is None:
             wire.setdefault("id", uuid7())
         headers = {"Idempotency-Key": idempotency_key or uuid7()} if "id" not in wire or idempotency_key else {}
-        body = await self._submit_body(wire, "the request")
-        answer = await self.link.call("POST", "/tasks/distributed", body=body, headers=headers, safe=True)
-        submitted = Submitted.from_wire(answer.body, answer.revision)
+        request = partial(self._post_tasks, wire, "the request", headers=headers)
         if not wait:
-            return submitted
-        log_warnings([(spec, submitted)])
-        left = None if timeout_s is None else max(0.0, timeout_s - (time.monotonic() - started))
-        return await self.wait(submitted.id, timeout_s=left)
+            answer = await request()
+            return Submitted.from_wire(answer.body, answer.revision)
+        # A graph is submitted without a wait, because only the ordinary response to a submit has its warnings.
+        if isinstance(spec, Task) and (timeout_s is None or timeout_s * 1000 >= SUBMIT_WAIT_MS):
+            limit_s = self.link.timeout_s + SUBMIT_WAIT_MS / 1000
+            request = partial(request, params={"wait_ms": str(SUBMIT_WAIT_MS)}, timeout_s=limit_s)
+        answer = await self._outlasting_submit(timeout_s)(request)
+        left_s = None if timeout_s is None else max(0.0, timeout_s - (time.monotonic() - started))
+        if answer.status != 200:  # The task has not finished yet.
+            log_warnings([(spec, answer.body.get("warnings", ()))])
+        elif (state := TaskState(answer.body)).status in SETTLED_STATUSES:
+            return await Patience(self.link, left_s).outlast(partial(self._with_result, answer, state))
+        return await self.wait(answer.body["id"], timeout_s=left_s)
 
     async def submit_raw(self, body: bytes, content_type: str = "application/json", key: str | None = None) -> Answer:
-        """Submits a body as it is: a task, a DAG, an array, or NDJSON.
+        """Submits a request body that is already encoded: a task, a graph, a JSON array or NDJSON.
 
-        A task or DAG goes under an idempotency key (made up when `key` is None) and is repeated safely.
-        Items of an array carry their own, so a lost answer raises ServerUnreachableError instead.
+        A single task or graph is sent with an idempotency key, so it is retried safely. The items of an array or of NDJSON need
+        their own keys, so such a request is not retried: it raises ServerUnreachableError if the response is lost.
+
+        Args:
+            body: The request body.
+            content_type: `application/json` or `application/x-ndjson`.
+            key: The idempotency key. One is generated for a single task or graph if this is None.
         """
         single = content_type == "application/json" and not body.lstrip().startswith(b"[")
         headers = {"Content-Type": content_type}
+        if content_type == "application/x-ndjson" and key is None:
+            return await self._submit_lines(body, headers)
         if single or key is not None:
             headers["Idempotency-Key"] = key or uuid7()
         return await self.link.call("POST", "/tasks/distributed", body=body, headers=headers, safe=single)
 
     async def plan(self, spec: Task | Dag | bytes) -> Mapping[str, Any]:
-        """What a submit would come to, taking nothing: its tasks with their expected durations, `critical_path`, `makespan_ms`,
-        `cost` and `warnings`. Bytes are a JSON body as it is."""
-        body = spec if isinstance(spec, bytes) else await self._submit_body(self._with_tenant(spec.to_wire()), "the task")
-        answer = await self.link.call("POST", "/tasks/distributed", params={"dry_run": "true"}, body=body, safe=True)
+        """Validates a task or graph and estimates how it would run, without submitting it.
+
+        Args:
+            spec: A task, a graph, or an encoded JSON body.
+
+        Returns:
+            The `tasks` with their expected durations, and `critical_path`, `makespan_ms`, `cost` and `warnings`.
+        """
+        params = {"dry_run": "true"}
+        if isinstance(spec, bytes):
+            answer = await self.link.call("POST", "/tasks/distributed", params=params, body=spec, safe=True)
+        else:
+            answer = await self._post_tasks(self._with_tenant(spec_to_wire(spec, "plan")), "the task", params=params)
         shown: Mapping[str, Any] = answer.body
         return shown
-
-    def _with_tenant(self, wire: dict[str, Any]) -> dict[str, Any]:
-        if self.tenant is not None:
-            wire.setdefault("tenant", self.tenant)
-        return wire
 
     # ---- one task -------------------------------------------------------------------------------
 
     async def get(self, task_id: str, *, include: Sequence[str] = (), local: bool = False) -> TaskState:
-        """The task now. `include` may name `children` and `events`; `local` reads one node's own state."""
+        """Returns the current state of a task.
+
+        Args:
+            task_id: The task's id.
+            include: Extra parts to return: `children`, `events` or both.
+            local: Read from the responding node's own copy, which may be out of date.
+
+        Raises:
+            NotFoundError: The task does not exist.
+        """
         params = {"include": ",".join(include)} if include else {}
         if local:
             params["consistency"] = "local"
-        answer = await self.link.call("GET", f"/tasks/distributed/{segment(task_id)}", params=params)
-        return TaskState(await self._loaded(answer, answer.body))
+        return TaskState(await whole_task(self._get_loaded, f"/tasks/distributed/{segment(task_id)}", params))
+
+    async def _get_loaded(self, path: str, params: Mapping[str, str]) -> Any:
+        answer = await self.link.call("GET", path, params=params)
+        return await self._loaded(answer, answer.body)
 
     async def wait(self, task_id: str, *, timeout_s: float | None = None, until: str | None = None) -> TaskState:
-        """Waits until the task ended or is parked, or reached the status `until`.
+        """Waits until a task has finished or is parked, and returns it with its result.
 
-        Raises TimeoutError after `timeout_s`; None waits for as long as it takes.
+        Args:
+            task_id: The task's id.
+            timeout_s: How long to wait. With None, the method keeps waiting even through an outage.
+            until: Return as soon as the task has reached this status, such as `running`.
+
+        Raises:
+            TimeoutError: The task did not finish within `timeout_s`. It is not cancelled.
         """
-        deadline = None if timeout_s is None else time.monotonic() + timeout_s
-        while True:
-            wait_ms = WAIT_MS_MAX
-            if deadline is not None:
-                wait_ms = min(wait_ms, max(0, int((deadline - time.monotonic()) * 1000)))
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        path, patience = f"/tasks/distributed/{segment(task_id)}", Patience(self.link, timeout_s)
+
+        def request() -> Awaitable[Answer]:
+            wait_ms = int(min(self.link.wait_ms_max, max(0, (deadline - time.monotonic()) * 1000)))
             params = {"wait_ms": str(wait_ms)} | ({} if until is None else {"until": until})
-            path = f"/tasks/distributed/{segment(task_id)}"
-            sent_at = time.monotonic()
-            answer = await self.link.call("GET", path, params=params, wait_ms=wait_ms)
+            return self.link.call("GET", path, params=params, wait_ms=wait_ms)
+
+        while True:
+            answer = await patience.outlast(request)
             state = TaskState(answer.body)
-            # An early answer says that the status was reached: the task may have gone on since.
-            passed = until is not None and time.monotonic() - sent_at < wait_ms / 1000
-            if state.status in SETTLED_STATUSES or state.status == until or passed:
-                return await self._with_result(answer, state)
-            if deadline is not None and time.monotonic() >= deadline:
-                raise TimeoutError(f"task {task_id} is still {state.status}")
+            # If the server responded before the wait was over, the task did reach the status `until`, even if it has a different
+            # status by now.
+            if state.status in SETTLED_STATUSES or state.status == until or (until is not None and answer.is_early):
+                return await patience.outlast(partial(self._with_result, answer, state))
+            if time.monotonic() >= deadline:
+                raise TimeoutError(
+                    f"task {task_id} is still {state.status} at the end of the timeout. It was not cancelled. "
+                    f"Wait again, or run `taskquorum explain {task_id}` to see why it has not finished"
+                )
 
     async def _with_result(self, answer: Answer, state: TaskState) -> TaskState:
-        """A result too large to be shown inline is fetched apart."""
+        """Returns the task with its result, which needs a separate request if it was too large for the response."""
         if not state.succeeded or "result" in state.raw:
             return await self._with_loaded_result(answer, state.raw)
         return TaskState({**state.raw, "result": await self.result(state.id)})
 
     async def result(self, task_id: str) -> Any:
-        """The task's result. Raises NotFoundError for an unknown task, ConflictError while there is none."""
+        """Returns a task's result, without waiting for it.
+
+        Raises:
+            NotFoundError: The task does not exist.
+            ConflictError: The task has no result yet, or has finished without one.
+        """
         answer = await self.link.call("GET", f"/tasks/{segment(task_id)}/result")
         return await self._loaded(answer, answer.body)
 
     async def events(self, task_id: str) -> list[Mapping[str, Any]]:
-        """The task's timeline, oldest first."""
+        """Returns the events in a task's history, oldest first."""
         body = (await self.link.call("GET", f"/tasks/{segment(task_id)}/events")).body
         return list(body["items"] if "items" in body else body["events"]) if isinstance(body, dict) else list(body)
 
     async def logs(self, task_id: str, *, attempt: int | None = None) -> list[Mapping[str, Any]]:
-        """Log lines `{"t", "level", "text"}` of one attempt (default: the newest), at most 64 KiB of them."""
+        """Returns up to 64 KiB of the log lines of one attempt, each with `t` (the time), `level` and `text`.
+
+        Args:
+            task_id: The task's id.
+            attempt: The number of the attempt. The default is the latest.
+        """
         params = {} if attempt is None else {"attempt": str(attempt)}
         body = (await self.link.call("GET", f"/tasks/{segment(task_id)}/logs", params=params)).body
         if isinstance(body, bytes):
@@ -208,26 +319,64 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         return list(body or [])
 
     async def output(self, task_id: str) -> AsyncIterator[OutputChunk]:
-        """Yields what the task's attempts emit, from what is kept until the task has ended or is parked: in order, each byte
-        once, over the death of any server. A chunk has `attempt` and `text`, or `is_gap` and the bytes `dropped` (None: not
-        known). Raises NotFoundError, and ServerUnreachableError when no server sent it for `timeout_s`."""
+        """Streams the text that a task emits with `ctx.emit`, until the task has finished or is parked.
+
+        The stream starts with the oldest output that is still stored. Each byte is delivered once and in order, even if a node
+        fails, and the stream keeps waiting through an outage. Output that is no longer available is reported as a chunk with
+        `is_gap` set.
+
+        Raises:
+            NotFoundError: The task does not exist.
+            ServerUnreachableError: This client has never reached a node, and its `timeout_s` has passed.
+        """
         async with aclosing(follow_output(self.link, task_id)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
+    async def follow(self, task_id: str, *, after: str | None = None) -> AsyncIterator[TaskEvent]:
+        """Streams everything that a user interface shows about a task, until the task has finished or is parked.
+
+        The events are the task's text by step, markers for text to discard, custom events, questions, the reasons for waits, and
+        finally `end` with the result and the cost (see docs/guides/streaming.md). The stream continues on another node if one
+        fails, and keeps waiting through an outage.
+
+        Args:
+            task_id: The task's id.
+            after: The `id` of an event, such as a browser's `Last-Event-ID`. The stream continues after that event.
+
+        Raises:
+            NotFoundError: The task does not exist.
+            InvalidError: `after` is not the id of an event.
+            ServerUnreachableError: This client has never reached a node, and its `timeout_s` has passed.
+        """
+        async with aclosing(follow_task(self.link, task_id, after, partial(self.result, task_id))) as events:
+            async for event in events:
+                yield event
+
     async def graph(self, task_id: str) -> Mapping[str, Any]:
-        """The DAG around the task as the server draws it."""
-        body: Mapping[str, Any] = (await self.link.call("GET", f"/tasks/{segment(task_id)}/graph")).body
-        return body
+        """Returns the `nodes` and `edges` of the graph that a task belongs to."""
+        return await whole_graph(self._get_loaded, f"/tasks/{segment(task_id)}/graph")
 
     async def explain(self, task_id: str, *, agents: int | None = None) -> Mapping[str, Any]:
-        """Why the task is where it is, what would make it run, and how up to `agents` agents (20) stand to it."""
+        """Explains why a task has its current status, and what would make it run.
+
+        Args:
+            task_id: The task's id.
+            agents: The maximum number of agents to list, each with its score or the reason why it cannot take the task. The
+                default is 20.
+        """
         params = {} if agents is None else {"agents": str(agents)}
         body: Mapping[str, Any] = (await self.link.call("GET", f"/tasks/{segment(task_id)}/explain", params=params)).body
         return body
 
     async def cancel(self, task_id: str, *, kill: bool = False, grace_ms: int | None = None) -> Mapping[str, Any]:
-        """Cancels the task and its children; `kill` revokes at once instead of asking the agent first."""
+        """Cancels a task and its children.
+
+        Args:
+            task_id: The task's id.
+            kill: Revoke the running attempt immediately, instead of asking the agent to stop first.
+            grace_ms: How long the agent has to stop before the attempt is revoked.
+        """
         body: dict[str, Any] = {"mode": "kill" if kill else "cooperative"}
         if grace_ms is not None:
             body["grace_ms"] = grace_ms
@@ -241,7 +390,17 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         priority: int | None = None,
         not_before: str | None = None,
     ) -> Mapping[str, Any]:
-        """Puts a live task back into the queue; a running attempt is revoked. Raises ConflictError when it ended."""
+        """Puts an unfinished task back into the queue, and revokes its attempt if it is running.
+
+        Args:
+            task_id: The task's id.
+            exclude_agents: Agents that must not be assigned the task again.
+            priority: A new priority.
+            not_before: The earliest start time, in RFC 3339 format.
+
+        Raises:
+            ConflictError: The task has already finished.
+        """
         body: dict[str, Any] = {}
         if exclude_agents:
             body["exclude_agents"] = list(exclude_agents)
@@ -250,26 +409,6 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         if not_before is not None:
             body["not_before"] = not_before
         return await self._post(f"/tasks/{segment(task_id)}/reschedule", body)
-
-    async def retry(self, task_id: str, *, data: Any = None, budget: Mapping[str, int] | None = None) -> Mapping[str, Any]:
-        """Makes a parked or failed task ready again, with its recorded steps. Of a graph that has ended, named by itself or by
-        such a task, runs what did not complete. `data` replaces the task's data, `budget` limits of its budget. Raises
-        ConflictError in any other status, GoneError when retention has forgotten a part."""
-        body = ({} if data is None else {"task_data": data}) | ({} if budget is None else {"budget": dict(budget)})
-        if len(encode(body, "the request")) > PAYLOAD_BYTES_MAX:
-            task = await self.link.call("GET", f"/tasks/distributed/{segment(task_id)}")
-            body = dict(await offload_member(self._blobs(task.body["tenant"]), body, "task_data", PAYLOAD_BYTES_MAX))
-        return await self._post(f"/tasks/{segment(task_id)}/retry", body)
-
-    async def steps(self, task_id: str) -> Sequence[Mapping[str, Any]]:
-        """The task's recorded steps in order, each with `name`, `status`, and its `result` or `error`. Raises NotFoundError."""
-        items: list[Mapping[str, Any]] = []
-        after: int | None = 0
-        while after is not None:
-            answer = await self.link.call("GET", f"/tasks/{segment(task_id)}/steps", params={"after": str(after)})
-            items += answer.body["items"]
-            after = answer.body["next_after"]
-        return items
 
     # ---- lists ----------------------------------------------------------------------------------
 
@@ -280,47 +419,84 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         task_type: str | None = None,
         parent: str | None = None,
         label: str | None = None,
-        created_after: str | None = None,
+        created_after: str | datetime | None = None,
+        created_before: str | datetime | None = None,
+        id: str | None = None,
+        name: str | None = None,
+        text: str | None = None,
+        error_code: str | None = None,
+        error_message: str | None = None,
+        top_level: bool = False,
+        has_children: bool = False,
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
     ) -> Page:
-        """One page of tasks, newest first; `label` is `key=value`, `limit` ≤ 1,000."""
-        given = {
+        """Returns one page of tasks, newest first.
+
+        A request searches for a limited time, so a page can be short or empty and still have a `next_cursor`. `search` follows
+        the cursors for you.
+
+        Args:
+            status: Only tasks with this status, or with one of several separated by commas.
+            task_type: Only tasks of this type.
+            parent: Only children of this task.
+            label: Only tasks with this label, written as `key=value`.
+            created_after: Only tasks created after this RFC 3339 time.
+            created_before: Only tasks created before this RFC 3339 time.
+            id: Only tasks whose id begins or ends with this.
+            name: Only tasks whose name contains this, in any case.
+            text: Only tasks whose id begins or ends with this, or whose name or type contains it.
+            error_code: Only tasks whose error has this code.
+            error_message: Only tasks with this error message, or in the group from `failures` that has this pattern.
+            top_level: Only tasks that have no parent.
+            has_children: Only tasks that have children.
+            limit: The page size, at most 1,000.
+            cursor: The `next_cursor` of the previous page.
+            count: Whether to return the number of matching tasks in `Page.count`.
+        """
+        filters = {
             "status": status,
             "task_type": task_type,
             "parent": parent,
             "label": label,
             "created_after": created_after,
-            "cursor": cursor,
-            "tenant": self.tenant,
-            "count": "true" if count else None,
+            "created_before": created_before,
+            "id": id,
+            "name": name,
+            "text": text,
+            "error_code": error_code,
+            "error_message": error_message,
+            "top_level": top_level,
+            "has_children": has_children,
         }
-        params = {key: value for key, value in given.items() if value is not None} | {"limit": str(limit)}
+        given = {"cursor": cursor, "tenant": self.tenant, "count": "true" if count else None, "limit": str(limit)}
+        params = filter_params(filters) | {key: value for key, value in given.items() if value is not None}
         answer = await self.link.call("GET", "/tasks/distributed", params=params)
         return page(answer)
 
     async def agents(self, *, cursor: str | None = None) -> Page:
-        """The agents, with capabilities, load and status."""
+        """Returns one page of agents, each with its capabilities, load and status."""
         params = {"limit": "1000"} if cursor is None else {"limit": "1000", "cursor": cursor}
         return page(await self.link.call("GET", "/agents", params=params))
 
     async def agent(self, agent_id: str) -> Mapping[str, Any]:
+        """Returns one agent with its capabilities, load and status. Raises NotFoundError if it does not exist."""
         body: Mapping[str, Any] = (await self.link.call("GET", f"/agents/{segment(agent_id)}")).body
         return body
 
     async def drain_agent(self, agent_id: str, *, drain: bool = True) -> Mapping[str, Any]:
-        """No new work for the agent; what it holds it finishes. `drain=False` ends that."""
+        """Stops assigning tasks to an agent, which still finishes the tasks that it has. Pass `drain=False` to undo this."""
         method = "POST" if drain else "DELETE"
         answer = await self.link.call(method, f"/agents/{segment(agent_id)}/drain", safe=True)
         return dict(answer.body or {})
 
     async def remove_agent(self, agent_id: str) -> None:
-        """The agent leaves: its tasks go back to the queue at once."""
+        """Deregisters an agent. Its tasks return to the queue immediately."""
         await self.link.call("DELETE", f"/agents/{segment(agent_id)}", safe=True)
 
     async def reset_agent(self, agent_id: str) -> Mapping[str, Any]:
-        """Forgets what was learned of the agent and what was held against it: one that lost too many leases gets work again."""
+        """Clears an agent's statistics and penalties. An agent that was cordoned for losing leases receives tasks again."""
         return dict((await self.link.call("POST", f"/agents/{segment(agent_id)}/reset", safe=True)).body)
 
     # ---- watch ----------------------------------------------------------------------------------
@@ -334,50 +510,50 @@ class AsyncClient(BudgetCalls, BatchCalls, LockCalls, HumanInputCalls, StateCall
         prefix: str | None = None,
         from_revision: int | None = None,
     ) -> AsyncIterator[WatchEvent]:
-        """Yields events until the client is closed, in order, each once, over the death of any server. `prefix` is of keys.
+        """Streams events until the client is closed.
 
-        `from_revision` is inclusive (default: from now on). Raises GoneError when the server no
-        longer has the revision to go on from, ServerUnreachableError when no server took the watch for `timeout_s`.
+        Each event is delivered once and in order, even if a node fails, and the stream keeps waiting through an outage.
+
+        Args:
+            kinds: Only these kinds of events, such as `task`, `agent`, `node` or `kv`.
+            task: Only events of this task.
+            label: Only events of tasks with this label, written as `key=value`.
+            prefix: Only changes of keys that start with this prefix.
+            from_revision: The first revision to deliver. By default, only new events are delivered.
+
+        Raises:
+            GoneError: The events at the requested revision have been compacted.
+            ServerUnreachableError: This client has never reached a node, and its `timeout_s` has passed.
         """
         of_kinds = ",".join(kinds) or None
         given = {"kinds": of_kinds, "task": task, "label": label, "prefix": prefix, "tenant": self.tenant}
         params = {key: value for key, value in given.items() if value is not None}
         last: int | None = None
-        attempt, deadline, closings = 0, time.monotonic() + self.link.timeout_s, self.link.closings
-        while True:
+        self.link.session()  # Raises at once for an invalid CA file, which must not be retried as an outage.
+        patience = Patience(self.link, needs_contact=True)
+        while not patience.is_closed:
             server = self.link.server
             start = {} if from_revision is None or last is not None else {"from_revision": str(from_revision)}
             headers = {} if last is None else {"Last-Event-ID": str(last)}
-            taken = False
             try:
                 async for revision, events in self._stream(params | start, headers):
-                    taken, attempt = True, 0
+                    patience.note_success()
                     if last is not None and revision <= last:
                         continue
                     last = revision
                     for event in events:
                         yield event
-                failure: BaseException = ServerUnreachableError(f"{server} ended the watch")
-            except ProblemError as error:
-                if not may_repeat(error, True):
-                    raise
+                failure: Exception = ServerUnreachableError(f"{server} closed the event stream. Start the watch again")
+            except (ProblemError, aiohttp.ClientError, OSError) as error:
                 failure = error
-            except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                failure = error
-            if self.link.closings != closings:
-                return
-            self.link.next_server(server)
-            attempt += 1
-            if taken:  # Also after an hour without an event.
-                deadline = time.monotonic() + self.link.timeout_s
-            if time.monotonic() >= deadline:
-                raise ServerUnreachableError(f"watch: no server took it ({failure})") from failure
-            await asyncio.sleep(backoff_s(attempt))
+            if not patience.is_closed:
+                self.link.next_server(server)
+                await patience.pause_after(failure)
 
     async def _stream(
         self, params: Mapping[str, str], headers: Mapping[str, str]
     ) -> AsyncIterator[tuple[int, Sequence[WatchEvent]]]:
-        """One connection's messages as (revision, events)."""
+        """Yields the revision and the events of each message on one connection."""
         async for messages in self.link.stream("/watch", params, headers):
             for message in messages:
                 body = decode(message.data)

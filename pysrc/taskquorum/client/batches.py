@@ -1,16 +1,22 @@
-"""Many tasks with few requests: submitted together, and waited for together. `AsyncClient` has all of it."""
+"""The methods of `AsyncClient` that submit or wait for many tasks with few requests."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 import orjson
 
-from taskquorum.client.blobs import BlobCalls
+from taskquorum.client.base import ClientBase
+from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted
+from taskquorum.client.mistakes import check_specs, lowercase_ids, spec_to_wire
+from taskquorum.client.outages import Patience
 from taskquorum.client.task import (
     Dag,
     Submitted,
@@ -19,30 +25,31 @@ from taskquorum.client.task import (
     warned,
 )
 from taskquorum.client.transport import Answer, parse_problem
-from taskquorum.common.ids import uuid7
-from taskquorum.common.json_values import encode
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX, BODY_BYTES_MAX, WAIT_MS_MAX
+from taskquorum.common.ids import uuid7s
+from taskquorum.common.json_values import encode_each
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX, BODY_BYTES_MAX
 from taskquorum.errors import NotFoundError, ProblemError
 
 LOG = logging.getLogger("taskquorum.client")
 
 WAITS_AT_ONCE = 32
-"""Requests that wait side by side at servers of a release that knows one task a request."""
+"""Number of concurrent wait requests sent to an older server that has no batch wait endpoint."""
+
+_Reply = dict[str, Any] | ProblemError
+"""The response to one item of a batch. It stays a dict until a `Submitted` is needed, which is not the case with `wait=True`."""
 
 
-def log_warnings(submitted: Iterable[tuple[Task | Dag, Submitted | ProblemError]]) -> None:
-    """Logs before a wait why it may be a long one: no agent takes a misspelt task type."""
-    taken = [(spec, item.warnings) for spec, item in submitted if isinstance(item, Submitted) and item.warnings]
+def log_warnings(found: Iterable[tuple[Task | Dag, Sequence[Mapping[str, Any]]]]) -> None:
+    """Logs the server's warnings before waiting. A misspelled task type, for example, would otherwise wait forever in silence."""
+    taken = [(spec, warnings) for spec, warnings in found if warnings]
     for line in warned(([task.task_type for task in getattr(spec, "tasks", [spec])], warnings) for spec, warnings in taken):
         LOG.warning("%s", line)
 
 
-class BatchCalls(BlobCalls):
-    """Errors as `AsyncClient` raises them."""
+class BatchCalls(ClientBase):
+    """Methods for submitting and waiting for tasks in batches."""
 
     if TYPE_CHECKING:
-
-        def _with_tenant(self, wire: dict[str, Any]) -> dict[str, Any]: ...
 
         async def wait(self, task_id: str, *, timeout_s: float | None = None) -> TaskState: ...
 
@@ -57,74 +64,139 @@ class BatchCalls(BlobCalls):
     async def submit_many(
         self, specs: Sequence[Task | Dag], *, wait: bool = False, timeout_s: float | None = None
     ) -> list[Submitted | ProblemError] | list[TaskState | ProblemError]:
-        """Submits any number of tasks and DAGs, a thousand a request; the answers are in the same order.
+        """Submits any number of tasks and graphs, up to 1,000 in each request.
 
-        An item that was refused is a ProblemError in the list: it is returned, not raised. With `wait` it returns the tasks once
-        all of them have ended or are parked, as `wait_many` does.
+        Args:
+            specs: The tasks and graphs.
+            wait: Whether to wait until all of them have finished or are parked, as `wait_many` does.
+            timeout_s: How long to wait with `wait=True`. None means no limit.
+
+        Returns:
+            One item for each of `specs`, in the same order: a `Submitted`, or a `TaskState` with `wait=True`. For a task that was
+            rejected, the item is a ProblemError, which is not raised.
         """
+        check_specs(specs)
         began = time.monotonic()
-        submitted: list[Submitted | ProblemError] = []
-        wires = [self._item(spec) for spec in specs]
-        items = [encode(wire, f"item {at}") for at, wire in enumerate(wires)]
+        wires = self._items(specs)
+        items = encode_each(wires, "item")
+        outlast = self._outlasting_submit(timeout_s) if wait else _once
         for at in [at for at, item in enumerate(items) if len(item) > BODY_BYTES_MAX]:
-            items[at] = await self._submit_body(wires[at], f"item {at}")
-        for body in _bodies(items):
-            answer = await self.link.call("POST", "/tasks/distributed", body=body, safe=True)
-            submitted += [_submitted(item, answer.revision) for item in answer.body["items"]]
+            items[at] = await outlast(partial(self._submit_body, wires[at], f"item {at}"))
+        replies: list[_Reply] = []
+        for batch in _batches(items):
+            replies += await outlast(partial(self._submit_batch, wires[batch], items[batch]))
         if not wait:
-            return submitted
-        log_warnings(zip(specs, submitted, strict=True))
+            return [reply if isinstance(reply, ProblemError) else Submitted.from_wire(reply, 0) for reply in replies]
+        taken = [(spec, reply) for spec, reply in zip(specs, replies, strict=True) if isinstance(reply, dict)]
+        log_warnings((spec, reply["warnings"]) for spec, reply in taken if "warnings" in reply)
         left_s = None if timeout_s is None else max(0.0, timeout_s - (time.monotonic() - began))
-        ended = iter(await self.wait_many([item.id for item in submitted if isinstance(item, Submitted)], timeout_s=left_s))
-        return [next(ended) if isinstance(item, Submitted) else item for item in submitted]
+        ended = iter(await self.wait_many([reply["id"] for _, reply in taken], timeout_s=left_s))
+        return [next(ended) if isinstance(reply, dict) else reply for reply in replies]
 
-    def _item(self, spec: Task | Dag) -> dict[str, Any]:
-        """With an id or a key of its own, so that a repeat of the request is the same tasks."""
-        wire = self._with_tenant(spec.to_wire())
-        if isinstance(spec, Task):
-            wire.setdefault("id", uuid7())
-        else:
-            wire["idempotency_key"] = uuid7()
-        return wire
+    async def _submit_batch(self, wires: Sequence[Mapping[str, Any]], items: Sequence[bytes]) -> list[_Reply]:
+        """Submits the items in one request, or in two halves if a proxy rejects the request as too large."""
+
+        async def send(batch: Sequence[bytes]) -> list[_Reply]:
+            return _replies(await self.link.call("POST", "/tasks/distributed", body=b"[%b]" % b",".join(batch), safe=True))
+
+        async def send_alone(wire: Mapping[str, Any]) -> list[_Reply]:
+            return await send(items if wire is wires[0] else [await self._submit_body(wire, "the task")])
+
+        try:
+            if len(items) == 1:
+                return await send_fitted(send_alone, wires[0], lambda: self._blobs(wires[0].get("tenant")))
+            return await send(items)
+        except ProblemError as error:
+            if not is_too_large_for_proxy(error):
+                raise
+            if len(items) == 1:
+                return [error]
+        half = len(items) // 2
+        return await self._submit_batch(wires[:half], items[:half]) + await self._submit_batch(wires[half:], items[half:])
+
+    async def _submit_lines(self, body: bytes, headers: Mapping[str, str]) -> Answer:
+        """Submits NDJSON in one request, or in two halves if a proxy rejects the request as too large."""
+        try:
+            return await self.link.call("POST", "/tasks/distributed", body=body, headers=headers, safe=False)
+        except ProblemError as error:
+            if not is_too_large_for_proxy(error):
+                raise
+            lines = [line for line in body.split(b"\n") if line.strip()]
+            if len(lines) < 2:
+                raise
+        first = await self._submit_lines(b"\n".join(lines[: len(lines) // 2]), headers)
+        second = await self._submit_lines(b"\n".join(lines[len(lines) // 2 :]), headers)
+        return replace(second, body={**second.body, "items": first.body["items"] + second.body["items"]})
+
+    def _items(self, specs: Iterable[Task | Dag]) -> list[dict[str, Any]]:
+        """Returns batch items with their own ids or idempotency keys, so that retrying the batch creates no duplicates."""
+        given, wires = list(specs), []
+        for spec, unique in zip(given, uuid7s(len(given)), strict=True):
+            wire = self._with_tenant(spec_to_wire(spec, "submit_many"))
+            if isinstance(spec, Task):
+                wire.setdefault("id", unique)
+            else:
+                wire["idempotency_key"] = unique
+            wires.append(wire)
+        return wires
 
     async def wait_many(self, task_ids: Sequence[str], *, timeout_s: float | None = None) -> list[TaskState]:
-        """Waits until all tasks have ended or are parked, a thousand a request; returns them in the same order, each with its
-        `id`, `status`, and `result` or `error`: `get` has the rest.
+        """Waits until all of the given tasks have finished or are parked.
 
-        Raises TimeoutError after `timeout_s`, which cancels nothing, and NotFoundError for a task that is not there (any more).
+        Args:
+            task_ids: Any number of task ids. Each request covers up to 1,000 of them.
+            timeout_s: How long to wait. With None, the method keeps waiting even through an outage.
+
+        Returns:
+            The tasks in the same order, each with its `id`, `status`, and `result` or `error`. Use `get` for the other fields.
+
+        Raises:
+            TimeoutError: Some tasks did not finish within `timeout_s`. They are not cancelled.
+            NotFoundError: One of the tasks does not exist.
         """
-        deadline = None if timeout_s is None else time.monotonic() + timeout_s
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        patience = Patience(self.link, timeout_s)
         found: dict[str, TaskState] = {}
-        wanted = [task_id.lower() for task_id in task_ids]
+        wanted = lowercase_ids(task_ids)
         for first in range(0, len(wanted), BATCH_ITEMS_MAX):
             open_ids = list(dict.fromkeys(wanted[first : first + BATCH_ITEMS_MAX]))
             while open_ids:
-                left_s = WAIT_MS_MAX / 1000 if deadline is None else deadline - time.monotonic()
-                for state in await self._settled(open_ids, max(0, min(WAIT_MS_MAX, round(left_s * 1000)))):
-                    found[state.id] = state
+                left_s = deadline - time.monotonic()
+                for state in await patience.outlast(partial(self._settled, open_ids, deadline)):
+                    found[state.raw["id"]] = state
                 open_ids = [task_id for task_id in open_ids if task_id not in found]
                 if open_ids and left_s <= 0:
-                    raise TimeoutError(f"{len(wanted) - len(found)} of {len(wanted)} tasks have not ended")
+                    raise TimeoutError(
+                        f"{len(wanted) - len(found)} of {len(wanted)} tasks have not finished at the end of the timeout. "
+                        "They were not cancelled. Wait again, or use a longer timeout_s"
+                    )
         return [found[task_id] for task_id in wanted]
 
-    async def _settled(self, task_ids: list[str], wait_ms: int) -> list[TaskState]:
-        """Those that have settled in that time."""
+    async def _settled(self, task_ids: list[str], deadline: float) -> list[TaskState]:
+        """Makes one wait request, and returns the tasks that have finished or are parked."""
+        wait_ms = round(max(0, min(self.link.wait_ms_max, (deadline - time.monotonic()) * 1000)))
         try:
             body = {"ids": task_ids, "wait_ms": wait_ms}
             answer = await self.link.call("POST", "/tasks/wait", json=body, safe=True, wait_ms=wait_ms)
         except ProblemError as problem:
-            if problem.status not in (404, 405):
+            if problem.status not in (404, 405) or (problem.status == 404 and self.link.is_outage(problem)):
                 raise
             return await self._settled_singly(task_ids[:WAITS_AT_ONCE], wait_ms)
         if answer.body["unknown"]:
-            raise NotFoundError(f"there is no task {answer.body['unknown'][0]}", field="id")
+            raise NotFoundError(
+                f"task {answer.body['unknown'][0]} was not found. Check the id; finished tasks are deleted after the "
+                "retention period",
+                field="id",
+            )
         if answer.has_blobs:
             return [await self._with_loaded_result(answer, item) for item in answer.body["items"]]
         return [TaskState(item) for item in answer.body["items"]]
 
     async def _with_loaded_result(self, answer: Answer, task: Mapping[str, Any]) -> TaskState:
-        """Who waits has the task's data already."""
-        return TaskState({**task, "result": await self.load(task["result"])} if answer.has_blobs and "result" in task else task)
+        """Downloads the task's result if it is stored as a blob. The task's data is not downloaded, because the caller has it."""
+        return TaskState(
+            {**task, "result": await self._loaded(answer, task["result"])} if answer.has_blobs and "result" in task else task
+        )
 
     async def _settled_singly(self, task_ids: list[str], wait_ms: int) -> list[TaskState]:
         waits = (self.wait(task_id, timeout_s=wait_ms / 1000) for task_id in task_ids)
@@ -135,22 +207,31 @@ class BatchCalls(BlobCalls):
         return [state for state in states if isinstance(state, TaskState)]
 
 
-def _bodies(items: Sequence[bytes]) -> Iterator[bytes]:
-    """Arrays that a request may carry."""
-    batch: list[bytes] = []
-    size = 2
-    for item in items:
-        if batch and (len(batch) == BATCH_ITEMS_MAX or size + len(item) >= BATCH_BODY_BYTES_MAX):
-            yield b"[%b]" % b",".join(batch)
-            batch, size = [], 2
-        batch.append(item)
+def _once(request: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+    return request()
+
+
+def _batches(items: Sequence[bytes]) -> Iterator[slice]:
+    """Divides the items into slices that each fit into one request."""
+    if 0 < len(items) <= BATCH_ITEMS_MAX and sum(map(len, items)) + len(items) + 2 < BATCH_BODY_BYTES_MAX:
+        yield slice(0, len(items))
+        return
+    first, size = 0, 2
+    for at, item in enumerate(items):
+        if at > first and (at - first == BATCH_ITEMS_MAX or size + len(item) >= BATCH_BODY_BYTES_MAX):
+            yield slice(first, at)
+            first, size = at, 2
         size += len(item) + 1
-    if batch:
-        yield b"[%b]" % b",".join(batch)
+    if items:
+        yield slice(first, len(items))
 
 
-def _submitted(item: Mapping[str, Any], revision: int) -> Submitted | ProblemError:
-    if "error" in item:
-        problem = item["error"]
-        return parse_problem(int(problem.get("status", 422)), orjson.dumps(problem), None)
-    return Submitted.from_wire(item, revision)
+def _replies(answer: Answer) -> list[_Reply]:
+    replies: list[_Reply] = []
+    for item in answer.body["items"]:
+        if "error" in item:
+            replies.append(parse_problem(int(item["error"].get("status", 422)), orjson.dumps(item["error"]), None))
+        else:
+            item.setdefault("revision", answer.revision)
+            replies.append(item)
+    return replies

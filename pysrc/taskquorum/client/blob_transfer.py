@@ -1,7 +1,7 @@
-"""Uploads and downloads of blobs, a part at a time, on whichever server answers.
+"""Uploads and downloads blobs in parts, and switches to another node when one fails.
 
-What always holds: memory does not grow with a file's size; bytes are handed out only after they were compared with their SHA-256;
-a download has its file's name only when it is whole.
+Memory use does not grow with the size of a file. Downloaded bytes are returned only after their SHA-256 has been verified, and a
+downloaded file gets its final name only when it is complete.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import io
 import os
 import time
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -21,47 +22,98 @@ from taskquorum.client.transport import Link, backoff_s, may_repeat
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import TooLargeError
 from taskquorum.common.offloading import Source
-from taskquorum.common.protocol import BLOB_PART_BYTES_MAX
-from taskquorum.errors import ProblemError, ServerUnreachableError
+from taskquorum.errors import NotFoundError, ProblemError, ServerUnreachableError
 
 RESTARTS_MAX: Final = 10
-"""Of one upload, after changes of leader; and of one download, after damaged copies."""
+"""Maximum number of times that an upload restarts after a leader change, or a download restarts after a checksum error."""
 STORED_BYTES_PER_S_MIN: Final = 2 << 20
-"""A majority has `timeout_s` to copy a blob, and the time that it takes at this rate."""
+"""The slowest expected replication rate. An upload waits `timeout_s`, plus the time to copy the blob at this rate."""
+PART_BYTES_MIN: Final = 8 << 10
+"""The smallest part size. If a proxy rejects even parts of this size, the upload fails with the proxy's 413."""
+UNANSWERED_PART_BYTES_MIN: Final = 512 << 10
+"""When an upload request gets no response, the part size is halved, but not below this size.
+
+The cause is usually an outage, which smaller parts would not fix.
+"""
 WRITE_BYTES: Final = 1 << 20
 _OCTETS: Final = {"Content-Type": "application/octet-stream"}
 
 
 class BlobTransfer:
-    """The blobs of one tenant; None is the token's. Raises as `AsyncClient` does."""
+    """Transfers the blobs of one tenant. With a tenant of None, the token's tenant is used."""
 
     def __init__(self, link: Link, tenant: str | None, follows_references: bool = False) -> None:
-        """`follows_references`: a blob is read from the tenant that it names. Not for an agent, which works for a task's."""
+        """With `follows_references`, a blob is read from the tenant that its `Blob` object names.
+
+        Agents must leave it off, so that a task reads only the blobs of its own tenant.
+        """
         self._link, self._tenant, self._follows_references = link, tenant, follows_references
 
     async def upload(self, source: Source) -> Blob:
+        """Uploads a blob. Uploading the same bytes again sends only the parts that the cluster does not have yet."""
         with await asyncio.to_thread(_open, source) as file:
             sha256, size = await asyncio.to_thread(_measure, file)
-            state = await self._call("POST", "/blobs", json={"sha256": sha256, "bytes": size})
+            begin = partial(self._call, "POST", "/blobs", json={"sha256": sha256, "bytes": size})
+            state = await begin()
             deadline, restarts = None, 0
             while state["status"] != "stored":
-                if (offset := state["received"]) < size:
-                    part = await asyncio.to_thread(_read_part, file, offset, size)
-                    state, deadline = await self._call("PUT", f"/blobs/{sha256}/parts/{offset}", body=part, headers=_OCTETS), None
-                else:
-                    deadline = deadline or time.monotonic() + self._link.timeout_s + size / STORED_BYTES_PER_S_MIN
-                    if time.monotonic() > deadline:
-                        nodes = ", ".join(copy["node_id"] for copy in state["copies"]) or "no node"
-                        raise ServerUnreachableError(f"the blob {sha256} is not stored in time: {nodes} has it; see their logs")
-                    state = await self._call("POST", f"/blobs/{sha256}/finish")
+                try:
+                    if (offset := state["received"]) < size:
+                        state, deadline = await self._send_part(file, sha256, offset, size), None
+                    else:
+                        deadline = deadline or time.monotonic() + self._link.timeout_s + size / STORED_BYTES_PER_S_MIN
+                        state = await self._finish(sha256, state, deadline)
+                except NotFoundError as error:
+                    if error.code != "unknown_blob":
+                        raise
+                    state = await begin()  # An operator has deleted the unfinished upload.
                 restarts += state["received"] < min(offset + 1, size)
                 if restarts > RESTARTS_MAX:
-                    raise ServerUnreachableError(f"the upload of the blob {sha256} began anew {restarts} times: leaders change")
+                    raise ServerUnreachableError(
+                        f"the upload of blob {sha256} restarted {restarts} times because the leader keeps changing. Check "
+                        "`taskquorum cluster status`, then upload it again"
+                    )
         return Blob(sha256, size, state["tenant"])
 
+    async def _send_part(self, file: BinaryIO, sha256: str, offset: int, size: int) -> Any:
+        """Sends the next part, and halves it until the proxy accepts its size."""
+        link = self._link
+        part = await asyncio.to_thread(_read_part, file, offset, size, link.blob_part_bytes)
+        while True:
+            try:
+                return await self._call("PUT", f"/blobs/{sha256}/parts/{offset}", body=part, headers=_OCTETS)
+            except ProblemError as error:
+                if error.status != 413 or len(part) <= PART_BYTES_MIN:
+                    raise
+            except ServerUnreachableError:
+                # Some proxies close the connection instead of responding, and a slow network cannot send a large part in time.
+                link.blob_part_bytes = min(link.blob_part_bytes, max(UNANSWERED_PART_BYTES_MIN, len(part) // 2))
+                raise
+            link.blob_part_bytes = min(link.blob_part_bytes, max(PART_BYTES_MIN, len(part) // 2))
+            part = part[: link.blob_part_bytes]
+
+    async def _finish(self, sha256: str, state: Any, deadline: float) -> Any:
+        if time.monotonic() > deadline:
+            nodes = ", ".join(copy["node_id"] for copy in state["copies"]) or "no node"
+            raise ServerUnreachableError(
+                f"blob {sha256} was not copied to a majority of the nodes in time (stored on: {nodes}). Check the logs of "
+                "the nodes, then upload it again"
+            )
+        return await self._call("POST", f"/blobs/{sha256}/finish")
+
     async def _call(self, method: str, path: str, **request: Any) -> Any:
+        """Makes an upload request and returns the upload's state. A proxy's error page is treated as an outage."""
         params = None if self._tenant is None else {"tenant": self._tenant}
-        return (await self._link.call(method, path, params=params, safe=True, **request)).body
+        outage = f"{method} {path}: the response did not come from a node; check the proxy in front of the cluster"
+        try:
+            state = (await self._link.call(method, path, params=params, safe=True, **request)).body
+        except ProblemError as error:
+            if error.code == "unknown" and error.status in (404, 408):
+                raise ServerUnreachableError(f"{outage} (status {error.status})") from error
+            raise
+        if not isinstance(state, dict) or "received" not in state:
+            raise ServerUnreachableError(outage)
+        return state
 
     async def read(self, blob: Blob, bytes_max: int | None = None) -> bytes:
         with io.BytesIO() as buffer:
@@ -79,17 +131,19 @@ class BlobTransfer:
             draft.unlink(missing_ok=True)
 
     async def _fetch(self, blob: Blob, file: BinaryIO, bytes_max: int | None) -> None:
-        """Begins anew at the next server when the bytes are not the blob's."""
+        """Downloads a blob, and starts over on the next server if the checksum does not match."""
         for _ in range(RESTARTS_MAX):
             download = _Download(file, bytes_max)
             await self._resume(blob, download)
             if download.digest.hexdigest() == blob.sha256:
                 return
             self._link.next_server(self._link.server)
-        raise ServerUnreachableError(f"every copy of the blob {blob.sha256} that was read is damaged")
+        raise ServerUnreachableError(
+            f"every copy of blob {blob.sha256} that was read is damaged. Upload the same content again, or restore a backup"
+        )
 
     async def _resume(self, blob: Blob, download: _Download) -> None:
-        """Until a server has sent the end; each goes on where the one before broke off."""
+        """Downloads the rest of a blob. If a connection breaks, the next server continues from the same offset."""
         link, tenant = self._link, (blob.tenant if self._follows_references else None) or self._tenant
         attempt, deadline, closings = 0, time.monotonic() + link.timeout_s, link.closings
         while True:
@@ -101,7 +155,7 @@ class BlobTransfer:
                         await download.add(piece)
                 return await download.flush()
             except ProblemError as error:
-                if error.status == 416:  # All bytes had come, and only the answer's end had not.
+                if error.status == 416:  # All bytes had already arrived when the previous connection broke.
                     return await download.flush()
                 if not may_repeat(error, safe=True):
                     raise
@@ -113,12 +167,15 @@ class BlobTransfer:
             if download.size > before:
                 attempt, deadline = 1, time.monotonic() + link.timeout_s
             if link.closings != closings or time.monotonic() >= deadline:
-                raise ServerUnreachableError(f"no server sent the blob {blob.sha256} ({failure or 'no answer'})") from failure
+                raise ServerUnreachableError(
+                    f"could not download blob {blob.sha256} from any server ({str(failure) or 'no response'}). Check that "
+                    "the cluster is running, and try again"
+                ) from failure
             await asyncio.sleep(backoff_s(attempt))
 
 
 class _Download:
-    """Bytes on their way into a file, which is written on a thread."""
+    """Buffers downloaded bytes, and writes and hashes them on a worker thread."""
 
     def __init__(self, file: BinaryIO, bytes_max: int | None) -> None:
         self.digest, self.size = hashlib.sha256(), 0
@@ -148,12 +205,15 @@ def _open(source: Source) -> BinaryIO:
     if not isinstance(source, str | os.PathLike):
         return io.BytesIO(source)
     if Path(source).exists() and not Path(source).is_file():
-        raise OSError(f"{source} is no regular file: an upload reads it twice")
+        raise OSError(
+            f"cannot upload {source}: it is not a regular file, and an upload reads its source twice. Save the data to a "
+            "file, or pass bytes"
+        )
     return Path(source).open("rb")
 
 
 def _measure(file: BinaryIO) -> tuple[str, int]:
-    """SHA-256 and size."""
+    """Returns the SHA-256 and the size of a file."""
     digest, size = hashlib.sha256(), 0
     while part := file.read(WRITE_BYTES):
         digest.update(part)
@@ -161,8 +221,10 @@ def _measure(file: BinaryIO) -> tuple[str, int]:
     return digest.hexdigest(), size
 
 
-def _read_part(file: BinaryIO, offset: int, size: int) -> bytes:
+def _read_part(file: BinaryIO, offset: int, size: int, bytes_max: int) -> bytes:
     file.seek(offset)
-    if not (part := file.read(min(BLOB_PART_BYTES_MAX, size - offset))):
-        raise OSError(f"the file had {size} bytes, and has become shorter while it was uploaded")
+    if not (part := file.read(min(bytes_max, size - offset))):
+        raise OSError(
+            f"the file had {size} bytes, but became shorter during the upload. Upload it again when nothing is writing to it"
+        )
     return part

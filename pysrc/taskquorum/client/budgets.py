@@ -1,45 +1,79 @@
-"""Budgets and quotas: what tasks may spend, and how fast. `AsyncClient` has all of it."""
+"""The methods of `AsyncClient` for budgets and quotas."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from taskquorum.client.operations import OperatorCalls
+from taskquorum.client.base import ClientBase
 from taskquorum.common.urls import segment
 
 
-class BudgetCalls(OperatorCalls):
-    """Both are listed and deleted by `documents` and `delete_document`, as `budgets` and `quotas`."""
+class BudgetCalls(ClientBase):
+    """Methods for budgets and quotas. To list or delete them, pass `budgets` or `quotas` to `documents` or `delete_document`."""
+
+    async def cost(self, task_id: str) -> Mapping[str, Any]:
+        """Returns the cost of a task so far, including all of its attempts and steps.
+
+        Returns:
+            A dict in which `total` is the cost of the task and all its children, and `own` is the cost of the task alone. Each
+            maps a unit such as `tokens` to an amount. Money is in millionths of `currency`. `complete` is false if the task has
+            too many descendants to add up.
+
+        Raises:
+            NotFoundError: The task does not exist.
+        """
+        shown: Mapping[str, Any] = (await self.link.call("GET", f"/tasks/{segment(task_id)}/cost")).body
+        return shown
 
     async def budget(self, budget_id: str) -> Mapping[str, Any]:
-        """A budget: `units` has `limit`, `reserved`, `spent` and `left` by unit. Raises NotFoundError."""
-        return await self.document("budgets", budget_id)
+        """Returns a budget. Its `units` field has the `limit`, `reserved`, `spent` and `left` amounts of each unit.
+
+        Raises:
+            NotFoundError: The budget does not exist.
+        """
+        return await self._documents().get("budgets", budget_id)
 
     async def put_budget(
-        self, budget_id: str, limits: Mapping[str, int], *, parent: str | None = None, when_exhausted: str = "fail"
+        self, budget_id: str, limits: Mapping[str, int | str], *, parent: str | None = None, when_exhausted: str = "fail"
     ) -> Mapping[str, Any]:
-        """Writes a budget's limits, as `{"tokens": 100_000}`; what is spent stays. `parent`: the budget that it is a part of.
-        With `when_exhausted="ask"` tasks that do not fit wait, and the budget has a `question`."""
+        """Creates a budget or replaces its limits. Amounts that were already spent still count.
+
+        Args:
+            budget_id: The budget's name.
+            limits: The limit of each unit, such as `{"tokens": 100_000, "money": "5.00 USD"}`.
+            parent: A budget that is also charged for everything spent from this one.
+            when_exhausted: With `fail`, tasks that do not fit into the budget fail. With `ask`, they wait, and the budget has a
+                `question` until `answer_budget` is called.
+        """
         body: dict[str, Any] = {"limits": dict(limits)} | ({} if parent is None else {"parent": parent})
-        return await self.put_document(
+        return await self._documents().put(
             "budgets", budget_id, body | ({} if when_exhausted == "fail" else {"when_exhausted": when_exhausted})
         )
 
-    async def answer_budget(self, budget_id: str, raise_by: Mapping[str, int], *, question: int = 0) -> Mapping[str, Any]:
-        """Raises an exhausted budget's limits, which wakes its tasks; with `{}` they fail. `question` is the question's `id`.
-        Raises ConflictError when the budget asks nothing, or something else."""
+    async def answer_budget(self, budget_id: str, raise_by: Mapping[str, int | str], *, question: int = 0) -> Mapping[str, Any]:
+        """Answers the question of an exhausted budget by raising its limits, which resumes the waiting tasks.
+
+        Args:
+            budget_id: The budget's name.
+            raise_by: The amount to add to the limit of each unit. With `{}`, the waiting tasks fail.
+            question: The `id` of the question to answer. With 0, the current question is answered.
+
+        Raises:
+            ConflictError: The budget has no open question, or has a different one.
+        """
         path, body = f"/budgets/{segment(budget_id)}/answer", {"raise_by": dict(raise_by), "question": question}
-        shown: Mapping[str, Any] = (await self.link.call("POST", path, json=body, params=self._own("budgets"))).body
+        params = self._documents().tenant_params("budgets")
+        shown: Mapping[str, Any] = (await self.link.call("POST", path, json=body, params=params)).body
         return shown
 
     async def quota(self, quota_id: str) -> Mapping[str, Any]:
-        """A provider's quota. Raises NotFoundError."""
-        return await self.document("quotas", quota_id)
+        """Returns a quota with its current usage. Raises NotFoundError if it does not exist."""
+        return await self._documents().get("quotas", quota_id)
 
     async def put_quota(
         self, quota_id: str, *, requests_per_minute: int = 0, tokens_per_minute: int = 0, concurrency: int = 0
     ) -> Mapping[str, Any]:
-        """Writes what a provider allows to all agents together; 0 is no bound."""
+        """Creates or replaces a quota, which limits the use of a provider by all agents together. A limit of 0 means no limit."""
         rates = {"requests_per_minute": requests_per_minute, "tokens_per_minute": tokens_per_minute}
-        return await self.put_document("quotas", quota_id, {**rates, "concurrency": concurrency})
+        return await self._documents().put("quotas", quota_id, {**rates, "concurrency": concurrency})

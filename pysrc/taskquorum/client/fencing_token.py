@@ -1,6 +1,7 @@
-"""The other half of a lock: a resource that refuses every holder before the last one that it has seen.
+"""Protects a resource from former holders of a lock, by rejecting fencing tokens that are older than the newest one seen.
 
-What always holds: once an effect under a token was admitted, none under a smaller one is; with a path, also after a restart.
+After a write with some token has been allowed, no write with a smaller token is. If the fence has a file, this also holds after a
+restart.
 """
 
 from __future__ import annotations
@@ -14,46 +15,62 @@ from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 
+from taskquorum.common.fsync import fsync
 from taskquorum.errors import TaskquorumError
 
 _DIGITS = 20
-"""A token fits; so few bytes at the beginning of a file are written as one."""
+"""Width of the token in the file. It fits any token, and is small enough to be written atomically."""
 
 
 class StaleToken(TaskquorumError):
-    """The token is older than one that the resource has seen: its holder has lost the lock."""
+    """Raised when a fencing token is older than one that the resource has already seen, because its holder has lost the lock."""
 
     def __init__(self, token: int, highest: int) -> None:
-        super().__init__(f"token {token} is older than {highest}: the lock has had another holder since")
+        super().__init__(
+            f"fencing token {token} is older than {highest}, so another holder has acquired the lock since. Acquire the "
+            "lock again before writing"
+        )
         self.token = token
         self.highest = highest
 
 
 class Fence:
-    """Guards one resource; for any thread, and with a path for any process of one machine."""
+    """Rejects writes to one resource from former holders of a lock.
+
+    A fence is thread-safe. If it has a file, all processes on one machine can share it.
+    """
 
     def __init__(self, path: str | Path | None = None) -> None:
-        """`path` is a file of the fence's own that keeps the highest token; it is made when it is missing."""
+        """Creates a fence.
+
+        Args:
+            path: A file in which the fence stores the highest token. It is created if it does not exist, and must not be used for
+                anything else.
+        """
         self._lock = threading.Lock()
         self._highest = 0
         self._file = None if path is None else os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         self._path, self._pid = os.path.abspath(path or ""), os.getpid()
 
     def close(self) -> None:
-        """Closes the file, if there is one."""
+        """Closes the fence's file, if it has one."""
         if self._file is not None:
             os.close(self._file)
             self._file = None
 
     @property
     def highest(self) -> int:
-        """The highest token seen, 0 for none."""
+        """The highest token seen so far, or 0 if there has been none."""
         with self._alone():
             return self._highest
 
     @contextmanager
     def guard(self, token: int) -> Iterator[None]:
-        """Do the effect inside: meanwhile no other holder is admitted. Raises StaleToken before it begins."""
+        """Returns a context manager in which to write to the resource. No other holder can enter until the block ends.
+
+        Raises:
+            StaleToken: A newer token has been seen. The block does not run.
+        """
         with self._alone():
             if token < self._highest:
                 raise StaleToken(token, self._highest)
@@ -62,7 +79,10 @@ class Fence:
             yield
 
     def check(self, token: int) -> None:
-        """Raises StaleToken for an old token. What is written after it returned may come too late: prefer `guard`."""
+        """Raises StaleToken if a newer token has been seen.
+
+        Prefer `guard`, because the lock can change hands between this check and your write.
+        """
         with self.guard(token):
             pass
 
@@ -73,7 +93,7 @@ class Fence:
                 yield
                 return
             if self._pid != os.getpid():
-                # A forked child shares the open file with its parent, and would share the lock.
+                # A forked child reopens the file, because with the inherited descriptor it would share its parent's file lock.
                 inherited, self._file, self._pid = self._file, os.open(self._path, os.O_RDWR), os.getpid()
                 os.close(inherited)
             with _file_lock(self._file):
@@ -82,11 +102,11 @@ class Fence:
                 yield
 
     def _keep(self, token: int) -> None:
-        """On the disk before the first effect under the token."""
+        """Stores a new highest token, and syncs it to disk before any write is made with it."""
         if self._file is not None:
             os.lseek(self._file, 0, os.SEEK_SET)
             os.write(self._file, b"%0*d" % (_DIGITS, token))
-            os.fsync(self._file)
+            fsync(self._file)
         self._highest = token
 
 
@@ -103,7 +123,7 @@ def _posix_lock(file: int) -> Iterator[None]:
 
 @contextmanager
 def _windows_lock(file: int) -> Iterator[None]:
-    """Locks the first byte; each call waits ten seconds for it."""
+    """Locks the file's first byte. `msvcrt.locking` gives up after ten seconds, so it is called in a loop."""
     msvcrt = import_module("msvcrt")
     os.lseek(file, 0, os.SEEK_SET)
     while True:

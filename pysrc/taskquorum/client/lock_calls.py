@@ -1,25 +1,23 @@
-"""Locks: held for a block, or taken and released by calls. `AsyncClient` has all of it."""
+"""The methods of `AsyncClient` for distributed locks."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from typing import Any, Literal
 
+from taskquorum.client.base import ClientBase, page
 from taskquorum.client.locks import Hold, Lock
-from taskquorum.client.operations import page
 from taskquorum.client.task import Page
-from taskquorum.client.transport import Link
 from taskquorum.common.urls import segment
+from taskquorum.errors import ConflictError
 
 LockMode = Literal["exclusive", "shared"]
 LockPolicy = Literal["wait", "wound"]
 
 
-class LockCalls:
-    """Errors as `AsyncClient` raises them."""
-
-    link: Link
-    tenant: str | None
+class LockCalls(ClientBase):
+    """Methods for holding a lock during a block, and for acquiring and releasing one explicitly."""
 
     def lock(
         self,
@@ -32,13 +30,24 @@ class LockCalls:
         policy: LockPolicy = "wait",
         owner: str | None = None,
     ) -> Lock:
-        """`async with client.lock("door") as lock:` holds the lock for the block and renews it; `lock.token` fences what the
-        block writes.
+        """Returns a distributed lock, for use as `async with client.lock("name") as lock:`.
 
-        `ttl` seconds (30) after this process died, or hangs, the lock is free. It is waited for at most `timeout_s`
-        (None: as long as it takes), before those of a lower `priority` if one is given. Raises LockLost inside the block
-        when it is lost, ConflictError `lock_held` when the time runs out, `deadlock` when its holders would wait for each
-        other.
+        The lock is held and renewed until the block ends. Send `lock.token` with every write, so that the resource can reject
+        writes from a former holder (docs/guides/locks.md).
+
+        Args:
+            name: The lock's name.
+            ttl: Seconds after which the lock is freed if this process dies or hangs.
+            timeout_s: How long to wait for the lock. With None, the wait continues even through an outage.
+            mode: `exclusive`, or `shared` to allow other shared holders at the same time.
+            priority: Wait ahead of owners with a lower priority.
+            policy: `wait`, or `wound` to take the lock away from younger owners and wait only for older ones.
+            owner: The holder's name. By default, a unique name is generated.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
+            ConflictError: With the code `lock_held` if `timeout_s` has passed, or `deadlock` if the holders would wait for each
+                other.
         """
         body: dict[str, Any] = {"mode": mode, "policy": policy} | ({} if owner is None else {"owner": owner})
         if priority is not None:
@@ -46,17 +55,46 @@ class LockCalls:
         return Lock(Hold(self.link, name, body, tenant=self.tenant, ttl_s=ttl, timeout_s=timeout_s))
 
     async def acquire_lock(self, name: str, owner: str, *, ttl: float = 30.0, wait_ms: int = 0, **more: Any) -> Mapping[str, Any]:
-        """Takes a lock without a block around it: `{token, expires_in_ms}`. `more` as in API `acquire`."""
-        body = {"owner": owner, "ttl_ms": round(ttl * 1000), "wait_ms": wait_ms, **more}
-        return await self._on_lock(name, "acquire", body, wait_ms)
+        """Acquires a lock that you renew and release yourself.
+
+        Args:
+            name: The lock's name.
+            owner: The holder's name. The same owner gets the same token again while it holds the lock.
+            ttl: Seconds after which the lock is freed unless it is renewed.
+            wait_ms: How long to wait if the lock is held.
+            **more: Other fields of the API's acquire request, such as `mode`.
+
+        Returns:
+            The fencing `token`, and `expires_in_ms`.
+        """
+        deadline = time.monotonic() + wait_ms / 1000
+        while True:
+            body = {"owner": owner, "ttl_ms": round(ttl * 1000), "wait_ms": wait_ms, **more}
+            try:
+                return await self._on_lock(name, "acquire", body, wait_ms)
+            except ConflictError as error:
+                # The request may have waited for less than `wait_ms`, to stay below a proxy's idle timeout. If so, send another
+                # request for the remaining time.
+                was_shortened, wait_ms = wait_ms > self.link.wait_ms_max, int((deadline - time.monotonic()) * 1000)
+                if error.code != "lock_held" or not was_shortened or wait_ms <= 0:
+                    raise
 
     async def renew_lock(self, name: str, token: int, *, owner: str | None = None) -> Mapping[str, Any]:
-        """The lock lasts its whole time again. Several who share it may have the same token: then `owner` names the one that
-        renews. Raises ConflictError `stale_token`."""
+        """Resets a lock's time to live.
+
+        Holders of a shared lock can have the same token. In that case, pass `owner` to identify the holder.
+
+        Raises:
+            ConflictError: With the code `stale_token`, if the lock is no longer held with this token.
+        """
         return await self._on_lock(name, "renew", _held(token, owner))
 
     async def release_lock(self, name: str, token: int, *, owner: str | None = None) -> Mapping[str, Any]:
-        """Releases the lock; `owner` as in `renew_lock`. Raises ConflictError `stale_token`."""
+        """Releases a lock. For a shared lock, `owner` identifies the holder.
+
+        Raises:
+            ConflictError: With the code `stale_token`, if the lock is no longer held with this token.
+        """
         return await self._on_lock(name, "release", _held(token, owner))
 
     async def _on_lock(self, name: str, verb: str, body: Mapping[str, Any], wait_ms: int = 0) -> Mapping[str, Any]:
@@ -66,12 +104,12 @@ class LockCalls:
         return shown
 
     async def show_lock(self, name: str) -> Mapping[str, Any]:
-        """The lock's `holders` and `queue`: both are empty for a free one."""
+        """Returns a lock's `holders` and its `queue` of waiters. Both are empty if the lock is free."""
         shown: Mapping[str, Any] = (await self.link.call("GET", f"/locks/{segment(name)}", params=self._tenant())).body
         return shown
 
     async def locks(self, *, cursor: str | None = None) -> Page:
-        """One page of the locks that are held, by name."""
+        """Returns one page of the locks that are currently held, sorted by name."""
         params = self._tenant() | ({} if cursor is None else {"cursor": cursor})
         return page(await self.link.call("GET", "/locks", params=params))
 

@@ -1,75 +1,88 @@
-"""One owner's hold on one lock of the cluster: acquired, renewed in the background, released.
+"""Acquires a distributed lock for one owner, renews it in the background and releases it.
 
-What always holds: this side counts a lock's time from the moment it *sent* the request, so its own clock runs out before the
-cluster's; a lock that ran out is never taken for held again. A wait that ends early, however it ends, leaves no lock behind.
+The client measures a lock's lifetime from the moment it sent the request, so it considers the lock expired before the cluster
+does. An expired lock is never treated as held again. A wait that is interrupted for any reason does not leave the lock held.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import contextvars
+import math
 import os
 import socket
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
+from taskquorum.client.outages import Patience
 from taskquorum.client.transport import Answer, Link
 from taskquorum.common.ids import uuid7
 from taskquorum.common.lease import lease_clock
-from taskquorum.common.protocol import WAIT_MS_MAX
 from taskquorum.common.urls import segment
-from taskquorum.errors import ConflictError, OutcomeUnknownError, ServerUnreachableError, TaskquorumError
+from taskquorum.errors import ConflictError, OutcomeUnknownError, ProblemError, ServerUnreachableError, TaskquorumError
 
-PLACE_S = 45.0
-"""A longer wait is made of requests this far apart; the owner keeps its place in the queue."""
+OVERLAP_AT = 0.75
+"""While waiting for a lock, the next request is sent after this fraction of the current request's wait time.
+
+The requests overlap, so that the owner never loses its place in the lock's queue.
+"""
 ATTEMPT_CHECK_S = 5.0
-"""How often a lock without a time limit is checked: whether it is still held."""
+"""Interval between checks that a lock without a time limit is still held."""
 OWNER = ("owner", "task_id", "epoch")
-"""Members of a request that name the owner: a name, or a task's attempt."""
+"""The request fields that identify the owner, which is either a name or a task's attempt."""
 ANSWER_S = 1.0
-"""So long after the end of a wait its answer may come, and a cancelled one may take to give back what it got."""
+"""Seconds allowed for a response to arrive after the wait for a lock has ended.
+
+It is also the timeout for releasing a lock that was granted just as its wait was cancelled.
+"""
 
 
 class LockLost(TaskquorumError):
-    """The lock is not held: its time ran out, or it was released. Others may have had it since."""
+    """Raised when a lock is no longer held, because it expired or was released. Another owner may have acquired it since."""
 
 
 def new_owner() -> str:
-    """A name that no other holder has, with this machine's for people."""
+    """Returns a unique owner name. It includes the host name, so that people can see who holds a lock."""
     return f"{socket.gethostname()[:200]}/{uuid7()}"
 
 
 class Hold:
-    """Used by one task at a time, on the link's event loop; it can be acquired again after it was released."""
+    """One owner's claim on a lock. It is used by one asyncio task at a time, and can be acquired again after a release."""
 
     def __init__(
         self, link: Link, name: str, body: Mapping[str, Any], *, tenant: str | None, ttl_s: float | None, timeout_s: float | None
     ) -> None:
-        """`body` is that of an acquire; one that names no owner gets a new one each time. Without `ttl_s` the hold lasts as long
-        as the attempt that it is for."""
+        """Prepares a hold without acquiring the lock.
+
+        `body` is the body of the acquire request. If it has no owner, a new owner name is generated for each acquire. Without
+        `ttl_s`, the lock is held for as long as the owning attempt runs.
+        """
         self.name = name
         self.token = 0
+        self.grant: Mapping[str, Any] = {}
+        """The response to the last acquire."""
         self.link = link
         self.tenant = tenant
         self.owner: tuple[Any, ...] | None = tuple(body[part] for part in OWNER if part in body) or None
-        """None for a new one each time."""
+        """The identity of the owner, or None if a new owner name is generated for each acquire."""
         self.shared = body.get("mode") == "shared"
         self.timeout_s = timeout_s
         self.began = 0.0
-        """When the wait began, which `timeout_s` bounds: set before it is acquired."""
+        """The time from which `timeout_s` is measured. The caller sets it before calling `acquire`."""
         self.on_lost: set[Callable[[], None]] = set()
-        """Called on the link's loop if it is lost; emptied when it is released."""
+        """Callbacks that run on the link's event loop if the lock is lost. Releasing the lock clears them."""
         self._path = f"/locks/{segment(name)}"
         self._params = {} if tenant is None else {"tenant": tenant}
         self._body = dict(body) if ttl_s is None else {**body, "ttl_ms": round(ttl_s * 1000)}
         self._ttl_s = ttl_s
         self._until = 0.0
         self._pid = 0
-        self._unreachable: ServerUnreachableError | None = None
         self._renewal: asyncio.Task[None] | None = None
 
     @property
     def remaining_s(self) -> float:
-        """0 also in a child process after a fork: the lock is its parent's."""
+        """Seconds until the lock expires. It is 0 in a forked child, because the lock belongs to the parent process."""
         return max(0.0, self._until - lease_clock()) if self._pid == os.getpid() else 0.0
 
     @property
@@ -77,57 +90,78 @@ class Hold:
         return self.remaining_s <= 0
 
     async def acquire(self) -> None:
-        """Waits for the lock. Raises ConflictError: `lock_held` after `timeout_s`, or `deadlock` with the circle."""
+        """Waits for the lock. Raises ConflictError with the code `lock_held` after `timeout_s`, or with the code `deadlock`."""
         if self.owner is None:
             self._body["owner"] = new_owner()
-        self._pid = os.getpid()
+        self._pid, closings = os.getpid(), self.link.closings
         while True:
             answer, sent = await self._wait()
-            self.token = int(answer.body["token"])
+            self.grant, self.token = answer.body, int(answer.body["token"])
             self._count(answer, sent)
             try:
                 if self._ttl_s is not None and self._until - lease_clock() < self._ttl_s * 2 / 3:
-                    # It was granted some time ago: only a renewal tells the time that is left.
+                    # The server granted the lock at an unknown moment during a long wait, so the client must assume that much of
+                    # its TTL is gone. Renew it now to get a full TTL.
                     await self._renew(self._ttl_s)
             except ConflictError:
-                continue  # It ended before the answer arrived.
+                continue  # The lock expired before the response arrived.
+            except ServerUnreachableError:
+                if self.timeout_s is None and self.link.closings == closings:
+                    continue  # Acquiring again is safe: the same owner gets the lock back if it still holds it.
+                await finish(self.link, self._release(ANSWER_S))
+                raise
             except BaseException:
                 await finish(self.link, self._release(ANSWER_S))
                 raise
-            self._renewal = asyncio.create_task(self._renew_while_held())
+            # Start the renewal with empty context variables. Otherwise an agent would treat it as running code of the task
+            # function, and would not suspend the task.
+            self._renewal = asyncio.create_task(self._renew_while_held(), context=contextvars.Context())
             return
 
     async def _wait(self) -> tuple[Answer, float]:
-        deadline = None if self.timeout_s is None else self.began + self.timeout_s
-        while True:
-            sent = lease_clock()
-            left_ms = WAIT_MS_MAX if deadline is None else max(0, int((deadline - sent) * 1000))
-            request = asyncio.create_task(self._acquire(min(left_ms, WAIT_MS_MAX), None if deadline is None else ANSWER_S))
-            request.add_done_callback(self._on_answer)
-            try:
-                done, _ = await asyncio.wait({request}, timeout=PLACE_S if left_ms >= WAIT_MS_MAX else None)
-            except asyncio.CancelledError:
-                await finish(self.link, self._abandon(request))
-                raise
-            if not done:
-                if self._unreachable is not None:
-                    request.cancel()
-                    raise self._unreachable
-                continue
-            try:
-                return request.result(), sent
-            except ServerUnreachableError:
-                self.link.clean_up(self._abandon(request))  # It may have been granted all the same.
-                raise
-            except ConflictError as error:
-                if error.code != "lock_held" or (deadline is not None and lease_clock() >= deadline):
-                    raise
-
-    def _on_answer(self, request: asyncio.Task[Answer]) -> None:
-        """Answers to older requests do not matter, for the newest one has the place in the queue; that no server answered
-        does."""
-        error = None if request.cancelled() else request.exception()
-        self._unreachable = error if isinstance(error, ServerUnreachableError) else None
+        deadline = math.inf if self.timeout_s is None else self.began + self.timeout_s
+        patience = Patience(self.link, deadline - lease_clock())
+        requests: list[asyncio.Task[Answer]] = []
+        try:
+            while not patience.is_closed:
+                sent, wait_ms_max = lease_clock(), self.link.wait_ms_max
+                wait_ms = int(min(wait_ms_max, max(0, (deadline - sent) * 1000)))
+                request = asyncio.create_task(self._acquire(wait_ms, None if self.timeout_s is None else ANSWER_S))
+                request.add_done_callback(lambda done: done.cancelled() or done.exception())
+                # Keep the previous request open. It holds the owner's place in the lock's queue until the new request arrives.
+                requests.append(request)
+                if len(requests) > 2:
+                    requests.pop(0).cancel()
+                await asyncio.wait({request}, timeout=wait_ms / 1000 * OVERLAP_AT if wait_ms == wait_ms_max else None)
+                if not request.done():
+                    continue
+                try:
+                    return request.result(), sent
+                except ConflictError as error:
+                    if error.code != "lock_held" or lease_clock() >= deadline:
+                        raise
+                except (ServerUnreachableError, ProblemError) as error:
+                    await patience.pause_after(error)
+            raise ServerUnreachableError(
+                f"the client was closed while it was waiting for the lock {self.name!r}. Keep the client open while you "
+                "use its locks"
+            )
+        except asyncio.CancelledError:
+            for earlier in requests[:-1]:
+                earlier.cancel()
+            # Ignore a failed cleanup, so that the caller gets CancelledError and not a connection error.
+            with contextlib.suppress(TaskquorumError):
+                await finish(self.link, self._abandon(requests.pop()))
+            raise
+        except ServerUnreachableError:
+            if not patience.is_closed:
+                self.link.clean_up(self._abandon(requests.pop()))  # The lock may have been granted even though no response came.
+            raise
+        finally:
+            # Cancel all outstanding requests. One that is still being retried could otherwise acquire the lock again after it has
+            # been released.
+            for request in requests:
+                request.cancel()
 
     async def _acquire(self, wait_ms: int, answer_s: float | None) -> Answer:
         body = {**self._body, "wait_ms": wait_ms}
@@ -135,7 +169,10 @@ class Hold:
         return await self.link.call("POST", path, json=body, params=self._params, safe=True, wait_ms=wait_ms, timeout_s=answer_s)
 
     async def _abandon(self, request: asyncio.Task[Answer]) -> None:
-        """Ends a wait. The server frees the place when the connection closes, and the lock too, unless it had answered."""
+        """Cancels a request that is waiting for the lock, and releases the lock if it was granted in the meantime.
+
+        The server removes a disconnected waiter by itself, but it does not take back a lock that it has already granted.
+        """
         request.cancel()
         await asyncio.wait({request})
         if not request.cancelled() and request.exception() is None:
@@ -167,7 +204,7 @@ class Hold:
         self._count(answer, sent)
 
     async def _renew_while_held(self) -> None:
-        """Renews whenever a third of the time has passed, until that fails for good. A server that hangs costs a fifth."""
+        """Renews the lock after each third of its TTL, until it is lost. Each request times out after a fifth of the TTL."""
         ttl_s = self._ttl_s
         while not self.lost:
             pause_s, within_s = ATTEMPT_CHECK_S, ATTEMPT_CHECK_S
@@ -186,28 +223,43 @@ class Hold:
         for callback in list(self.on_lost):
             callback()
 
-    async def release(self) -> None:
-        """Raises LockLost when it had ended before."""
-        if self._pid != os.getpid():
-            return  # It is the parent process's.
+    def _stop_renewing(self) -> None:
         if self._renewal is not None:
             self._renewal.cancel()
-        left_s, self._until = self._until - lease_clock(), 0.0
+        self._until = 0.0
+
+    def _end_locally(self) -> None:
+        """Stops treating the lock as held in this process, without calling the `on_lost` callbacks."""
+        self._stop_renewing()
         self.on_lost.clear()
+
+    async def release(self) -> None:
+        """Releases the lock. Raises LockLost if it had already expired."""
+        if self._pid != os.getpid():
+            return  # After a fork, the lock belongs to the parent process.
+        left_s = self._until - lease_clock()
+        self._end_locally()
         if left_s <= 0:
-            raise LockLost(f"the lock {self.name!r} with token {self.token} ended before it was released")
-        # It is free by then, whether a server can be reached or not.
+            raise LockLost(
+                f"the lock {self.name!r} with token {self.token} expired before it was released, so another owner may have "
+                "held it at the same time. Check the data that the lock protects, and pass a longer ttl= next time"
+            )
+        # There is no point in retrying past the expiry time, when the lock is freed anyway.
         within_s = min(left_s, self.link.timeout_s)
         path = f"{self._path}/release"
         try:
             await self.link.call("POST", path, json=self._holder_fields(), params=self._params, safe=False, timeout_s=within_s)
         except ConflictError as error:
-            raise LockLost(f"the lock {self.name!r}: {error.detail}") from error
+            raise LockLost(
+                f"the lock {self.name!r} was lost before it was released, so another owner may have held it at the same "
+                f"time. Check the data that the lock protects. The server reported: {error.detail}"
+            ) from error
         except (OutcomeUnknownError, ServerUnreachableError):
-            await self._release(within_s)
+            # Retry the release, because a lock without a time limit would stay held until its attempt ends.
+            await self._release(math.inf if self._ttl_s is None else within_s)
 
     async def _release(self, within_s: float) -> None:
-        """It may have been released already. Whatever keeps it from being released now, it ends by its time."""
+        """Tries to release the lock, and ignores failures. The lock is either released already or will expire."""
         path = f"{self._path}/release"
         try:
             await self.link.call("POST", path, json=self._holder_fields(), params=self._params, safe=True, timeout_s=within_s)
@@ -216,7 +268,7 @@ class Hold:
 
 
 async def finish(link: Link, work: Coroutine[Any, Any, None]) -> None:
-    """Does `work` to its end, whatever cancels the caller meanwhile: that waits a moment longer, and the link for the rest."""
+    """Runs `work` to completion even if the caller is cancelled. A cancelled caller waits briefly, and `Link.close` waits too."""
     task = link.clean_up(work)
     try:
         await asyncio.shield(task)

@@ -1,8 +1,10 @@
-"""Locks for programs: held for the length of a `with` block, renewed in the background, noticed when they are lost.
+"""The `Lock` context manager, which holds a distributed lock during a `with` block and detects when it is lost.
 
-What always holds: of those in this process who are one owner to the cluster (a `Lock` used by several threads, two with one
-`owner=`, two of one task's attempt) one at a time is inside, or such as share it; the lock is released when the last of them
-leaves. A process that hangs notices nothing: what it writes must carry the token (`taskquorum.Fence`, docs/locks.md).
+Several threads or tasks in one process can be the same owner to the cluster: they share a `Lock`, pass the same `owner=`, or
+belong to the same attempt. They enter one at a time unless the lock is shared, and the lock is released when the last one leaves.
+
+A hanging process cannot notice that it has lost a lock, so its writes must carry the fencing token (`taskquorum.Fence`,
+docs/guides/locks.md).
 """
 
 from __future__ import annotations
@@ -25,22 +27,26 @@ from taskquorum.errors import ConflictError
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 _LOCAL_LOCKS: weakref.WeakValueDictionary[tuple[Any, ...], LocalLock] = weakref.WeakValueDictionary()
-"""Of owners that have a name: their locks are one lock, however many objects stand for it."""
+"""The in-process mutex for each combination of owner and lock name, shared by all `Lock` objects with that combination."""
 
 
 class LocalLock:
-    """One owner and one lock inside this process: threads and tasks that are one owner to the cluster take turns here."""
+    """Serializes the threads and tasks in this process that the cluster sees as the same owner of a lock."""
 
     def __init__(self) -> None:
         self.place = _place()
         self.hold: Hold | None = None
         self._gate = asyncio.Lock()
-        """Held for the whole block, or while a shared lock is acquired or released."""
+        """An exclusive holder keeps this mutex for its whole `with` block. A shared holder takes it only to acquire or release.
+        """
         self._inside = 0
         self._caller: object = None
 
     async def enter(self, hold: Hold, caller: object) -> Hold:
-        """Acquires the lock, or joins a hold that `caller` (a thread or task) already has. Raises ConflictError and LockLost."""
+        """Acquires the lock, or re-enters it if `caller` (a thread or task) already holds it.
+
+        Raises ConflictError or LockLost.
+        """
         hold.began = lease_clock()
         if self.hold is not None and not self.hold.shared and self._caller == caller:
             return self._join(self.hold)
@@ -52,7 +58,9 @@ class LocalLock:
             elif hold.shared:
                 self._join(self.hold)
             else:
-                raise ConflictError("the owner shares the lock: it must release it first", code="exists")
+                raise ConflictError(
+                    "this owner already holds the lock in shared mode. Release it before acquiring it exclusively", code="exists"
+                )
             return self.hold
         except BaseException:
             if not hold.shared:
@@ -64,7 +72,10 @@ class LocalLock:
 
     def _join(self, hold: Hold) -> Hold:
         if hold.lost:
-            raise LockLost(f"the lock {hold.name!r} with token {hold.token} was lost: it is free again when this block ends")
+            raise LockLost(
+                f"the lock {hold.name!r} with token {hold.token} was lost. Exit the enclosing `with` block that holds it "
+                "before acquiring it again"
+            )
         self._inside += 1
         return hold
 
@@ -75,12 +86,15 @@ class LocalLock:
             async with asyncio.timeout(timeout_s or None):
                 await self._gate.acquire()
         except TimeoutError as error:
-            raise ConflictError("another thread or task of this program has the lock", code="lock_held") from error
+            raise ConflictError(
+                "another thread or task in this process holds the lock. Try again later, or use a longer timeout_s",
+                code="lock_held",
+            ) from error
 
     async def leave(self) -> None:
-        """Releases the lock with the last block inside. Raises LockLost when it had ended before."""
+        """Leaves a block, and releases the lock if it was the last one. Raises LockLost if the lock had already expired."""
         hold = self.hold
-        assert hold is not None, "left more often than entered"
+        assert hold is not None, "bug: the lock was left more often than it was entered"
         if hold.shared:
             await self._gate.acquire()
         self._inside -= 1
@@ -94,7 +108,7 @@ class LocalLock:
 
 
 def _place() -> tuple[int, asyncio.AbstractEventLoop]:
-    """Process and loop: a child process after a fork is another owner."""
+    """Returns the current process id and event loop. A forked child must not share its parent's local locks."""
     return os.getpid(), asyncio.get_running_loop()
 
 
@@ -106,7 +120,7 @@ def _local(hold: Hold) -> LocalLock:
 
 
 class _Block:
-    """An `async with` block: interrupted as `asyncio.timeout` does it when the lock is lost."""
+    """Tracks an `async with` block, and cancels its task when the lock is lost, in the same way as `asyncio.timeout`."""
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
         self.depth = 0
@@ -119,69 +133,97 @@ class _Block:
         self._task.cancel()
 
     def end(self) -> bool:
-        """Whether a cancellation was ours alone: it becomes LockLost, any other goes on."""
+        """Returns whether the task was cancelled only because the lock was lost, so that LockLost should be raised instead."""
         return self._interrupted and self._task.uncancel() <= self._cancelling
 
 
 class Lock:
-    """A lock for a block: `with` in plain functions, `async with` in async ones.
+    """A distributed lock. Use it with `with` in synchronous code and with `async with` in async code.
 
-    It can be kept and used by many threads or tasks: each waits its turn. The one that is inside may enter again, and has the
-    lock until the end of its outermost block. An `async with` block is interrupted by LockLost as soon as the lock is lost; a
-    plain one raises it from `check()` and at its end.
+    Many threads or tasks can share one `Lock`, and each waits for its turn. The lock is reentrant: its holder keeps it until the
+    outermost block ends.
+
+    If the lock is lost, an `async with` block is interrupted immediately with LockLost. A synchronous block raises LockLost from
+    `check()` and at its end.
     """
 
     def __init__(self, hold: Hold, run: Run | None = None) -> None:
-        """`run` runs a coroutine on the hold's event loop from another thread."""
+        """Wraps a hold. Programs get a lock from `client.lock` or `ctx.lock` instead of creating one."""
         self._own = self._hold = hold
         self._run = run
         self._local: LocalLock | None = None
         self._blocks: dict[asyncio.Task[Any], _Block] = {}
         self._callback: Callable[[], None] | None = None
+        self._is_lost = False
+        """True if the lock was lost during the current block."""
+        self._callback_guard = threading.Lock()
+        """Ensures that a callback runs only once if the lock is lost while another thread registers it."""
 
     def bind(self, run: Run) -> Self:
-        """Makes it usable in plain functions too; `run` as above (the client calls this)."""
+        """Enables `with` in synchronous code. `run` runs a coroutine on the lock's event loop (the client calls this)."""
         self._run = run
         return self
 
     @property
     def name(self) -> str:
+        """The name of the lock."""
         return self._hold.name
 
     @property
     def token(self) -> int:
-        """Larger than that of every holder before: pass it to whatever the block writes to."""
+        """The fencing token, which is larger than that of any earlier holder. Send it with every write that the block makes."""
         return self._hold.token
 
     @property
     def remaining_s(self) -> float:
-        """How long it is held at least, if no renewal comes through any more; 0 when it is not held."""
+        """Seconds for which the lock stays held even if no more renewals succeed. It is 0 if the lock is not held."""
         return self._hold.remaining_s
 
     def check(self) -> None:
-        """Raises LockLost when the lock is not known to be held. Call it before each effect on the outside world."""
+        """Raises LockLost unless the lock is known to be held. Call it before each write to an external system."""
         if self._hold.lost:
-            raise LockLost(f"the lock {self.name!r} with token {self.token} is no longer ours")
+            raise LockLost(
+                f"the lock {self.name!r} with token {self.token} is no longer held. Exit its `with` block, and acquire the "
+                "lock again"
+            )
 
     def when_lost(self, function: Callable[[], None]) -> None:
-        """Calls the function if the lock is lost inside the block: on a thread of its own, or on the loop of an async block."""
-        self._callback = function
+        """Registers a function to call if the lock is lost during the block.
+
+        For an `async with` block, the function runs on the event loop. Otherwise it runs on a new thread. If the lock has
+        already been lost during the current block, the function runs at once.
+        """
+        with self._callback_guard:
+            self._callback, is_lost = function, self._is_lost
+        if is_lost and self._lost in self._hold.on_lost:
+            self._run_callback(function)
 
     def _lost(self) -> None:
-        if self._callback is not None and self._blocks:
-            self._callback()
-        elif self._callback is not None:
-            # On the client's own thread it could not use the client.
-            threading.Thread(target=self._callback, name="taskquorum-lock-lost", daemon=True).start()
+        with self._callback_guard:
+            self._is_lost, callback = True, self._callback
+        if callback is not None:
+            self._run_callback(callback)
         for block in self._blocks.values():
             block.interrupt()
 
+    def _run_callback(self, callback: Callable[[], None]) -> None:
+        if self._blocks:
+            callback()
+        else:
+            # Run the callback on a new thread. On the client's own background thread, it would deadlock if it called the client.
+            threading.Thread(target=callback, name="taskquorum-lock-lost", daemon=True).start()
+
     async def _enter(self, caller: object, entered: list[LocalLock]) -> None:
-        """Adds its local lock to `entered` once it is inside."""
+        """Acquires the lock, and then appends it to `entered`.
+
+        A caller that is interrupted by Ctrl-C checks that list to find out whether it must release the lock.
+        """
         if self._local is None or self._local.place != _place():
             self._local = _local(self._own)
         self._hold = await self._local.enter(self._own, caller)
-        self._hold.on_lost.add(self._lost)
+        if self._lost not in self._hold.on_lost:
+            self._is_lost = False
+            self._hold.on_lost.add(self._lost)
         entered.append(self._local)
 
     async def _leave(self) -> None:
@@ -194,13 +236,13 @@ class Lock:
 
     def __enter__(self) -> Self:
         if self._run is None:
-            raise RuntimeError("use `async with` here")
+            raise RuntimeError("this lock belongs to async code. Use `async with` instead of `with`")
         entered: list[LocalLock] = []
         try:
             self._run(self._enter(threading.get_ident(), entered))
         except Exception:
             raise
-        except BaseException:  # Ctrl-C: the lock may have come at the same moment.
+        except BaseException:  # Ctrl-C may have arrived just as the lock was acquired.
             self._run(self._undo_enter(entered))
             raise
         return self
@@ -223,7 +265,7 @@ class Lock:
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         task = asyncio.current_task()
         if task not in self._blocks:
-            task = next(iter(self._blocks))  # A test's fixture may end in another task than it began in.
+            task = next(iter(self._blocks))  # A test fixture can exit the block in a different task than it entered it in.
         assert task is not None
         block = self._blocks[task]
         block.depth -= 1
@@ -238,4 +280,7 @@ class Lock:
         except asyncio.CancelledError as cancelled:
             if not ours:
                 raise
-            raise LockLost(f"the lock {self.name!r} with token {self.token} was lost") from cancelled
+            raise LockLost(
+                f"the lock {self.name!r} with token {self.token} was lost, so the block was interrupted. Acquire the lock "
+                "again to continue"
+            ) from cancelled

@@ -1,13 +1,14 @@
-"""An event loop on a thread of its own, for programs that have none.
+"""Runs an event loop on a background thread, for the synchronous client.
 
-What always holds: a call ends. In a child process after a fork, where the thread does not exist, a new one is made; a call that a
-`close` overtakes raises, and so does one from the loop's own thread, which would wait for itself.
+A call never hangs because of this thread. A forked child starts a new thread. A call raises if the client is closed while it
+runs, or if it is made from the loop's own thread, where it would deadlock.
 """
 
 from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
 import os
 import threading
 import weakref
@@ -16,7 +17,12 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 END_S = 5.0
-"""Longest time for the work of a loop that is closed to end."""
+"""How long `close` waits for the loop's remaining work, and then for its thread."""
+SLICE_S = 0.25
+"""A blocking call wakes up at this interval, in seconds, to notice Ctrl-C.
+
+On Windows before Python 3.14, Ctrl-C does not interrupt a waiting thread.
+"""
 
 
 class ClosedError(RuntimeError):
@@ -24,11 +30,14 @@ class ClosedError(RuntimeError):
 
 
 class LoopThread:
-    """Begun by the first call."""
+    """An event loop with its own thread, which starts on the first call."""
 
     def __init__(self, closing: Callable[[], Coroutine[Any, Any, None]], kept: Set[asyncio.Task[None]]) -> None:
-        """`closing` ends, on the loop, what was opened there, and the tasks in `kept`: all others are cancelled before. Neither
-        may refer to the owner of this: that is how an owner who closes nothing is noticed."""
+        """Prepares the thread without starting it.
+
+        On `close`, all tasks except those in `kept` are cancelled, and then `closing` runs on the loop. Neither argument may
+        refer to the client that owns this object, or an unclosed client would never be garbage collected.
+        """
         self._closing = closing
         self._kept = kept
         self._closed = False
@@ -41,7 +50,7 @@ class LoopThread:
         self._thread: threading.Thread | None = None
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs it on the loop and waits for it. Raises ClosedError once this is closed."""
+        """Runs a coroutine on the loop and returns its result. Raises ClosedError after `close`."""
         try:
             loop = self._running()
         except RuntimeError:
@@ -49,41 +58,50 @@ class LoopThread:
             raise
         future = asyncio.run_coroutine_threadsafe(work, loop)
         try:
+            while not future.done():
+                with contextlib.suppress(TimeoutError):
+                    future.exception(SLICE_S)
             return future.result()
         except concurrent.futures.CancelledError:
             if self._closed:
-                raise ClosedError("this client was closed during the call") from None
+                raise ClosedError(
+                    "this client was closed during the call. Close it only after all threads have finished using it"
+                ) from None
             raise
         finally:
-            future.cancel()  # Changes nothing once it is done; otherwise the wait was interrupted.
+            future.cancel()  # Stops the coroutine if the wait was interrupted. It has no effect on a finished future.
 
     def _running(self) -> asyncio.AbstractEventLoop:
         with self._lock:
             if self._closed:
-                raise ClosedError("this client is closed")
+                raise ClosedError(
+                    "this client is closed. Make the call inside the `with Client() as client:` block, or create a new client"
+                )
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
                 self._thread = threading.Thread(target=_serve, args=(self._loop,), name="taskquorum-client", daemon=True)
                 self._thread.start()
             if self._thread is threading.current_thread():
-                raise RuntimeError("a call from the client's own thread would wait for itself: use another thread")
+                raise RuntimeError(
+                    "Client was called from its own background thread, which would deadlock. Make the call from another thread"
+                )
             return self._loop
 
     def close(self) -> None:
-        """Ends what runs on the loop, then the thread. Calling it again does nothing."""
+        """Cancels the work on the loop and stops the thread. Calling it again has no effect."""
         with self._lock:
             closed, self._closed = self._closed, True
             loop, thread = self._loop, self._thread
         if closed or loop is None or thread is None or not thread.is_alive():
             return
         ended = asyncio.run_coroutine_threadsafe(self._end(), loop)
-        if thread is threading.current_thread():  # The collector may run anywhere.
+        if thread is threading.current_thread():  # The garbage collector can call `close` on the loop's own thread.
             ended.add_done_callback(lambda _: loop.stop())
             return
         try:
             ended.result(END_S)
         except concurrent.futures.TimeoutError:
-            pass  # The thread is a daemon: a program that ends does not wait for it.
+            pass  # The thread is a daemon, so it cannot keep the program from exiting.
         finally:
             loop.call_soon_threadsafe(loop.stop)
             thread.join(END_S)
@@ -106,7 +124,7 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _after_fork() -> None:
-    """No other thread has come along, and a lock that one of them held would be held for ever."""
+    """Resets every loop thread in a forked child, where the threads no longer exist and their locks might never be released."""
     for each in list(_ALL):
         each._begin()
 

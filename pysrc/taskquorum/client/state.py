@@ -1,4 +1,4 @@
-"""The calls of `AsyncClient` on keys, leases and transactions."""
+"""The methods of `AsyncClient` for keys, leases and transactions."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from typing import Any, TypeVar
 
 import orjson
 
+from taskquorum.client.base import page
 from taskquorum.client.blobs import BlobCalls
-from taskquorum.client.operations import page
+from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.task import Page, Value
 from taskquorum.client.transaction import (
     ATTEMPTS,
@@ -17,6 +18,7 @@ from taskquorum.client.transaction import (
     pause_s,
     too_many_attempts,
 )
+from taskquorum.client.transport import Answer
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload_member, offload_tasks
@@ -28,7 +30,7 @@ T = TypeVar("T")
 
 
 class StateCalls(BlobCalls):
-    """Errors as `AsyncClient` raises them."""
+    """Methods for the replicated key-value store. They build on `BlobCalls`, because large values are stored as blobs."""
 
     def _of_tenant(self, **given: str | None) -> dict[str, str]:
         return {name: value for name, value in {"tenant": self.tenant, **given}.items() if value is not None}
@@ -38,44 +40,70 @@ class StateCalls(BlobCalls):
     async def kv_put(
         self, key: str, value: Any, *, if_match: int | None = None, if_absent: bool = False, lease: str | None = None
     ) -> Mapping[str, Any]:
-        """Writes a key. With `if_match` only at that revision, with `if_absent` only when there is none; it goes when
-        `lease` ends.
+        """Writes a key. The write is applied once, even if it has to be retried on another node.
 
-        Raises PreconditionFailedError with what is there, NotJsonError for a value that JSON cannot hold. It is done once, also
-        when an answer is lost and the request goes to another server.
+        Args:
+            key: The key.
+            value: Any JSON value.
+            if_match: Write only if the key is at this revision.
+            if_absent: Write only if the key does not exist.
+            lease: The id of a lease. The key is deleted when the lease ends.
+
+        Raises:
+            PreconditionFailedError: The condition is not met. The error has the key's current state.
+            NotJsonError: The value cannot be encoded as JSON.
         """
         if if_absent and if_match is not None:
-            raise InvalidError("only one of if_match and if_absent", field="if_absent")
+            raise InvalidError("if_match and if_absent cannot be combined. Pass only one of them", field="if_absent")
         step = {"key": key, "value": orjson.Fragment(encode(value, f"the value of {key!r}"))}
         step |= {} if lease is None else {"lease": lease}
         return await self._alone("put", step, 0 if if_absent else if_match)
 
     async def kv_get(self, key: str, *, local: bool = False, revision: int | None = None) -> Value:
-        """Reads a key, linearizably unless `local`; with `revision` as it was then. Raises NotFoundError, and GoneError for a
-        revision that is compacted."""
+        """Reads a key. By default, the read is linearizable: it sees every write that was acknowledged before it.
+
+        Args:
+            key: The key.
+            local: Read from the responding node's own copy, which may be out of date.
+            revision: Read the key as it was at this revision.
+
+        Raises:
+            NotFoundError: The key does not exist.
+            GoneError: The revision has been compacted.
+        """
         at = None if revision is None else str(revision)
         params = self._of_tenant(consistency="local" if local else None, revision=at)
         answer = await self.link.call("GET", state_path(key), params=params)
         found = _value(await self._loaded(answer, answer.body))
         if found.key != key:
-            raise ServerUnreachableError(f"requested the key {key!r}, got {found.key!r}: a proxy on the way rewrites paths")
+            raise ServerUnreachableError(
+                f"requested the key {key!r}, got {found.key!r}: a proxy on the way rewrites paths. Configure it to pass "
+                "paths through unchanged"
+            )
         return found
 
     async def kv_list(
         self, prefix: str = "", *, revision: int | None = None, limit: int = 100, cursor: str | None = None
     ) -> Page:
-        """One page of the keys that begin with `prefix`, by name: the items are objects like a key's."""
+        """Returns one page of the keys that start with `prefix`, sorted by name. Each item has the same fields as a `Value`."""
         at = None if revision is None else str(revision)
         params = self._of_tenant(prefix=prefix or None, revision=at, limit=str(limit), cursor=cursor)
         return page(await self.link.call("GET", "/state", params=params))
 
     async def kv_delete(self, key: str, *, if_match: int | None = None) -> None:
-        """Deletes a key, once. Raises NotFoundError, or PreconditionFailedError with what is there."""
+        """Deletes a key. The deletion is applied once, even if it has to be retried.
+
+        Raises:
+            NotFoundError: The key does not exist.
+            PreconditionFailedError: The key is not at the revision `if_match`. The error has the key's current state.
+        """
         await self._alone("delete", {"key": key}, if_match)
 
     async def _alone(self, verb: str, step: dict[str, Any], if_revision: int | None) -> Mapping[str, Any]:
-        """One operation as a transaction, whose idempotency key lets it be sent again. A plain `PUT` that is done twice undoes
-        what others have written in between."""
+        """Sends one operation as a transaction, whose idempotency key makes retries safe.
+
+        A plain `PUT` that was applied twice would overwrite any write that another client made in between.
+        """
         _check_key(step["key"])
         if if_revision is not None:
             step["if_revision"] = if_revision
@@ -91,40 +119,52 @@ class StateCalls(BlobCalls):
     # ---- leases ---------------------------------------------------------------------------------
 
     async def grant_lease(self, ttl_ms: int, lease: str | None = None) -> str:
-        """Grants a lease and returns its id; unless it is renewed within `ttl_ms`, it ends, and its keys with it."""
+        """Creates a lease and returns its id.
+
+        Unless it is renewed within `ttl_ms`, the lease expires and its keys are deleted.
+        """
         body = {"id": lease or uuid7(), "ttl_ms": ttl_ms}
         answer = await self.link.call("POST", "/leases", json=body, params=self._of_tenant(), safe=True)
         return str(answer.body["id"])
 
     async def renew_lease(self, lease: str) -> None:
-        """Begins its time anew. Raises NotFoundError once it has ended."""
+        """Resets a lease's time to live. Raises NotFoundError if the lease has expired."""
         await self.link.call("POST", f"/leases/{segment(lease)}/renew", json={}, params=self._of_tenant(), safe=True)
 
     async def lease(self, lease: str) -> Mapping[str, Any]:
-        """What is left of it, and its keys. Raises NotFoundError once it has ended."""
+        """Returns a lease's remaining time and its keys. Raises NotFoundError if the lease has expired."""
         shown: Mapping[str, Any] = (await self.link.call("GET", f"/leases/{segment(lease)}", params=self._of_tenant())).body
         return shown
 
     async def revoke_lease(self, lease: str) -> None:
-        """Ends it now, and its keys with it."""
+        """Ends a lease immediately and deletes its keys."""
         await self.link.call("DELETE", f"/leases/{segment(lease)}", params=self._of_tenant())
 
     # ---- transactions ---------------------------------------------------------------------------
 
     async def txn(self, body: Mapping[str, Any], *, idempotency_key: str | None = None) -> Mapping[str, Any]:
-        """One transaction as `POST /txn` takes it: `{"if": […], "then": […], "else": […]}`. Sent again on another server
-        when an answer is lost, and done once.
+        """Runs an atomic transaction. It is applied once, even if it has to be retried on another node.
 
-        Raises ProblemError for an operation that was refused, and then nothing was done; `extra["index"]` says which.
+        Args:
+            body: The body of `POST /txn`, with the lists `if`, `then` and `else`.
+            idempotency_key: Sending again with the same key does not apply the transaction again.
+
+        Raises:
+            ProblemError: An operation was rejected, and nothing was applied. `extra["index"]` is the operation's position.
         """
         headers = {"Idempotency-Key": idempotency_key or uuid7()}
         tenant = {} if self.tenant is None else {"tenant": self.tenant}
         wire: dict[str, Any] = {**tenant, **body}
-        if len(raw := encode(wire, "the request")) > PAYLOAD_BYTES_MAX:
-            for side in {"then", "else"} & set(wire):
-                wire[side] = [await self._offloaded(operation, wire.get("tenant")) for operation in wire[side]]
-            raw = encode(wire, "the request")
-        answer = await self.link.call("POST", "/txn", body=raw, headers=headers, safe=True)
+
+        async def send(fitted: Mapping[str, Any]) -> Answer:
+            if len(raw := encode(fitted, "the request")) > PAYLOAD_BYTES_MAX:
+                fitted = dict(fitted)
+                for side in {"then", "else"} & set(fitted):
+                    fitted[side] = [await self._offloaded(operation, wire.get("tenant")) for operation in fitted[side]]
+                raw = encode(fitted, "the request")
+            return await self.link.call("POST", "/txn", body=raw, headers=headers, safe=True)
+
+        answer = await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
         shown: Mapping[str, Any] = await self._loaded(answer, answer.body)
         return shown
 
@@ -136,11 +176,18 @@ class StateCalls(BlobCalls):
         return operation
 
     async def transaction(self, body: Callable[[Transaction], Awaitable[T]], *, attempts: int = ATTEMPTS) -> T:
-        """Runs `body(txn)` and then does, at once, all that it added to `txn`; returns what it returned.
+        """Runs a function as an optimistic transaction, and returns the function's result.
 
-        What it read through `txn` is one state of the past; when something of that has changed meanwhile, nothing is done and
-        `body` runs again, after a growing pause, so it must not do anything else that counts. Raises ConflictError
-        `transaction_conflict` after `attempts` runs.
+        The function reads from a consistent snapshot, and its writes are applied atomically when it returns. If a key that it
+        read has changed in the meantime, nothing is applied and the function runs again after a short pause. It should therefore
+        have no other side effects.
+
+        Args:
+            body: The function, which receives the transaction as its argument.
+            attempts: The maximum number of times to run the function.
+
+        Raises:
+            ConflictError: With the code `transaction_conflict`, if every attempt conflicted with another write.
         """
         for attempt in range(1, attempts + 1):
             txn = Transaction(self)
@@ -153,11 +200,16 @@ class StateCalls(BlobCalls):
 
 
 def _check_key(key: str) -> None:
-    """As `PUT /state/{key}` answers: a transaction would say that its body is not as its schema."""
+    """Raises the same errors as `PUT /state/{key}`, which are clearer than the schema errors of a transaction."""
     if not key:
-        raise InvalidError("a key has at least one character", field="key")
+        raise InvalidError("the key must not be empty", field="key")
     if len(key.encode(errors="replace")) > KEY_BYTES_MAX:
-        raise ProblemError(f"a key has at most {KEY_BYTES_MAX} bytes", status=413, code="key_too_large", field="key")
+        raise ProblemError(
+            f"a key must be at most {KEY_BYTES_MAX} bytes long, got {len(key.encode(errors='replace'))}",
+            status=413,
+            code="key_too_large",
+            field="key",
+        )
 
 
 def _value(body: Mapping[str, Any]) -> Value:

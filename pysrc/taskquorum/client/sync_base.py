@@ -1,27 +1,28 @@
-"""What the generated client rests on: an `AsyncClient` whose event loop runs on a thread of its own."""
+"""The base class of the generated synchronous client. It runs an `AsyncClient` on a background thread."""
 
 from __future__ import annotations
 
 import weakref
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.loop_thread import ClosedError, LoopThread
+from taskquorum.client.mistakes import warn_if_blocking_a_task
 
 T = TypeVar("T")
 
 
 class SyncBase:
-    """Opening and closing, and the ways from the caller's thread to the loop."""
+    """Opens and closes the synchronous client, and passes its calls to the background event loop."""
 
     aio: AsyncClient
 
     def __init__(self, aio: AsyncClient) -> None:
         self.aio = aio
         self._thread = LoopThread(self.aio.close, self.aio.link.cleanups)
-        # A client that is never closed, or a program that ends before, leaves no thread and no connection behind.
+        # The finalizer stops the thread and closes the connections even if the program never calls `close`.
         self._closing = weakref.finalize(self, self._thread.close)
 
     def __enter__(self) -> Self:
@@ -30,16 +31,27 @@ class SyncBase:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
+    if not TYPE_CHECKING:  # Hide these methods from type checkers, so that they still report `async with` as an error.
+
+        async def __aenter__(self) -> Self:
+            raise TypeError("Client is synchronous and needs a plain `with`. In async code, use AsyncClient instead.")
+
+        async def __aexit__(self, *details: object) -> None:
+            """Never runs. It must exist, because Python looks up `__aexit__` before it calls `__aenter__`."""
+
     def close(self) -> None:
-        """Closes the connections and ends the thread. Watches end, other calls that wait raise RuntimeError. Calling
-        it again does nothing."""
+        """Closes the connections and stops the background thread.
+
+        Watches end, and other calls in progress raise RuntimeError. Calling this method again has no effect.
+        """
         self._closing()
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        warn_if_blocking_a_task()
         return self._thread.run(coroutine)
 
     def _iterate(self, stream: AsyncIterator[T]) -> Iterator[T]:
-        """Ends with the stream, or when the client is closed."""
+        """Iterates over an async stream until it ends or the client is closed."""
         while True:
             try:
                 item = self._run(_next(stream))

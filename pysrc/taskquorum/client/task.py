@@ -1,7 +1,7 @@
-"""What a client submits (`Task`, `Dag`) and what it gets back (`TaskState`, `Submitted`).
+"""The objects that a client submits (`Task`, `Dag`) and receives (`TaskState`, `Submitted`).
 
-A spec is written to the wire with the fields that were set and no others, so that the server's
-defaults hold and a field of a later release does no harm while it is not used.
+Only the fields that were set are sent. The server's defaults therefore apply, and an older server accepts a task that does not
+use newer fields.
 """
 
 from __future__ import annotations
@@ -11,95 +11,178 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
 from operator import attrgetter
-from typing import Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
+from taskquorum.common.control_characters import one_line
 from taskquorum.common.protocol import END_STATUSES
 
 T = TypeVar("T")
+MaxCost = int | str | Mapping[str, int | str]
 
 _OF_TASK: Final = re.compile(r"(?:/\d+)?(?:/tasks/(\d+))?/(?:task_type|requirements)")
-"""Where a submit (or one of an array) says what a task needs: group 1 is the task's position in a graph."""
+"""Matches the JSON pointer of a task's type or requirements in a submit. Group 1 is the task's position in a graph."""
 
 
 def rfc3339(moment: datetime | str) -> str:
-    """A time as the API writes it. A naive datetime is refused with ValueError: it names no instant."""
+    """Formats a time for the API. Raises ValueError for a datetime without a time zone."""
     if isinstance(moment, str):
         return moment
+    if not isinstance(moment, datetime):
+        raise TypeError(
+            f"a time must be a datetime or an RFC 3339 string, got {moment!r}. "
+            "For a time relative to now, write datetime.now(UTC) + timedelta(minutes=5)."
+        )
     if moment.tzinfo is None:
-        raise ValueError("a time needs its zone, for example datetime.now(UTC)")
+        raise ValueError(f"the time {moment.isoformat()} has no time zone. Use an aware datetime, such as datetime.now(UTC).")
     return moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+def _names(names: Sequence[str]) -> list[str]:
+    """Returns the names as a list. A single string counts as one name, not as a sequence of characters."""
+    if isinstance(names, str):
+        return [names] if names else []
+    given: list[Any] = [names] if isinstance(names, Task | Submitted | TaskState) else list(names)
+    for name in given:
+        if isinstance(name, Task | Submitted | TaskState):
+            advice = "Use the name that Dag.add() returns" if isinstance(name, Task) else "Use its .id"
+            raise TypeError(f"expected the name or id of a task, got a {type(name).__name__} object. {advice}.")
+    return given
+
+
+_MAPPING_EXAMPLES: Final = {
+    "capabilities": '{"gpu": 1.0}',
+    "resources": '{"slots": 2}',
+    "agent_labels": '{"region": "eu"}',
+    "retry": '{"max_attempts": 3}',
+    "cost_estimate": '{"tokens": 2000}',
+    "concurrency": '{"key": "crawler", "max": 4}',
+    "rate_limit": '{"key": "crawler", "per_minute": 60}',
+    "gang": '{"id": "training", "size": 4}',
+    "negotiate": '{"about": "deadline"}',
+    "labels": '{"team": "search"}',
+}
+
+
+def _mapping(owner: Task | Dag, name: str) -> dict[str, Any]:
+    """Returns a copy of a field that must be a mapping. Raises TypeError with an example if it is something else."""
+    value = getattr(owner, name)
+    try:
+        return dict(value)
+    except (TypeError, ValueError):
+        raise TypeError(f"{name} must be a dict, got {value!r:.80}. Example: {name}={_MAPPING_EXAMPLES[name]}") from None
+
+
+def max_cost_to_wire(max_cost: MaxCost | None) -> dict[str, Any]:
+    """Returns the request field for a `max_cost`, or no field for None. The server checks the amount and its currency."""
+    if max_cost is None:
+        return {}
+    if isinstance(max_cost, Mapping):
+        return {"max_cost": dict(max_cost)}
+    if isinstance(max_cost, bool) or not isinstance(max_cost, int | str):
+        raise TypeError(
+            f"max_cost must be an amount with a currency, an integer number of millionths or a dict, got {max_cost!r:.80}. "
+            'Example: max_cost="0.50 USD"'
+        )
+    return {"max_cost": max_cost}
 
 
 @dataclass(slots=True)
 class Task:
-    """One task to submit; only `task_type` is required.
-
-    `capabilities` maps a dimension to a least level 0..1 (or `{"min", "weight"}`), `resources` a
-    name to an amount (`slots` defaults to 1), `agent_labels` are labels that the agent must carry;
-    a value `T4|A10` asks for one of the two.
-    Times are milliseconds where the name says so; 0 means no limit.
-    """
+    """A task to submit. Only `task_type` is required."""
 
     task_type: str
+    """The name of the agent function that runs the task."""
     data: Any = None
-    """JSON, or a dataclass, a Pydantic model or a msgspec struct (docs/types.md)."""
+    """The task's input: a JSON value, a dataclass, a Pydantic model or a msgspec struct (docs/guides/types.md)."""
     capabilities: Mapping[str, float | Mapping[str, float]] = field(default_factory=dict)
+    """The minimum level, from 0 to 1, that the agent needs in each capability, or a dict with `min` and `weight`."""
     name: str | None = None
-    """Local name in a DAG."""
+    """The task's name within a graph, by which other tasks depend on it."""
     id: str | None = None
-    """A UUID of the caller's; made by `submit` when absent, so that a repeat is the same task."""
+    """The task's id, as a UUID. By default `submit` generates one, so that a retried request creates no duplicate."""
     priority: int = 0
-    """-10..10, higher first."""
+    """The priority, from -10 to 10. Tasks with a higher priority start first."""
     resources: Mapping[str, int] = field(default_factory=dict)
+    """The amount of each agent resource that the task occupies. `slots` defaults to 1."""
     agent_labels: Mapping[str, str] = field(default_factory=dict)
+    """Labels that the agent must have. A value such as `T4|A10` accepts either alternative."""
     dependencies: Sequence[str] = ()
-    """Names in the same DAG, or ids of existing tasks."""
+    """The tasks that must finish first, given as names in the same graph or as ids of existing tasks."""
     on_dependency_failure: str | None = None
-    """`fail` (default), `skip` or `run`."""
+    """What happens to this task if a dependency fails: `fail` (the default), `skip` or `run`."""
     optional: bool = False
+    """Whether the task's graph can complete even if this task does not."""
     not_before: datetime | str | None = None
+    """The earliest time at which the task may start."""
     deadline: datetime | str | None = None
+    """The time by which the task must finish. After that, it fails."""
     queue_ms: int = 0
+    """How long each wait for an agent may take. 0 means no limit."""
     run_ms: int = 0
+    """How long one attempt may run. 0 means no limit."""
     total_ms: int = 0
+    """How long the task may take in total. 0 means no limit."""
     retry: Mapping[str, Any] = field(default_factory=dict)
-    """`max_attempts`, `backoff_ms`, `factor`, `max_backoff_ms`, `non_retryable`."""
+    """The retry policy, with the fields `max_attempts`, `backoff_ms`, `factor`, `max_backoff_ms` and `non_retryable`."""
     idempotent: bool = False
+    """Whether it is safe to run the task more than once."""
     preemptible: bool = False
+    """Whether the task may be interrupted for one with a higher priority."""
     size_hint: int = 0
+    """The size of the task's input, which helps to estimate its duration."""
     expected_ms: int = 0
-    """How long an attempt takes, where that is known; 0 leaves it to what the cluster has seen."""
+    """The expected duration of an attempt. With 0, the cluster estimates it from earlier tasks."""
     consumes: Sequence[str] = ()
-    """Artefacts that it needs: in a DAG it waits for the task that produces them."""
+    """The artifacts that the task needs. In a graph, it waits for the tasks that produce them."""
     produces: Sequence[str] = ()
+    """The artifacts that the task creates for other tasks in its graph."""
     budget: str | None = None
-    """What it costs is spent from there, and reserved before it starts."""
-    cost_estimate: Mapping[str, int] = field(default_factory=dict)
-    """Most that an attempt should cost, by unit: `{"tokens": 2000}`. Without it, what tasks of its type have cost."""
+    """The budget that pays for the task. The estimated cost is reserved from it before the task starts."""
+    cost_estimate: Mapping[str, int | str] = field(default_factory=dict)
+    """The expected maximum cost of an attempt, such as `{"tokens": 2000, "money": "0.02 USD"}`. A task whose steps have their own
+    estimates does not need one.
+    """
     quotas: Sequence[str] = ()
-    """Providers' quotas, the first with room is used: see `Context.quota`."""
+    """The names of alternative quotas, for example one for each model provider.
+
+    The cluster picks the first one with free capacity, and the task function finds it in `Context.quota`.
+    """
     concurrency: Mapping[str, Any] = field(default_factory=dict)
-    """`key` and `max`: starts only while fewer than `max` run with that key."""
+    """A concurrency limit with `key` and `max`. The task starts only while fewer than `max` tasks with that key are running."""
     rate_limit: Mapping[str, Any] = field(default_factory=dict)
-    """`key` and `per_minute`: starts with that key are spread evenly."""
+    """A rate limit with `key` and `per_minute`. Tasks with the same key start at evenly spaced times."""
     gang: Mapping[str, Any] = field(default_factory=dict)
-    """`id` and `size`: starts together with the others of that id, or not at all."""
+    """Puts the task in a gang, a group of tasks that all start at the same time. The fields are the gang's `id` and `size`."""
     reads: Sequence[str] = ()
-    """Resources that it needs unchanged while it runs: names, or patterns with `*` (`doc:*`)."""
+    """The resources that no other task may write while this one runs, as names or as patterns such as `doc:*`."""
     writes: Sequence[str] = ()
-    """Resources that no other task may read or write meanwhile; `state/<key>` names a key."""
+    """The resources that no other task may read or write while this one runs. `state/<key>` refers to a key in the store."""
     conflict_policy: str | Mapping[str, str] | None = None
-    """What to do where it clashes with others: a rule's name, or `{"prefer", "loser"}` (docs/conflicts.md)."""
+    """How conflicts with other tasks are resolved: a rule's name, or a dict with `prefer` and `loser` (docs/guides/conflicts.md).
+    """
     negotiate: Mapping[str, Any] = field(default_factory=dict)
-    """`about` (`deadline`, `capability` or `writes`), `round_ms`, `otherwise`: agents bid for it before it is assigned."""
+    """Makes agents bid for the task. The fields are `about` (`deadline`, `capability` or `writes`), `round_ms` and `otherwise`.
+    """
     tenant: str | None = None
+    """The tenant that owns the task. The default is the client's tenant."""
     labels: Mapping[str, str] = field(default_factory=dict)
+    """Labels by which the task can be listed, watched and paused."""
     extra: Mapping[str, Any] = field(default_factory=dict)
-    """Further fields of the API, sent as they are."""
+    """Additional fields of the API request, which are sent unchanged."""
+    hold_while_waiting: bool = True
+    """Whether the task keeps its `reads`, `writes`, concurrency key and locks while it sleeps or waits. See
+    docs/guides/conflicts.md.
+    """
+    max_cost: MaxCost | None = None
+    """The most that the task and all its children may spend: an amount such as `"0.50 USD"`, an integer number of millionths, or
+    a limit for each unit, such as `{"tokens": 50_000}` (docs/guides/budgets.md).
+    """
 
     def to_wire(self) -> dict[str, Any]:
-        """The object that `POST /tasks/distributed` takes."""
+        """Returns the task as a request body for `POST /tasks/distributed`."""
         wire: dict[str, Any] = {"task_type": self.task_type}
+        if type(self.task_type) is not str:
+            _check_task_type(self.task_type)
         if self.data is not None:
             wire["task_data"] = self.data
         if self.id:
@@ -109,119 +192,159 @@ class Task:
         return wire
 
     def _options(self) -> dict[str, Any]:
-        """What was set besides type, data and id."""
+        """Returns the request fields for all options that were set, other than the type, data and id."""
         requirements = {
-            "capabilities": dict(self.capabilities),
-            "resources": dict(self.resources),
-            "labels": dict(self.agent_labels),
+            "capabilities": _mapping(self, "capabilities"),
+            "resources": _mapping(self, "resources"),
+            "labels": _mapping(self, "agent_labels"),
         }
         timeouts = {"queue_ms": self.queue_ms, "run_ms": self.run_ms, "total_ms": self.total_ms}
         optional: dict[str, Any] = {
             "name": self.name,
             "priority": self.priority,
             "requirements": {key: value for key, value in requirements.items() if value},
-            "dependencies": list(self.dependencies),
+            "dependencies": _names(self.dependencies),
             "on_dependency_failure": self.on_dependency_failure,
             "optional": self.optional,
             "not_before": None if self.not_before is None else rfc3339(self.not_before),
             "deadline": None if self.deadline is None else rfc3339(self.deadline),
             "timeouts": {key: value for key, value in timeouts.items() if value},
-            "retry": dict(self.retry),
+            "retry": _mapping(self, "retry"),
             "idempotent": self.idempotent,
             "preemptible": self.preemptible,
             "size_hint": self.size_hint,
             "expected_ms": self.expected_ms,
-            "consumes": list(self.consumes),
-            "produces": list(self.produces),
+            "consumes": _names(self.consumes),
+            "produces": _names(self.produces),
             "budget": self.budget,
-            "cost_estimate": dict(self.cost_estimate),
-            "quotas": list(self.quotas),
-            "concurrency": dict(self.concurrency),
-            "rate_limit": dict(self.rate_limit),
-            "gang": dict(self.gang),
-            "reads": list(self.reads),
-            "writes": list(self.writes),
+            "cost_estimate": _mapping(self, "cost_estimate"),
+            "quotas": _names(self.quotas),
+            "concurrency": _mapping(self, "concurrency"),
+            "rate_limit": _mapping(self, "rate_limit"),
+            "gang": _mapping(self, "gang"),
+            "reads": _names(self.reads),
+            "writes": _names(self.writes),
             "conflict_policy": self.conflict_policy,
-            "negotiate": dict(self.negotiate),
+            "negotiate": _mapping(self, "negotiate"),
             "tenant": self.tenant,
-            "labels": dict(self.labels),
+            "labels": _mapping(self, "labels"),
         }
-        return {key: value for key, value in optional.items() if value} | dict(self.extra)
+        opt_out = {} if self.hold_while_waiting else {"hold_while_waiting": False}
+        return (
+            {key: value for key, value in optional.items() if value}
+            | opt_out
+            | max_cost_to_wire(self.max_cost)
+            | dict(self.extra)
+        )
+
+
+def _check_task_type(task_type: object) -> None:
+    if callable(task_type) or isinstance(task_type, Mapping):
+        raise TypeError(
+            f"the first argument of Task is the task type as a string, got {type(task_type).__name__}. "
+            'Write Task("NAME", data), with the name that the agent uses in @agent.task("NAME").'
+        )
 
 
 _options = attrgetter(*(one.name for one in fields(Task) if one.name not in ("task_type", "data", "id")))
 _NO_OPTIONS = _options(Task(""))
-"""As most tasks of a large batch have them: they are not looked at one by one."""
+"""The option values of a task that sets none. Comparing a task with them is a fast way to skip encoding its options."""
 
 
 @dataclass(slots=True)
 class Dag:
-    """Tasks that depend on each other by name; they enter whole or not at all (≤ 10,000 tasks)."""
+    """A graph of up to 10,000 tasks that depend on each other by name.
+
+    The graph is submitted atomically: either all of its tasks are accepted, or none is.
+    """
 
     tasks: list[Task] = field(default_factory=list)
+    """The tasks of the graph. Use `add` to append one together with its dependencies."""
     join: str | None = None
-    """When the parent completes: `all` (default), `any` or `quorum` (then `count`)."""
+    """How many tasks must complete for the graph to complete: `all` (the default), `any`, or `quorum` together with `count`."""
     count: int | None = None
+    """The number of tasks that must complete with `join="quorum"`."""
     priority: int = 0
+    """The priority of the graph, from -10 to 10. Higher starts first."""
     labels: Mapping[str, str] = field(default_factory=dict)
+    """Labels by which the graph can be listed and watched."""
     tenant: str | None = None
+    """The tenant that owns the graph. The default is the client's tenant."""
     deadline: datetime | str | None = None
+    """The time by which the whole graph must finish. After that, it fails."""
     budget: str | None = None
-    """Of tasks that name none."""
+    """The budget for the tasks that do not name their own."""
     consumes: Sequence[str] = ()
-    """Artefacts that are there already."""
+    """The artifacts that already exist, so that no task in the graph has to produce them."""
+    max_cost: MaxCost | None = None
+    """The most that all tasks of the graph may spend together. It has the same forms as `Task.max_cost`."""
 
     def add(self, task: Task, *, after: Sequence[str] = ()) -> str:
-        """Adds a task behind those named in `after` and returns its name (made up when it has none)."""
+        """Adds a task to the graph, and returns its name.
+
+        Args:
+            task: The task. If it has no name, one is generated.
+            after: The names of the tasks that must finish first.
+        """
+        if isinstance(task, Mapping | str):
+            raise TypeError(f'Dag.add() takes a Task, got {type(task).__name__}. Write dag.add(Task("TASK_TYPE", data)).')
         if task.name is None:
             task.name = f"{task.task_type}-{len(self.tasks)}"
-        task.dependencies = [*task.dependencies, *after]
+        task.dependencies = _names(task.dependencies) + _names(after)
         self.tasks.append(task)
         return task.name
 
     def to_wire(self) -> dict[str, Any]:
-        """The object that `POST /tasks/distributed` takes."""
+        """Returns the graph as a request body for `POST /tasks/distributed`."""
         wire: dict[str, Any] = {"tasks": [task.to_wire() for task in self.tasks]}
         if self.join is not None:
             wire["join"] = {"policy": self.join} | ({} if self.count is None else {"count": self.count})
         optional: dict[str, Any] = {
             "priority": self.priority,
-            "labels": dict(self.labels),
+            "labels": _mapping(self, "labels"),
             "tenant": self.tenant,
             "deadline": None if self.deadline is None else rfc3339(self.deadline),
             "budget": self.budget,
-            "consumes": list(self.consumes),
+            "consumes": _names(self.consumes),
         }
         wire.update({key: value for key, value in optional.items() if value})
-        return wire
+        return wire | max_cost_to_wire(self.max_cost)
 
 
 @dataclass(frozen=True, slots=True)
 class TaskState:
-    """A task as the server described it; `raw` has every field of the answer, which is short where many were waited for."""
+    """The state of a task at the time it was read.
+
+    All fields of the response are in `raw`, and can also be read as `task["field"]`. Tasks returned by `wait_many` have only a
+    few fields.
+    """
 
     raw: Mapping[str, Any]
+    """All fields of the task, as the server returned them."""
 
     @property
     def id(self) -> str:
+        """The id of the task."""
         return str(self.raw["id"])
 
     @property
     def status(self) -> str:
+        """The status of the task, such as `running`, `completed` or `failed`."""
         return str(self.raw["status"])
 
     @property
     def ended(self) -> bool:
-        """Completed, failed, skipped or cancelled."""
+        """Whether the task has finished: it is completed, failed, skipped or cancelled."""
         return self.status in END_STATUSES
 
     @property
     def succeeded(self) -> bool:
+        """Whether the task has completed successfully."""
         return self.status == "completed"
 
     @property
     def result(self) -> Any:
-        """The result, or None while there is none."""
+        """The task's result, or None if it has not completed."""
         return self.raw.get("result")
 
     @overload
@@ -231,55 +354,114 @@ class TaskState:
     def result_as(self, kind: Any) -> Any: ...
 
     def result_as(self, kind: Any) -> Any:
-        """The result as an object of that type (docs/types.md). Raises ValueError: while there is none, or with the place
-        where it does not fit."""
+        """Converts the task's result to the given type (docs/guides/types.md).
+
+        Raises:
+            ValueError: The task has no result, or the result does not match the type. The message names the mismatching field.
+        """
         from taskquorum.common.typed_values import convert
 
         if not self.succeeded:
             why = "" if self.error is None else f" ({self.error.get('code')}: {self.error.get('message')})"
-            raise ValueError(f"task {self.id} has no result: it is {self.status}{why}")
+            raise ValueError(
+                f"task {self.id} has no result: it is {self.status}{why}. Check task.succeeded before reading the result"
+            )
         if "result" not in self.raw:
-            raise ValueError(f"the result of task {self.id} is not in this answer: `wait` fetches it")
+            raise ValueError(
+                f"the result of task {self.id} is not included in this response. Use client.wait(), which fetches the result"
+            )
         return convert(self.result, kind, "result")
 
     @property
     def error(self) -> Mapping[str, Any] | None:
-        """`{"code", "message", "retryable"}` of the last failure, if any."""
+        """The task's latest error, with `code`, `message` and `retryable`. It is None if the task has not failed."""
         error: Mapping[str, Any] | None = self.raw.get("error")
         return error
 
     @property
+    def warnings(self) -> Sequence[Mapping[str, Any]]:
+        """The warnings that were attached to the task while it ran, each with a `code` and a `message`."""
+        return list(self.raw.get("warnings") or ())
+
+    @property
+    def questions(self) -> Sequence[Mapping[str, Any]]:
+        """The open questions and signal waits, oldest first. Pass a question's `id` to `give_input` to answer that one."""
+        shown = self.raw.get("waits_for")  # Older servers return only `waits_for`, which has no id.
+        return list(self.raw.get("questions") or ([shown] if shown and self.status == "input_required" else ()))
+
+    @property
     def assigned_agent_id(self) -> str | None:
+        """The id of the agent that the task is assigned to, or None."""
         agent = self.raw["assigned_agent_id"]
         return None if agent is None else str(agent)
 
     def __getitem__(self, name: str) -> Any:
         return self.raw[name]
 
+    if not TYPE_CHECKING:  # Hide this method from type checkers, so that they still report unknown attributes.
+
+        def __getattr__(self, name: str) -> Any:
+            if name.startswith("_") or name == "raw":
+                raise AttributeError(name)
+            advice = f"Read this field as task[{name!r}]" if name in self.raw else "All fields of the task are in task.raw"
+            raise AttributeError(f"'TaskState' object has no attribute {name!r}. {advice}.")
+
 
 @dataclass(frozen=True, slots=True)
 class Submitted:
-    """The answer to a submit: the task's (or the DAG parent's) id, and the ids by name of a DAG."""
+    """The response to a submit. It has the id of the task, or of the graph's parent task, but not the result."""
 
     id: str
+    """The id of the task, or of the graph's parent task."""
     revision: int
+    """The cluster's revision at which the task was stored."""
     status: str | None = None
+    """The task's status right after the submit."""
     tasks: Mapping[str, str] = field(default_factory=dict)
+    """The id of every task of a DAG, in order. A task without a name is listed by its position: `#0`, `#1` and so on."""
     warnings: Sequence[Mapping[str, Any]] = ()
-    """What is likely to go wrong: `{"code", "field", "detail"}` each (docs/graphs.md)."""
+    """Likely problems with the submitted tasks, each with `code`, `field` and `detail` (docs/guides/graphs.md)."""
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any], revision: int) -> Submitted:
-        """The object of an answer; `revision` counts when it names none."""
-        names = {str(task["name"]): str(task["id"]) for task in body.get("tasks", [])}
+        """Parses a submit response. `revision` is used if the body does not have one."""
+        names = _ids_by_name(body["tasks"]) if "tasks" in body else {}
         return cls(
             str(body["id"]), int(body.get("revision", revision)), body.get("status"), names, tuple(body.get("warnings", ()))
         )
 
+    if not TYPE_CHECKING:  # Hide this method from type checkers, so that they still report unknown attributes.
+
+        def __getattr__(self, name: str) -> Any:
+            message = f"'Submitted' object has no attribute {name!r}"
+            if name in ("result", "result_as", "error", "succeeded", "ended", "get", "wait"):
+                message += (
+                    ", because submit() returns before the task has run. "
+                    "Use submit(task, wait=True), or client.wait(submitted.id), to get the finished task."
+                )
+            elif name == "task_id":
+                message += ". The task's id is submitted.id."
+            raise AttributeError(message)
+
+
+def _ids_by_name(tasks: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    taken = {task.get("name") for task in tasks}
+    ids = {}
+    for position, task in enumerate(tasks):
+        if not (name := task.get("name")):
+            name = f"#{position}"
+            while name in taken:
+                name = f"#{name}"
+        ids[name] = str(task["id"])
+    return ids
+
 
 def warned(found: Iterable[tuple[Sequence[str], Sequence[Mapping[str, Any]]]]) -> list[str]:
-    """What submits were warned of, in lines for people: one for all tasks of a type that no agent can do. Each submit comes with
-    the task types of its tasks in order, and with its `warnings`."""
+    """Formats the warnings of several submits as readable lines.
+
+    Several "no agent can run this task" warnings for the same task type become one line. Each item of `found` has the types of
+    one submit's tasks in order, and that submit's warnings.
+    """
     lines: dict[tuple[str, str], tuple[str, int]] = {}
     for types, warnings in found:
         for warning in warnings:
@@ -289,37 +471,53 @@ def warned(found: Iterable[tuple[Sequence[str], Sequence[Mapping[str, Any]]]]) -
             key = (code, kind) if kind else ("", detail)
             first, count = lines.get(key, (detail, 0))
             lines[key] = first, count + 1
-    return [first if count == 1 else f"{first}; the same holds for other tasks of this type" for first, count in lines.values()]
+    more = " (this also applies to other tasks of this type)"
+    return [one_line(first) + more * (count > 1) for first, count in lines.values()]
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """One page of a list, newest first."""
+    """One page of a list. To get the next page, pass `next_cursor` as `cursor`. It is None on the last page."""
 
     items: Sequence[Mapping[str, Any]]
+    """The objects on this page."""
     next_cursor: str | None
+    """The cursor of the next page, or None if this is the last one."""
     revision: int
+    """The cluster's revision at which the page was read."""
     count: int | None = None
+    """The total number of matching objects, if it was requested."""
 
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A key's value with what `If-Match` needs."""
+    """A key and its value. Pass `revision` as `if_match` to write the key only if it has not changed."""
 
     key: str
+    """The name of the key."""
     value: Any
+    """The stored JSON value."""
     revision: int
+    """The revision of the latest write to the key."""
     create_revision: int
+    """The revision at which the key was created."""
     version: int
+    """The number of times the key has been written since it was created."""
     lease: str | None = None
+    """The id of the lease that the key is attached to, or None."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """One thing that happened at `revision`; several can share it."""
+    """An event delivered by `watch`. Several events can have the same `revision`."""
 
     revision: int
+    """The cluster's revision at which the event happened."""
     kind: str
+    """The kind of object that changed, such as `task`, `agent`, `node` or `kv`."""
     type: str
+    """What happened to the object, such as `completed` or `put`."""
     id: str
+    """The id or key of the object."""
     object: Mapping[str, Any]
+    """The object's fields as of the event."""

@@ -1,58 +1,67 @@
-"""Optimistic transactions: what a function read must still hold when what it wrote is done (Kung and Robinson, "On Optimistic
+"""Optimistic transactions, which commit only if the keys that they read have not changed (Kung and Robinson, "On Optimistic
 Methods for Concurrency Control", TODS 6(2), 1981).
 
-What always holds: all reads of one run are of one revision, so a run never sees half of another transaction; a transaction that
-wrote nothing needs no check, because that revision was a state of the whole store.
+All reads in one attempt use the same revision, so an attempt never sees a part of another transaction. A read-only transaction
+therefore needs no check at the end.
 
-A transaction is a function, not a `with` block, because it runs again after a conflict, and Python runs a block only once.
+A transaction is a function instead of a `with` block, because it has to run again after a conflict.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import orjson
 
-from taskquorum.client.task import Dag, Task
+from taskquorum.client.mistakes import spec_to_wire
+from taskquorum.client.task import Dag, Page, Task
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
 from taskquorum.errors import ConflictError, GoneError, NotFoundError
 
-if TYPE_CHECKING:
-    from taskquorum.client.state import StateCalls
-
 ATTEMPTS: Final = 16
-"""Runs of one transaction before it gives up."""
+"""The default number of attempts of a transaction."""
 PAUSE_S: Final = 0.005
 PAUSE_S_MAX: Final = 0.5
 
 
 def pause_s(attempt: int) -> float:
-    """Before the run after `attempt`: doubles, and is drawn anew so that those who met do not meet again."""
+    """Returns the pause after an attempt. It doubles each time, and is randomized so that competing transactions drift apart."""
     return random.uniform(0.5, 1.0) * min(PAUSE_S_MAX, PAUSE_S * 2.0**attempt)
 
 
 def too_many_attempts(attempts: int) -> ConflictError:
-    detail = f"what the transaction read had changed after each of {attempts} runs: nothing was done"
+    detail = (
+        f"the transaction was not applied, because the keys that it read changed during each of its {attempts} attempts. "
+        "Try again later, or raise `attempts`"
+    )
     return ConflictError(detail, code="transaction_conflict")
 
 
-class Transaction:
-    """One run of an asynchronous client's transaction: reads at once, collects the rest for the end."""
+class KeyStore(Protocol):
+    """The client methods that a transaction uses."""
 
-    def __init__(self, client: StateCalls) -> None:
+    async def kv_list(self, prefix: str = "", *, revision: int | None = None, limit: int = 100) -> Page: ...
+    async def load(self, value: Any) -> Any: ...
+    async def txn(self, body: Mapping[str, Any]) -> Mapping[str, Any]: ...
+
+
+class Transaction:
+    """One attempt of `AsyncClient.transaction`. Reads are sent immediately, and writes are collected until the commit."""
+
+    def __init__(self, client: KeyStore) -> None:
         self._client = client
         self._revision: int | None = None
         self._read: dict[str, tuple[int, Any]] = {}
-        """By key: its revision, 0 if there is none, and the value."""
+        """The revision and value of each key that was read. The revision is 0 for a key that does not exist."""
         self._written: dict[str, Any] = {}
         self._operations: list[dict[str, Any]] = []
         self._stale = False
 
     async def get(self, key: str, default: Any = None) -> Any:
-        """The key's value, as this transaction has written it; `default` if there is none."""
+        """Returns a key's value, or `default` if it does not exist. The transaction's own writes are visible."""
         if key in self._written:
             return self._written[key] if self._written[key] is not _GONE else default
         if key not in self._read:
@@ -61,11 +70,15 @@ class Transaction:
         return value if revision else default
 
     async def _fetch(self, key: str) -> tuple[int, Any]:
-        """The first read fixes the revision of all. Of the keys that begin with `key`, it comes first itself."""
+        """Reads a key at the same revision as the transaction's first read.
+
+        It lists the keys with this prefix instead of getting the key, because a list also reports the cluster's revision. If the
+        key exists, it is the first item.
+        """
         try:
             found = await self._client.kv_list(key, revision=self._revision, limit=1)
         except GoneError:
-            # So slow that its past is forgotten: the next run reads anew.
+            # The snapshot's revision has been compacted, so this attempt cannot commit and the function will run again.
             self._stale = True
             found = await self._client.kv_list(key, limit=1)
         if self._revision is None:
@@ -74,34 +87,38 @@ class Transaction:
         return (0, None) if shown is None else (int(shown["revision"]), await self._client.load(shown["value"]))
 
     def put(self, key: str, value: Any, *, lease: str | None = None) -> None:
-        """Writes the key, as the value is now, when the transaction is done. Raises NotJsonError for what JSON cannot hold."""
+        """Writes a key when the transaction commits. Later changes to the `value` object are not included.
+
+        Raises:
+            NotJsonError: The value cannot be encoded as JSON.
+        """
         text = orjson.Fragment(encode(value, f"the value of {key!r}"))
         self._written[key] = value
         self._operations.append({"put": {"key": key, "value": text} | ({} if lease is None else {"lease": lease})})
 
     async def delete(self, key: str) -> None:
-        """Deletes the key when the transaction is done. Raises NotFoundError when there is none."""
+        """Deletes a key when the transaction commits. Raises NotFoundError if the key does not exist."""
         if await self.get(key, _GONE) is _GONE:
-            raise NotFoundError(f"there is no key {key!r}", field="key")
+            raise NotFoundError(f"cannot delete the key {key!r}, because it does not exist. Check with get() first", field="key")
         self._written[key] = _GONE
         self._operations.append({"delete": {"key": key}})
 
     def submit(self, spec: Task | Dag) -> str:
-        """Submits a task or DAG when the transaction is done; returns its id."""
-        wire = spec.to_wire()
+        """Submits a task or graph when the transaction commits, and returns the id that it will have."""
+        wire = spec_to_wire(spec, "submit")
         self._operations.append({"submit": {"id": uuid7(), **wire}})
         return str(self._operations[-1]["submit"]["id"])
 
     def cancel(self, task_id: str, *, kill: bool = False) -> None:
-        """Cancels a task when the transaction is done."""
+        """Cancels a task when the transaction commits."""
         self._operations.append({"cancel": {"id": task_id, "mode": "kill" if kill else "cooperative"}})
 
     def do(self, operation: Mapping[str, Any]) -> None:
-        """Any other operation of `POST /txn`, as that takes it."""
+        """Adds any other operation, in the format of `POST /txn`."""
         self._operations.append(dict(operation))
 
     async def commit(self) -> bool:
-        """Does all of it if everything read still holds; False, and nothing done, if not."""
+        """Applies all operations if no key that was read has changed. Otherwise, returns False and applies nothing."""
         if self._stale:
             return False
         if not self._operations:

@@ -1,64 +1,102 @@
-"""How a client reaches the cluster: one request at a time, on whichever server answers.
+"""Sends HTTP requests to the cluster, and fails over between its nodes.
 
-What always holds: a request is repeated only when that cannot do it twice (`safe`, or the server
-said that nothing was done), never after its deadline, and with a pause that grows to a bound.
+A request is retried only if it cannot take effect twice: either it is marked `safe`, or the server reported that nothing was
+applied. Retries use bounded exponential backoff, and stop at the request's deadline.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import random
 import ssl
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from collections.abc import AsyncGenerator, Coroutine, Mapping
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field, replace
 from typing import Any
+from urllib.parse import urlsplit
 
 import aiohttp
 import orjson
 from yarl import URL
 
-from taskquorum.client.connections import Connections, Unanswered
+from taskquorum.client.connections import Connections, Unanswered, is_unconnected
+from taskquorum.client.trace_context import trace_headers
 from taskquorum.common.blob import MEMBER, MEMBER_BYTES, MEMBER_HEADER
+from taskquorum.common.forward_proxy import basic_credentials, proxy_for
 from taskquorum.common.json_values import decode, encode
+from taskquorum.common.logs import escape_records
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BLOB_PART_BYTES_MAX, WAIT_MS_MAX
 from taskquorum.common.sse import SseMessage, SseParser
 from taskquorum.common.tls import authorities
+from taskquorum.common.urls import DEFAULT_SERVER as DEFAULT_SERVER
+from taskquorum.common.urls import no_server_hint, url_of, without_userinfo
 from taskquorum.common.urls import parse_servers as parse_servers
-from taskquorum.common.urls import url_of
 from taskquorum.errors import OutcomeUnknownError, ProblemError, ServerUnreachableError, StorageFullError, problem_error
 
-DEFAULT_SERVER = "http://127.0.0.1:8080"
-
 CONNECT_S = 2.0
-"""Longest time for a connection to open before the next server is tried."""
+"""Timeout for opening a connection. After that, the next server is tried."""
 ATTEMPT_S = 10.0
-"""Longest time for one answer, on top of any `wait_ms`; a server that hangs is then left."""
+"""Timeout for one response, in addition to any `wait_ms`. After that, the next server is tried."""
+BRIEF_ATTEMPT_S = 1.0
+"""If a retry with less time than this times out, the error reports the previous failure, which is more informative."""
 BACKOFF_FIRST_S = 0.05
 BACKOFF_MAX_S = 1.0
 RETRY_AFTER_MAX_S = 5.0
-"""A longer `Retry-After` is cut to this: another server may be ready earlier."""
+"""Upper limit on a server's `Retry-After`, because another server may be ready sooner."""
 BODY_BYTES_MAX = 64 << 20
-"""A larger answer is refused; the server's own pages and results are far below."""
+"""The largest response that the client accepts. A node's own responses are much smaller."""
 STREAM_IDLE_S = 60.0
-"""A stream that is silent for so long is broken: servers send a comment every 15 s."""
+"""A stream that is silent for this long is considered broken. Servers send a keep-alive comment every 15 s."""
 STREAM_BYTES = 1 << 20
-"""Of a stream, about twice as much is buffered before the server has to wait."""
+"""Read buffer size of a stream. About twice this amount is buffered before backpressure reaches the server."""
+CONNECTIONS_MAX = 256
+"""Maximum number of connections for calls. Further calls wait for a free one."""
 CLEANUP_S = 2.0
-"""So long `close` waits for what a cancelled call has begun to undo."""
+"""How long `close` waits for the cleanup of cancelled calls."""
+LONG_WAIT_MS = 50_000
+"""The longest wait in a single request. Many proxies close an idle request after 60 s, and then mark the node as failed."""
+CUT_SLACK_MS = 500
+"""A failed long poll is blamed on a proxy's idle timeout only if it failed at most this many ms after its wait was over."""
+CUT_WAIT_MS_MIN = 250
+"""The shortest wait per request that the client falls back to behind a proxy that closes idle requests."""
+CUT_KEPT_S = 300.0
+"""Seconds for which long polls stay shortened after a proxy appears to have closed one.
+
+The full length is then tried again, because the cause may have been a failing node and not the proxy.
+"""
+TIMER_SLACK_S = 0.005
+"""Tolerance for a node's timer firing slightly early."""
+UNREACHABLE_WARNING_S = 0.15
+"""How long a new client's connections must keep failing before it warns. It has tried every address by then."""
+_PROXY_TIMEOUTS = (408, 504, 524)
+_EVENTS = "text/event-stream"
+
+log = logging.getLogger("taskquorum.client")
+escape_records(log)
+
+
+class NotANodeError(ServerUnreachableError):
+    """Raised when the response did not come from a node, because the URL is wrong or a proxy shows a maintenance page."""
 
 
 def backoff_s(attempt: int) -> float:
-    """Pause before repeat number `attempt` (from 1): exponential to a bound, with full jitter of its half."""
+    """Returns the pause before retry number `attempt` (from 1).
+
+    It doubles up to a limit, and is randomly reduced by up to half.
+    """
     ceiling: float = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2 ** min(attempt - 1, 16))
     return ceiling * (0.5 + random.random() / 2)
 
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """How a client authenticates, and which servers it trusts. `token` defaults to TASKQUORUM_TOKEN, `ca` (a PEM file of
-    authorities) to TASKQUORUM_CA, else to those that the system trusts."""
+    """The token that a client authenticates with, and the CA that it trusts.
+
+    `token` defaults to TASKQUORUM_TOKEN. `ca` is the path of a PEM file, and defaults to TASKQUORUM_CA or else the system's CAs.
+    """
 
     token: str | None = field(default=None, repr=False)
     ca: str | None = None
@@ -69,18 +107,21 @@ class Credentials:
         return {"Authorization": f"Bearer {token}"} if token else {}
 
     def tls(self) -> ssl.SSLContext:
-        """For https. Raises OSError that names the file for one without certificates."""
+        """Returns the TLS context for HTTPS. Raises OSError if the CA file is unreadable or has no certificates."""
         file = self.ca or os.environ.get("TASKQUORUM_CA") or None
         try:
             return authorities(file)
         except OSError as error:
             reason = error.strerror or str(error)
-            raise type(error)(f"no certificates of authorities in {file!r} (--ca, TASKQUORUM_CA): {reason}") from error
+            raise type(error)(
+                f"cannot load CA certificates from {file!r}: {reason}. Set --ca, ca= or TASKQUORUM_CA to a PEM file with "
+                "the CA's certificate"
+            ) from error
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A successful answer: the parsed body (None when empty) and the revision it was read or written at."""
+    """A successful response, with its parsed body (None if empty) and the revision at which it was read or written."""
 
     status: int
     body: Any
@@ -88,26 +129,34 @@ class Answer:
     headers: Mapping[str, str]
     server: str
     has_blobs: bool = False
+    is_early: bool = False
+    """True if the request asked the server to wait, and the response arrived before that time was over."""
 
 
 def retry_after_s(value: str | None) -> int | None:
-    """Seconds of a `Retry-After` header, None when it is absent or a date."""
+    """Returns the seconds in a `Retry-After` header, or None if the header is missing or holds a date."""
     return int(value) if value is not None and value.isascii() and value.isdigit() else None
 
 
 def parse_problem(status: int, raw: bytes, retry_after: str | None) -> ProblemError:
-    """The error for an answer of 400 or more, whatever its body is."""
+    """Returns the exception for a response with status 400 or higher, even if its body is not a problem document."""
     try:
         problem = orjson.loads(raw)
     except orjson.JSONDecodeError:
-        problem = {"title": "an answer without a reason: is this a server of taskquorum?"}
+        problem = {"title": "the response did not come from a taskquorum node: check the URL, and the proxy if there is one"}
     if not isinstance(problem, dict):
         problem = {}
+    if status == 413 and not isinstance(problem.get("code"), str):  # A node's errors always have a code, so this is a proxy's.
+        detail = (
+            "a proxy or load balancer in front of the cluster refused the size of the request. "
+            f"Raise its limit for request bodies to {BATCH_BODY_BYTES_MAX >> 20} MiB (in nginx: client_max_body_size)"
+        )
+        problem = {"code": "proxy_too_large", "detail": detail}
     return problem_error(status, problem, retry_after_s(retry_after))
 
 
 class Link:
-    """Requests with failover over a list of servers."""
+    """Sends requests to a list of servers, and moves on to the next server when one fails."""
 
     def __init__(
         self,
@@ -116,16 +165,32 @@ class Link:
         timeout_s: float = 30.0,
         credentials: Credentials = Credentials(),
     ) -> None:
-        """`timeout_s` bounds each call over all its attempts, on top of any `wait_ms`."""
-        self.servers = parse_servers(servers)
+        """`timeout_s` limits the total time of each call with all its retries, in addition to any `wait_ms`."""
+        urls = parse_servers(servers)
+        self.servers = [without_userinfo(url) for url in urls]
+        self.basic_credentials = {without_userinfo(url): basic_credentials(urlsplit(url), "Authorization") for url in urls}
+        """For each server, the header for the user and password in its URL, which a reverse proxy may ask for."""
         self.credentials = credentials
         self.timeout_s = timeout_s
         self.closings = 0
-        """How often it was closed: what began before must not open connections again."""
+        """Number of times the link was closed. A call that started before a close must not reopen connections."""
+        self.blob_part_bytes = BLOB_PART_BYTES_MAX
+        """The part size for blob uploads. It shrinks when a proxy rejects a part, and later uploads keep the smaller size."""
+        self.has_reached_node = False
+        """True once any node has responded, which shows that the address is correct."""
+        self.proxies = {server: proxy_for(server) for server in self.servers}
+        self._cut_wait_ms, self._cut_until = LONG_WAIT_MS, 0.0
+        self._failing_since: float | None = None
+        self._has_warned = False
+        self._unreachable_since: float | None = None
+        self._has_warned_unreachable = False
         self._current = 0
-        self._connections = Connections(self._open)
+        self._connections = Connections(lambda: self._open(CONNECTIONS_MAX))
+        self._streams = Connections(lambda: self._open(0))
+        """A separate, unlimited connection pool for streams. Streams stay open indefinitely and would exhaust the ordinary pool.
+        """
         self.cleanups: set[asyncio.Task[None]] = set()
-        """What undoes cancelled calls: `close` waits for it."""
+        """The running cleanup tasks of cancelled calls. `close` waits for them."""
         self._answered: set[str] = set()
         self._waits: set[asyncio.Timeout] = set()
 
@@ -135,27 +200,116 @@ class Link:
         return self.servers[self._current % len(self.servers)]
 
     def next_server(self, failed: str) -> None:
-        """Moves on when `failed` is still the current server (another request may have moved already)."""
+        """Switches to the next server, unless a concurrent request has already switched away from `failed`."""
         if self.server == failed:
             self._current = (self._current + 1) % len(self.servers)
 
+    @property
+    def wait_ms_max(self) -> int:
+        """The longest wait to ask for in one request. It is reduced for a while after a proxy has closed a waiting request."""
+        return self._cut_wait_ms if time.monotonic() < self._cut_until else LONG_WAIT_MS
+
+    def _note_cut(self, wait_ms: int, sent_at: float, *, is_timeout: bool) -> None:
+        """Shortens later waits after a waiting request has failed. A proxy's timeout response also reveals the proxy's limit."""
+        now = time.monotonic()
+        lasted_ms = int((now - sent_at) * 1000)
+        if wait_ms > CUT_WAIT_MS_MIN and CUT_WAIT_MS_MIN < lasted_ms < wait_ms + CUT_SLACK_MS:
+            # A proxy probably closed a healthy waiting request, so do not count the time until now as an outage.
+            self._failing_since = None
+            halved_ms = (min(wait_ms, lasted_ms) if is_timeout else wait_ms) // 2
+            self._cut_wait_ms, self._cut_until = max(CUT_WAIT_MS_MIN, min(self.wait_ms_max, halved_ms)), now + CUT_KEPT_S
+
+    def is_outage(self, error: BaseException) -> bool:
+        """Returns whether a failure is probably temporary.
+
+        Errors that suggest a wrong address, such as a TLS error, count as temporary only if this client has reached a node
+        before.
+        """
+        cause = error.__cause__ if type(error) is ServerUnreachableError else error
+        if isinstance(cause, NotANodeError | aiohttp.ClientSSLError):
+            return self.has_reached_node
+        if not isinstance(error, ProblemError):
+            return True
+        if error.status == 404 and not error.is_from_node:  # Some proxies drop a route while no node is ready.
+            return self.has_reached_node
+        return may_repeat(error, safe=True) and not isinstance(error, StorageFullError)
+
+    def note_outage(self, reason: str) -> None:
+        """Logs one warning when waiting calls have failed for as long as the client's timeout."""
+        now = time.monotonic()
+        if self._failing_since is None:
+            self._failing_since = now
+        elif not self._has_warned and now - self._failing_since >= self.timeout_s:
+            self._has_warned = True
+            log.warning("the cluster has been unavailable for %.0f s, still waiting: %s", now - self._failing_since, reason)
+
+    def note_unreachable(self, reason: str) -> None:
+        """Logs one warning if a new client cannot connect. Does nothing once any node has responded."""
+        if self.has_reached_node or self._has_warned_unreachable:
+            return
+        now = time.monotonic()
+        if self._unreachable_since is None:
+            self._unreachable_since = now
+        elif now - self._unreachable_since >= UNREACHABLE_WARNING_S:
+            self._has_warned_unreachable = True
+            message = "cannot connect to %s (%s). %s. Still trying..."
+            log.warning(message, ", ".join(self.servers), reason, no_server_hint(self.servers), extra={"is_progress": True})
+
+    def unreachable_error(self, failure: Exception, reason: str, request: str = "") -> ServerUnreachableError:
+        """Returns the error for a request that has run out of time or of servers to try."""
+        if isinstance(failure, ProblemError):
+            outcome, advice = "could not serve the request", "Try again later, or check `taskquorum cluster status`"
+        elif is_unconnected(failure) and not self.has_reached_node:
+            outcome, advice = "could not be reached", no_server_hint(self.servers)
+        else:
+            outcome, advice = "did not respond", "Check the address and that the cluster is running"
+        suffix = f" (request: {request})" if request else ""
+        return ServerUnreachableError(f"{', '.join(self.servers)} {outcome}: {reason.rstrip('.')}. {advice}{suffix}")
+
+    def _note_contact(self) -> None:
+        self.has_reached_node, self._failing_since, self._has_warned = True, None, False
+
+    def _problem(self, response: aiohttp.ClientResponse, raw: bytes) -> ProblemError:
+        problem = parse_problem(response.status, raw, response.headers.get("Retry-After"))
+        self.has_reached_node |= problem.is_from_node
+        return problem
+
+    def request(
+        self, server: str, method: str, path: str, params: Mapping[str, str] | None, headers: Mapping[str, str], **options: Any
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """Starts one HTTP request, through the forward proxy if there is one. `options` are those of aiohttp."""
+        headers = {**trace_headers(), **self.basic_credentials[server], **headers}
+        if (proxy := self.proxies[server]) is not None:
+            options["proxy"] = proxy.url
+            if server.startswith("https:"):
+                options["proxy_headers"] = proxy.headers
+            else:
+                headers |= proxy.headers
+        # The URL is passed as already encoded. Otherwise `%2E%2E` would be decoded to `..` and removed from the path.
+        url = URL(url_of(server, path, params), encoded=True)
+        options.setdefault("allow_redirects", False)
+        # Call this even for a stream, which uses another pool, because it raises if another thread is using the link.
+        session = self.session()
+        return (self._streams.session() if headers.get("Accept") == _EVENTS else session).request(
+            method, url, headers=headers, **options
+        )
+
     def session(self) -> aiohttp.ClientSession:
-        """The connection pool of the running event loop, opened on first use. Raises OSError for a file of authorities that is
-        none."""
+        """Returns the running event loop's connection pool, and opens it on first use. Raises OSError for an invalid CA file."""
         return self._connections.session()
 
-    def _open(self) -> aiohttp.ClientSession:
+    def _open(self, connections_max: int) -> aiohttp.ClientSession:
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
         secure = any(server.startswith("https:") for server in self.servers)
-        connector = aiohttp.TCPConnector(limit=256, ssl=self.credentials.tls() if secure else True)
+        connector = aiohttp.TCPConnector(limit=connections_max, ssl=self.credentials.tls() if secure else True)
         headers = {**self.credentials.headers, MEMBER_HEADER: MEMBER}
         session = aiohttp.ClientSession(timeout=timeout, connector=connector, headers=headers)
-        # It would send a PUT or DELETE again whose answer was lost: only `call` knows whether that is safe.
+        # aiohttp would resend a PUT or DELETE after a lost response, but only `call` knows whether that is safe.
         session._retry_connection = False
         return session
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Runs what undoes a cancelled call; `close` waits for it."""
+        """Starts a task that cleans up after a cancelled call. `close` waits for it."""
         task = asyncio.create_task(work)
         self.cleanups.add(task)
         task.add_done_callback(self._cleaned_up)
@@ -164,29 +318,20 @@ class Link:
     def _cleaned_up(self, task: asyncio.Task[None]) -> None:
         self.cleanups.discard(task)
         if not task.cancelled():
-            task.exception()  # Retrieved, so that asyncio does not log it; a caller that still waits gets it too.
+            task.exception()  # Retrieving the exception keeps asyncio from logging it. A waiting caller still receives it.
 
     async def close(self) -> None:
-        """Closes the connections. What still waits on one ends with an error; a later call opens new ones."""
+        """Closes the connections. Requests in progress fail, and a later call opens new connections."""
         if self.cleanups:
             await asyncio.wait(self.cleanups, timeout=CLEANUP_S)
         self.closings += 1
         now = asyncio.get_running_loop().time()
         for wait in self._waits:
             if not wait.expired():
-                wait.reschedule(now)  # Closing a connection does not wake a task that reads from it.
+                # Expire the timeout now, because closing a connection does not wake a task that is reading from it.
+                wait.reschedule(now)
         await self._connections.close()
-
-    @asynccontextmanager
-    async def _wait(self, timeout_s: float | None) -> AsyncIterator[None]:
-        """Bounds a wait for a server. Raises TimeoutError, also when the link is closed meanwhile."""
-        wait = asyncio.timeout(timeout_s)
-        self._waits.add(wait)
-        try:
-            async with wait:
-                yield
-        finally:
-            self._waits.discard(wait)
+        await self._streams.close()
 
     async def once(
         self,
@@ -199,28 +344,35 @@ class Link:
         timeout_s: float = ATTEMPT_S,
         raw: bool = False,
     ) -> Answer:
-        """One attempt on the current server; `path` is encoded (`urls.segment`). With `raw` the body stays bytes.
+        """Sends one request to the current server, without retrying.
 
-        Raises ProblemError for an answer of 400 or more, aiohttp.ClientError, OSError or TimeoutError
-        when there was none.
+        `path` must already be encoded (see `urls.segment`). With `raw`, the response body is returned as bytes.
+
+        Raises:
+            ProblemError: The response has status 400 or higher.
+            aiohttp.ClientError: There was no response. OSError and TimeoutError are also possible.
         """
         server = self.server
         sent = {"Content-Type": "application/json"} if body is not None else {}
         sent.update(headers or {})
-        # Encoded as it is: otherwise `%2E%2E` would be taken for `..`, and the path be shortened.
-        url = URL(url_of(server, path, params), encoded=True)
-        async with (
-            self._wait(timeout_s),
-            self.session().request(method, url, data=body, headers=sent, allow_redirects=False) as response,
-        ):
+        async with _Wait(self._waits, timeout_s), self.request(server, method, path, params, sent, data=body) as response:
             text = await response.content.read(-1)
             self._answered.add(server)
             if len(text) > BODY_BYTES_MAX:
-                raise ServerUnreachableError(f"{server} answered with {len(text)} bytes, over {BODY_BYTES_MAX}")
+                raise ServerUnreachableError(
+                    f"{server} sent a response of {len(text)} bytes, and the client accepts at most {BODY_BYTES_MAX}. "
+                    "Request a smaller page, or check that the URL is that of a node"
+                )
             if response.status >= 400:
-                raise parse_problem(response.status, text, response.headers.get("Retry-After"))
+                raise self._problem(response, text)
             if response.status >= 300 and "Location" in response.headers:
-                raise ServerUnreachableError(f"{server} redirects to {response.headers['Location']}: name that server")
+                raise NotANodeError(
+                    f"{server} redirects to {response.headers['Location']}. The client does not follow redirects, so use "
+                    "that server's address instead"
+                )
+            if response.content_type == "text/html" and not raw:
+                raise NotANodeError(f"{server} responded with a web page instead of JSON: check the URL and the proxy")
+            self._note_contact()
             return Answer(
                 status=response.status,
                 body=text if raw else _parse(text, response.content_type),
@@ -244,67 +396,107 @@ class Link:
         timeout_s: float | None = None,
         raw: bool = False,
     ) -> Answer:
-        """Requests until a server answers or the time runs out.
+        """Sends a request, and retries it on the other servers until one responds or the timeout passes.
 
-        `safe` says that doing it twice is the same as once (default: for GET). Raises ProblemError when
-        the request was refused for good, ServerUnreachableError when no server answered in time, NotJsonError for what JSON
-        cannot hold.
+        `safe` means that the request is idempotent. By default, only GET requests are.
+
+        `wait_ms` must equal the field of that name in `params` or `json`. A retry asks only for the remaining time, and the wait
+        is shortened behind a proxy that closes idle requests. A caller that needs the whole time must call again.
+
+        Raises:
+            ProblemError: The request was rejected, and retrying would not help.
+            ServerUnreachableError: No server responded in time.
+            NotJsonError: `json` cannot be encoded.
         """
         safe = method == "GET" if safe is None else safe
         if json is not None:
             body = encode(json, "the request")
-        self.session()  # What is wrong with the credentials is no matter of another server.
-        deadline = time.monotonic() + (self.timeout_s if timeout_s is None else timeout_s) + wait_ms / 1000
-        attempt, closings = 0, self.closings
-        last: Exception
+        self.session()  # Raises at once for an invalid CA file, because trying another server would not help.
+        sent_at = time.monotonic()
+        wait_until = sent_at + wait_ms / 1000
+        deadline = wait_until + (self.timeout_s if timeout_s is None else timeout_s)
+        attempt, closings, is_adjustable = 0, self.closings, 0 < wait_ms <= WAIT_MS_MAX
+        last: Exception | None = None
+        why = ""
         hopeless: set[str] = set()
-        """Servers whose answer will be the same in a moment."""
+        """Servers on which a retry would fail in the same way."""
         while True:
             server = self.server
             attempt += 1
-            limit_s = min(max(0.001, deadline - time.monotonic()), ATTEMPT_S + wait_ms / 1000)
+            if is_adjustable:
+                wait_ms = max(0, round((wait_until - sent_at) * 1000))
+                if sent_at < self._cut_until:
+                    wait_ms = min(wait_ms, self._cut_wait_ms)
+                if params is not None and "wait_ms" in params:
+                    params = {**params, "wait_ms": str(wait_ms)}
+                elif isinstance(json, Mapping) and "wait_ms" in json:
+                    body = encode({**json, "wait_ms": wait_ms}, "the request")
+            limit_s = min(max(0.001, deadline - sent_at), ATTEMPT_S + wait_ms / 1000)
             try:
-                return await self.once(method, path, params=params, body=body, headers=headers, timeout_s=limit_s, raw=raw)
+                answer = await self.once(method, path, params=params, body=body, headers=headers, timeout_s=limit_s, raw=raw)
             except ProblemError as error:
                 if isinstance(error, StorageFullError):
                     hopeless.add(server)
+                if not may_repeat(error, safe) and not error.is_from_node and may_repeat(error, safe=True):
+                    raise _in_doubt(method, path, f"a proxy at {server} responded with status {error.status}") from error
                 if not may_repeat(error, safe) or hopeless.issuperset(self.servers):
                     raise
+                if not error.is_from_node:
+                    self._note_cut(wait_ms, sent_at, is_timeout=error.status in _PROXY_TIMEOUTS)
                 pause, why, last = self._pause_after(error, attempt), str(error), error
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 broken = Unanswered(error, server, server in self._answered)
                 if not (safe or broken.nothing_sent):
-                    what = f"{method} {path}: {server} gave no answer ({broken})"
-                    raise ServerUnreachableError(f"{what}, so it may or may not have been done") from error
+                    raise _in_doubt(method, path, f"{server} did not respond ({broken})") from error
                 if broken.is_lasting:
                     hopeless.add(server)
-                pause, why, last = self._pause(attempt), str(broken), error
+                if not broken.nothing_sent:
+                    self._note_cut(wait_ms, sent_at, is_timeout=False)
+                pause = self._pause(attempt)
+                if last is not None and isinstance(error, TimeoutError) and limit_s < BRIEF_ATTEMPT_S:
+                    why = f"{why.rstrip('.')}. The last try then ran out of time"
+                else:
+                    why, last = str(broken), error
+            else:
+                is_early = wait_ms > 0 and time.monotonic() - sent_at < wait_ms / 1000 - TIMER_SLACK_S
+                return replace(answer, is_early=True) if is_early else answer
             if self.closings != closings:
-                raise ServerUnreachableError(f"{method} {path}: the client was closed") from last
+                raise ServerUnreachableError(
+                    f"the client was closed during {method} {path}. Keep it open until all of its calls have returned"
+                ) from last
             self.next_server(server)
             if time.monotonic() + pause >= deadline or hopeless.issuperset(self.servers):
-                raise ServerUnreachableError(f"{method} {path}: no answer from {', '.join(self.servers)} ({why})") from last
+                raise self.unreachable_error(last, why, f"{method} {path}") from last
+            if is_unconnected(last):
+                self.note_unreachable(why)
+            if is_adjustable:
+                self.note_outage(why)
             await asyncio.sleep(pause)
+            if self.closings != closings:
+                raise ServerUnreachableError(
+                    f"the client was closed during {method} {path}. Keep it open until all of its calls have returned"
+                ) from last
+            sent_at = time.monotonic()
 
     async def stream(
         self, path: str, params: Mapping[str, str], headers: Mapping[str, str] | None = None
     ) -> AsyncGenerator[list[SseMessage], None]:
-        """One connection of server-sent events on the current server, until it ends: the messages that came together, each with
-        an id. Read no further, it holds the server back.
+        """Yields batches of server-sent events from one connection to the current server, until the connection ends.
 
-        Raises as `once` does.
+        Every message has an id. A slow reader applies backpressure to the server. The exceptions are the same as for `once`.
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=STREAM_IDLE_S)
-        accept = {"Accept": "text/event-stream", **(headers or {})}
-        url = URL(url_of(self.server, path, params), encoded=True)
-        request = self.session().get(url, headers=accept, timeout=timeout, read_bufsize=STREAM_BYTES)
-        async with request as response:
+        accept = {"Accept": _EVENTS, **(headers or {})}
+        options = {"timeout": timeout, "read_bufsize": STREAM_BYTES, "allow_redirects": True}
+        closings = self.closings
+        async with self.request(self.server, "GET", path, params, accept, **options) as response:
             if response.status >= 400:
-                raise parse_problem(response.status, await response.read(), response.headers.get("Retry-After"))
+                raise self._problem(response, await response.read())
+            if response.content_type == _EVENTS:
+                self._note_contact()
             parser = SseParser()
             while True:
-                async with self._wait(None):
-                    chunk = await response.content.readany()
+                chunk = await self._read_some(response, closings)
                 if not chunk:
                     return
                 messages = parser.feed(chunk)
@@ -312,41 +504,79 @@ class Link:
                 if numbered:
                     yield numbered
                 if len(numbered) < len(messages):
-                    return  # What has no id is the problem that ended the stream: who comes back gets it as an answer.
+                    # A message without an id reports an error. End the stream, so that the caller reconnects and gets the error
+                    # as an HTTP response.
+                    return
 
     async def read_bytes(self, path: str, params: Mapping[str, str], offset: int) -> AsyncGenerator[bytes, None]:
-        """One download from the current server, from `offset` on. Raises as `once` does, also when it breaks off."""
+        """Downloads from the current server, starting at `offset`. Raises the same exceptions as `once`, also in mid-transfer."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=ATTEMPT_S)
         headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes={offset}-"} if offset else {})
-        url = URL(url_of(self.server, path, params), encoded=True)
-        request = self.session().get(url, headers=headers, timeout=timeout, read_bufsize=STREAM_BYTES, allow_redirects=False)
-        async with request as response:
+        closings = self.closings
+        async with self.request(
+            self.server, "GET", path, params, headers, timeout=timeout, read_bufsize=STREAM_BYTES
+        ) as response:
             if response.status != (206 if offset else 200):
                 problem = await response.read() if response.status >= 400 else b""
                 raise parse_problem(response.status, problem, response.headers.get("Retry-After"))
             while True:
-                async with self._wait(None):
-                    piece = await response.content.readany()
+                piece = await self._read_some(response, closings)
                 if not piece:
                     return
                 yield piece
 
+    async def _read_some(self, response: aiohttp.ClientResponse, closings: int) -> bytes:
+        """Returns the next part of a body. Raises TimeoutError if the link has been closed since `closings` was read."""
+        if self.closings != closings:
+            raise TimeoutError
+        async with _Wait(self._waits, None):
+            return await response.content.readany()
+
     def _pause(self, attempt: int) -> float:
-        """After a dead connection the first round over the servers goes without delay."""
+        """Returns the pause after a connection failure. Each server is tried once before there is any pause."""
         return backoff_s(attempt - len(self.servers) + 1) if attempt >= len(self.servers) else 0.0
 
     def _pause_after(self, error: ProblemError, attempt: int) -> float:
-        """A node that cannot take it now does not speak for the others; a limit (429) counts everywhere."""
+        """Returns the pause after an error response. Other nodes are tried at once, except after a 429, which applies to all."""
         if error.status != 429 and attempt < len(self.servers):
             return 0.0
         return max(backoff_s(attempt), min(error.retry_after_s or 0.0, RETRY_AFTER_MAX_S))
 
 
+class _Wait:
+    """Applies a timeout to a block, and keeps it in `waits`, so that closing the link also raises TimeoutError in the block."""
+
+    __slots__ = ("_timeout", "_waits")
+
+    def __init__(self, waits: set[asyncio.Timeout], timeout_s: float | None) -> None:
+        self._waits, self._timeout = waits, asyncio.timeout(timeout_s)
+
+    async def __aenter__(self) -> None:
+        self._waits.add(await self._timeout.__aenter__())
+
+    async def __aexit__(self, *error: Any) -> None:
+        self._waits.discard(self._timeout)
+        await self._timeout.__aexit__(*error)
+
+
 def may_repeat(error: ProblemError, safe: bool) -> bool:
-    """Whether an answered error may be tried again: pushed back (429), or unavailable with nothing done, as for a full disk."""
+    """Returns whether a request may be retried after this response.
+
+    A 429, 503 or 507 from a node means that nothing was applied. A proxy also returns 503 if its connection to the node breaks
+    after the request was sent, so from a proxy only 429 gives that guarantee.
+    """
     if isinstance(error, OutcomeUnknownError):
         return safe
-    return error.status in (429, 502, 503, 504, 507) and (safe or error.status in (429, 503, 507))
+    if not error.is_from_node:
+        return error.status == 429 or (safe and (error.status == 408 or (error.status >= 500 and error.status != 501)))
+    return error.status in (429, 503, 507) or (safe and error.status in (502, 504))
+
+
+def _in_doubt(method: str, path: str, reason: str) -> ServerUnreachableError:
+    return ServerUnreachableError(
+        f"{method} {path}: {reason}, so the request may or may not have been applied. Check whether it took effect before "
+        "you retry"
+    )
 
 
 def _parse(raw: bytes, content_type: str) -> Any:

@@ -1,1 +1,1 @@
-"""What clients, agents and servers share."""
+"""Code that is shared by the client, the agent and the server."""

@@ -1,7 +1,7 @@
-"""A reference to a blob, and how it stands in JSON.
+"""Defines `Blob`, a reference to stored bytes, and its representation in JSON.
 
-What always holds: in the JSON that this process sends and reads, a reference is an object with the member `MEMBER`, whose name
-is drawn at random and told to servers in a header. So no user's text can be taken for one (invariants.md: text-is-no-reference).
+In JSON, a reference is an object with the field `MEMBER`. Each process picks that field's name at random and sends it to the
+server in a header, so a user's data can never be mistaken for a reference (invariants.md: text-is-no-reference).
 """
 
 from __future__ import annotations
@@ -18,15 +18,23 @@ _SHA256: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class Blob:
-    """Bytes that the cluster keeps for as long as a value refers to them (docs/blobs.md). It may stand anywhere in a task's data,
-    a result, a step, a checkpoint or a key's value."""
+    """A reference to bytes that the cluster stores for as long as some value refers to them (docs/guides/files.md).
+
+    A blob can appear anywhere in a task's data, a result, a step's result, a checkpoint or a key's value.
+    """
 
     __slots__ = ("sha256", "size", "tenant")
 
     def __init__(self, sha256: str, size: int | None = None, tenant: str | None = None) -> None:
-        """`upload_blob` makes one; by hand it names a blob that the tenant has stored. `size` in bytes."""
+        """Refers to a blob that is already stored. To store a new one, use `upload_blob`.
+
+        Args:
+            sha256: The SHA-256 of the content, in hexadecimal.
+            size: The size in bytes, if known.
+            tenant: The tenant that owns the blob, if known.
+        """
         if not _SHA256.fullmatch(sha256.lower()):
-            raise ValueError(f"a SHA-256 has 64 hexadecimal digits, and {sha256!r:.100} is none")
+            raise ValueError(f"a blob's SHA-256 must be 64 hexadecimal digits, got {sha256!r:.100}")
         self.sha256, self.size, self.tenant = sha256.lower(), size, tenant
 
     def __eq__(self, other: object) -> bool:
@@ -47,8 +55,11 @@ class Blob:
 
 
 class OffloadedValue(Blob):
-    """Stands for a value whose JSON is the blob. References in that JSON have the member `member`, and count only if `holds` has
-    them: those are what the cluster sees, and keeps."""
+    """A reference to a blob that contains the JSON of a large value.
+
+    That JSON can refer to further blobs, using the field name in `member`. Each of those blobs must also be listed in `holds`.
+    The cluster does not read the JSON, so it would otherwise delete them as unused.
+    """
 
     __slots__ = ("holds", "member")
 
@@ -67,14 +78,14 @@ def to_wire(blob: Blob, member: str = MEMBER) -> dict[str, Any]:
 
 
 def as_blob(value: Any) -> Blob:
-    """A `Blob`, or its JSON as one. Raises ValueError."""
+    """Returns the value as a `Blob`, converting it from JSON if necessary. Raises ValueError for any other value."""
     if isinstance(blob := revived(value), Blob):
         return blob
-    raise ValueError("expected a Blob")
+    raise ValueError(f"expected a Blob from upload_blob(), got {type(value).__name__}")
 
 
 def revived(value: Any, member: str = MEMBER, known: Mapping[str, Blob] | None = None) -> Any:
-    """Decoded JSON with a `Blob` for each reference; with `known`, only for those, by SHA-256."""
+    """Replaces the references in decoded JSON with `Blob` objects. With `known`, only the hashes in it are replaced."""
     if type(value) is list:
         return [revived(item, member, known) for item in value]
     if type(value) is not dict:
@@ -86,7 +97,7 @@ def revived(value: Any, member: str = MEMBER, known: Mapping[str, Blob] | None =
 
 
 def _from_wire(sha256: str, wire: Mapping[str, Any]) -> Blob:
-    """Other programs may have written anything beside the hash."""
+    """Parses a blob reference. Invalid fields other than the hash are ignored, because any program may have written them."""
     size, tenant, member, holds = (wire.get(name) for name in ("bytes", "tenant", "member", "holds"))
     blob = Blob(sha256, size if type(size) is int else None, tenant if isinstance(tenant, str) else None)
     if wire.get("json") is not True:

@@ -1,6 +1,6 @@
-"""What `explain` answers: the replicated state's part and the policy's part put together, and put into words.
+"""Builds the response of `explain` from the replicated state and the scheduler's findings, and phrases it for people.
 
-Pure: from two documents to one. The policy's part is missing where no leader answers, and where a task has ended.
+The functions are pure. The scheduler's findings are missing if no leader responds, or if the task has finished.
 """
 
 from __future__ import annotations
@@ -9,13 +9,18 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from taskquorum.common.money import format_money
 from taskquorum.common.protocol import BASIS_POINTS, SCORE_TERMS
 
 Document = Mapping[str, Any]
 
 
 def explanation(known: Document, found: Document | None, revision: int, now: datetime) -> dict[str, Any]:
-    """The answer. `known` is `Native.task_placement`'s, `found` is `scheduling.explain`'s with times from `now` on."""
+    """Returns the response body.
+
+    `known` comes from `Native.task_placement`, and its optional `pools` lists the problems of the pools that could run the task.
+    `found` comes from `scheduling.explain`, and its times are relative to `now`.
+    """
     found = found or {}
 
     def moment(ms: float | None) -> datetime | None:
@@ -38,56 +43,64 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
         "queue": found.get("queue"),
         "agents": found.get("agents"),
         "candidates": found.get("candidates"),
+        "pool_problems": list(known.get("pools", ())),
         "revision": revision,
     }
     shown["why"] = _why(shown, found.get("state"), known["fetched_ahead_by"])
+    if known["waits_for"] is not None and known["status"] != "ready":
+        shown["why"] += f"; it {known['waits_for']['detail']}"
     if known.get("failure"):
         shown["why"] += f": {known['failure']}"
     if shown["decision"] is not None and not shown["decision"]["terms"]:
         shown["why"] += f"; {_directly(shown['agent_id'])}"
+    for problem in shown["pool_problems"]:
+        shown["why"] = f"{shown['why'].removesuffix('.')}. The pool {problem['pool']!r} cannot start agents: {problem['message']}"
     shown["would_run"] = _would_run(shown)
     return shown
 
 
 def _directly(agent_id: str) -> str:
-    """How a task came to its agent that the log has handed over (`rust/machine/src/tasks/direct.rs`)."""
-    return f"it went to {agent_id} without a decision: there was room, and no other agent suits such tasks better"
+    """Describes an assignment that the state machine made without the scheduler (`rust/machine/src/tasks/direct.rs`)."""
+    return f"it was assigned directly to {agent_id}, which had a free slot, and no other agent is better suited to such tasks"
 
 
 def _held_back(known: Document, found: Document) -> list[dict[str, Any]]:
-    """What keeps a ready task from being assigned whatever the agents."""
+    """Returns the reasons why a ready task cannot be assigned to any agent."""
     reasons = list(found.get("held_back", ()))
     if known["held_back"] is not None:
         reasons.insert(0, _waits_for(known["held_back"], known["id"]))
     pause = known["pause"]
     if pause is not None:
-        reasons.insert(0, {"constraint": "pause", "name": pause["id"], "detail": f"the pause {pause['id']!r} holds it"})
+        reasons.insert(0, {"constraint": "pause", "name": pause["id"], "detail": f"the pause {pause['id']!r} applies to it"})
     if known["waits_for"] is not None:
         reasons.insert(0, known["waits_for"])
     return reasons
 
 
 def _waits_for(shared: Document, task_id: str) -> dict[str, Any]:
-    """What the task shares with others and has not got."""
+    """Describes the shared limit or resource that a task is waiting for."""
     kind, name, needs, has = shared["constraint"], shared["name"], shared.get("needs"), shared.get("has")
     if kind == "isolation":
-        kept = f": {name} gets nothing new until it is" if name else ""
-        detail = f"agents were lost while they ran it, so it runs alone next, and none is free{kept}"
+        kept = f"; {name} gets no new tasks until it is idle" if name else ""
+        detail = f"it must run alone, because agents were lost while running it, and no agent is idle{kept}"
     elif kind != "negotiation":
         detail = f"waits for {kind} {name}"
     elif name == task_id:
-        detail = "agents are asked for bids"
+        detail = "agents are bidding for it"
     else:
-        detail = f"it was awarded to {name}, which has no room yet"
+        detail = f"it was awarded to {name}, which has no free slot yet"
     reason = {"constraint": kind, "name": name, "detail": detail}
     if needs is None:
         return reason
-    detail = f"{reason['detail']}: {has:,} {shared['unit']} left, {needs:,} needed"
+    if currency := shared.get("currency"):
+        detail = f"{detail}: {format_money(shared['has'], currency)} left, {format_money(needs, currency)} needed"
+    else:
+        detail = f"{detail}: {has:,} {shared['unit']} left, {needs:,} needed"
     return reason | {"needs": needs, "has": has, "detail": detail}
 
 
 def _decision(known: Document) -> dict[str, Any] | None:
-    """The last assignment's score terms, and the next best agent's. Without terms it needed no decision (`_directly`)."""
+    """Returns the score terms of the assigned agent and of the runner-up. A direct assignment has no terms."""
     stored = known["score_terms"]
     if known["agent_id"] is None:
         return None
@@ -102,27 +115,30 @@ def _terms(stored: list[int]) -> dict[str, float]:
 
 
 def _why(shown: Document, state: str | None, at_hand: str | None) -> str:
-    """One sentence on why the task is where it is."""
+    """Returns one sentence that explains the task's status."""
     status = shown["status"]
     if status == "blocked" and not shown["dependencies_open"]:
-        return "what it waited for has ended, and it follows within moments: many waited for the same"
+        return (
+            "its dependencies have finished, and it will be unblocked shortly, together with many other tasks that waited "
+            "for them"
+        )
     if status == "blocked":
         names = ", ".join(f"{one['name'] or one['task_id']} ({one['status']})" for one in shown["dependencies"][:3])
         more = shown["dependencies_open"] - min(3, len(shown["dependencies"]))
         return f"it waits for {names}" + (f" and {more} more" if more > 0 else "")
     if status == "ready" and at_hand is not None:
-        return f"{at_hand} has fetched it ahead, and begins it when an attempt ends there, unless another agent has room first"
+        return f"{at_hand} has prefetched it and will start it when a slot is free, unless another agent becomes free first"
     if status == "ready":
         return _why_ready(shown, state)
     holder = shown["agent_id"] or "an agent"
     return {
         "delayed": f"it waits until {shown['delayed_until']}",
-        "waiting": "it waits for its tasks to end",
-        "assigned": f"it was given to {holder}, which has not confirmed it yet",
-        "running": f"{holder} runs it",
+        "waiting": "it waits for its child tasks to finish",
+        "assigned": f"it was assigned to {holder}, which has not started it yet",
+        "running": f"it is running on {holder}",
         "cancelling": f"{holder} was asked to stop it",
-        "input_required": "it waits for an input",
-        "parked": "it was parked, because agents were lost again and again while they ran it: `retry` makes it ready",
+        "input_required": "it waits for an answer or a signal",
+        "parked": "it was parked, because agents were repeatedly lost while running it. Use `taskquorum retry` to run it again",
     }.get(status, f"it has {status}" if status in ("completed", "failed") else f"it was {status}")
 
 
@@ -133,39 +149,43 @@ def _why_ready(shown: Document, state: str | None) -> str:
     if shown["held_back"]:
         return "it is held back: " + "; ".join(map(phrase, shown["held_back"]))
     if agents is None:
-        return "it is ready; what the scheduler makes of it only the leader knows, and none answered"
+        return "it is ready to run. Only the leader knows why it has not been assigned, and no leader responded"
     if agents["known"] == 0:
-        return "there is no agent"
+        return "no agent is connected. Start an agent that handles this task type"
     if agents["feasible"] == 0:
         reasons = ", ".join(f"{one['agents']} × {phrase(one)}" for one in agents["blocked"])
         return f"none of {agents['known']} agents can take it now: {reasons}"
     before = (queue or {}).get("place", 1) - 1
-    return f"{before} tasks of its tenant go first" if before else "it is next"
+    return (
+        f"it is queued behind {before} other {'task' if before == 1 else 'tasks'} of its tenant"
+        if before
+        else "it is next in the queue"
+    )
 
 
 def _would_run(shown: Document) -> list[str]:
-    """What would make a ready task start."""
+    """Lists what the closest agent lacks, for a ready task that no agent can take."""
     if shown["status"] != "ready" or shown["agents"] is None or shown["agents"]["feasible"]:
         return []
     if not shown["candidates"]:
-        return ["an agent that registers"]
+        return ["start an agent for this task type"]
     nearest = shown["candidates"][0]
     return [f"{nearest['agent_id']}: {phrase(lack)}" for lack in nearest["lacks"]]
 
 
 def phrase(one: Document) -> str:
-    """A constraint in words, with what the agent has where it is told."""
+    """Describes an unmet constraint, including the agent's actual value if that is known."""
     kind, name, needs = one["constraint"], one.get("name"), one.get("needs")
     has = f" (has {one['has']})" if one.get("has") is not None else ""
     texts = {
         "status": "not up" + (f" ({one['has']})" if one.get("has") else ""),
-        "task_type": f"does not take {needs!r}",
+        "task_type": f"does not handle the task type {needs!r}",
         "label": f"label {name}={needs} is missing",
         "tenant": "works for another tenant",
-        "capability": f"{name} below {needs}{has}",
-        "resource": f"less than {needs} {name} in all{has}",
+        "capability": f"capability {name} is below {needs}{has}",
+        "resource": f"total {name} is less than {needs}{has}",
         "excluded": "excluded by the task",
-        "devices": "no device has room for it",
+        "devices": "no device has enough free capacity",
         "busy": f"busy: {needs} {name} needed" + (f", {one['has']} free" if "has" in one else ""),
     }
     return texts.get(kind) or str(one["detail"])

@@ -1,7 +1,7 @@
-"""What is wrong with JSON text, for people: the line, what stands there, and how JSON has it.
+"""Explains JSON syntax errors, with the position, the offending text and a hint.
 
-Parsers say where they stopped; what usually stands there comes from other languages, from editors and from spreadsheets. Pure,
-and used by servers and by the command line alike.
+A parser reports only where it stopped. The hints cover the usual causes, which are syntax from other languages and characters
+added by editors and spreadsheets. Both the server and the command line use this module.
 """
 
 from __future__ import annotations
@@ -15,40 +15,41 @@ _SHOWN_MAX: Final = 20
 _OFTEN: Final = tuple(
     (re.compile(pattern), hint)
     for pattern, hint in (
-        (rb"-?(NaN|Infinity)\b", "JSON has no such number: use null or a text"),
-        (rb"(True|False|None|undefined)\b", "JSON has true, false and null"),
-        (rb"'|\xe2\x80[\x98-\x9f]", 'names and texts stand in straight double quotes: "like this"'),
-        (rb"//|/\*|#", "JSON has no comments"),
-        (rb"```", "the lines around a block of Markdown are no part of it"),
-        (rb"[\x00-\x1f]", r"a text has no line breaks or control characters in it: they are written \n, \t or \u001f"),
-        (rb"[\]}]", "is there a comma too many before it, or a value too few?"),
-        (rb"[A-Za-z_]\w*\s*:", 'names stand in double quotes: "name": …'),
-        (rb"\+|0[0-9]|\.[0-9]", "numbers are written like 7, -0.5 or 1e3"),
+        (rb"-?(NaN|Infinity)\b", "JSON does not allow NaN or Infinity. Use null or a string"),
+        (rb"(True|False|None|undefined)\b", "write true, false or null in lowercase"),
+        (rb"'|\xe2\x80[\x98-\x9f]", 'names and strings need straight double quotes, "like this"'),
+        (rb"//|/\*|#", "JSON does not allow comments. Remove the comment"),
+        (rb"```", "remove the Markdown code fence around the JSON"),
+        (rb"[\x00-\x1f]", r"a string cannot contain line breaks or control characters. Escape them as \n, \t or \u001f"),
+        (rb"[\]}]", "remove the trailing comma before it, or add the missing value"),
+        (rb"[A-Za-z_]\w*\s*:", 'names need double quotes, as in "name": …'),
+        (rb"\+|0[0-9]|\.[0-9]", "write numbers like 7, -0.5 or 1e3, without a plus sign or leading zeros"),
     )
 )
 
 
 def place(text: bytes, offset: int) -> str:
-    """`line 3, column 5`, from 1 and in characters; the column alone in a text of one line."""
-    lines = text[:offset].split(b"\n")
-    line = f"line {len(lines)}, " if b"\n" in text.strip() else ""
-    return f"{line}column {len(lines[-1].decode(errors='replace')) + 1}"
+    """Formats an offset as `line 3, column 5`, counting characters from 1. A single-line text gets only the column."""
+    number, start = text.count(b"\n", 0, offset) + 1, text.rfind(b"\n", 0, offset) + 1
+    line = f"line {number}, " if b"\n" in text.strip() else ""
+    return f"{line}column {len(text[start:offset].decode(errors='replace')) + 1}"
 
 
 def explain(text: bytes, offset: int) -> str:
-    """Where a parser stopped, and why: `line 2, column 15, at 'NaN}': JSON has no such number…`."""
+    """Describes the position at which a parser stopped, the text there, and the likely cause."""
     left = text[offset : offset + 4 * _SHOWN_MAX]
     if not left.strip():
-        return f"{place(text, len(text.rstrip()))}: the text ends before the value does"
+        return f"{place(text, len(text.rstrip()))}: the JSON is incomplete. Check for a missing closing bracket or quote"
     shown = re.split(r"(?<=.)\n", left.decode(errors="replace")[:_SHOWN_MAX], maxsplit=1)[0]
     hint = next((hint for pattern, hint in _OFTEN if pattern.match(left)), "")
     return f"{place(text, offset)}, at {shown!r}" + (f": {hint}" if hint else "")
 
 
 def utf8(raw: bytes) -> bytes:
-    """The text of a file in UTF-8, without a byte order mark: editors and shells on Windows write that, or UTF-16.
+    """Converts a file's content to UTF-8 without a byte order mark. Windows editors and shells often write one, or UTF-16.
 
-    Raises ValueError, with the line, for what is neither.
+    Raises:
+        ValueError: The content is not valid Unicode text.
     """
     encoding = next((name for mark, name in _MARKS if raw.startswith(mark)), "")
     if not encoding and len(raw) > 1 and 0 in raw[:2]:
@@ -59,7 +60,9 @@ def utf8(raw: bytes) -> bytes:
         raw.decode()
     except UnicodeDecodeError as error:
         if encoding:
-            raise ValueError(f"it begins as {encoding.upper()} and does not go on so ({error.reason})") from None
+            raise ValueError(
+                f"the file starts like {encoding.upper()}, but is not valid {encoding.upper()} ({error.reason}). Save it as UTF-8"
+            ) from None
         byte, where = raw[error.start], place(raw, error.start)
         raise ValueError(f"{where}: the byte 0x{byte:02X} is not UTF-8: save the file as UTF-8") from None
     return raw.removeprefix(BYTE_ORDER_MARK)

@@ -1,92 +1,103 @@
-"""What an agent may still work on: pure bookkeeping, with the clock passed in.
+"""Tracks which attempts an agent may still work on. The code does no I/O, and the caller passes in the time.
 
-An agent holds one lease for all its attempts. The leader extends it by its reply to a heartbeat, and
-the agent counts from the moment it *sent* that heartbeat, so its own clock always runs out first
-(invariants.md: fence-before-reassign). When it ran out every attempt is suspended, and only a later reply that lists
-an attempt resumes it.
+An agent has one lease for all of its attempts, which the leader extends by responding to a heartbeat. The agent measures the
+lease from the moment it sent the heartbeat, so the lease always expires on the agent first
+(invariants.md: fence-before-reassign).
+When it expires, all attempts are suspended. An attempt resumes only if a later response lists it.
 
-What always holds: an attempt whose `state` is not HELD must neither touch the world nor send a
-result. A finished attempt is never taken again; one that was lost may be assigned again, for
-instance when a server that lagged behind did not list it.
+An attempt whose `state` is not HELD must not have side effects or send a result. A finished attempt is never accepted again. A
+lost attempt can be, for example after a lagging server failed to list it.
 """
 
 from __future__ import annotations
 
 import enum
+import sys
 import threading
 import time
-from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
 Key = tuple[str, int]
-"""(task id, epoch): one attempt."""
+"""Identifies an attempt by its task id and epoch."""
 
 FENCE_NUMERATOR, FENCE_DENOMINATOR = 3, 4
-"""The agent stops after ¾ of the lease: 3 s of 4 s; the rest is for drift and the way of the reply."""
+"""The agent stops after three quarters of the lease (3 s of 4 s). The rest allows for clock drift and network delay."""
 REMEMBERED_MAX = 16_384
-"""Attempts that finished here and are remembered, so that a late duplicate of one is not run again."""
+"""Number of finished attempts that are remembered, so that a late duplicate assignment is not run again."""
 
 
-lease_clock: Callable[[], float] = (
-    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
-)
-"""Seconds that also pass while the machine sleeps: a laptop that wakes after an hour holds nothing any more."""
+def _clock_that_counts_sleep() -> Callable[[], float]:
+    """Returns a clock that keeps running while the machine sleeps, which `time.monotonic` does not on Linux and macOS."""
+    clock = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+    return time.monotonic if clock is None else partial(time.clock_gettime, clock)
+
+
+lease_clock: Callable[[], float] = _clock_that_counts_sleep()
+"""The clock for leases, in seconds. It includes system sleep, so a laptop that wakes up later sees its leases as expired."""
 
 
 class LeaseState(enum.Enum):
-    """Whether an attempt may go on."""
+    """Whether an attempt may continue."""
 
     HELD = "held"
     SUSPENDED = "suspended"
     LOST = "lost"
-    """Not held at all."""
+    """The attempt no longer belongs to this agent."""
 
 
 class Lease:
-    """Thread-safe: one thread sends heartbeats, those that run tasks check."""
+    """An agent's lease. It is thread-safe, because one thread sends heartbeats while the tasks' threads check it."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._until = 0.0
         self._held: dict[Key, bool] = {}
-        self._finished: OrderedDict[Key, None] = OrderedDict()
+        self._finished: set[Key] = set()
+        self._finish_order: deque[Key] = deque()
         self._followers: dict[Key, Callable[[float], None]] = {}
 
     def grant(self, sent_at: float, lease_ms: int) -> None:
-        """A registration was answered: the lease counts from when it was sent; nothing is held."""
+        """Starts a new lease after a registration, measured from when the request was sent. All earlier attempts are dropped."""
         with self._lock:
             self._until = sent_at + fence_s(lease_ms)
-            for key in self._held:
-                self._remember(key)
+            self._remember(self._held)
             self._held.clear()
             self._notify_followers()
 
     def take(self, key: Key, now: float) -> bool:
-        """Takes on an attempt that was assigned; False for one that is held or finished (a duplicate). While the lease has run
-        out it is suspended from the beginning."""
+        """Accepts an assigned attempt, or returns False for a duplicate.
+
+        If the lease has expired, the attempt starts suspended.
+        """
         with self._lock:
-            self._suspend_if_over(now)
+            is_valid = now < self._until
+            if not is_valid:
+                self._suspend_if_over(now)
             if key in self._held or key in self._finished:
                 return False
-            self._held[key] = now < self._until
+            self._held[key] = is_valid
             return True
 
-    def finish(self, key: Key) -> None:
-        """The attempt's result was answered for: it is no longer held and never taken again."""
+    def finish(self, *keys: Key) -> None:
+        """Marks attempts as finished once the server has acknowledged their results. They are never accepted again."""
         with self._lock:
-            self._held.pop(key, None)
-            self._remember(key)
+            for key in keys:
+                self._held.pop(key, None)
+            self._remember(keys)
 
     def lose(self, key: Key) -> None:
-        """The attempt is no longer ours."""
+        """Drops an attempt that no longer belongs to this agent."""
         with self._lock:
             self._held.pop(key, None)
             self._notify_followers()
 
     def follow(self, key: Key, notify: Callable[[float], None] | None) -> None:
-        """`notify` gets the time until which the attempt may go on, now and whenever that changes, 0 once it may not; from any
-        thread. None ends it."""
+        """Subscribes to the time until which an attempt may continue. Pass None to unsubscribe.
+
+        `notify` is called immediately and on every change, from any thread. It receives 0 when the attempt must stop.
+        """
         with self._lock:
             if notify is None:
                 self._followers.pop(key, None)
@@ -95,15 +106,18 @@ class Lease:
                 notify(self._until if self._held.get(key) else 0.0)
 
     def held(self) -> list[Key]:
-        """What the next heartbeat or poll must list: suspended attempts too, so that a reply can resume them."""
+        """Returns the attempts to list in the next heartbeat or poll.
+
+        Suspended ones are included, so a response can resume them.
+        """
         with self._lock:
             return list(self._held)
 
     def renewed(self, sent_at: float, lease_ms: int, sent: Iterable[Key], listed: Iterable[Key] | None, now: float) -> list[Key]:
-        """A heartbeat was answered. Returns the attempts that are lost by it.
+        """Applies the response to a heartbeat, and returns the attempts that were lost.
 
-        `sent` is what the heartbeat listed and `listed` what the reply did (None: it named nothing, so
-        nothing is resumed). `lease_ms` of 0 means that the lease was not extended.
+        `sent` has the attempts in the heartbeat, and `listed` those in the response. If `listed` is None, nothing is lost or
+        resumed. A `lease_ms` of 0 means that the lease was not extended.
         """
         with self._lock:
             self._suspend_if_over(now)
@@ -120,11 +134,11 @@ class Lease:
             return lost
 
     def is_held(self, key: Key, now: float) -> bool:
-        """Whether `state` is HELD, without a lock: for the many attempts of which it is true."""
+        """Returns whether the attempt's state is HELD. This is the fast path, and does not take the lock."""
         return now < self._until and self._held.get(key, False)
 
     def state(self, key: Key, now: float) -> LeaseState:
-        """Whether the attempt may go on at `now`."""
+        """Returns whether the attempt may continue at the time `now`."""
         with self._lock:
             self._suspend_if_over(now)
             going = self._held.get(key)
@@ -133,7 +147,7 @@ class Lease:
             return LeaseState.HELD if going else LeaseState.SUSPENDED
 
     def remaining_s(self, now: float) -> float:
-        """Seconds until the agent fences itself; 0 when it has."""
+        """Returns the seconds until the agent must stop its attempts, or 0 if that time has passed."""
         with self._lock:
             return max(0.0, self._until - now)
 
@@ -146,12 +160,13 @@ class Lease:
         for key, notify in self._followers.items():
             notify(self._until if self._held.get(key) else 0.0)
 
-    def _remember(self, key: Key) -> None:
-        self._finished[key] = None
-        while len(self._finished) > REMEMBERED_MAX:
-            self._finished.popitem(last=False)
+    def _remember(self, keys: Collection[Key]) -> None:
+        self._finished.update(keys)
+        self._finish_order.extend(keys)
+        for _ in range(len(self._finish_order) - REMEMBERED_MAX):
+            self._finished.discard(self._finish_order.popleft())
 
 
 def fence_s(lease_ms: int) -> float:
-    """Seconds from sending a heartbeat until the agent stops, for a lease of `lease_ms`."""
+    """Returns how many seconds after sending a heartbeat the agent must stop, for a lease of `lease_ms`."""
     return lease_ms * FENCE_NUMERATOR / FENCE_DENOMINATOR / 1000

@@ -1,8 +1,8 @@
-"""What a process writes about itself: lines for people, or one JSON object a line for collectors.
+"""Formats a process's logs as text for people, or as JSON lines for log collectors.
 
-What always holds: each line has a time (UTC) and a level; what looks like a secret is never written; a fault that
-lasts is logged at once, and then ever more rarely, with how often it came. The Rust half
-(`rust/runtime/src/telemetry/log_lines.rs`) writes the same.
+Each line has a UTC time and a level, and anything that looks like a secret is redacted. A repeated message is logged once, and
+then at growing intervals with a count. A message always takes one line, and the lines of a traceback are marked as continuations.
+`rust/runtime/src/telemetry/log_lines.rs` uses the same format.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import re
 import sys
+import threading
 import time
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
@@ -17,10 +18,11 @@ from typing import Final
 
 import orjson
 
+from taskquorum.common.control_characters import CONTINUATION, continued, one_line, visible_json
 from taskquorum.common.json_values import printable
 
 _SECRETS: Final = (
-    # Credentials in a header, a URL, a query or a setting.
+    # These patterns match credentials in a header, a URL, a query string or a setting.
     (re.compile(r"(?i)\b(bearer|basic)\s+[\w.~+/=-]{8,}"), r"\1 ***"),
     (re.compile(r"(://[^/\s:@]*):[^/\s@]+@"), r"\1:***@"),
     (re.compile(r"(?i)((?:secret|token|password|passwd|api_?key)[\"']?\s*[=:]\s*[\"']?)[^\s\"'&,;)}]+"), r"\1***"),
@@ -28,30 +30,30 @@ _SECRETS: Final = (
 
 
 def redacted(text: str) -> str:
-    """The text without what looks like credentials."""
+    """Returns the text with anything that looks like a credential replaced by `***`."""
     for pattern, instead in _SECRETS:
         text = pattern.sub(instead, text)
     return text
 
 
 REPEAT_S: Final = 60.0
-"""How long a text is not written again at first; the pause doubles with each time that it is."""
+"""How long a repeated message is suppressed at first. The interval doubles each time the message is logged again."""
 REPEAT_S_MAX: Final = 3_600.0
 TEXTS_MAX: Final = 1_000
-"""Texts that are remembered."""
+"""Number of distinct messages that are tracked for suppression."""
 
 
 class Repeats(logging.Filter):
-    """Passes over a text that was written a moment ago, and adds to the next one how often that was."""
+    """Suppresses a message that was logged recently, and adds the number of suppressed repeats when it is next logged."""
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         super().__init__()
         self._now = now
         self._written: dict[str, tuple[float, float, int]] = {}
-        """When it was written, for how long it is not written again, and how often it came since."""
+        """For each message: when it was last logged, how long it is suppressed, and how many repeats were suppressed since."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        text, now = record.getMessage(), self._now()
+        text, now = _original_message(record), self._now()
         at, pause, more = self._written.get(text, (float("-inf"), 0.0, 0))
         if now - at < pause:
             self._written[text] = (at, pause, more + 1)
@@ -59,25 +61,55 @@ class Repeats(logging.Filter):
         if len(self._written) >= TEXTS_MAX:
             self._written = {one: seen for one, seen in self._written.items() if now - seen[0] < seen[1]}
         if text in self._written or len(self._written) < TEXTS_MAX:
-            # One that was away for longer than that is a new fault.
+            # A message that has not occurred for twice its interval counts as new, and starts again with the shortest interval.
             self._written[text] = (now, min(2 * pause, REPEAT_S_MAX) if now - at < 2 * pause else REPEAT_S, 0)
         if more:
             record.msg, record.args = f"{text} ({more} more times since it was last written)", None
+            record.unescaped_message = None
         return True
 
 
+_TRACEBACK: Final = re.compile(r"\n(?=(?:  \+ Exception Group )?Traceback \(most recent call last\):\n)")
+
+
+def _escaped(message: str) -> str:
+    """Returns a message as one line. A traceback in it, such as one from another process, keeps its lines."""
+    line, *trace = _TRACEBACK.split(message, maxsplit=1)
+    return one_line(line) + "".join(CONTINUATION + continued(one) for one in trace)
+
+
+def _original_message(record: logging.LogRecord) -> str:
+    return str(getattr(record, "unescaped_message", None) or record.getMessage())
+
+
+def escape_records(logger: logging.Logger) -> None:
+    """Escapes the records of one of the SDK's loggers before they reach the handlers that a program has set up itself."""
+    logger.addFilter(_escape_record)
+
+
+def _escape_record(record: logging.LogRecord) -> bool:
+    message = record.getMessage()
+    if (escaped := _escaped(message)) != message:
+        record.unescaped_message, record.msg, record.args = message, escaped, None
+    if record.exc_info:
+        record.exc_text = CONTINUATION[1:] + continued(logging.Formatter().formatException(record.exc_info))
+    return True
+
+
 class TextLines(logging.Formatter):
-    """`TIME LEVEL message`, a traceback below its own."""
+    """Formats a record as `TIME LEVEL message`, with any traceback on continuation lines."""
 
     def format(self, record: logging.LogRecord) -> str:
-        return redacted(super().format(record))
+        line = f"{self.formatTime(record)} {record.levelname} {_escaped(redacted(_original_message(record)))}"
+        below = (record.exc_info and self.formatException(record.exc_info), record.stack_info)
+        return line + "".join(CONTINUATION + continued(redacted(text)) for text in below if text)
 
     def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
         return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 class JsonLines(logging.Formatter):
-    """`{"time","level","logger","message"}` and whose lines they are, with `error` for a traceback."""
+    """Formats a record as JSON with `time`, `level`, `logger`, `message`, the fields in `whose`, and `error` for a traceback."""
 
     def __init__(self, whose: Mapping[str, str]) -> None:
         super().__init__()
@@ -88,21 +120,23 @@ class JsonLines(logging.Formatter):
             "time": datetime.fromtimestamp(record.created, UTC),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": printable(redacted(record.getMessage()), sys.maxsize),
+            "message": printable(redacted(_original_message(record)), sys.maxsize),
             **self._whose,
         }
         if record.exc_info:
             shown["error"] = printable(redacted(self.formatException(record.exc_info)), sys.maxsize)
-        return orjson.dumps(shown, option=orjson.OPT_UTC_Z).decode()
+        return visible_json(orjson.dumps(shown, option=orjson.OPT_UTC_Z).decode())
 
 
 def set_up(level: str, form: str, **whose: str) -> None:
-    """Sends all logs to standard error, as `text` or `json`. What is logged to `taskquorum.say` is always written. `whose` are
-    members of each JSON line."""
+    """Sends all logs to standard error, in the format `text` or `json`.
+
+    Records of the logger `taskquorum.say` are written at any level. The keyword arguments are added to each JSON line as fields.
+    """
     handler, notices = logging.StreamHandler(sys.stderr), logging.StreamHandler(sys.stderr)
     as_json = form == "json"
     for one in (handler, notices):
-        one.setFormatter(JsonLines(whose) if as_json else TextLines("%(asctime)s %(levelname)s %(message)s"))
+        one.setFormatter(JsonLines(whose) if as_json else TextLines())
         one.addFilter(Repeats())
     logging.basicConfig(level=level.upper(), handlers=[handler])
     say = logging.getLogger("taskquorum.say")
@@ -110,4 +144,16 @@ def set_up(level: str, form: str, **whose: str) -> None:
     say.propagate = False
     say.handlers = [notices]
     if as_json:
-        sys.excepthook = lambda kind, error, trace: logging.critical("the process ends", exc_info=(kind, error, trace))
+        sys.excepthook = lambda kind, error, trace: logging.critical(
+            "the process is exiting because of an unhandled exception", exc_info=(kind, error, trace)
+        )
+    threading.excepthook = _log_end_of_thread
+
+
+def _log_end_of_thread(ended: threading.ExceptHookArgs) -> None:
+    if ended.exc_type is not SystemExit:
+        logging.error(
+            "the thread %s stopped because of an unhandled exception",
+            ended.thread and ended.thread.name,
+            exc_info=ended.exc_value,
+        )

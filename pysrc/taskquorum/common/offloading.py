@@ -1,7 +1,7 @@
-"""Values too large for the log go into blobs, and come back from them: the claim check of messaging systems.
+"""Moves values that are too large for the Raft log into blobs, and loads them back (the claim check pattern).
 
-What always holds: a value that fits is sent as it is, so agents and servers of older releases get what they always got; the same
-value gives the same blob in every process, so a repeated request is the same request.
+A value that fits is sent unchanged, so older agents and servers keep working. The same value produces the same blob in every
+process, so a retried request is identical to the first one.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from taskquorum.common.protocol import BODY_BYTES_MAX, OFFLOADED_BYTES_MAX, PAYL
 from taskquorum.errors import NotFoundError
 
 LOADED_BYTES_MAX: Final = 1 << 30
-"""Of all blobs that one value is made of: a few references must not fill an agent's memory."""
+"""Limit on the total size of the blobs loaded for one value, so that a few references cannot exhaust an agent's memory."""
 
 Source = bytes | bytearray | memoryview | str | os.PathLike[str]
-"""Bytes, or the path of a file."""
+"""The content to upload, given as bytes or as the path of a file."""
 
 
 class BlobAccess(Protocol):
-    """The blobs of one tenant."""
+    """Reads and writes the blobs of one tenant."""
 
     async def upload(self, source: Source) -> Blob: ...
 
     async def download(self, blob: Blob, path: str | os.PathLike[str]) -> None: ...
 
     async def read(self, blob: Blob, bytes_max: int | None = None) -> bytes:
-        """Raises TooLargeError."""
+        """Returns the blob's content. Raises TooLargeError if it is longer than `bytes_max`."""
 
 
 async def offload(blobs: BlobAccess, raw: bytes, what: str, inline_bytes_max: int = PAYLOAD_BYTES_MAX) -> bytes:
-    """The JSON itself if it fits, else a reference to it. Raises TooLargeError."""
+    """Returns the JSON unchanged if it fits, or else uploads it and returns a reference. Raises TooLargeError."""
     if len(raw) <= inline_bytes_max:
         return raw
     if len(raw) > OFFLOADED_BYTES_MAX:
@@ -45,26 +45,27 @@ async def offload(blobs: BlobAccess, raw: bytes, what: str, inline_bytes_max: in
     content, member = raw, ""
     holds: tuple[Blob, ...] = ()
     if MEMBER_BYTES in raw:
-        # A name that the value cannot contain, and that is not this process's own.
+        # The field name that marks blob references is random in each process. Replace it with a name that is derived from the
+        # content, so that the same value always produces the same blob.
         member = f"$blob-{blake2b(raw.replace(MEMBER_BYTES, b''), digest_size=8).hexdigest()}"
-        content, holds = raw.replace(MEMBER_BYTES, member.encode()), tuple(dict.fromkeys(_blobs_in(decode(raw))))
+        content, holds = raw.replace(MEMBER_BYTES, member.encode()), tuple(dict.fromkeys(blobs_in(decode(raw))))
     try:
         return encode_bounded(OffloadedValue(await blobs.upload(content), member, holds), what)
     except NotFoundError as error:
         if error.code == "unknown_blob":
             raise
-        raise TooLargeError(what, len(raw), PAYLOAD_BYTES_MAX) from error  # The server is of a release without blobs.
+        raise TooLargeError(what, len(raw), PAYLOAD_BYTES_MAX) from error  # The server is too old to support blobs.
 
 
 async def offload_member(blobs: BlobAccess, holder: Mapping[str, Any], name: str, bytes_max: int) -> Mapping[str, Any]:
-    """An object of a request with a reference in place of one member's value, if that is too large."""
+    """Returns a copy of a request object in which the field `name` is replaced by a blob reference if it is too large."""
     if name not in holder:
         return holder
     return {**holder, name: orjson.Fragment(await offload(blobs, encode(holder[name], name), name, bytes_max))}
 
 
 async def offload_tasks(blobs: BlobAccess, wire: Mapping[str, Any]) -> Mapping[str, Any]:
-    """A task or a graph as the API takes it, without data that is too large. A task alone has its limit as a whole."""
+    """Moves oversized task data in a submit request into blobs. For a single task, the limit applies to the whole request."""
     if "tasks" in wire:
         return {**wire, "tasks": [await offload_member(blobs, task, "task_data", PAYLOAD_BYTES_MAX) for task in wire["tasks"]]}
     rest = len(encode({**wire, "task_data": 0}, "task")) - 1
@@ -72,7 +73,7 @@ async def offload_tasks(blobs: BlobAccess, wire: Mapping[str, Any]) -> Mapping[s
 
 
 async def load(blobs: BlobAccess, value: Any) -> Any:
-    """The value with what was offloaded in its place again. Raises TooLargeError, and ValueError for a blob that is no JSON."""
+    """Downloads the offloaded parts of a value. Raises TooLargeError, or ValueError if a blob does not contain JSON."""
     left = LOADED_BYTES_MAX
 
     async def loaded(part: Any) -> Any:
@@ -85,7 +86,7 @@ async def load(blobs: BlobAccess, value: Any) -> Any:
             if not part.holds:
                 return decode(raw)
             part = revived(decode(raw), part.member, {held.sha256: held for held in part.holds})
-        if not any(isinstance(blob, OffloadedValue) for blob in _blobs_in(part)):
+        if not any(isinstance(blob, OffloadedValue) for blob in blobs_in(part)):
             return part
         if isinstance(part, dict):
             return {name: await loaded(item) for name, item in part.items()}
@@ -94,7 +95,8 @@ async def load(blobs: BlobAccess, value: Any) -> Any:
     return await loaded(value)
 
 
-def _blobs_in(value: Any) -> Iterator[Blob]:
+def blobs_in(value: Any) -> Iterator[Blob]:
+    """Yields the blobs that a decoded JSON value refers to."""
     parts = [value]
     while parts:
         if isinstance(part := parts.pop(), Blob):

@@ -1,4 +1,4 @@
-"""Child processes that cannot outlive their parent, and free ports for them."""
+"""Helpers for child processes that must exit with their parent, and for reserving free ports."""
 
 from __future__ import annotations
 
@@ -8,80 +8,111 @@ import os
 import signal
 import socket
 import sys
+import threading
 import time
 from collections.abc import Iterator
 
 PARENT_VARIABLE = "TASKQUORUM_PARENT_PID"
-"""Set by a supervisor in its children's environment: they end when that process does."""
+"""The variable in which a supervisor passes its process id to its children, so that they exit when it does."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _libc = ctypes.CDLL(None) if sys.platform == "linux" else None
-"""Found before a process forks: little may be done between fork and exec."""
+"""The C library is loaded at import time, because loading it between fork and exec is not safe."""
+_PARENT_POLL_S = 0.5
+_held: set[int] = set()
+"""The ports of the `held_ports` blocks that are open in this process."""
 
 
 def die_with_parent() -> None:
-    """Has the kernel send SIGTERM to this process when its supervisor dies, however that happens.
+    """Makes this process receive SIGTERM when its supervisor dies, however that happens.
 
-    Does nothing without `TASKQUORUM_PARENT_PID` or outside Linux. Call it early: exits at once when
-    the parent is gone already.
+    Does nothing without `TASKQUORUM_PARENT_PID`, or on Windows. Call it early, because it exits at once if the parent is
+    already gone.
     """
     parent = os.environ.get(PARENT_VARIABLE)
-    if not parent or sys.platform != "linux":
+    if not parent or os.name != "posix":
         return
     end_with_parent()
     if os.getppid() != int(parent):
         sys.exit(1)
+    if _libc is None:
+        threading.Thread(target=_watch_parent, args=(int(parent),), name="parent", daemon=True).start()
+
+
+def _watch_parent(parent: int) -> None:
+    """Polls for the parent's exit on systems other than Linux. An orphaned process gets a different parent id."""
+    while os.getppid() == parent:
+        time.sleep(_PARENT_POLL_S)
+    os.kill(os.getpid(), signal.SIGTERM)
 
 
 def end_with_parent() -> None:
-    """Has the kernel send SIGTERM to this process when the thread that made it ends; does nothing outside Linux."""
+    """Asks the kernel to send SIGTERM to this process when the thread that created it exits. Linux only."""
     if _libc is not None:
         _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 def adopt_orphans() -> None:
-    """Makes this process the parent of descendants that lose theirs, so that it can wait for them; does nothing outside Linux."""
+    """Makes this process the new parent of its orphaned descendants, so that it can wait for them. Linux only."""
     if _libc is not None:
         _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def age_s() -> float | None:
-    """Seconds since this process was started; None outside Linux."""
+    """Returns the seconds since this process started, or None on systems other than Linux."""
     if sys.platform != "linux":
         return None
     with open("/proc/self/stat") as file:
-        # The program's name may hold spaces; the start, in clock ticks since boot, is the 20th member after it.
+        # The start time, in clock ticks since boot, is the 20th field after the program's name, which may contain spaces.
         started = int(file.read().rpartition(")")[2].split()[19]) / os.sysconf("SC_CLK_TCK")
     return time.clock_gettime(time.CLOCK_BOOTTIME) - started
 
 
 def end_on_sigterm() -> None:
-    """As a container's first process, has SIGTERM end this one until it knows better: the kernel keeps a signal without a
-    handler from process 1, and `docker stop` would wait in vain."""
+    """Makes SIGTERM exit the process if it is PID 1 in a container, until a command installs its own handler.
+
+    The kernel ignores signals to PID 1 that have no handler, so `docker stop` would otherwise have to wait for its timeout.
+    """
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(128 + signal.SIGTERM))
 
 
 def child_environment() -> dict[str, str]:
-    """This process's environment for a child that must end with it."""
+    """Returns the environment for a child process that must exit when this process does."""
     return {**os.environ, PARENT_VARIABLE: str(os.getpid()), "PYTHONUNBUFFERED": "1"}
 
 
 @contextlib.contextmanager
 def held_ports(count: int, preferred: int | None = None, host: str = "127.0.0.1") -> Iterator[list[int]]:
-    """`count` ports that are free: from `preferred` upwards where those are, else any.
+    """Reserves `count` free ports, counting up from `preferred`. A port that is in use is replaced by a random free one.
 
-    While the block lasts, the system assigns them to no other socket, so a server that is down finds its own again: they stay
-    bound here, and a server that names one of them and sets SO_REUSEADDR can listen there.
+    On Linux, the ports stay bound until the block ends, so a restarting server finds its port still free. A server that sets
+    SO_REUSEADDR can listen on them anyway. Other systems do not allow that second bind. There the ports are released before the
+    block starts, and only this process avoids reusing them.
     """
-    with contextlib.ExitStack() as stack:
+    with contextlib.ExitStack() as sockets:
         ports = []
         for offset in range(count):
-            sock = stack.enter_context(socket.socket())
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                sock.bind((host, 0 if preferred is None else preferred + offset))
-            except OSError:
-                sock.bind((host, 0))
-            ports.append(int(sock.getsockname()[1]))
-        yield ports
+            port = _bind(sockets, host, 0 if preferred is None else preferred + offset)
+            # Rejected sockets stay bound, so no port is returned twice and the loop terminates.
+            while port in ports or (_libc is None and port in _held):
+                port = _bind(sockets, host, 0)
+            ports.append(port)
+        if _libc is None:
+            sockets.close()
+        _held.update(ports)
+        try:
+            yield ports
+        finally:
+            _held.difference_update(ports)
+
+
+def _bind(sockets: contextlib.ExitStack, host: str, port: int) -> int:
+    """Binds a new socket to `port`, or to any port if that one is taken, and returns the port."""
+    sock = sockets.enter_context(socket.socket())
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    try:
+        sock.bind((host, port))
+    except OSError:
+        sock.bind((host, 0))
+    return int(sock.getsockname()[1])

@@ -1,6 +1,6 @@
-"""Words and bounds that server, SDK and command line share.
+"""Constants and limits that are shared by the server, the SDK and the command line.
 
-Those that the state machine has too are compared with it by tests/boundary/test_protocol.py.
+`tests/boundary/test_protocol.py` checks that they match those of the Rust state machine.
 """
 
 from __future__ import annotations
@@ -22,52 +22,59 @@ STATUSES: Final = (
     "skipped",
     "cancelled",
 )
-"""Task statuses; the position is the number that crosses from Rust."""
+"""All task statuses. A status's index is the number that the Rust code uses for it."""
 
 READY: Final = STATUSES.index("ready")
 ASSIGNED: Final = STATUSES.index("assigned")
 
 END_STATUSES: Final = frozenset({"completed", "failed", "skipped", "cancelled"})
 SETTLED_STATUSES: Final = END_STATUSES | {"parked"}
-"""Where a wait ends: nothing happens any more without someone asking for it."""
+"""The statuses that end a wait. A task leaves them only if someone retries it."""
 
 AGENT_STATUSES: Final = ("up", "cordoned", "draining", "lost", "left")
 
 TENANT_LABEL: Final = "taskquorum.tenant"
-"""Label of an agent that works for one tenant; agents without it work for all. The state machine knows it too
-(`codec::row::TENANT_LABEL`)."""
+"""The label that restricts an agent to one tenant (`codec::row::TENANT_LABEL`). An agent without it works for all tenants."""
 
 STEPS_LABEL: Final = "taskquorum.steps"
-"""Label of an agent that replays steps; a task that has any requires it (`codec::row::STEPS_LABEL`)."""
+"""The label of agents that can replay steps. Tasks with recorded steps require it (`codec::row::STEPS_LABEL`)."""
+JOURNAL_LABEL: Final = "taskquorum.journal"
+"""The label of agents that replay journal entries in order. Tasks with such entries require it (`codec::row::JOURNAL_LABEL`)."""
 SCORE_TERMS: Final = ("match", "success", "load", "fit", "data", "spread")
-"""Terms of a placement's score, in the order in which an assignment stores them, in basis points."""
+"""The components of the score that ranks an agent for a task, in the order in which an assignment stores them.
+
+Each is stored in basis points (1/10,000).
+"""
 
 API_BASE: Final = "/api/v1"
 DEFAULT_TENANT: Final = "default"
-"""Of requests that name none."""
+"""The tenant of requests that do not specify one."""
 
 PAYLOAD_BYTES_MAX: Final = 1 << 20
-"""One task's `task_data`, a result, a checkpoint or a key's value."""
+"""Maximum inline size of a task's data, a result, a checkpoint or a key's value."""
 OFFLOADED_BYTES_MAX: Final = 64 << 20
-"""The JSON of a value that the SDK puts into a blob by itself. Decoding so much holds the GIL for about a second; several times
-as much would cost an agent its lease, and its other tasks their attempts."""
+"""Maximum size of a JSON value that the SDK moves into a blob automatically.
+
+Decoding this much holds the GIL for about a second. A much larger value could make the agent miss its heartbeats and lose all of
+its attempts.
+"""
 BLOB_PART_BYTES_MAX: Final = 4 << 20
 BODY_BYTES_MAX: Final = 1 << 20
 BATCH_BODY_BYTES_MAX: Final = 8 << 20
 BATCH_ITEMS_MAX: Final = 1_000
 HELD_MAX: Final = 10_000
-"""Attempts that one agent holds at once (`rust/runtime/src/query`)."""
+"""Maximum number of attempts that one agent can hold at a time (`rust/runtime/src/query`)."""
 DAG_TASKS_MAX: Final = 10_000
 DAG_EDGES_MAX: Final = 100_000
 JSON_DEPTH_MAX: Final = 64
 WAIT_MS_MAX: Final = 60_000
-"""Longest `wait_ms` of one request; a longer wait is made of several."""
+"""The largest `wait_ms` of one request. Clients wait longer by sending several requests."""
 LIST_LIMIT_MAX: Final = 1_000
 TENANT_BYTES_MAX: Final = 255
 KEY_BYTES_MAX: Final = 1_024
 READS_MAX: Final = 256
-"""Keys that one result rests on."""
+"""Maximum number of keys that a task's result can declare as read."""
 STEPS_MAX: Final = 10_000
-"""Steps that one task keeps."""
+"""Maximum number of recorded steps per task."""
 LABELS_MAX: Final = 64
 BASIS_POINTS: Final = 10_000

@@ -1,4 +1,4 @@
-"""The release that is installed."""
+"""Reports which version and which parts of taskquorum are installed."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from taskquorum import __version__
 
 
 def release() -> str:
-    """This release's version, whichever distribution has installed it."""
+    """Returns the installed version, which is the same for the full and the client-only package."""
     return __version__
 
 
 def has_server() -> bool:
-    """Whether the server is installed too. Kernels that it compiled outlive `pip uninstall`, so its folder alone does not say."""
+    """Returns whether the server package is installed.
+
+    It is not enough that the package's folder exists, because compiled kernels remain there after `pip uninstall`.
+    """
     found = find_spec("taskquorum_server")
     return found is not None and found.origin is not None

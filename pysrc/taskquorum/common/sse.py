@@ -1,23 +1,23 @@
-"""Server-sent events, bytes in and messages out (WHATWG HTML §9.2), without any I/O."""
+"""An incremental parser for server-sent events (WHATWG HTML §9.2). It does no I/O."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 MESSAGE_BYTES_MAX = 64 << 20
-"""A larger message is refused with ValueError: an entry of the log with a full graph of tasks reaches a quarter of it."""
+"""The largest message that the parser accepts. The events of a maximum-size graph take about a quarter of this."""
 
 
 @dataclass(frozen=True, slots=True)
 class SseMessage:
-    """One message; `id` is None when it carried none, `data` is its lines joined."""
+    """One server-sent event. `id` is None if the event had none, and `data` has its data lines joined by newlines."""
 
     id: str | None
     data: str
 
 
 class SseParser:
-    """Feed it bytes as they come; it returns the messages that became whole."""
+    """Parses a stream of server-sent events as its bytes arrive."""
 
     def __init__(self) -> None:
         self._rest = b""
@@ -25,11 +25,16 @@ class SseParser:
         self._data: list[str] = []
 
     def feed(self, chunk: bytes) -> list[SseMessage]:
-        """Takes any cut of the stream. Raises ValueError for a message over the limit."""
+        """Adds the next chunk of the stream, and returns the messages that it completes.
+
+        Raises ValueError if one is too large.
+        """
         lines = (self._rest + chunk).split(b"\n")
         self._rest = lines.pop()
         if len(self._rest) + sum(map(len, self._data)) > MESSAGE_BYTES_MAX:
-            raise ValueError(f"a message is over {MESSAGE_BYTES_MAX} bytes")
+            raise ValueError(
+                f"the server sent an event larger than {MESSAGE_BYTES_MAX} bytes. Check that the URL is that of a taskquorum node"
+            )
         messages = []
         for raw in lines:
             line = raw.removesuffix(b"\r").decode()

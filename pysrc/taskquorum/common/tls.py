@@ -1,4 +1,4 @@
-"""TLS of the HTTP side: a node's own certificate, which can be changed while it serves, and whom clients trust."""
+"""TLS for HTTP: loads a node's certificate, reloads it while the node is running, and loads the CAs that clients trust."""
 
 from __future__ import annotations
 
@@ -16,65 +16,76 @@ from taskquorum.errors import ConfigError
 
 LOG = logging.getLogger("taskquorum.tls")
 
-KINDS: Final = {"node": "this node's certificate", "authority": "the certificate of the nodes' authority"}
+KINDS: Final = {"node": "this node's certificate", "authority": "the certificate of the cluster's CA"}
 
 
 def plain(pem: bytes) -> bytes:
-    """The text of a PEM file without what editors make of it: a byte order mark, or UTF-16, which Windows calls Unicode."""
+    """Returns a PEM file's content as UTF-8 without a byte order mark. Windows editors often add one, or save as UTF-16."""
     try:
         return utf8(pem)
-    except ValueError:  # Comments in another encoding do no harm.
+    except ValueError:  # The file may have comments in a legacy encoding. OpenSSL ignores them, so return it unchanged.
         return pem
 
 
 def _refuse_wide(option: str, file: Path) -> None:
-    """Raises ConfigError for a file that cannot be read only because of how it was saved."""
+    """Raises ConfigError if the file is saved as UTF-16, which OpenSSL cannot read."""
     pem = file.read_bytes()
     if plain(pem) != pem.removeprefix(BYTE_ORDER_MARK):
         raise ConfigError(f"{option}: {file} is saved as UTF-16, which Windows calls Unicode: save it as UTF-8")
 
 
 class Certificate:
-    """A certificate with its key. New connections get the newest pair that fits together."""
+    """A server certificate and its key. New connections use the most recent valid pair."""
 
     def __init__(self, cert: Path, key: Path) -> None:
-        """Raises ConfigError when they cannot be used."""
+        """Loads the certificate and key. Raises ConfigError if they are unreadable or do not match."""
         self._files = (cert, key)
         try:
             _refuse_wide("--tls-cert", cert)
             _refuse_wide("--tls-key", key)
             self._seen = self._stamp()
             self.context = _serving(cert, key)
-        except OSError as error:  # `ssl.SSLError` is one.
-            raise ConfigError(f"--tls-cert, --tls-key: {cert} and {key} are no certificate and its key: {error}") from error
+        except OSError as error:  # This includes `ssl.SSLError`.
+            raise ConfigError(
+                f"--tls-cert, --tls-key: cannot load the certificate {cert} with the key {key}: {error}. Check that both "
+                "are PEM files and that they belong together"
+            ) from error
 
     def _stamp(self) -> tuple[tuple[int, int, int], ...]:
-        """Changes whenever a file does, also behind a link (Kubernetes changes where its secrets point)."""
+        """Returns a value that changes whenever either file does.
+
+        It follows symlinks, which Kubernetes uses to update secrets.
+        """
         return tuple((found.st_ino, found.st_mtime_ns, found.st_size) for found in map(os.stat, self._files))
 
     def refresh(self) -> None:
-        """Takes the files as they are now, if they changed. Those that do not fit together are logged and left."""
+        """Reloads the files if they have changed. If the new pair is invalid, logs a warning and keeps the old one."""
         try:
             stamp = self._stamp()
             if stamp == self._seen:
                 return
             _refuse_wide("--tls-cert", self._files[0])
             _refuse_wide("--tls-key", self._files[1])
-            # Tried on a context of its own: half a change would leave the one in use without a key.
+            # The pair is tested on a separate context first, because a failed load would leave the live context without a key.
             _serving(*self._files)
             self.context.load_cert_chain(*self._files)
         except (OSError, ConfigError) as error:
-            LOG.warning("the changed certificate %s is not taken, the old one stays: %s", self._files[0], error)
+            LOG.warning(
+                "could not load the changed certificate %s, so the old one stays in use: %s. Check that the certificate "
+                "and key match",
+                self._files[0],
+                error,
+            )
             return
         self._seen = stamp
-        LOG.warning("serving with the changed certificate %s", self._files[0])
+        LOG.warning("reloaded the certificate %s, which new connections now use", self._files[0])
 
 
 class Ends:
-    """When certificates end: by kind the files, and `at` in seconds since 1970."""
+    """Tracks when certificates expire. `at` maps each kind of certificate to its expiry time as a Unix timestamp."""
 
     def __init__(self, files: Mapping[str, Path]) -> None:
-        """Raises ConfigError for a certificate that has expired: no client would connect to this node."""
+        """Reads the certificates. Raises ConfigError if one has expired, because no client could connect to this node."""
         self._files = files
         self.at: dict[str, float] = {}
         self.refresh()
@@ -85,15 +96,18 @@ class Ends:
                 _refuse_wide(option, file)
             elif ends is not None and ends <= time.time():
                 moment = datetime.fromtimestamp(ends, UTC).isoformat(timespec="minutes").replace("+00:00", "Z")
-                raise ConfigError(f"{option}: {files[kind]} ended on {moment}: renew it as docs/troubleshooting.md says")
+                raise ConfigError(
+                    f"{option}: the certificate {files[kind]} expired on {moment}. Renew it as described in "
+                    "docs/operations/troubleshooting.md"
+                )
 
     def first(self) -> tuple[str, float]:
-        """Which ends first, in words, and when; ("", 0) without any."""
+        """Returns a description and the expiry time of the certificate that expires first, or ("", 0) if there is none."""
         ends, kind = min(((ends, kind) for kind, ends in self.at.items()), default=(0.0, ""))
         return KINDS.get(kind, ""), ends
 
     def refresh(self) -> None:
-        """Reads the files again. A file that cannot be read keeps its expiry: where it is used, its error is logged."""
+        """Reads the files again. An unreadable file keeps its previous expiry time, and the code that uses it logs the error."""
         for kind, file in self._files.items():
             try:
                 self.at[kind] = _end(file, kind)
@@ -102,8 +116,8 @@ class Ends:
 
 
 def _end(file: Path, kind: str) -> float:
-    """The first of a chain is the node's own; of an authority, an old one and its successor may stand side by side."""
-    # Only TLS needs it.
+    """Returns a file's expiry time: that of the first certificate in a node's chain, or the latest one in a CA bundle."""
+    # Imported here because it is needed only with TLS.
     from cryptography.x509 import load_pem_x509_certificates
 
     ends = [found.not_valid_after_utc.timestamp() for found in load_pem_x509_certificates(file.read_bytes())]
@@ -119,19 +133,21 @@ def _serving(cert: Path, key: Path) -> ssl.SSLContext:
 
 
 def authorities(ca: str | Path | None) -> ssl.SSLContext:
-    """For clients: trusts the authorities in a PEM file, however it was saved, or those of the system. Raises OSError."""
+    """Returns a client TLS context that trusts the CAs in a PEM file, or the system's CAs if `ca` is None. Raises OSError."""
     if ca is None:
         return ssl.create_default_context()
     pem = Path(ca).read_bytes()
     if (text := plain(pem)) == pem:
         return ssl.create_default_context(cafile=str(ca))
-    # Without any text it would trust those of the system.
+    # The space keeps `cadata` non-empty. With an empty string, Python would trust the system's CAs instead.
     return ssl.create_default_context(cadata=text.decode("ascii", "ignore") or " ")
 
 
 def trusting(ca: str | Path | None) -> ssl.SSLContext:
-    """As `authorities`, but raises ConfigError."""
+    """Like `authorities`, but raises ConfigError instead of OSError."""
     try:
         return authorities(ca)
     except OSError as error:
-        raise ConfigError(f"{ca} holds no certificates of authorities in PEM: {error}") from error
+        raise ConfigError(
+            f"cannot load CA certificates from {ca}: {error}. Pass a PEM file that contains the CA's certificate"
+        ) from error

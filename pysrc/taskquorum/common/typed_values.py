@@ -1,57 +1,62 @@
-"""JSON of the cluster as objects of an annotated type: the way back from `json_values.encode` (docs/types.md).
+"""Converts decoded JSON into objects of an annotated type. This is the inverse of `json_values.encode` (docs/guides/types.md).
 
-Pydantic models and msgspec structs are checked by their own libraries (`model_libraries.py`). Dataclasses, containers, unions and
-scalars are checked here, so that they need neither library and may hold both.
+Pydantic models and msgspec structs are validated by their own libraries (`model_libraries.py`). Dataclasses, containers, unions
+and scalars are validated here, so they need neither library and can contain types from both.
 
-What always holds: a type that JSON cannot become is refused when its converter is made, not when a value comes; a value is tried
-against a union once, however unions nest.
+An unsupported type is rejected when its converter is built, not when a value arrives. Each value is matched against a union only
+once, however deeply unions are nested.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
+import inspect
+import math
 import re
 import typing
 from collections import abc, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum, Flag
 from pathlib import PurePath
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin, overload
+from typing import Annotated, Any, Final, Literal, Self, TypeVar, get_args, get_origin, overload
 from uuid import UUID
 
 from taskquorum.common import model_libraries
 from taskquorum.common.blob import Blob, as_blob
-from taskquorum.common.json_values import decode, encode, text_of
+from taskquorum.common.json_values import NotJsonError, decode, encode, text_of
 from taskquorum.common.model_libraries import Mismatch
+from taskquorum.common.wrapped_floats import round_trip
 from taskquorum.errors import TaskquorumError
 
 T = TypeVar("T")
 
 Converter = Callable[[Any, str], Any]
-"""Decoded JSON and what it is ("data", "result") → the object. Raises WrongTypeError."""
+"""A function that takes decoded JSON and its name in errors, such as "result". It returns the object or raises WrongTypeError."""
 _Tried = dict[tuple[int, int], Any]
-"""By the ids of a union and a value: the object that it became, or the Mismatch."""
+"""A cache from the ids of a union and a value to the converted object, or to the Mismatch that was raised."""
 _Convert = Callable[[Any, _Tried], Any]
-_Bound = Mapping[Any, Any]
-"""What the type variables of a generic class stand for."""
+Bound = Mapping[Any, Any]
+"""Maps the type variables of a generic class to their actual types."""
 
-_ARRAYS: Final[Mapping[Any, Callable[[Any], Any]]] = {
+ARRAYS: Final[Mapping[Any, Callable[[Any], Any]]] = {
     list: list, tuple: tuple, set: set, frozenset: frozenset, deque: deque, abc.Sequence: list, abc.MutableSequence: list,
     abc.Collection: list, abc.Iterable: list, abc.Set: frozenset, abc.MutableSet: set,
 }  # fmt: skip
-_OBJECTS: Final = (dict, abc.Mapping, abc.MutableMapping)
+OBJECTS: Final = (dict, abc.Mapping, abc.MutableMapping)
 _SCALARS: Final[Mapping[Any, str]] = {NoneType: "null", bool: "true or false", str: "text"}
 _SHOWN: Final[Mapping[Any, str]] = {NoneType: "null", dict: "an object", list: "an array"}
+_NON_FINITE_KEYS: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _LARGE_INTEGER: Final = re.compile(r"-?[0-9]{19,4000}")
-"""`encode` writes integers beyond 64 bits as text."""
+"""Matches the strings that `encode` writes for integers larger than 64 bits."""
 
 
 class WrongTypeError(TaskquorumError, ValueError):
-    """A value that does not fit its type. `place` is a JSON pointer into it, "" for the whole."""
+    """Raised for a value that does not match its type. `place` is the JSON pointer of the offending part, or "" for all of it."""
 
     def __init__(self, what: str, place: str, reason: str) -> None:
         super().__init__(f"{what} at {place}: {reason}" if place else f"{what}: {reason}")
@@ -69,24 +74,37 @@ def convert(value: Any, kind: Any, what: str = "value") -> Any: ...
 
 
 def convert(value: Any, kind: Any, what: str = "value") -> Any:
-    """Decoded JSON as a `kind`: `convert(ctx.checkpoint, State | None)`. Raises WrongTypeError, whose text begins with `what`,
-    and TypeError for a type that JSON cannot become."""
+    """Converts decoded JSON to the type `kind`, as in `convert(ctx.checkpoint, State | None)`.
+
+    Raises:
+        WrongTypeError: The value does not match the type. The message starts with `what`.
+        TypeError: JSON cannot be converted to this type.
+    """
     return converter(kind)(value, what)
 
 
-def converter(kind: Any) -> Converter:
-    """Raises TypeError for a type that JSON cannot become."""
+def converter(kind: Any, restores: bool = False, trusts_clients: bool = False) -> Converter:
+    """Returns the converter for `kind`. Raises TypeError if JSON cannot be converted to that type.
+
+    With `restores`, dataclass fields that the constructor does not take are also set from the JSON. That is right for a recorded
+    object, but not for input, which must not override the values that the class computes. With `trusts_clients`, the response
+    types of the openai and anthropic clients are built without validation, as those clients build them.
+    """
     try:
         hash(kind)
     except TypeError:
-        return _converter.__wrapped__(kind, "")
-    return _converter(kind, repr(kind))
+        return _converter.__wrapped__(kind, "", restores, trusts_clients)
+    return _converter(kind, repr(kind), restores, trusts_clients)
 
 
 @functools.lru_cache(maxsize=1_024)
-def _converter(kind: Any, _spelling: str) -> Converter:
-    """`A | B` equals `B | A`, but prefers another member: the spelling keeps them apart."""
-    built = _Builder().build(kind, {})
+def _converter(kind: Any, _spelling: str, restores: bool, trusts_clients: bool) -> Converter:
+    """Builds and caches a converter.
+
+    `_spelling` is only part of the cache key. Python treats `A | B` and `B | A` as equal, but their converters try the members in
+    a different order.
+    """
+    built = _Builder(restores, trusts_clients).build(kind, {})
 
     def run(value: Any, what: str) -> Any:
         try:
@@ -99,19 +117,24 @@ def _converter(kind: Any, _spelling: str) -> Converter:
 
 
 class _Builder:
-    """Makes the converter of one type, which may refer to itself."""
+    """Builds the converter for one type, which may be recursive."""
 
-    def __init__(self) -> None:
+    def __init__(self, restores: bool, trusts_clients: bool) -> None:
+        self._restores, self._trusts_clients = restores, trusts_clients
         self._named: dict[tuple[Any, str], _Convert] = {}
 
-    def build(self, kind: Any, bound: _Bound) -> _Convert:
+    def build(self, kind: Any, bound: Bound) -> _Convert:
         kind = NoneType if kind is None else kind
         origin, arguments = get_origin(kind) or kind, get_args(kind)
         if kind is Any or kind is object:
             return lambda value, tried: value
+        if kind is Self and Self in bound:
+            return self.build(bound[Self], {})
         if isinstance(kind, TypeVar):
             return self.build(bound.get(kind, kind.__bound__ or Any), {})
-        if (check := model_libraries.checker(_filled(kind, bound), converter)) is not None:
+        if self._trusts_clients and model_libraries.is_client_response(origin):
+            return lambda value, tried: model_libraries.construct(kind, value)
+        if (check := model_libraries.checker(filled(kind, bound), converter)) is not None:
             return lambda value, tried: check(value)
         if origin in (Annotated, Final, typing.Required, typing.NotRequired):
             return self.build(arguments[0], bound)
@@ -125,75 +148,145 @@ class _Builder:
             return _choice(arguments)
         if origin is tuple and hasattr(kind, "__args__") and ... not in arguments:
             return _tuple([self.build(item, bound) for item in arguments])
-        if isinstance(origin, type) and origin in _ARRAYS:
-            return _array(_ARRAYS[origin], self.build(arguments[0] if arguments else Any, bound))
-        if origin in _OBJECTS:
+        if isinstance(origin, type) and origin in ARRAYS:
+            return _array(ARRAYS[origin], self.build(arguments[0] if arguments else Any, bound))
+        if origin in OBJECTS:
             return _mapping(*(self.build(part, bound) for part in arguments or (Any, Any)))
-        if _is_alias(origin) or _member_names(origin) is not None:
-            return self._by_name(origin, [_filled(argument, bound) for argument in arguments])
+        if is_alias(origin) or member_names(origin) is not None:
+            return self._by_name(origin, [filled(argument, bound) for argument in arguments])
         return _scalar(kind)
 
     def _by_name(self, origin: Any, arguments: list[Any]) -> _Convert:
         key = (origin, repr(arguments))
         if key not in self._named:
-            self._named[key] = lambda value, tried: self._named[key](value, tried)  # For its own members, meanwhile.
+            self._named[key] = lambda value, tried: self._named[key](value, tried)  # A placeholder for recursive fields.
             bound = dict(zip(getattr(origin, "__parameters__", ()), arguments, strict=False))
-            self._named[key] = self.build(origin.__value__, bound) if _is_alias(origin) else self._record(origin, bound)
+            self._named[key] = self.build(origin.__value__, bound) if is_alias(origin) else self._record(origin, bound)
         return self._named[key]
 
-    def _record(self, kind: Any, bound: _Bound) -> _Convert:
-        """A dataclass, a TypedDict or a NamedTuple."""
-        try:
-            hints = typing.get_type_hints(kind, include_extras=True)
-        except NameError:
-            hints = _own_hints(kind)
-        members = {}
-        for name in _member_names(kind) or ():
+    def _record(self, kind: Any, bound: Bound) -> _Convert:
+        """Builds the converter for a dataclass, a TypedDict or a NamedTuple."""
+        members, annotations = {}, annotations_of(kind, bound)
+        for name in member_names(kind) or ():
             try:
-                members[name] = self.build(hints.get(name, Any), bound)
+                members[name] = self.build(*annotations[name])
             except TypeError as error:
                 raise TypeError(f"{kind.__qualname__}.{name}: {error}") from error
         if issubclass(kind, tuple):
             items = _tuple(list(members.values()))
             return lambda value, tried: kind(*items(value, tried))
-        required = [name for name in members if _is_required(kind, name, hints[name])]
+        required = [name for name in members if is_required(kind, name, annotations[name][0])]
+        # Ignore a type mismatch in an optional private field. Older releases did not store such fields, so existing programs may
+        # have wrong annotations on them that never mattered.
+        lenient = {name for name in members if name[0] == "_" and name not in required and dataclasses.is_dataclass(kind)}
+        restored = {}
+        for name in _later_fields(kind) if self._restores else ():
+            with contextlib.suppress(TypeError):
+                restored[name] = self.build(*annotations[name])
 
         def record(value: Any, tried: _Tried) -> Any:
             if type(value) is not dict:
                 raise _expected(f"an object ({kind.__name__})", value)
-            given = {name: _at(name, member, value[name], tried) for name, member in members.items() if name in value}
+            given = _members_of(value, members, lenient, tried)
             if missing := [name for name in required if name not in given]:
                 raise Mismatch("is missing", missing[:1])
             try:
-                return kind(**given)
-            except (ValueError, TypeError, AssertionError) as error:  # Of `__post_init__`.
+                made = kind(**given)
+            except (ValueError, TypeError, AssertionError) as error:  # Raised by `__post_init__`.
                 raise Mismatch(text_of(error)) from error
+            for name, item in _members_of(value, restored, restored, tried).items():
+                if not _is_written_as(getattr(made, name, dataclasses.MISSING), value[name]):
+                    object.__setattr__(made, name, item)
+            return made
 
         return record
 
 
+def annotations_of(kind: Any, bound: Bound) -> dict[str, tuple[Any, Bound]]:
+    """Returns the annotation of each field of a record class, with the actual types of the type variables in it."""
+    try:
+        hints = typing.get_type_hints(kind, include_extras=True)
+    except NameError:
+        hints = _own_hints(kind)
+    bindings = _bindings(kind, bound)
+    # A TypedDict does not record which base class declared a field, so the type variables of all its bases are made available.
+    variables = {variable: given for one in reversed(bindings.values()) for variable, given in one.items()}
+    own = kind[tuple(bound.values())] if bound else kind
+    annotations: dict[str, tuple[Any, Bound]] = {}
+    for name in (*(member_names(kind) or ()), *_later_fields(kind)):
+        owner = next((base for base in kind.__mro__ if name in inspect.get_annotations(base)), kind)
+        annotations[name] = hints.get(name, Any), {**variables, **bindings.get(owner, {}), Self: own}
+    return annotations
+
+
+def _members_of(
+    value: Mapping[str, Any], members: Mapping[str, _Convert], lenient: Container[str], tried: _Tried
+) -> dict[str, Any]:
+    """Converts the fields that are present in the value. A field in `lenient` is left out if it does not match its type."""
+    converted = {}
+    for name, member in members.items():
+        try:
+            if name in value:
+                converted[name] = _at(name, member, value[name], tried)
+        except Mismatch:
+            if name not in lenient:
+                raise
+    return converted
+
+
+def _later_fields(kind: Any) -> list[str]:
+    """Returns the fields of a dataclass that its constructor does not take."""
+    return [field.name for field in dataclasses.fields(kind) if not field.init] if dataclasses.is_dataclass(kind) else []
+
+
+def _is_written_as(value: Any, written: Any) -> bool:
+    """Returns whether the value encodes to `written`.
+
+    If so, the caller keeps the value instead of replacing it, because converting from JSON could lose its exact type.
+    """
+    try:
+        return value is not dataclasses.MISSING and bool(decode(encode(value, "value")) == written)
+    except NotJsonError:
+        return False
+
+
+def _bindings(kind: Any, bound: Bound) -> dict[Any, Bound]:
+    """Returns the actual types of the type variables of a class and of each of its generic bases, nearest first."""
+    found = {kind: bound}
+    for base in vars(kind).get("__orig_bases__", kind.__bases__):
+        if isinstance(origin := get_origin(base) or base, type):
+            given = zip(getattr(origin, "__parameters__", ()), get_args(base), strict=False)
+            actual = ((variable, filled(argument, bound)) for variable, argument in given)
+            inherited = _bindings(origin, {variable: one for variable, one in actual if not isinstance(one, TypeVar)})
+            found |= {one: variables for one, variables in inherited.items() if one not in found}
+    return found
+
+
 def _own_hints(kind: Any) -> dict[str, Any]:
-    """Of a class that is defined in a function, and may name itself."""
+    """Resolves the annotations of a class that is defined inside a function and refers to itself."""
     try:
         return typing.get_type_hints(kind, localns={kind.__name__: kind}, include_extras=True)
     except NameError as error:
-        raise TypeError(f"{kind.__qualname__}: {error}: define or import it at the top level of the module") from error
+        raise TypeError(
+            f"cannot resolve the annotations of {kind.__qualname__}: {error}. Define or import that name at the top level "
+            "of the module"
+        ) from error
 
 
-def _is_alias(kind: Any) -> bool:
-    """Made by the statement `type`, or by typing_extensions."""
+def is_alias(kind: Any) -> bool:
+    """Returns whether `kind` is a type alias from the `type` statement or from typing_extensions."""
     return type(kind).__name__ == "TypeAliasType"
 
 
-def _filled(kind: Any, bound: _Bound) -> Any:
-    if isinstance(kind, TypeVar):
+def filled(kind: Any, bound: Bound) -> Any:
+    if isinstance(kind, TypeVar) or kind is Self:
         return bound.get(kind, kind)
     variables = getattr(kind, "__parameters__", ()) if bound and get_origin(kind) else ()
     return kind[tuple(bound.get(variable, variable) for variable in variables)] if variables else kind
 
 
-def _member_names(kind: Any) -> Sequence[str] | None:
-    """What the constructor takes; None for a class that is no record."""
+def member_names(kind: Any) -> Sequence[str] | None:
+    """Returns the constructor's field names for a dataclass, a TypedDict or a NamedTuple, and None for other types."""
     if not isinstance(kind, type):
         return None
     if dataclasses.is_dataclass(kind):
@@ -203,11 +296,11 @@ def _member_names(kind: Any) -> Sequence[str] | None:
     return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None
 
 
-def _is_required(kind: Any, name: str, hint: Any) -> bool:
+def is_required(kind: Any, name: str, hint: Any) -> bool:
     if dataclasses.is_dataclass(kind):
         one = kind.__dataclass_fields__[name]
         return one.default is dataclasses.MISSING and one.default_factory is dataclasses.MISSING
-    # Where annotations are text, `__required_keys__` knows neither mark.
+    # With string annotations, `__required_keys__` ignores `Required` and `NotRequired`, so they are checked here.
     return get_origin(hint) is typing.Required or (get_origin(hint) is not typing.NotRequired and name in kind.__required_keys__)
 
 
@@ -230,7 +323,7 @@ def _array(make: Callable[[Any], Any], item: _Convert) -> _Convert:
         items = [_at(at, item, one, tried) for at, one in enumerate(value)]
         try:
             return make(items)
-        except TypeError as error:  # A set of what cannot be hashed.
+        except TypeError as error:  # The items of a set are not hashable.
             raise Mismatch(text_of(error)) from error
 
     return array
@@ -253,9 +346,10 @@ def _mapping(key: _Convert, item: _Convert) -> _Convert:
             return key(name, tried)
         except Mismatch as mismatch:
             try:
-                return key(decode(name), {})  # Numbers, true, false and null are text where they are keys.
+                # JSON keys are always strings, so the key may be an encoded number, boolean or null.
+                return key(_NON_FINITE_KEYS[name] if name in _NON_FINITE_KEYS else decode(name), {})
             except (ValueError, RecursionError, Mismatch):
-                raise Mismatch(f"as a key: {mismatch.reason}") from None
+                raise Mismatch(f"invalid key: {mismatch.reason}") from None
 
     def mapping(value: Any, tried: _Tried) -> Any:
         if type(value) is not dict:
@@ -266,8 +360,11 @@ def _mapping(key: _Convert, item: _Convert) -> _Convert:
 
 
 def _union(kinds: Sequence[Any], members: Sequence[_Convert]) -> _Convert:
-    """Of the members that fit: the value's own type, else the one that leaves out the fewest of its members, else the first."""
-    known = [model_libraries.member_names(kind) or _member_names(get_origin(kind) or kind) for kind in kinds]
+    """Builds the converter for a union.
+
+    If several members match, it prefers the value's own type, then the member that ignores the fewest fields, then the first.
+    """
+    known = [model_libraries.member_names(kind) or member_names(get_origin(kind) or kind) for kind in kinds]
     wanted = " | ".join("None" if kind is NoneType else kind.__name__ if type(kind) is type else _spelt(kind) for kind in kinds)
 
     def distance(at: int, value: Any) -> int:
@@ -298,16 +395,19 @@ def _union(kinds: Sequence[Any], members: Sequence[_Convert]) -> _Convert:
 
 
 def _spelt(kind: Any) -> str:
-    """Without modules."""
+    """Returns a type's name without module prefixes."""
     return kind.__name__ if isinstance(kind, type) else re.sub(r"[\w.<>]+\.", "", repr(kind))
 
 
 def _choice(choices: Sequence[Any]) -> _Convert:
-    written = [decode(encode(one, "a choice")) for one in choices]
+    written = [round_trip(one, "a choice") for one in choices]
+    # Also accept null for a choice that is NaN or infinite, because task results store those numbers as null.
+    with_nulls = [decode(encode(one, "a choice", lambda number, place: None)) for one in choices]
 
     def choice(value: Any, tried: _Tried) -> Any:
-        for one, plain in zip(choices, written, strict=True):
-            if plain == value and isinstance(plain, bool) == isinstance(value, bool):
+        for one, plain in zip([*choices, *choices], [*written, *with_nulls], strict=True):
+            is_same = plain == value or (plain != plain and value != value)  # NaN is not equal to itself.
+            if is_same and isinstance(plain, bool) == isinstance(value, bool):
                 return one
         raise _expected(f"one of {', '.join(map(repr, written)):.200}", value)
 
@@ -316,7 +416,9 @@ def _choice(choices: Sequence[Any]) -> _Convert:
 
 def _scalar(kind: Any) -> _Convert:
     if not isinstance(kind, type):
-        raise TypeError(f"{kind!r:.100} is no type that JSON can become")
+        raise TypeError(
+            f"JSON cannot be converted to {kind!r:.100}. Use a built-in type, a dataclass, a Pydantic model or a msgspec struct"
+        )
     if kind in _SCALARS:
         return _parsed(_SCALARS[kind], (kind,), lambda value: value)
     if kind is Blob:
@@ -324,17 +426,17 @@ def _scalar(kind: Any) -> _Convert:
     if kind is int:
         return _parsed("a whole number", (int, float, str), _whole)
     if kind is float:
-        return _parsed("a number", (int, float), float)
+        return _parsed("a number", (int, float, str), _real)
     if kind is Decimal:
         return _parsed("a decimal number", (int, float, str, Decimal), lambda value: Decimal(str(value)))
     if issubclass(kind, Enum):
-        # A Flag has values besides those of its members.
+        # A Flag is parsed from any integer, because its members can be combined.
         return _parsed(kind.__name__, (int,), kind) if issubclass(kind, Flag) else _choice([*kind])
     if issubclass(kind, datetime | date | time):
         return _parsed(f"a {kind.__name__} in ISO 8601", (str,), kind.fromisoformat)
     if issubclass(kind, UUID | PurePath):
         return _parsed(f"a {kind.__name__}", (str,), kind)
-    raise TypeError(f"{kind.__qualname__} is no type that JSON can become: use a dataclass, a Pydantic model or a msgspec struct")
+    raise TypeError(f"JSON cannot be converted to {kind.__qualname__}. Use a dataclass, a Pydantic model or a msgspec struct")
 
 
 def _parsed(wanted: str, written_as: tuple[type, ...], parse: Callable[[Any], Any]) -> _Convert:
@@ -347,6 +449,14 @@ def _parsed(wanted: str, written_as: tuple[type, ...], parse: Callable[[Any], An
             raise _expected(wanted, value) from None
 
     return scalar
+
+
+def _real(value: int | float | str) -> int | float:
+    """Converts a number for a `float` annotation. An integer stays an integer if a float would round it."""
+    if isinstance(value, float):
+        return value
+    number = _whole(value)
+    return float(number) if number.bit_length() <= 1_000 and float(number) == number else number
 
 
 def _whole(value: int | float | str) -> int:

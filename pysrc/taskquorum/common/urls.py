@@ -1,52 +1,89 @@
-"""URLs: those of servers as people write them, and the paths below them.
+"""Parses server addresses and builds request paths.
 
-What always holds: a name in a path reaches what has that name, or nothing. HTTP clients and proxies take `a/../b` for `b` and
-`a//b` for `a/b`, so a slash, and a segment of dots alone, are percent-encoded wherever they could be taken for more than text.
-Nothing here imports an HTTP client: agents load it for their heartbeats.
+HTTP clients and proxies normalize `a/../b` to `b`, and `a//b` to `a/b`. Slashes and dot segments in a name are therefore
+percent-encoded where necessary, so that a request can never reach an object with a different name.
+
+This module must not import an HTTP client, because the agent's heartbeat code loads it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+import re
+from collections.abc import Mapping, Sequence
+from typing import cast
 from urllib.parse import SplitResult, quote, urlencode, urlsplit
 
 from taskquorum.common.protocol import API_BASE
 from taskquorum.errors import InvalidError
 
+DEFAULT_SERVER = "http://127.0.0.1:8080"
+"""The address of the first node of `taskquorum dev`."""
+SERVER_VARIABLE = "TASKQUORUM_SERVER"
+
 _DOTS = {".": "%2E", "..": "%2E%2E"}
+_USERINFO = re.compile(r"^([^/@]*://)?[^/]*@")
 _TIDIED = frozenset({"", ".", ".."})
-"""Segments that do not survive on every way."""
+"""Path segments that an HTTP client or proxy may remove."""
+
+
+def default_servers() -> str:
+    """Returns the addresses to use when none were passed: those in TASKQUORUM_SERVER, or else the local default."""
+    return os.environ.get(SERVER_VARIABLE, "").strip() or DEFAULT_SERVER
+
+
+def no_server_hint(servers: Sequence[str]) -> str:
+    """Returns advice for a user who has not been able to connect to any of these servers."""
+    if all(urlsplit(server).hostname in ("127.0.0.1", "localhost", "::1") for server in servers):
+        return f"Start a local cluster with `taskquorum dev`, or set {SERVER_VARIABLE} to the address of your cluster"
+    return "Check the address and that the cluster is running, or start a local one with `taskquorum dev`"
 
 
 def parse_servers(servers: str | list[str] | tuple[str, ...]) -> list[str]:
-    """`URL[,URL…]` or a list of URLs, as `http://host:port` with a path where the API lies below one. Raises ValueError that
-    names what is no URL."""
+    """Normalizes a list of URLs, or a comma-separated string, to `scheme://host:port` with an optional path prefix.
+
+    Raises:
+        ValueError: There is no URL, or one is invalid.
+    """
+    if isinstance(cast(object, servers), int):
+        raise TypeError(f'the server address must be a URL, got the number {servers}. Write "http://127.0.0.1:{servers}".')
     parts = servers.split(",") if isinstance(servers, str) else list(servers)
-    urls = [_server(part.strip()) for part in parts if part.strip()]
+    try:
+        urls = [_server(part.strip()) for part in parts if part.strip()]
+    except ValueError as error:
+        if servers == default_servers():
+            raise ValueError(f"{error} (the address is set in {SERVER_VARIABLE})") from None
+        raise
     if not urls:
-        raise ValueError("no server given")
+        raise ValueError(f"the server address is empty. Pass a URL such as {DEFAULT_SERVER}")
     return urls
 
 
-def _server(given: str) -> str:
+def without_userinfo(url: str) -> str:
+    """Returns the URL without its user and password, so that it can be shown."""
+    return _USERINFO.sub(r"\1", url)
+
+
+def _server(url: str) -> str:
+    given = without_userinfo(url)
     if "://" not in given:
-        raise ValueError(f"{given!r} is no URL: write http://{given}, or https:// where the servers have certificates")
+        raise ValueError(f"{given!r} is not a URL: write http://{given}, or https:// if the servers use TLS")
     try:
-        parts = urlsplit(given)
+        parts = urlsplit(url)
         host = parts.netloc.rpartition("@")[2]
         if host.count(":") > 1 and "[" not in host:
-            raise ValueError("an IPv6 address stands in brackets, as in http://[::1]:8080")
+            raise ValueError("put an IPv6 address in brackets, as in http://[::1]:8080")
         port = parts.port
     except ValueError as error:
-        raise ValueError(f"{given!r} is no URL: {error}") from error
+        raise ValueError(f"{given!r} is not a URL of the form http://HOST:PORT: {error}") from error
     if parts.scheme not in ("http", "https"):
-        raise ValueError(f"{given!r} is no http(s) URL")
+        raise ValueError(f"the server address must start with http:// or https://, got {given!r}")
     if parts.query or parts.fragment:
-        raise ValueError(f"{given!r} must end behind its path")
+        raise ValueError(f"the server address {given!r} has a query or a fragment. Remove everything from the ? or # on")
     if not parts.hostname or any(letter.isspace() for letter in parts.netloc):
-        raise ValueError(f"{given!r} names no host")
+        raise ValueError(f"the server address {given!r} has no valid host name. Write it as http://HOST:PORT")
     path = quote(parts.path, safe="/%~:@!$&'()*+,;=").rstrip("/")
-    # People copy it from the documentation together with the API's own path.
+    # People often include `/api/v1` when they copy an address, so that suffix is removed.
     return f"{parts.scheme}://{_authority(parts, port)}{path.removesuffix(API_BASE)}"
 
 
@@ -59,17 +96,19 @@ def _authority(parts: SplitResult, port: int | None) -> str:
 
 
 def segment(name: str) -> str:
-    """A name as one segment of a path. Raises InvalidError for an empty one, which would be another path, and for half of a
-    surrogate pair."""
+    """Encodes a name as one path segment. Raises InvalidError if the name is empty or contains a lone surrogate."""
+    if not isinstance(cast(object, name), str | bytes):
+        advice = "Pass its .id" if hasattr(name, "id") else "Pass a string"
+        raise (TypeError if name else InvalidError)(f"expected an id or a name, got {type(name).__name__}. {advice}.")
     if not name:
-        raise InvalidError("a name has at least one character")
+        raise InvalidError("the id or name must not be empty")
     return _DOTS.get(name) or _quoted(name, "")
 
 
 def state_path(key: str) -> str:
-    """The path of a key. Its slashes stand as they are, but for keys such as `a//b` and `a/../b`."""
+    """Returns the request path of a key. Slashes are encoded only in keys that could be normalized, such as `a//b`."""
     if not key:
-        raise InvalidError("a key has at least one character", field="key")
+        raise InvalidError("the key must not be empty", field="key")
     tidied = not _TIDIED.isdisjoint(key.split("/"))
     return f"/state/{segment(key) if tidied else _quoted(key, '/')}"
 
@@ -78,10 +117,10 @@ def _quoted(name: str, safe: str) -> str:
     try:
         return quote(name, safe=safe)
     except UnicodeEncodeError as error:
-        raise InvalidError(f"{name!r} is no text: it holds half of a surrogate pair at character {error.start}") from error
+        raise InvalidError(f"{name!r} contains a lone surrogate at character {error.start}. Use valid Unicode text") from error
 
 
 def url_of(server: str, path: str, params: Mapping[str, str] | None = None) -> str:
-    """The URL of a call: `path` is encoded already, `params` are not."""
+    """Returns the full URL of a request. `path` must already be encoded, and `params` are encoded here."""
     query = f"?{urlencode(params)}" if params else ""
     return f"{server}{API_BASE}{path}{query}"

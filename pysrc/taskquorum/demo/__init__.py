@@ -1,1 +1,1 @@
-"""Agents to try the system with."""
+"""The example agents that `taskquorum dev` and `taskquorum demo` run."""

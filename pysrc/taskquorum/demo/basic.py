@@ -1,4 +1,4 @@
-"""The task functions of `taskquorum dev`'s agents: small ones to try the system with."""
+"""The small task functions of the agents that `taskquorum dev` starts."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ SLEEP_STEP_S = 0.1
 agent = Agent()
 
 
-@agent.task("echo")
+@agent.task("echo", publish=True)
 def echo(ctx: Context, data: Any) -> Any:
-    """Answers with its data."""
+    """Returns the task's data unchanged."""
     return data
 
 
-@agent.task("sum")
+@agent.task("sum", publish=True)
 def sum_inputs(ctx: Context, data: Any) -> Any:
-    """The sum of the numbers in `data` (a list) and of all inputs that are numbers."""
+    """Adds up the numbers in the list `data` and the numeric results of the task's dependencies."""
     numbers = [*(data or []), *ctx.inputs.values()]
     return sum(number for number in numbers if isinstance(number, int | float))
 
 
-@agent.task("sleep")
+@agent.task("sleep", publish=True)
 async def sleep(ctx: Context, data: Any) -> Any:
-    """Takes `seconds` (default 1), with progress, and stops when it is cancelled."""
+    """Sleeps for `seconds` (default 1), reports its progress, and stops if it is cancelled."""
     seconds = min(float((data or {}).get("seconds", 1)), SLEEP_S_MAX)
     steps = max(1, int(seconds / SLEEP_STEP_S))
     for step in range(steps):
@@ -43,14 +43,14 @@ async def sleep(ctx: Context, data: Any) -> Any:
 
 @agent.task("fan")
 async def fan(ctx: Context, data: Any) -> Any:
-    """Adds `width` (default 3) children that sleep for `seconds`, and comes to what they come to."""
+    """Adds `width` (default 3) child tasks that each sleep for `seconds`. The task finishes when they do."""
     given = data or {}
     await ctx.expand([Task("sleep", given, name=f"child-{number}") for number in range(int(given.get("width", 3)))])
 
 
 @agent.task("plan")
 def plan(ctx: Context, data: Any) -> Dag:
-    """Plans the sum of `lists`: one task for each, and one for all of them."""
+    """Returns a graph that sums each of the `lists` in its own task, and then adds up those sums."""
     lists = data["task_data"]["lists"]
     parts = [Task("sum", numbers, name=f"sum-{number}") for number, numbers in enumerate(lists)]
     return Dag([*parts, Task("sum", name="total", dependencies=[part.name or "" for part in parts])])
@@ -58,8 +58,12 @@ def plan(ctx: Context, data: Any) -> Dag:
 
 @agent.task("fail")
 def fail(ctx: Context, data: Any) -> Any:
-    """Fails with `code` (default `asked`); `attempts` failures, then it succeeds."""
+    """Fails with the error code `code` (default `asked`). If `attempts` is given, it succeeds after that many failures."""
     given = data or {}
     if ctx.attempt <= int(given.get("attempts", 1_000_000)):
-        raise TaskFailed(str(given.get("code", "asked")), "asked to", retryable=bool(given.get("retryable", True)))
+        raise TaskFailed(
+            str(given.get("code", "asked")),
+            "this task failed on purpose, because its type is `fail`",
+            retryable=bool(given.get("retryable", True)),
+        )
     return {"attempt": ctx.attempt}

@@ -1,8 +1,7 @@
-"""The computations of the demo's five stages: pure, and exact.
+"""The five stages of the demo's text index, as pure functions.
 
-Every result is made of strings, whole numbers and sorted lists, so that two computations of the
-same input are equal byte for byte wherever they ran. Similarity is the cosine of tf-idf vectors
-(Salton & Buckley 1988, "Term-weighting approaches in automatic text retrieval"), in thousandths.
+Results contain only strings, integers and sorted lists, so the same input gives byte-identical output on any agent. Similarity is
+the cosine of tf-idf vectors (Salton & Buckley 1988, "Term-weighting approaches in automatic text retrieval"), in thousandths.
 """
 
 from __future__ import annotations
@@ -16,13 +15,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 WORDS_KEPT = 400
-"""Most frequent words of a file among which its terms are looked for."""
+"""Number of a file's most frequent words from which its terms are chosen."""
 TERMS_KEPT = 64
-"""Leading terms of a file."""
+"""Number of top terms kept for each file."""
 IDF_TERMS_MAX = 20_000
 NEIGHBOURS_KEPT = 5
 SIMILAR_MIN = 150
-"""Least similarity (thousandths) that counts."""
+"""The lowest similarity, in thousandths, at which two files count as neighbors."""
 REPORT_TERMS, REPORT_PAIRS, REPORT_FILES = 40, 60, 200
 _WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _STOP_WORDS = frozenset(
@@ -37,22 +36,22 @@ Vector = Mapping[str, int]
 
 
 class InputChanged(ValueError):
-    """A file is no longer what was submitted."""
+    """Raised when a file has changed since the job was submitted."""
 
 
 def verify(name: str, raw: bytes, sha256: str) -> None:
-    """Raises InputChanged when the content has another hash."""
+    """Raises InputChanged if the content does not have the expected hash."""
     if hashlib.sha256(raw).hexdigest() != sha256:
-        raise InputChanged(f"{name} has changed since the job was submitted")
+        raise InputChanged(f"{name} has changed since the job was submitted. Run the demo again without editing its files")
 
 
 def keywords(text: str, count: int) -> list[str]:
-    """The most frequent words that carry meaning."""
+    """Returns the most frequent words in a text, except for stop words."""
     return [term for term, _ in _leading(_terms(_words(text).items()), count)]
 
 
 def extract(name: str, raw: bytes, sha256: str) -> dict[str, Any]:
-    """Stage 1, per file: checks the content, finds its leading terms, and measures how much of it is repetition."""
+    """Stage 1, for each file: verifies its content, finds its top terms, and measures how well it compresses."""
     verify(name, raw, sha256)
     words = _words(raw.decode("utf-8", "replace"))
     return {
@@ -65,7 +64,7 @@ def extract(name: str, raw: bytes, sha256: str) -> dict[str, Any]:
 
 
 def merge(parts: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """Stage 2, per group of files: their vectors side by side, and in how many files each term is."""
+    """Stage 2, for each group of files: collects their term vectors, and counts the files that contain each term."""
     files = sorted(parts, key=lambda part: str(part["file"]))
     frequency = Counter(term for part in files for term, _ in part["terms"])
     return {
@@ -78,7 +77,7 @@ def merge(parts: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
 
 
 def inverse_frequency(groups: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """Stage 3: how telling each term is over all files, in thousandths."""
+    """Stage 3: computes the inverse document frequency of each term, in thousandths."""
     documents, frequency = 0, Counter[str]()
     for group in groups:
         documents += len(group["files"])
@@ -89,7 +88,7 @@ def inverse_frequency(groups: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
 
 
 def similar(groups: Sequence[Mapping[str, Any]], idf: Mapping[str, Any], asked: Iterable[str]) -> dict[str, Any]:
-    """Stage 4, per share of the files: each one's nearest neighbours among all files."""
+    """Stage 4, for a subset of the files: finds the nearest neighbors of each one among all files."""
     vectors = _vectors(groups, idf)
     postings: dict[str, list[str]] = {}
     for name, vector in vectors.items():
@@ -112,7 +111,7 @@ def similar(groups: Sequence[Mapping[str, Any]], idf: Mapping[str, Any], asked: 
 
 
 def report(groups: Sequence[Mapping[str, Any]], idf: Mapping[str, Any], shares: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """Stage 5: what there is to say about the whole."""
+    """Stage 5: summarizes the whole collection for the report."""
     vectors = _vectors(groups, idf)
     weights: Counter[str] = Counter()
     for vector in vectors.values():
@@ -142,7 +141,7 @@ def _words(text: str) -> Counter[str]:
 
 
 def _terms(counted: Iterable[Sequence[Any]]) -> Counter[str]:
-    """The words that carry meaning, plural and singular as one."""
+    """Counts the words that are not stop words, and merges plurals with their singular."""
     counts: Counter[str] = Counter()
     for word, count in counted:
         if word not in _STOP_WORDS:
@@ -157,7 +156,7 @@ def _vectors(groups: Iterable[Mapping[str, Any]], idf: Mapping[str, Any]) -> dic
 
 
 def _leading(counts: Mapping[str, int], limit: int) -> list[list[Any]]:
-    """The largest first, equals by name."""
+    """Returns the `limit` entries with the highest counts. Ties are sorted by name."""
     ranked = sorted(counts.items(), key=lambda item: (-item[1], item[0]))
     return [[name, count] for name, count in ranked[:limit]]
 

@@ -1,4 +1,4 @@
-"""The agents' side of the demo: summaries by a paid model, and the stages of an index (text.py)."""
+"""The task functions of the demo's agents: summaries by a paid model, and the stages of a text index (text.py)."""
 
 from __future__ import annotations
 
@@ -18,19 +18,22 @@ agent = Agent()
 
 @agent.task("summarize")
 async def summarize(ctx: Context, data: Mapping[str, Any]) -> list[str]:
-    """One paid call per part of a file. A later attempt continues after the last saved answer."""
+    """Makes one paid model call for each part of a file. Each call is a step, so a later attempt does not repeat it."""
     raw = _read(data)
-    answers: list[str] = ctx.checkpoint or []
-    async with aiohttp.ClientSession(raise_for_status=True) as session:
-        for part in range(len(answers) + 1, model.PARTS + 1):
-            ctx.check()
-            body = {"task_id": ctx.task_id, "part": part, "prompt": model.prompt(data["file"], raw, answers)}
-            # No checkpoint covers a call in flight. Its key is the same in every attempt, so the provider charges it once.
-            headers = {"Idempotency-Key": f"{ctx.task_id}/{part}"}
-            async with session.post(data["provider"], json=body, headers=headers) as response:
-                answers.append((await response.json())["answer"])
-            await ctx.save_checkpoint(answers)
+    answers: list[str] = []
+    for part in range(1, model.PARTS + 1):
+        prompt = model.prompt(data["file"], raw, answers)
+        answers.append(await ctx.step(f"part-{part}", ask_model, data["provider"], ctx.task_id, part, prompt))
     return answers
+
+
+async def ask_model(provider: str, task_id: str, part: int, prompt: str) -> str:
+    """Sends one prompt to the fake provider, and returns the model's reply."""
+    # A step runs again if the agent dies before its result is recorded. The key keeps the provider from charging twice for that.
+    headers = {"Idempotency-Key": f"{task_id}/{part}"}
+    body = {"task_id": task_id, "part": part, "prompt": prompt}
+    async with aiohttp.ClientSession(raise_for_status=True) as http, http.post(provider, json=body, headers=headers) as response:
+        return str((await response.json())["answer"])
 
 
 @agent.task("extract")
@@ -71,5 +74,5 @@ def _read(data: Mapping[str, Any]) -> bytes:
 
 
 def _named(ctx: Context, prefix: str) -> list[Any]:
-    """The inputs whose task's name begins so, in the order of the names."""
+    """Returns the results of the dependencies whose names start with `prefix`, sorted by name."""
     return [ctx.inputs[name] for name in sorted(ctx.inputs) if name.startswith(prefix)]

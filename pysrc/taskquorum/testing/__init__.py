@@ -1,7 +1,9 @@
-"""For tests of programs that use taskquorum (docs/unit-tests.md). Importing it needs neither the server nor pytest.
+"""Tools for testing programs that use taskquorum (see docs/guides/unit-tests.md).
 
-`TaskEnvironment` runs a task's function in memory; `LocalCluster` is one real node whose time can be skipped. Names are loaded
-when they are first used: pytest imports this package at each start, for the fixture.
+`TaskEnvironment` runs a task function in memory, and `replay` runs one against the history of a real task.
+`LocalCluster` starts a real single-node cluster whose clock can be moved
+forward. Importing this package requires neither the server nor pytest. Its names are imported lazily, because pytest loads the
+package on every run to find the `taskquorum_cluster` fixture.
 """
 
 from __future__ import annotations
@@ -10,19 +12,36 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from taskquorum.testing.environment import Crashed as Crashed
-    from taskquorum.testing.environment import InputRequired as InputRequired
+    from taskquorum.common.task_history import TaskHistory as TaskHistory
     from taskquorum.testing.environment import TaskEnvironment as TaskEnvironment
+    from taskquorum.testing.exceptions import Crashed as Crashed
+    from taskquorum.testing.exceptions import InputRequired as InputRequired
+    from taskquorum.testing.exceptions import ReplayMismatch as ReplayMismatch
+    from taskquorum.testing.history_replay import ReplayReport as ReplayReport
+    from taskquorum.testing.history_replay import replay as replay
     from taskquorum.testing.local_cluster import LocalCluster as LocalCluster
 
 _HOMES = {
-    "Crashed": "environment",
-    "InputRequired": "environment",
+    "Crashed": "exceptions",
+    "InputRequired": "exceptions",
     "LocalCluster": "local_cluster",
+    "ReplayMismatch": "exceptions",
+    "ReplayReport": "history_replay",
     "TaskEnvironment": "environment",
+    "TaskHistory": "history_replay",
+    "replay": "history_replay",
 }
 
-__all__ = ["Crashed", "InputRequired", "LocalCluster", "TaskEnvironment"]
+__all__ = [
+    "Crashed",
+    "InputRequired",
+    "LocalCluster",
+    "ReplayMismatch",
+    "ReplayReport",
+    "TaskEnvironment",
+    "TaskHistory",
+    "replay",
+]
 
 
 def __getattr__(name: str) -> Any:

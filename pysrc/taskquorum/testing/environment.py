@@ -1,73 +1,81 @@
-"""A task without a cluster, for unit tests of its function.
+"""Defines `TaskEnvironment`, which runs a task function without a cluster for unit tests.
 
-The function gets the real `Context` and the real replay of steps; only what a server would answer is in memory. What always
-holds: all that the function is given or returns passes through JSON, and no sleep takes time.
+The function gets the real `Context` and the real replay engine. Only the server is replaced by an in-memory version. All data and
+results pass through JSON, and time in which the task only waits is skipped.
 """
 
 from __future__ import annotations
 
 import asyncio
 import functools
+import os
 import threading
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from datetime import timedelta
+from itertools import islice, tee
 from typing import Any, Final, NamedTuple, get_args
 
+from taskquorum.agent import exit_guard
 from taskquorum.agent.agent import Agent
-from taskquorum.agent.attempt import completed, ended_by
+from taskquorum.agent.callers import running_loop, spawn
 from taskquorum.agent.config import TaskFunction
-from taskquorum.agent.context import Context, current
-from taskquorum.agent.exceptions import Suspended, TaskFailed
-from taskquorum.agent.steps.history import HistoryCache
-from taskquorum.agent.steps.plans import Invoke, Plan, run_async, running_loop
+from taskquorum.agent.context import Context
 from taskquorum.agent.typed_function import with_types
-from taskquorum.client.task import Dag
-from taskquorum.common.ids import uuid7
+from taskquorum.client.task import Dag, MaxCost, max_cost_to_wire
 from taskquorum.common.json_values import decode, encode_bounded
+from taskquorum.common.money import DEFAULT_CURRENCY, MONEY, parse_amounts
 from taskquorum.common.offloading import load
 from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
+from taskquorum.common.rewind import is_input_row
+from taskquorum.common.task_history import TaskHistory
 from taskquorum.common.typed_values import convert
-from taskquorum.errors import TaskquorumError
+from taskquorum.common.wrapped_floats import round_trip, unwrapped
+from taskquorum.testing.crash_check import check_crashes
+from taskquorum.testing.exceptions import Crashed as Crashed
+from taskquorum.testing.exceptions import InputRequired as InputRequired
+from taskquorum.testing.exceptions import MissingChild as MissingChild
+from taskquorum.testing.interference import AtNames, Interference
 from taskquorum.testing.memory_blobs import MemoryBlobs
-from taskquorum.testing.memory_calls import MemoryCalls, as_json
-from taskquorum.testing.step_store import StepStore
+from taskquorum.testing.memory_calls import as_json
+from taskquorum.testing.scheduler import Scheduler
+from taskquorum.testing.simulated_task import SimulatedTask
+from taskquorum.testing.step_retry import reopen_for_retry
 
 ATTEMPTS_MAX: Final = 2_000
-"""Of one run; a function that is suspended more often raises RuntimeError."""
-ANSWERS_MAX: Final = 64
-"""That a task keeps, as in the cluster; one more raises RuntimeError."""
-_NO_ANSWER: Final = object()
+"""A run raises RuntimeError if its function is suspended this many times."""
+_EARLY_ANSWERS_MAX: Final = 64
+"""Maximum number of answers that `TaskEnvironment.context` reads in advance from each iterator in `answers`.
 
-
-class Crashed(TaskquorumError):
-    """The attempt has ended where the test asked for it. The next `run` goes on with what was recorded."""
-
-
-class InputRequired(TaskquorumError):
-    """The task waits for an answer or a signal that the test has not given: `answer` it, and `run` again."""
-
-    def __init__(self, question: Mapping[str, Any]) -> None:
-        super().__init__(f"the task waits for {question.get('prompt') or question['name']!r}: give it in answers=, or answer()")
-        self.question = question
-        """`name`, and `prompt` and `schema`, or `signal`."""
-
-
-class MissingChild(AssertionError):
-    """The test is incomplete: this is no failure of a child, which its parent might handle."""
+They are read early so that `ctx.input` has a value before the function asks its first question.
+"""
 
 
 class Child(NamedTuple):
-    """A child that was awaited."""
+    """A child task that the function has awaited with `ctx.call` or `ctx.gather`."""
 
     task_type: str
     data: Any
     environment: TaskEnvironment
-    """What its function did."""
+    """The environment in which the child ran, for inspecting its steps, logs and output."""
 
 
 class TaskEnvironment:
-    """One task: what it is given, and what its attempts have done."""
+    """Runs a task function in memory, for unit tests. No cluster is needed, and sleeps take no real time.
+
+    One environment represents one task. After `run`, its attributes show what the task's attempts have done.
+
+    Example:
+        ```python
+        environment = TaskEnvironment(answers={"Publish?": True})
+        assert environment.run(publish, {"title": "Hello"}) == "published"
+        ```
+
+    Attributes:
+        logs: The lines of the task's log.
+        progress: The `(fraction, message)` pairs that were reported with `ctx.progress`.
+        calls: The child tasks that were awaited, each with `task_type`, `data` and its own `environment`.
+    """
 
     def __init__(
         self,
@@ -77,222 +85,381 @@ class TaskEnvironment:
         answers: Mapping[str, Any] | None = None,
         keys: Mapping[str, Any] | None = None,
         children: Mapping[str, Any] | Agent | None = None,
-        budget: Mapping[str, int] | None = None,
+        budget: Mapping[str, int | str] | None = None,
+        max_cost: MaxCost | None = None,
         held_locks: Collection[str] = (),
         attempt: int = 1,
         quota: str | None = None,
         task_type: str = "test",
         typed: bool = False,
+        strict_replay: bool = False,
     ) -> None:
-        """`answers` are by the name or prompt of a question or signal; an iterator gives one after the other. `children` are by
-        task type: a function, a result or an exception each, or the Agent that has the functions. Other owners have the
-        `held_locks`: they raise ConflictError at once. `attempt` is the number of the first one. `typed` as in `Agent`."""
+        """Sets up the task's inputs and its simulated surroundings.
+
+        Args:
+            inputs: The value of `ctx.inputs`.
+            checkpoint: The checkpoint with which the first attempt starts.
+            answers: The answers to questions and signals, keyed by name or prompt. Use an iterator to give several answers in
+                turn.
+            keys: The values that `ctx.read` returns, by key.
+            children: A function, a result or an exception for each type of child task. Pass an `Agent` to use its task functions.
+            budget: The limits for `ctx.spend` and for the estimates of steps. Money can be text, such as `"0.50 USD"`.
+            max_cost: The most that the task and its children may spend, as in `Task`. A child's own `max_cost` applies too.
+            held_locks: The names of locks that other owners hold. Acquiring one raises ConflictError immediately.
+            attempt: The number of the first attempt.
+            quota: The value of `ctx.quota`.
+            task_type: The value of `ctx.task_type`.
+            typed: Whether to convert data and results using the function's annotations, as in `Agent`.
+            strict_replay: Whether replay warnings fail the task, as in `Agent`.
+        """
         self.inputs, self.answers, self.keys = dict(inputs or {}), dict(answers or {}), dict(keys or {})
         self.children = children.prepared_functions() if isinstance(children, Agent) else dict(children or {})
-        self.budget, self.held_locks = dict(budget or {}), set(held_locks)
-        self.checkpoint = as_json(checkpoint, "checkpoint")
-        """What was saved last."""
+        self.budget = parse_amounts(budget or {}, DEFAULT_CURRENCY)
+        self.max_cost = _limits_of(max_cost)
+        """The task's own limits by unit, with money in millionths. Change them to continue a task that has reached one."""
+        self.held_locks, self.strict_replay = set(held_locks), strict_replay
+        self.checkpoint = round_trip(checkpoint, "checkpoint")
+        """The checkpoint that was saved last."""
         self.attempts = 0
-        """How often the function has begun."""
+        """Number of times the task function has been started."""
         self.logs: list[str] = []
         self.progress: list[tuple[float, str | None]] = []
         self.output: list[str] = []
-        """The texts of `emit`."""
+        """The strings that were passed to `ctx.emit`."""
+        self.custom_events: list[tuple[str, Any]] = []
+        """The kind and the value of each event that was emitted with `ctx.emit(value, kind=...)`."""
         self.locks: list[str] = []
-        """Names, in the order in which they were acquired."""
+        """The names of the locks, in the order in which they were acquired."""
         self.expanded: list[Mapping[str, Any]] = []
-        """The tasks that the last attempt has added with `expand`, as the API takes them. They are not run."""
+        """The child tasks that the last attempt added with `ctx.expand`, in the API's format. They are not run."""
         self.calls: list[Child] = []
         self.blobs = MemoryBlobs()
-        """`blobs.add(content)` makes a `Blob` for the function; `blobs[blob]` are the bytes of one that it made."""
-        self.root, self.store, self.histories = self, StepStore(), HistoryCache()
-        self.settled_cost: Counter[str] = Counter()
-        self._assignment = {"task_id": uuid7(), "task_type": task_type, "quota": quota}
-        self._first_attempt, self._typed = attempt, typed
+        """The in-memory blob store. `blobs.add(content)` creates a `Blob` for the function, and `blobs[blob]` returns a blob's
+        bytes.
+        """
+        self._options: dict[str, Any] = {"attempt": attempt, "quota": quota, "task_type": task_type, "typed": typed}
         self._has_typed_children = typed and not isinstance(children, Agent)
-        self._given: list[dict[str, Any]] = []
-        self._question: Mapping[str, Any] | None = None
-        self._current: MemoryCalls | None = None
-        self._running_children: asyncio.Lock | None = None
+        self._task = SimulatedTask(self, task_type, quota, attempt)
+        self._signals: list[tuple[str, Any]] = []
+        self._patience_s = 0.0
+        self._history: TaskHistory | None = None
+
+    @classmethod
+    def from_history(cls, history: TaskHistory | str | os.PathLike[str], **options: Any) -> TaskEnvironment:
+        """Returns an environment that continues a real task from its recorded steps (see docs/guides/replay.md).
+
+        Unlike `replay`, `run` then calls the functions of the steps that have no result, including the step that has failed. It
+        uses the task's own data unless you pass other data.
+
+        Args:
+            history: A history from `Client.history`, or the path of a file from `taskquorum history`.
+            **options: The arguments of `TaskEnvironment`, such as `answers` and `children`.
+        """
+        loaded = history if isinstance(history, TaskHistory) else TaskHistory.load(history)
+        environment = cls(**options)
+        environment._restore(loaded)
+        store = environment._task.memory.store
+        if loaded.task["status"] == "failed":
+            reopen_for_retry(store)
+        for entry in [entry for entry, row in store.rows.items() if row["status"] == "called"]:
+            store.reopen(entry, status="open")  # The child runs in the cluster, so the function has to start it again here.
+        return environment
+
+    def _restore(self, history: TaskHistory) -> None:
+        task, self._history = history.task, history
+        self.inputs, self.keys = {**history.inputs, **self.inputs}, {**history.keys, **self.keys}
+        if self.checkpoint is None:
+            self.checkpoint = unwrapped(task.get("checkpoint"))
+        for content in history.blobs.values():
+            self.blobs.add(content)
+        self._task.memory.restore(task, history.journal)
+        self._task.assigned = {name: task[name] for name in ("tenant", "deadline") if name in task}
+
+    # ---- what the task has done -------------------------------------------------------------------
+
+    @property
+    def journal(self) -> list[Mapping[str, Any]]:
+        """All journal entries, in the format of `Client.steps`. Unlike `steps`, this includes questions and signals."""
+        return [row for row in self._task.memory.store.shown_rows if not is_input_row(row)]
 
     @property
     def steps(self) -> list[Mapping[str, Any]]:
-        """What is recorded, as `Client.steps` shows it: `name`, `key`, `n`, `status`, `result` or `error`, `cost`."""
-        return list(self.store.steps.values())
+        """The recorded steps, effects, sleeps and children, each with `name`, `key`, `n`, `status`, and `result` or `error`."""
+        return [row for row in self.journal if row.get("kind") not in ("question", "signal") and row["status"] != "open"]
+
+    @property
+    def questions(self) -> list[Mapping[str, Any]]:
+        """The open questions and signal waits, oldest first, each with `id`, `name`, and `prompt` or `signal`."""
+        return list(self._task.memory.open_questions)
+
+    @property
+    def warnings(self) -> list[Mapping[str, str]]:
+        """The warnings that were attached to the task, each with `code` and `message`."""
+        return list(self._task.memory.store.warnings)
 
     @property
     def sleeps(self) -> list[float]:
-        """Seconds, each sleep once."""
-        return list(self.store.sleeps)
+        """The length of each sleep in seconds. Replaying a sleep does not list it again."""
+        return list(self._task.sleeps)
 
     @property
     def cost(self) -> dict[str, int]:
-        """All that `add_cost` has counted: in steps and outside, in attempts that crashed, in children."""
-        total = self.settled_cost + Counter({} if self._current is None else self._current.context.cost)
+        """The total reported with `add_cost`, by unit. It includes steps, crashed attempts and child tasks."""
+        total = self._task.settled_cost + Counter({} if self._task.attempt is None else self._task.attempt.context.cost)
         for child in self.calls:
             total.update(child.environment.cost)
         return dict(total)
 
-    def context(self) -> Context:
-        """The `ctx` of a new attempt, for a test that calls the function itself. Sleeps and children end inside the attempt;
-        a question without an answer raises Suspended. `taskquorum.current()` and `@step` see it only under `run`."""
-        if not self.attempts:
-            for name, given in self.answers.items():
-                for value in islice(given, ANSWERS_MAX) if isinstance(given, Iterator) else [given]:
-                    self._given.append({"name": name, "value": as_json(value, "answer")})
-        return self._begin(_background_loop(), suspends=False).context
+    # ---- running the function ---------------------------------------------------------------------
 
     def run(
-        self, function: TaskFunction, data: Any = None, *, crash_after: str | None = None, crash_during: str | None = None
+        self,
+        function: TaskFunction,
+        data: Any = None,
+        *,
+        crash_after: str | None = None,
+        crash_during: str | None = None,
+        cancel_after: str | None = None,
     ) -> Any:
-        """Calls the function, async or plain, and again after each suspension as a cluster would; returns its result as JSON, or
-        with `typed` as its return type. Raises what it raised, and retries nothing: the next `run` is the next attempt.
+        """Runs the task function to completion, replaying it after each suspension as a cluster would.
 
-        Raises Crashed once a step, effect, sleep or child named `crash_after` is recorded, or once the function of a step or
-        effect named `crash_during` has returned, whose record is lost. Raises InputRequired for a question without an answer.
+        Failures are not retried. If the function raises, this method raises too, and calling `run` again starts the next attempt.
+
+        Args:
+            function: The task function, async or plain.
+            data: The task's data.
+            crash_after: Simulates a crash just after the step, effect, sleep or child task with this name is recorded.
+            crash_during: Simulates a crash after the step or effect with this name has run, but before it is recorded.
+            cancel_after: Cancels the task after the step with this name is recorded, or while the task waits for the sleep, child
+                task, question or signal with this name.
+
+        Returns:
+            The function's result as a JSON value, or converted to its return type if `typed` is true.
+
+        Raises:
+            Crashed: The attempt crashed as requested.
+            InputRequired: The task is waiting for an answer that the test has not given.
         """
-        if running_loop() is not None:
-            raise RuntimeError("an event loop runs here already: use `await environment.run_async(…)`")
-        return asyncio.run(self.run_async(function, data, crash_after=crash_after, crash_during=crash_during))
+        return _run_to_end(self._run(function, data, AtNames(crash_after, crash_during, cancel_after)), "run_async")
 
     async def run_async(
-        self, function: TaskFunction, data: Any = None, *, crash_after: str | None = None, crash_during: str | None = None
+        self,
+        function: TaskFunction,
+        data: Any = None,
+        *,
+        crash_after: str | None = None,
+        crash_during: str | None = None,
+        cancel_after: str | None = None,
     ) -> Any:
-        """`run`, for an async test."""
-        typed = with_types(function) if self._typed else None
-        result = await self._run(typed or function, encode_bounded(data, "data", OFFLOADED_BYTES_MAX), crash_after, crash_during)
+        """The async version of `run`, for use in async tests. It takes the same arguments."""
+        return await self._run(function, data, AtNames(crash_after, crash_during, cancel_after))
+
+    def run_with_crashes(
+        self, function: TaskFunction, data: Any = None, *, before_each: Callable[[], object] | None = None
+    ) -> Any:
+        """Checks that the task function behaves the same wherever its agent crashes.
+
+        The function is run once normally, and then again with a crash before and after each journal write. Afterwards, this
+        environment shows the first run. The other runs use copies of it.
+
+        Args:
+            function: The task function, async or plain.
+            data: The task's data.
+            before_each: Called before each run, to reset any fakes that the steps use.
+
+        Returns:
+            The result of the first run.
+
+        Raises:
+            ReplayMismatch: A run had a different result, different recorded steps or a new warning. The message says where it
+                crashed.
+        """
+        return _run_to_end(self.run_with_crashes_async(function, data, before_each=before_each), "run_with_crashes_async")
+
+    async def run_with_crashes_async(
+        self, function: TaskFunction, data: Any = None, *, before_each: Callable[[], object] | None = None
+    ) -> Any:
+        """The async version of `run_with_crashes`, for use in async tests. It takes the same arguments."""
+        if self.attempts:
+            raise RuntimeError(
+                f"run_with_crashes needs an unused environment, but this one has already run {self.attempts} attempts. "
+                "Create a new TaskEnvironment."
+            )
+        unused = self._copy()
+        return await check_crashes(
+            self, unused._copy, lambda environment, trial: environment._run(function, data, trial), before_each or (lambda: None)
+        )
+
+    def context(self) -> Context:
+        """Starts a new attempt for a test that calls the task function itself.
+
+        Sleeps and child tasks finish within the attempt, and a question without an answer raises Suspended.
+        `taskquorum.current()` and `@step` do not see this context; they only work with `run`.
+
+        Returns:
+            The `ctx` to pass to the function.
+        """
+        task, loop = self._task, _background_loop()
+        for name, given in self.answers.items() if not self.attempts else ():
+            for value in islice(given, _EARLY_ANSWERS_MAX) if isinstance(given, Iterator) else [given]:
+                task.memory.answers.append({"name": name, "value": as_json(value, "answer")})
+        attempt = task.begin_attempt(loop, caches_history=False)
+        attempt.state.main_thread, attempt.may_suspend = threading.current_thread(), False
+        scheduler = self._scheduler(Interference())
+        serving: list[asyncio.Task[None]] = []
+
+        def serve() -> None:
+            if not serving or serving[0].done():
+                serving[:] = [spawn(loop, scheduler.serve_context())]
+
+        task.on_request = serve
+        return attempt.context
+
+    # ---- acting on the task -----------------------------------------------------------------------
+
+    def answer(self, value: Any, *, question: str | int | None = None) -> None:
+        """Answers an open question. The next `run` continues with this answer.
+
+        Args:
+            value: The answer.
+            question: The question's name, prompt or id. Defaults to the oldest open question, which is the one that InputRequired
+                reported.
+
+        Raises:
+            RuntimeError: The task has no such open question.
+        """
+        questions = self._task.memory.open_questions
+        found = [one for one in questions if question is None or question in (one.get("id"), one["name"], one.get("prompt"))]
+        if not questions:
+            raise RuntimeError(
+                "the task is not waiting for an answer. Call answer() after run() has raised InputRequired, or pass "
+                "answers= to TaskEnvironment."
+            )
+        if not found:
+            raise RuntimeError(f"the task has no open question {question!r}. Use one of {[one['name'] for one in questions]}.")
+        self._task.memory.answer(found[0], as_json(value, "answer"))
+
+    def signal(self, name: str, value: Any = None) -> None:
+        """Sends a signal to the task. Signals are queued, and each is delivered to one `ctx.wait_for_signal` call.
+
+        Args:
+            name: The name of the signal.
+            value: The JSON value that `ctx.wait_for_signal` returns.
+        """
+        self._signals.append((name, as_json(value, "signal")))
+        self._task.memory.store.send_signal(*self._signals[-1])
+
+    def cancel(self) -> None:
+        """Cancels the task. A running function is interrupted. Otherwise the next `run` replays the function and cancels it."""
+        self._task.cancel()
+
+    def skip_time(self, duration: float | timedelta) -> None:
+        """Allows simulated time to pass in the next `run` before an unanswered question raises InputRequired.
+
+        Sleeps, timeouts and deadlines that fall within this time expire in order.
+
+        Args:
+            duration: The maximum time to skip, in seconds or as a `timedelta`.
+
+        Raises:
+            ValueError: `duration` is negative.
+        """
+        seconds = duration.total_seconds() if isinstance(duration, timedelta) else float(duration)
+        if not seconds >= 0:
+            raise ValueError(f"the time to skip must not be negative, got {duration!r}")
+        self._patience_s += seconds
+
+    # ---- internals --------------------------------------------------------------------------------
+
+    async def _run(self, function: TaskFunction, data: Any, interference: Interference) -> Any:
+        typed = with_types(function) if self._options["typed"] else None
+        task, data = self._task, self._history.data if data is None and self._history is not None else data
+        task.function, task.data, task.on_request = (
+            typed or function,
+            encode_bounded(data, "data", OFFLOADED_BYTES_MAX),
+            lambda: None,
+        )
+        remove_guard = exit_guard.guard(asyncio.get_running_loop())
+        try:
+            result = decode(await self._scheduler(interference).run())
+        finally:
+            remove_guard()
         return result if typed is None or _is_plan(result, typed.returns) else convert(result, typed.returns, "result")
 
-    def answer(self, value: Any) -> None:
-        """Answers the question for which `run` has raised InputRequired."""
-        if self._question is None:
-            raise RuntimeError("the task waits for no answer")
-        if len(self._given) >= ANSWERS_MAX:
-            raise RuntimeError(f"a task gets at most {ANSWERS_MAX} answers: it asks {self._question['name']!r} again")
-        self._given.append({"name": self._question["name"], "value": as_json(value, "answer")})
-        self._question = None
+    def _scheduler(self, interference: Interference) -> Scheduler:
+        task, patience_s, self._patience_s = self._task, self._patience_s, 0.0
+        task.interference, task.attempts_in_run = interference, 0
+        return Scheduler(task, _make_child, task.clock() + patience_s, ATTEMPTS_MAX)
 
-    async def _run(self, function: TaskFunction, data: bytes, crash_after: str | None, crash_during: str | None) -> Any:
-        for _ in range(ATTEMPTS_MAX):
-            attempt = self._begin(asyncio.get_running_loop(), suspends=True)
-            attempt.crash_after, attempt.crash_during = crash_after, crash_during
-            question, result = await asyncio.create_task(_attempt(attempt, function, decode(data)))
-            if question is None:
-                return decode(result)
-            if self.expanded:
-                reason = "the task cannot wait: children that the attempt has added would be cancelled with it"
-                raise TaskFailed("wrong_state", reason, retryable=False)
-            if "await" not in question:
-                self._answer_as_given(question)
-            elif not self.store.open_calls or "calls_ended" not in question["await"]:
-                self.store.wake(question["await"].get("until_cluster_us", 0))
-            elif crash_after in await self.end_children():
-                raise Crashed(f"after the child {crash_after!r}")
-        raise RuntimeError(f"the function was suspended {ATTEMPTS_MAX} times and has not ended")
+    def _relative(self, **options: Any) -> TaskEnvironment:
+        """Returns a new environment that shares this one's children, answers, keys, budget, locks and blobs."""
+        other = TaskEnvironment(strict_replay=self.strict_replay, **options)
+        other.children, other._has_typed_children, other.blobs = self.children, self._has_typed_children, self.blobs
+        other.answers, other.keys, other.budget, other.held_locks = self.answers, self.keys, self.budget, self.held_locks
+        return other
 
-    def _begin(self, loop: asyncio.AbstractEventLoop, suspends: bool) -> MemoryCalls:
-        if self._current is not None:
-            self._current.end()
-            self.settled_cost.update(self._current.context.cost)
-        number = self._first_attempt + self.attempts
-        self.attempts += 1
-        self.expanded, self._running_children = [], asyncio.Lock()
-        state = {"checkpoint": as_json(self.checkpoint, "checkpoint"), "answers": as_json(self._given, "answer")}
-        assignment = {**self._assignment, **state, "epoch": number, "attempt": number, "has_steps": self.attempts > 1}
-        self._current = MemoryCalls(self, assignment, loop, suspends)
-        return self._current
-
-    def _answer_as_given(self, question: Mapping[str, Any]) -> None:
-        self._question = question
-        given = self.answers.get(question["name"], self.answers.get(question.get("prompt", ""), _NO_ANSWER))
-        if (value := next(given, _NO_ANSWER) if isinstance(given, Iterator) else given) is _NO_ANSWER:
-            raise InputRequired(question)
-        self.answer(value)
-
-    def forget_steps(self, checkpoint: Any) -> None:
-        """The checkpoint replaces steps and answers (the attempt calls this)."""
-        self.store.forget()
-        self.checkpoint, self._given = checkpoint, []
-
-    async def end_children(self) -> list[str]:
-        """Runs the awaited children one after the other; their names (the attempt calls this)."""
-        assert self._running_children is not None
-        async with self._running_children:
-            calls = list(self.store.open_calls.items())
-            for step, task in calls:
-                self.store.end_call(step, await self._run_child(task))
-        return [step.name for step, _ in calls]
-
-    async def _run_child(self, task: Mapping[str, Any]) -> dict[str, Any]:
-        kind, data = task["task_type"], await load(self.root.blobs, task.get("task_data"))
-        if kind not in self.children:
-            raise MissingChild(f"a child of the type {kind!r} is awaited: give its function or result in children=")
-        child, given = TaskEnvironment(task_type=kind, quota=next(iter(task.get("quotas", ())), None)), self.children[kind]
-        child.root, child.children, child._has_typed_children = self.root, self.children, self._has_typed_children
-        child.answers, child.keys, child.budget, child.held_locks = self.answers, self.keys, self.budget, self.held_locks
-        self.calls.append(Child(kind, data, child))
-        if not callable(given):
-            error = given if isinstance(given, BaseException) else None
-            return {"status": "completed", "result": as_json(given, "result")} if error is None else _failed(error)
-        function = with_types(given) if self._has_typed_children else given
-        try:
-            return {
-                "status": "completed",
-                "result": await child._run(function, encode_bounded(data, "data", OFFLOADED_BYTES_MAX), None, None),
-            }
-        except InputRequired as asked:
-            raise MissingChild(f"the child {kind!r} waits for {asked.question['name']!r}: give it in answers=") from asked
-        except AssertionError:
-            raise
-        except Exception as raised:  # noqa: BLE001 — its parent gets it, as in the cluster.
-            return _failed(raised)
+    def _copy(self) -> TaskEnvironment:
+        """Copies an environment that has not run any attempt yet."""
+        if self._history is not None:
+            raise RuntimeError(
+                "run_with_crashes starts the task from the beginning, so it cannot use a history. Use run instead."
+            )
+        copy = self._relative(inputs=self.inputs, checkpoint=self.checkpoint, max_cost=self.max_cost, **self._options)
+        copy.answers, copy._patience_s = dict(self.answers), self._patience_s
+        for name, given in copy.answers.items():
+            if isinstance(given, Iterator):
+                self.answers[name], copy.answers[name] = tee(given)
+        for name, value in self._signals:
+            copy.signal(name, value)
+        return copy
 
 
-async def _attempt(attempt: MemoryCalls, function: TaskFunction, data: Any) -> tuple[Mapping[str, Any] | None, bytes]:
-    """What the task waits for, or its result; the end is decided as `Executor` decides it."""
-    current.set(attempt.context)
-    question, result, raised = None, b"", None
-    try:
-        result = completed(await run_async(_invoke(function, attempt.context, data))).result or b""
-    except BaseException as error:  # noqa: BLE001 — raised below, unless it stands for a suspension or a crash.
-        raised, question = error, ended_by(error).question if isinstance(error, Suspended | BaseExceptionGroup) else None
-    steps = attempt.context.step_runner
-    is_interrupted = isinstance(raised, asyncio.CancelledError | KeyboardInterrupt)
-    try:
-        if steps is not None:
-            if question is None and steps.waits.suspension is not None and not is_interrupted:
-                question = {"await": steps.waits.suspension}
-            if (settled := steps.close()) is not None and (question or raised) and not (attempt.has_crashed or is_interrupted):
-                await asyncio.wrap_future(settled)  # Steps of other branches are being paid for.
-    finally:
-        if steps is not None:
-            steps.cancel()
-        attempt.end()
-    if attempt.has_crashed:
-        where = f"after {attempt.crash_after!r}" if attempt.crash_during is None else f"during {attempt.crash_during!r}"
-        raise Crashed(f"attempt {attempt.context.attempt} has crashed {where}")
-    if raised is not None and question is None:
-        raise raised
-    return question, result
+async def _make_child(parent: SimulatedTask, submitted: Mapping[str, Any]) -> SimulatedTask:
+    environment, kind = parent.environment, submitted["task_type"]
+    if kind not in environment.children:
+        raise MissingChild(
+            f"the task awaits a child task of the type {kind!r}, which the test has not defined. Pass its function or "
+            "result in TaskEnvironment(children=...)."
+        )
+    data, given = await load(environment.blobs, submitted.get("task_data")), environment.children[kind]
+    quota = next(iter(submitted.get("quotas", ())), None)
+    child = environment._relative(task_type=kind, quota=quota, max_cost=submitted.get("max_cost"))
+    environment.calls.append(Child(kind, data, child))
+
+    async def stand_in(ctx: Context, data: Any) -> Any:
+        if isinstance(given, BaseException):
+            raise given
+        return given
+
+    child._task.function = stand_in if not callable(given) else with_types(given) if environment._has_typed_children else given
+    child._task.data = encode_bounded(data, "data", OFFLOADED_BYTES_MAX)
+    return child._task
 
 
-def _invoke(function: TaskFunction, context: Context, data: Any) -> Plan[Any]:
-    return (yield Invoke(function, (context, data)))
+def _limits_of(max_cost: MaxCost | None) -> dict[str, int]:
+    given = max_cost_to_wire(max_cost).get("max_cost", {})
+    limits = parse_amounts(given if isinstance(given, dict) else {MONEY: given}, DEFAULT_CURRENCY)
+    if not all(type(limit) is int and limit >= 0 for limit in limits.values()):
+        raise ValueError(f'max_cost must be non-negative integers, or money such as "0.50 USD", got {max_cost!r:.100}')
+    return limits
+
+
+def _run_to_end(work: Coroutine[Any, Any, Any], async_method: str) -> Any:
+    if running_loop() is not None:
+        work.close()
+        raise RuntimeError(f"an event loop is already running in this thread. Use `await environment.{async_method}(…)` instead.")
+    return asyncio.run(work)
 
 
 def _is_plan(result: Any, returns: Any) -> bool:
-    """A `Dag` stays as the API takes it."""
+    """Returns whether the result is an encoded `Dag`, which is left in the API's format instead of being converted."""
     return isinstance(result, dict) and (returns is Dag or (Dag in get_args(returns) and "tasks" in result))
-
-
-def _failed(error: BaseException) -> dict[str, Any]:
-    shown = ended_by(error).wire["error"]
-    return {"status": "failed", "error": {"code": shown["code"], "message": shown["message"]}}
 
 
 @functools.cache
 def _background_loop() -> asyncio.AbstractEventLoop:
-    """Stands for the agent's loop where the test calls the function itself, in whichever thread or loop."""
+    """Returns the event loop that replaces the agent's loop when a test calls the task function itself."""
     loop = asyncio.new_event_loop()
+    exit_guard.guard(loop)
     threading.Thread(target=loop.run_forever, name="taskquorum-testing", daemon=True).start()
     return loop

@@ -1,7 +1,7 @@
-"""One real node for a test, with agents beside it and time that can be skipped.
+"""Defines `LocalCluster`, a real single-node cluster for tests, with in-process agents and a clock that can be moved forward.
 
-What always holds: the node listens on loopback alone, takes no setting from the environment, and ends with the block, on Linux
-also with a test process that is killed.
+The node listens only on loopback and ignores settings in the environment. It is stopped when the `with` block exits. On Linux, it
+is also stopped if the test process is killed.
 """
 
 from __future__ import annotations
@@ -19,10 +19,9 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Self, cast
+from typing import Any, Final, Self, cast
 
 from taskquorum.agent.agent import Agent
-from taskquorum.agent.steps.plans import new_future
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.sync_client import Client
 from taskquorum.client.task import TaskState, WatchEvent
@@ -33,18 +32,30 @@ from taskquorum.common.release import has_server
 from taskquorum.errors import ConfigError
 
 TIMEOUT_S: Final = 60.0
-"""For a start, a stop or a skip; beyond it TimeoutError."""
+"""Timeout in seconds for starting, stopping and skipping time. Exceeding it raises TimeoutError."""
 SKIP_MAX: Final = timedelta(days=366)
-"""At once, as the server has it."""
+"""The most time that the server allows to be skipped in one request."""
 _MARKER_TTL_MS: Final = 100
-"""The least that a lock lasts."""
+"""The shortest TTL that the server allows for a lock."""
 _CONTAINER_VARIABLES: Final = ("NODE_ID", "CLUSTER_NODES", "CLUSTER_SIZE", "RAFT_PORT")
 
 
 class LocalCluster:
-    """`with LocalCluster() as cluster:` starts an empty cluster of one node in a temporary directory.
+    """A real single-node cluster for integration tests. It starts empty and keeps its data in a temporary directory.
 
-    Its calls block, and may be made from async tests too: agents run on threads of their own.
+    Its methods block, but they can also be called from async tests, because agents run in their own threads.
+
+    Example:
+        ```python
+        with LocalCluster() as cluster:
+            cluster.start_agent(agent)
+            task = cluster.client.submit(Task("greet", {"name": "Ada"}))
+            cluster.wait_for(task.id, "completed")
+        ```
+
+    Attributes:
+        url: The URL of the node.
+        client: A client that is connected to the node.
     """
 
     url: str
@@ -55,11 +66,16 @@ class LocalCluster:
         self._cleanup = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        """Raises ConfigError where the server is not installed, RuntimeError with its log if it does not start."""
+        """Starts the node.
+
+        Raises:
+            ConfigError: The server is not installed.
+            RuntimeError: The node failed to start. The message contains its log.
+        """
         if not has_server():
             raise ConfigError(
-                "LocalCluster needs the server, and only the client is installed: install the package taskquorum, or test with "
-                "TaskEnvironment, which needs none"
+                "LocalCluster needs the server, but only the client is installed. Install the taskquorum package, or use "
+                "TaskEnvironment, which does not need a server."
             )
         with contextlib.ExitStack() as cleanup:
             node = _Node(Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="taskquorum-test-"))))
@@ -75,10 +91,20 @@ class LocalCluster:
         self._cleanup.close()
 
     def start_agent(self, agent: Agent) -> None:
-        """Runs the agent for this cluster, whichever servers it names, until `stop_agent` or the cluster's end. Returns once it
-        is registered; raises what keeps it from starting."""
+        """Starts an agent in a background thread, and returns once it has registered.
+
+        The agent connects to this cluster regardless of its `servers` setting. It runs until `stop_agent` is called or the
+        cluster stops.
+
+        Args:
+            agent: The agent to start.
+
+        Raises:
+            RuntimeError: The agent is already running.
+            Exception: The error that prevented the agent from starting.
+        """
         if agent in self._agents:
-            raise RuntimeError(f"the agent {agent.config.id} runs already")
+            raise RuntimeError(f"the agent {agent.config.id} is already running. Call stop_agent before starting it again.")
         running = self._agents[agent] = _RunningAgent(agent, self.url)
         try:
             running.registered.result(TIMEOUT_S)
@@ -87,32 +113,66 @@ class LocalCluster:
             raise
 
     def stop_agent(self, agent: Agent) -> None:
-        """Interrupts its functions, whose tasks go back to the queue. It can be started again."""
+        """Stops an agent immediately. Its running tasks are interrupted and go back to the queue.
+
+        Args:
+            agent: An agent that was started with `start_agent`. It can be started again later.
+        """
         self._agents.pop(agent).stop()
 
     def wait_for(self, task_id: str, status: str, *, timeout_s: float = 30.0) -> TaskState:
-        """Waits until the task has the status: `delayed` in a sleep or backoff, `waiting` for children, `input_required`. Raises
-        AssertionError if it ends or is parked instead, TimeoutError after `timeout_s`."""
+        """Waits until a task has the given status.
+
+        Args:
+            task_id: The id of the task.
+            status: The status to wait for. A task is `delayed` during a sleep or a retry backoff, `waiting` while its child tasks
+                run, and `input_required` while it waits for an answer.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            The state of the task.
+
+        Raises:
+            AssertionError: The task finished with another status or was parked.
+            TimeoutError: The task did not reach the status within `timeout_s`.
+            ValueError: `status` is not a task status.
+        """
         if status not in STATUSES:
-            raise ValueError(f"{status!r} is no status: one of {', '.join(STATUSES)}")
+            raise ValueError(f"status must be one of {', '.join(STATUSES)}, got {status!r}")
         state = self.client.wait(task_id, until=status, timeout_s=timeout_s)
         if state.status != status and state.status in SETTLED_STATUSES:
-            raise AssertionError(f"task {task_id} is {state.status}, not {status}" + (f": {state.error}" if state.error else ""))
+            raise AssertionError(
+                f"expected task {task_id} to become {status}, but it is {state.status}"
+                + (f": {state.error}" if state.error else "")
+            )
         return state
 
     def skip_time(self, duration: float | timedelta) -> None:
-        """Moves cluster time forward by so many seconds, and returns when the sleeps, backoffs, timeouts and leases that have run
-        out have ended. A sleep that begins later is not shortened: `wait_for(task_id, "delayed")` first. Dates (`deadline`,
-        `not_before`, schedules) follow the wall clock. Raises ValueError below 0 and above 366 days."""
+        """Moves the cluster's clock forward, and returns once all sleeps, backoffs, timeouts and leases that became due have
+        expired.
+
+        A sleep that starts later is not shortened, so call `wait_for(task_id, "delayed")` first. Calendar times (`deadline`,
+        `not_before` and schedules) follow the wall clock and are not affected.
+
+        Args:
+            duration: The time to skip, in seconds or as a `timedelta`.
+
+        Raises:
+            ValueError: `duration` is negative or longer than 366 days.
+        """
         span = duration if isinstance(duration, timedelta) else timedelta(seconds=duration)
         if not timedelta(0) <= span <= SKIP_MAX:
-            raise ValueError(f"time is skipped by 0 to {SKIP_MAX.days} days, not by {span}")
+            raise ValueError(f"the time to skip must be between 0 and {SKIP_MAX.days} days, got {span}")
         self.client._run(_skip(self.client.aio, -(-span // timedelta(milliseconds=1))))
 
 
 async def _skip(client: AsyncClient, skip_ms: int) -> None:
-    """The leader ends timers in their order, a moment after the skip. A lock that runs out with the skip's end shows when:
-    by its event, for a second owner would get it without the leader's help."""
+    """Skips time, and waits until the leader has processed the timers that became due.
+
+    The leader processes timers in order, shortly after the skip. A marker lock that expires at the very end of the skip shows
+    when it is done. The code waits for the lock's `expired` event, because acquiring the lock again would succeed even before the
+    leader had processed it.
+    """
     marker, last_ms = f"taskquorum.testing/{uuid7()}", min(skip_ms, _MARKER_TTL_MS)
     before = await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms - last_ms}, safe=False)
     await client.acquire_lock(marker, "skip_time", ttl=_MARKER_TTL_MS / 1000)
@@ -124,12 +184,19 @@ async def _skip(client: AsyncClient, skip_ms: int) -> None:
                 return
 
 
+def _new_future() -> Future[Any]:
+    """Returns a future that a cancelled waiter cannot cancel."""
+    future: Future[Any] = Future()
+    future.set_running_or_notify_cancel()
+    return future
+
+
 class _Node:
-    """The server's process. A thread of its own starts it and lasts as long: Linux ends it with the thread that started it."""
+    """The server process. A dedicated thread starts it and stays alive, because Linux kills it when that thread exits."""
 
     def __init__(self, folder: Path) -> None:
-        self.url: Future[str] = new_future()
-        self._process: Future[subprocess.Popen[bytes]] = new_future()
+        self.url: Future[str] = _new_future()
+        self._process: Future[subprocess.Popen[bytes]] = _new_future()
         self._folder = folder
         self._thread = threading.Thread(target=self._run, name="taskquorum-test-node", daemon=True)
         self._thread.start()
@@ -159,28 +226,33 @@ class _Node:
                     self.url.set_result(f"http://{json.loads(line)['http']}")
         if not self.url.done():
             said = log.read_text(errors="replace")[-4_000:]
-            self.url.set_exception(RuntimeError(f"the node has ended with code {process.returncode}:\n{said}"))
+            self.url.set_exception(
+                RuntimeError(
+                    f"the test cluster's node exited with code {process.returncode} before it was ready. Check its log for the "
+                    f"cause:\n{said}"
+                )
+            )
 
     def kill(self) -> None:
-        """Its data is deleted, so nothing needs to be flushed."""
+        """Kills the node. A graceful shutdown is unnecessary, because its data is about to be deleted."""
         if self._process.exception(TIMEOUT_S) is None:
             self._process.result().kill()
         self._thread.join(TIMEOUT_S)
 
 
 class _RunningAgent:
-    """An agent on a thread, with another configuration meanwhile."""
+    """Runs an agent in a thread, with its configuration temporarily pointed at the test cluster."""
 
     def __init__(self, agent: Agent, url: str) -> None:
-        self.registered: Future[None] = new_future()
+        self.registered: Future[None] = _new_future()
         self._agent, self._url, self._config = agent, url, agent.config
-        self._stop: Future[None] = new_future()
-        self._ended: Future[None] = new_future()
+        self._stop: Future[None] = _new_future()
+        self._ended: Future[None] = _new_future()
         agent.config = replace(agent.config, servers=url, drain_grace_s=0.0, ca=None)
         threading.Thread(target=self._run, name="taskquorum-test-agent", daemon=True).start()
 
     def stop(self) -> None:
-        """Raises what has ended the agent after its start."""
+        """Stops the agent and restores its configuration. Raises the agent's error if it failed after starting."""
         self._stop.set_result(None)
         try:
             self._ended.result(TIMEOUT_S)

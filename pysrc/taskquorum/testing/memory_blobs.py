@@ -1,4 +1,4 @@
-"""Blobs of a `TaskEnvironment`."""
+"""The in-memory blob store of a `TaskEnvironment`."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from taskquorum.errors import NotFoundError
 
 
 class MemoryBlobs:
-    """What a cluster is to `ctx.upload_blob`, and to the test that gives a function a blob or reads the one that it made."""
+    """Stores blobs in memory. A test uses it to give a blob to a task function, or to read a blob that the function uploaded."""
 
     def __init__(self) -> None:
         self._contents: dict[str, bytes] = {}
+        self.missed: list[str] = []
+        """The SHA-256 of each blob that was asked for but is not stored."""
 
     def add(self, source: Source) -> Blob:
-        """Keeps bytes, or the file at a path."""
+        """Stores bytes or the content of a file, and returns the `Blob` that refers to it."""
         content = Path(source).read_bytes() if isinstance(source, str | os.PathLike) else bytes(source)
         blob = Blob(hashlib.sha256(content).hexdigest(), len(content))
         self._contents[blob.sha256] = content
@@ -27,7 +29,10 @@ class MemoryBlobs:
 
     def __getitem__(self, blob: Blob) -> bytes:
         if blob.sha256 not in self._contents:
-            raise NotFoundError(f"the tenant has no blob {blob.sha256}", code="unknown_blob")
+            self.missed.append(blob.sha256)
+            raise NotFoundError(
+                f"the blob {blob.sha256} was not found. Add its content with environment.blobs.add() first.", code="unknown_blob"
+            )
         return self._contents[blob.sha256]
 
     async def upload(self, source: Source) -> Blob:

@@ -1,4 +1,4 @@
-"""One attempt in a `TaskEnvironment`: the real `Context`, whose requests and reports stay in memory."""
+"""Runs one attempt in a `TaskEnvironment`. It uses the real `Context` and replay engine, but handles requests in memory."""
 
 from __future__ import annotations
 
@@ -8,166 +8,256 @@ import threading
 from collections import Counter
 from collections.abc import Coroutine, Mapping
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from taskquorum.agent.callers import call_on, running_loop
 from taskquorum.agent.context import Context
-from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
-from taskquorum.agent.steps.history import HistoryCache
-from taskquorum.agent.steps.journal import StepJournal
-from taskquorum.agent.steps.plans import new_future, running_loop
+from taskquorum.agent.exceptions import BudgetExhausted, Suspended
+from taskquorum.agent.steps.call import THREAD
+from taskquorum.agent.steps.history import HistoryCache, StepId
 from taskquorum.client.locks import Hold, Lock
 from taskquorum.client.task import Submitted
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.lease import Key, Lease, LeaseState
+from taskquorum.common.money import format_amount
 from taskquorum.common.offloading import BlobAccess
-from taskquorum.errors import ConflictError
+from taskquorum.common.output import Event
+from taskquorum.common.wrapped_floats import unwrapped
+from taskquorum.errors import ConflictError, StaleEpochError
+from taskquorum.testing.step_store import WAITING, entry_id
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt_calls import Calls
+    from taskquorum.agent.attempt_state import AttemptState
     from taskquorum.client.transport import Link
-    from taskquorum.testing.environment import TaskEnvironment
+    from taskquorum.testing.simulated_task import SimulatedTask
 
 T = TypeVar("T")
 
+THREADS_QUIET_S: Final = 0.02
+"""Seconds without a new durable call after which a task's own threads are assumed to be waiting, so time can be skipped.
 
-class Killed(BaseException):
-    """Unwinds a function whose agent has crashed. No Exception, so that the function does not go on."""
+A delay is needed because the test environment cannot see whether a thread is still working.
+"""
+BACKOFF_TURNS: Final = 50
+"""Number of event loop iterations to yield after skipping a step's retry delay.
+
+This gives a timeout that expired during the skipped time the chance to cancel the step.
+"""
 
 
 class MemoryCalls:
-    """What `Calls` is to an agent's attempt; for any thread."""
+    """The in-memory replacement for `Calls`. The methods that `Context` uses are thread-safe, and the rest must run on `loop`."""
+
+    agent_id = "test"
 
     def __init__(
-        self, task: TaskEnvironment, assignment: Mapping[str, Any], loop: asyncio.AbstractEventLoop, suspends: bool
+        self, task: SimulatedTask, assignment: Mapping[str, Any], loop: asyncio.AbstractEventLoop, histories: HistoryCache | None
     ) -> None:
-        """Without `suspends`, sleeps and children end inside the attempt."""
-        self.crash_after: str | None = None
-        self.crash_during: str | None = None
-        self.has_crashed = False
-        self.loop, self.task, self._suspends = loop, task, suspends
+        self.loop, self.histories, self.task, self.environment = loop, histories, task, task.environment
+        self.crashed = ""
+        """Describes where the attempt crashed. Empty if it has not crashed."""
+        self.is_over = False
+        self.may_suspend = True
+        """False if the test calls the task function directly. Nothing could then replay the function, so it is never suspended.
+        """
         self._reserved: Counter[str] = Counter()
         self._lock = threading.Lock()
-        self._is_over = False
-        self.context = Context(assignment, as_json(task.inputs, "inputs"), _EndlessLease(), self._report, cast("Calls", self))
+        inputs, strict = as_json(self.environment.inputs, "inputs"), self.environment.strict_replay
+        self.context = Context(assignment, inputs, _EndlessLease(), self._report, cast("Calls", self), strict)
+        self.state = self.context._state
+        self.state.pause = self._skip_backoff  # type: ignore[method-assign]
+
+    # ---- ending the attempt -----------------------------------------------------------------------
 
     def end(self) -> None:
-        """What the function does from now on has no effect."""
-        self._is_over = True
-        self.context.journal.close()
-        self.context.lose("the attempt is over")
+        """Finishes the attempt. Anything that the function does afterwards has no effect."""
+        self.is_over = True
+        self.state.journal.close()
+        self.state.lose("the attempt has finished")
 
-    def crash(self) -> Killed:
-        self.has_crashed = True
+    def crash(self, where: str) -> None:
+        """Stops the function as abruptly as possible without killing the process."""
+        self.crashed, replay = where, self.state.ensure_replay()
+        replay.end(Suspended({"await": {}}))  # Suspended is not an `Exception`, so the function's `except` blocks do not run.
         self.end()
-        return Killed()
+        for task in (*(call.task for call in replay.running), self.state.root):
+            if task is not None:
+                task.cancel()
+
+    def raise_in_waits(self, error: BaseException, kinds: tuple[str, ...] = ("sleep", "child", "question", "signal")) -> None:
+        """Raises the error in the calls of these kinds that the function is waiting for."""
+        replay = self.state.ensure_replay()
+        for call in [call for call in replay.pending if call.kind in kinds and not call.is_time_limit]:
+            replay.deliver_unrecorded(call, error)
+
+    # ---- waiting without a suspension -------------------------------------------------------------
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the function has a durable call in progress."""
+        replay = self.state.replay
+        return not self.is_over and replay is not None and (bool(replay.pending) or replay.journal.is_busy)
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether the function is waiting for a sleep, a child task or an answer, but has not been suspended yet."""
+        replay = self.state.replay
+        if replay is None or replay.ending is not None or replay.is_closed or replay.journal.is_busy or replay.pace.is_settling:
+            return False
+        awaited = [replay.history.entries.get(call.id) for call in replay.pending if call.id and not call.is_time_limit]
+        return any(entry is not None and entry.status in WAITING for entry in awaited)
+
+    @property
+    def needs_real_time(self) -> bool:
+        """Whether a waiting function also has other work in progress, so that skipping time could change which branch wins a
+        race.
+        """
+        replay = self.state.ensure_replay()
+        entries = replay.history.entries
+        if any(call.id in entries and entries[call.id].has_outcome for call in replay.pending if call.id):
+            return True  # The function is about to get an outcome.
+        if replay.is_working or any(one.patience_s or one.expires_at for _, one in replay.pace.blocked_branches()):
+            return True
+        return any(call.branch == THREAD for call in replay.pending) and self.loop.time() < replay.moved_at + THREADS_QUIET_S
+
+    def awaited_rows(self) -> list[Mapping[str, Any]]:
+        """The entries that the function is waiting for."""
+        rows = self.task.memory.store.rows
+        return [rows[call.id] for call in self.state.ensure_replay().pending if call.id is not None and call.id in rows]
+
+    def refresh(self) -> None:
+        """Makes the replay engine read new outcomes and the current time. Thread-safe."""
+        if self.state.replay is not None and self.state.replay.is_loaded and not self.is_over:
+            call_on(self.loop, self.state.replay.journal.refresh)
+
+    async def _skip_backoff(self, seconds: float) -> None:
+        until = self.task.clock() + seconds
+        await asyncio.sleep(0)  # Yield first, so that steps that fail together have overlapping backoffs.
+        self.task.clock.skip_to(until)
+        self.refresh()
+        for _ in range(BACKOFF_TURNS):
+            await asyncio.sleep(0)
+
+    # ---- what Context needs -----------------------------------------------------------------------
+
+    def has_free_slot(self) -> bool:
+        return True
+
+    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
+        """Handles a request whose path starts with `/tasks/{id}/steps`."""
+        if self.is_over:
+            raise StaleEpochError(
+                "the attempt has already finished. Do not use ctx after the task function has returned or crashed."
+            )
+        self.task.on_request()
+        if not self.may_suspend:
+            self.state.ensure_replay().waits._suspend = lambda: None  # type: ignore[method-assign]
+        if body is None:
+            return self.task.memory.request(method, path, None, query)
+        fields = decode(body)
+        if path.endswith("/begin"):
+            if (exhausted := self._exhausted(fields["estimate"])) is not None:
+                raise exhausted
+            return self.task.memory.request(method, path, fields, query)
+        return self._write(path, fields)
+
+    def _write(self, path: str, fields: dict[str, Any]) -> Any:
+        memory, interference, records = self.task.memory, self.task.interference, fields.get("steps", [])
+        with self._lock:
+            for record in records:
+                # The cost was incurred even if a crash prevents the record from being written.
+                self.task.settled_cost.update(record.get("cost", {}))
+        is_changed = interference.before_write(self, fields)
+        if self.is_over:
+            raise StaleEpochError(
+                "the attempt has already finished. Do not use ctx after the task function has returned or crashed."
+            )
+        response = memory.request("POST", path, fields)
+        for record in records:
+            if (
+                record["status"] == "sleeping"
+                and not self.state.ensure_replay().matcher.claims[StepId.from_wire(record)].is_time_limit
+            ):
+                left_us = memory.store.rows[entry_id(record)]["until_cluster_us"] - response["cluster_us"]
+                self.task.sleeps.append(record["sleep_ms"] / 1000 if "sleep_ms" in record else max(0, left_us) / 1e6)
+        if path.endswith("/forget"):
+            self.environment.checkpoint = unwrapped(memory.checkpoint)
+        interference.after_write(self, fields)
+        return {**response, "replayed": response["replayed"] or is_changed}
 
     def _report(self) -> None:
         with self._lock:
-            if (report := self.context.journal.take()) is None:
+            if (report := self.state.journal.take()) is None:
                 return
-            self.task.logs += [line["text"] for line in report.log]
+            self.environment.logs += [line["text"] for line in report.log]
             if report.progress is not None:
-                self.task.progress.append((report.progress, report.message))
+                self.environment.progress.append((report.progress, report.message))
             if report.checkpoint is not None:
-                self.task.checkpoint = decode(report.checkpoint)
+                self.environment.checkpoint = unwrapped(decode(report.checkpoint))
         report.settle()
 
-    def emit(self, key: Key, text: str) -> None:
-        if not self._is_over:
-            self.task.output.append(text)
+    def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None:
+        if self.is_over:
+            return
+        if isinstance(item, str):
+            self.environment.output.append(item)
+        elif item.type == "custom":
+            event = decode(item.data)
+            self.environment.custom_events.append((event["kind"], event["value"]))
 
-    def read(self, tenant: str, key: str) -> Future[tuple[Any, int]]:
-        return _done((as_json(self.task.keys[key], "key"), 1) if key in self.task.keys else (None, 0))
+    def read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]:
+        keys = self.environment.keys
+        return _done((as_json(keys[key], "key"), 1) if key in keys else (None, 0))
 
     def blobs(self, tenant: str) -> BlobAccess:
-        return self.task.root.blobs
+        return self.environment.blobs
 
     def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         return asyncio.run_coroutine_threadsafe(work, self.loop)
 
-    def expand(self, key: Key, body: dict[str, Any], blobs: BlobAccess) -> Future[Submitted]:
-        self.context.check_held()
+    def expand(self, state: AttemptState, body: dict[str, Any]) -> Future[Submitted]:
+        self.state.check_held()
         tasks = as_json(body["tasks"], "task")
-        self.task.expanded += tasks
-        return _done(Submitted(key[0], 1, tasks={task["name"]: task.get("id", uuid7()) for task in tasks if "name" in task}))
+        self.environment.expanded += tasks
+        return _done(
+            Submitted(state.key[0], 1, tasks={task["name"]: task.get("id", uuid7()) for task in tasks if "name" in task})
+        )
 
-    def spend(self, key: Key, cost: dict[str, int]) -> Future[None]:
+    def spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]:
         with self._lock:
             if (exhausted := self._exhausted(cost)) is None:
                 self._reserved.update(cost)
         return _done(None, exhausted)
 
     def _exhausted(self, wanted: Mapping[str, int]) -> BudgetExhausted | None:
-        spent, unspent = self.task.root.cost, self._reserved - Counter(self.context.cost)
-        for unit, limit in self.task.budget.items():
-            left = limit - spent.get(unit, 0) - unspent[unit]
-            if wanted.get(unit, 0) > max(0, left):
-                return BudgetExhausted(f"{wanted[unit]} {unit} are needed, {max(0, left)} are left")
+        unspent = self._reserved - Counter(self.context.cost)
+        for owner, option, limits in self.task.limits():
+            for unit, limit in limits.items():
+                left = max(0, limit - owner.environment.cost.get(unit, 0) - unspent[unit])
+                if wanted.get(unit, 0) > left:
+                    needed, has = (format_amount(unit, amount, self.context.currency) for amount in (wanted[unit], left))
+                    name = "its budget" if option == "budget" else f"the max_cost of the task {owner.memory.task_type!r}"
+                    return BudgetExhausted(
+                        f"the task needs {needed}, but {name} has only {has} left. Raise {option}= or lower the estimate."
+                    )
         return None
 
-    def lock(self, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
+    def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
         return Lock(_MemoryHold(cast("Link", self), name, body, tenant=tenant, ttl_s=None, timeout_s=timeout_s), self._run)
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """All that a `Lock` needs of its link."""
-        return asyncio.create_task(work)
+        """Runs cleanup work in the background. This is the only method of `Link` that a `Lock` uses here."""
+        return asyncio.Task(work)
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         if running_loop() is not None:
             work.close()
-            raise RuntimeError("use `async with` in an async function")
+            raise RuntimeError(
+                "`with ctx.lock(...)` would block the event loop. Use `async with ctx.lock(...)` in an async function."
+            )
         return self.start(work).result()
-
-    def step_journal(self, key: Key) -> StepJournal:
-        return _CrashingJournal(self, key, self.task.histories if self._suspends else HistoryCache())
-
-    def count_cost(self, cost: Mapping[str, int]) -> None:
-        with self._lock:
-            self.task.settled_cost.update(cost)
-
-    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
-        """A request below `/tasks/{id}/steps`."""
-        store, epoch = self.task.store, self.context.fence
-        if self._is_over:
-            raise LeaseLost("the attempt is over")
-        if body is None:
-            return store.page(int(query["after"]))
-        fields, call = decode(body), path.rpartition("/")[2]
-        if call == "steps":
-            return store.answer(store.record(fields["steps"], epoch, self._suspends))
-        if call == "call":
-            store.call(fields["calls"], epoch)
-            if not self._suspends:
-                await self.task.end_children()
-            return store.answer(replayed=not self._suspends)
-        if call == "forget":
-            self.task.forget_steps(fields["checkpoint"])
-        elif call != "begin":
-            raise NotImplementedError(f"{method} {path} needs a cluster")
-        elif (exhausted := self._exhausted(fields["estimate"])) is not None:
-            raise exhausted
-        return store.answer()
-
-
-class _CrashingJournal(StepJournal):
-    """Ends the attempt just before or just after the record of a step."""
-
-    def __init__(self, calls: MemoryCalls, key: Key, cache: HistoryCache) -> None:
-        super().__init__(calls.request, calls.loop, "test", key, cache)
-        self._calls = calls
-
-    def record(self, step: Mapping[str, Any]) -> Future[Mapping[str, Any]]:
-        calls, is_outcome = self._calls, step["status"] not in ("begun", "abandoned")
-        calls.count_cost(step.get("cost", {}))  # It was paid, whether the record arrives or not.
-        if is_outcome and step["name"] == calls.crash_during:
-            return _done({}, calls.crash())
-        recorded = super().record(step)
-        if not is_outcome or step["name"] != calls.crash_after:
-            return recorded
-        killed = new_future()
-        recorded.add_done_callback(lambda _: killed.set_exception(calls.crash()))
-        return killed
 
 
 class _MemoryHold(Hold):
@@ -177,11 +267,14 @@ class _MemoryHold(Hold):
 
     async def acquire(self) -> None:
         calls = cast(MemoryCalls, self.link)
-        calls.context.check_held()
-        if self.name in calls.task.held_locks:
-            raise ConflictError(f"another owner has the lock {self.name!r}", code="lock_held")
-        calls.task.locks.append(self.name)
-        self.token = len(calls.task.locks)
+        calls.state.check_held()
+        if self.name in calls.environment.held_locks:
+            raise ConflictError(
+                f"another owner holds the lock {self.name!r}. Remove it from held_locks= to let the task acquire it.",
+                code="lock_held",
+            )
+        calls.environment.locks.append(self.name)
+        self.token = len(calls.environment.locks)
 
     async def release(self) -> None:
         self.token = 0
@@ -196,12 +289,12 @@ class _EndlessLease(Lease):
 
 
 def as_json(value: Any, what: str) -> Any:
-    """What is left of a value that has passed through the cluster."""
+    """Returns the value after a round trip through JSON, as the cluster would return it."""
     return decode(encode(value, what))
 
 
 def _done(value: T, error: BaseException | None = None) -> Future[T]:
-    done = new_future()
+    done: Future[T] = Future()
     if error is None:
         done.set_result(value)
     else:

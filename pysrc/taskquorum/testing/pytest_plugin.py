@@ -1,4 +1,7 @@
-"""Fixtures, which pytest finds by the entry point `pytest11`. Every run of pytest imports this, so it imports next to nothing."""
+"""The pytest fixtures, which pytest finds through the `pytest11` entry point.
+
+Every pytest run imports this module, so it imports as little as possible.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def taskquorum_cluster() -> Iterator[LocalCluster]:
-    """An empty cluster of one node for this test: a `taskquorum.testing.LocalCluster`."""
+    """Provides an empty single-node `taskquorum.testing.LocalCluster` for the duration of one test."""
     from taskquorum.testing.local_cluster import LocalCluster
 
     with LocalCluster() as cluster:

@@ -1,7 +1,7 @@
-"""Evaluates the alerts once a second from this node's view, exports them, and notifies the webhook.
+"""Evaluates the alerts once a second from this node's view, exports them as metrics, and notifies the webhook.
 
-Each node evaluates and logs all alerts. Cluster-wide ones are notified by one node: the leader, or without a leader the first by
-name of the nodes that are not down in this node's view. Each node notifies the alerts about its own machine and availability.
+Every node evaluates and logs all alerts, and sends notifications for the alerts about itself. Only one node sends those for
+cluster-wide alerts. That is the leader or, if there is none, the alphabetically first node that is not down.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,7 +18,7 @@ import msgspec
 
 from taskquorum.common.tls import Ends
 from taskquorum_server._native import NativeError
-from taskquorum_server.alerts.budget_questions import BudgetQuestions
+from taskquorum_server.alerts import troubles
 from taskquorum_server.alerts.rules import (
     NAMES,
     NODE_TWIN,
@@ -27,22 +27,26 @@ from taskquorum_server.alerts.rules import (
     Alerts,
     Limits,
     NodeAlerts,
+    PolicyHealth,
     Sample,
 )
 from taskquorum_server.alerts.unplaceable_tasks import Unplaceable, unplaceable
-from taskquorum_server.http.disk import FREE_SHARE_MIN
+from taskquorum_server.http.disk import FREE_SHARE_MIN, Disk
+from taskquorum_server.http.lifetime import Lifetime
+from taskquorum_server.http.routing import Route
+from taskquorum_server.node.node import Node
+from taskquorum_server.policy_queries import PolicyQueries
 
 if TYPE_CHECKING:
     from taskquorum.errors import ProblemError
     from taskquorum_server.metrics import Metrics
-    from taskquorum_server.services import Services
 
 LOG = logging.getLogger("taskquorum.alerts")
 
 CHECK_S: Final = 1.0
 START_S: Final = 10.0
 UNPLACEABLE_QUERY_S: Final = 5.0
-"""Interval at which the leader's policy is queried for tasks that no agent can take."""
+"""Interval at which the leader's policy is queried for tasks that no agent can run."""
 DOWN: Final = "down"
 DAMAGED: Final = "damaged"
 STATUSES: Final = ("healthy", "suspect", DOWN, "draining", "drained", DAMAGED)
@@ -63,7 +67,7 @@ class _Membership(msgspec.Struct):
 
 
 class _View(msgspec.Struct):
-    """What the alerts need of the node's own view."""
+    """The fields of the node's status that the alerts use."""
 
     cluster_id: str | None = None
     nodes: list[_Member] = []
@@ -76,65 +80,100 @@ class _View(msgspec.Struct):
 
 
 _view_decoder: Final = msgspec.json.Decoder(_View)
-Notify = Callable[[str | None, Sequence[Alert]], None]
-"""Gets the cluster's id and all alerts that this node has to notify."""
+Notify = Callable[[str | None, Sequence[Alert]], str | None]
+"""Callback that receives the cluster id and the alerts that this node must send. Returns the reason if delivery is failing."""
 
 
 class AlertMonitor:
-    """The alerts of one node. Everything happens on the loop's thread but the reading of its view and its budgets."""
+    """Monitors the alerts of one node. It runs on the event loop, and reads the status and budgets on a worker thread."""
 
-    def __init__(self, services: Services, limits: Limits | None = None) -> None:
+    def __init__(
+        self,
+        node: Node,
+        lifetime: Lifetime,
+        metrics: Metrics,
+        queries: PolicyQueries,
+        disk: Disk,
+        blobs_missing: Callable[[], int],
+        schedule_failures: Callable[[], list[str]],
+        limits: Limits | None = None,
+    ) -> None:
         self.notify: Notify = lambda cluster_id, alerts: None
-        self.disk_free: Callable[[], float] = lambda: 1.0
-        """Share of this node's disk."""
         self.files: Callable[[], tuple[int, int]] = lambda: (0, 1)
-        """Open files of the process, and their limit; read on another thread, as counting thousands takes milliseconds."""
+        """Returns the number of open files and their limit. Called on a worker thread, because counting can take milliseconds."""
         self.connections: Callable[[], tuple[int, int]] = lambda: (0, 1)
-        """The same for connections of clients."""
+        """Returns the number of client connections and their limit."""
         self.certificates = Ends({})
         self.expected: Sequence[str] = ()
-        """The nodes that `--cluster` names."""
-        self._services = services
+        """Ids of the nodes listed in `--cluster`."""
+        self.policy = PolicyHealth()
+        """Health of the scheduling policy. The policy thread replaces this value."""
+        self._node = node
+        self._lifetime = lifetime
+        self._metrics = metrics
+        self._queries = queries
+        self._disk = disk
+        self._blobs_missing = blobs_missing
+        self._schedule_failures = schedule_failures
         self._alerts = Alerts(limits or Limits())
         self._node_alerts = NodeAlerts()
         self._checking = False
         self._files = (0, 1)
-        self._budgets = BudgetQuestions(services.state)
         self._budget_questions = 0
+        self._troubles = troubles.Troubles()
+        self._webhook_failure = ""
         self._statuses: Counter[str] = Counter()
         self._tasks: dict[str, int] = {}
         self._members: _Membership | None = None
         self._logged: dict[str, Alert] = {}
         self._unplaceable = Unplaceable()
         self._queried_at = float("-inf")
-        self._started_at = services.loop.time()
+        self._started_at = lifetime.loop.time()
 
     def check(self) -> None:
-        """To be called every CHECK_S. The view is read on another thread: with thousands of agents that takes milliseconds."""
-        if self._checking or self._services.stopping:
+        """Starts an evaluation. Call it every CHECK_S.
+
+        The status is read on a worker thread, because that takes milliseconds with thousands of agents.
+        """
+        if self._checking or self._lifetime.is_stopping:
             return
         self._checking = True
-        future = self._services.loop.run_in_executor(None, self._read)
+        future = self._lifetime.loop.run_in_executor(None, self._read)
 
         def read(done: Any) -> None:
             self._checking = False
             try:
                 self.evaluate(_view_decoder.decode(done.result()))
             except Exception:  # Top-level handler: nothing waits for this result, and the next check runs anyway.
-                if not self._services.stopping:
+                if not self._lifetime.is_stopping:
                     LOG.exception("alert evaluation failed, retrying in %g s", CHECK_S)
 
         future.add_done_callback(read)
 
     def _read(self) -> bytes:
         self._files = self.files()
-        # A node whose state is damaged must still raise the alerts that say so.
+        # Ignore read errors, because a node with damaged state must still raise the alerts about that damage.
         with contextlib.suppress(NativeError):
-            self._budget_questions = self._budgets.read()
-        return self._services.state.status()
+            self._budget_questions = self._count_budget_questions()
+            self._troubles = troubles.decode(self._node.native.troubles())
+        return self._node.native.status()
+
+    def _count_budget_questions(self) -> int:
+        """Returns the number of budgets that are waiting for an answer, and logs the new questions."""
+        count, new = self._node.native.budget_questions()
+        # Log each budget's name, because the alert's summary is visible to all tenants and cannot include it.
+        for tenant, name, unit, missing in new:
+            LOG.info(
+                "budget %r of tenant %r is exhausted and asks for %d more of %r. Respond with `taskquorum budget answer`.",
+                name,
+                tenant,
+                missing,
+                unit,
+            )
+        return count
 
     def evaluate(self, view: _View) -> None:
-        """Evaluates a view of this node, together with the counters of the process."""
+        """Evaluates all alerts for the node's status and the counters of this process."""
         self._statuses, self._tasks = Counter(member.status for member in view.nodes), view.tasks
         self._log_members(view.membership)
         self._query_unplaceable()
@@ -143,7 +182,8 @@ class AlertMonitor:
         alerts = [*firing, *self._alerts_of_node(view, wall)]
         self._log_alerts({alert.name: alert for alert in alerts})
         reports_for_cluster = self._reports_for_cluster(view)
-        self.notify(view.cluster_id, [alert for alert in alerts if reports_for_cluster or alert.name in PER_NODE])
+        notified = [alert for alert in alerts if reports_for_cluster or alert.name in PER_NODE]
+        self._webhook_failure = self.notify(view.cluster_id, notified) or ""
 
     def _log_members(self, members: _Membership) -> None:
         if members.voters and members != self._members:
@@ -152,7 +192,7 @@ class AlertMonitor:
             self._members = members
 
     def _log_alerts(self, firing: Mapping[str, Alert]) -> None:
-        """Logs which alerts start, change severity and end."""
+        """Logs the alerts that have started, changed severity or been resolved."""
         for name, alert in firing.items():
             before = self._logged.get(name)
             if before is None or before.severity != alert.severity:
@@ -162,8 +202,8 @@ class AlertMonitor:
         self._logged = dict(firing)
 
     def _query_unplaceable(self) -> None:
-        """Queries the policy every UNPLACEABLE_QUERY_S; the answer is used from the next check on."""
-        now = self._services.loop.time()
+        """Queries the policy for unplaceable tasks every UNPLACEABLE_QUERY_S. The next check uses the result."""
+        now = self._lifetime.loop.time()
         if now - self._queried_at < UNPLACEABLE_QUERY_S:
             return
         self._queried_at = now
@@ -174,16 +214,16 @@ class AlertMonitor:
         def failed(problem: ProblemError) -> None:
             self._unplaceable = Unplaceable()
 
-        self._services.query_policy(unplaceable, answered, failed)
+        self._queries.submit(unplaceable, answered, failed)
 
     def _down(self, view: _View) -> list[str]:
-        """Ids of nodes that are down; none during START_S, before this node has heard from its peers."""
-        if self._services.loop.time() - self._started_at < START_S:
+        """Returns the ids of the nodes that are down. It is empty for the first START_S, while the node connects to its peers."""
+        if self._lifetime.loop.time() - self._started_at < START_S:
             return []
         return [member.node_id for member in view.nodes if member.status == DOWN]
 
     def _sample(self, view: _View) -> Sample:
-        metrics, node = self._services.metrics, self._services.node
+        metrics, node = self._metrics, self._node
         policy: Mapping[str, Any] = metrics.policy()
         requests, errors = metrics.availability_counts()
         unknown = self._unknown(view)
@@ -192,14 +232,14 @@ class AlertMonitor:
         return Sample(
             election_failures=node.elections.failed,
             placements=policy.get("placement_us", {}).get("buckets", ()),
-            # Only the leader reports pending placements; the histogram keeps those of earlier leaderships.
+            # Report the age of pending assignments only on the leader. A former leader may still have an outdated value.
             placing_us=int(policy.get("placement_oldest_seconds", 0) * 1e6) if node.is_leader else 0,
             members=len(view.nodes),
             down=self._down(view),
             inconsistent=_inconsistency(view),
             requests=requests,
             errors=errors,
-            disk_free=self.disk_free(),
+            disk_free=self._disk.free_share(),
             disk_free_min=FREE_SHARE_MIN,
             files=files,
             files_max=files_max,
@@ -209,29 +249,28 @@ class AlertMonitor:
             certificate_s=ends_at - time.time(),
             unknown=unknown,
             alone=bool(unknown) and unknown == self._others(),
-            blobs_missing=self._services.blob_totals().missing,
+            blobs_missing=self._blobs_missing(),
             untaken=self._unplaceable.tasks,
             untaken_types=self._unplaceable.types,
-            schedules=self._services.schedules.failures(),
+            schedules=self._schedule_failures(),
             budget_questions=self._budget_questions,
+            troubles=self._troubles,
+            policy=self.policy if node.is_leader else PolicyHealth(self.policy.failures),
+            webhook_failure=self._webhook_failure,
         )
 
     def _unknown(self, view: _View) -> list[str]:
-        """Nodes that `--cluster` names and that are no members; none during START_S, before this node knows all members."""
-        if (
-            view.cluster_id is None
-            or self._services.node.leader is None
-            or self._services.loop.time() - self._started_at < START_S
-        ):
+        """Returns the nodes in `--cluster` that are not members. It is empty for the first START_S, while the node catches up."""
+        if view.cluster_id is None or self._node.leader is None or self._lifetime.loop.time() - self._started_at < START_S:
             return []
         known = {*view.membership.voters, *view.membership.learners, *(member.node_id for member in view.nodes)}
         return [name for name in self._others() if name not in known]
 
     def _others(self) -> list[str]:
-        return [name for name in self.expected if name != self._services.node.node_id]
+        return [name for name in self.expected if name != self._node.node_id]
 
     def _reports_for_cluster(self, view: _View) -> bool:
-        node = self._services.node
+        node = self._node
         if node.leader is not None:
             return node.is_leader
         return node.node_id == min((member.node_id for member in view.nodes if member.status != DOWN), default=node.node_id)
@@ -240,34 +279,33 @@ class AlertMonitor:
         return self._node_alerts.classify(view.alerts, view.fenced, view.writes_stopped, wall)
 
     def shown(self, text: bytes) -> list[Alert]:
-        """All alerts, with those in a status of this node (JSON)."""
+        """Returns all firing alerts, including those reported in the node's JSON status `text`."""
         return [*self._alerts.firing, *self._alerts_of_node(_view_decoder.decode(text), datetime.now(UTC))]
 
-    def export(self, metrics: Metrics) -> None:
-        """Has the metrics show what is known here."""
+    def export(self, routes: Iterable[Route]) -> None:
+        """Exposes the alerts, node counts, task counts and certificate expiry times as metrics."""
+        metrics = self._metrics
         metrics.alerts, metrics.nodes = self.gauges, self.nodes
         metrics.tasks, metrics.unplaceable = lambda: self._tasks, lambda: self._unplaceable.tasks
         metrics.certificates = lambda: self.certificates.at
         metrics.declare_responses(
-            (route.method, route.path, status)
-            for route in self._services.routes.values()
-            for status in (min(route.answers, default=200), 500, 503)
+            (route.method, route.path, status) for route in routes for status in (min(route.answers, default=200), 500, 503)
         )
 
     def gauges(self) -> dict[str, bool]:
-        """By the name of each alert whether it fires."""
+        """Returns whether each alert is firing, by name."""
         return {name: name in self._logged for name in (*NAMES, NODE_TWIN)}
 
     def nodes(self) -> dict[str, int]:
-        """How many nodes have each status, as this one saw them last."""
+        """Returns the number of nodes with each status at the last check."""
         return {status: self._statuses[status] for status in STATUSES}
 
 
 def _inconsistency(view: _View) -> str:
-    """Why the replicas are not known to agree; empty when all is well."""
+    """Returns the reason why the replicas may disagree, or "" if there is no problem."""
     if view.writes_stopped:
-        return "no node takes writes"
+        return "no node has accepted writes"
     damaged = [member.node_id for member in view.nodes if member.status == DAMAGED]
     if damaged:
-        return f"the state of {', '.join(damaged)} has been damaged or apart"
+        return f"the state of {', '.join(damaged)} has been damaged or has differed from the other replicas"
     return "the replicas' state hashes have differed" if view.state_hash.agrees is False else ""

@@ -1,13 +1,11 @@
-"""The alerts of a cluster: samples of a node's view in, firing alerts out.
+"""Defines the alert rules, which turn samples of a node's view into firing alerts.
 
-What always holds:
+* The rules use no clock and do no I/O. Each sample comes with its own time.
+* An alert fires when its condition is met, and clears after the condition has been false for `clear_s`. A value that hovers
+  around a threshold therefore causes only one alert.
+* A rule does not fire without enough data, such as no assignments or fewer than REQUESTS_MIN requests.
 
-* No clock and no I/O: each sample comes with its time.
-* An alert fires when its condition is met, and clears once the condition has not been met for `clear_s`: a value that hovers
-  around a threshold stays one alert.
-* Without enough data (no assignment, fewer than REQUESTS_MIN requests) nothing fires.
-
-docker/monitoring/rules.yaml has the same rules for Prometheus, and docs/alerts.md what to do about each.
+docker/monitoring/rules.yaml has the same rules for Prometheus. docs/operations/alerts.md explains how to respond to each alert.
 """
 
 from __future__ import annotations
@@ -21,6 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from taskquorum.errors import ConfigError
+from taskquorum_server.alerts.troubles import ClosedQuotas, Troubles
 
 ELECTION_FAILURES: Final = "election_failures"
 ASSIGNMENT_LATENCY: Final = "assignment_latency"
@@ -35,133 +34,172 @@ BLOBS_MISSING: Final = "blobs_missing"
 TASKS_UNTAKEN: Final = "tasks_untaken"
 SCHEDULE_FAILURES: Final = "schedule_failures"
 BUDGET_QUESTIONS: Final = "budget_questions"
+TASK_FAILURES: Final = "task_failures"
+TASKS_PARKED: Final = "tasks_parked"
+QUOTA_CLOSED: Final = "quota_closed"
+POLICY_FAILURES: Final = "policy_failures"
+WEBHOOK_FAILING: Final = "webhook_failing"
 NODE_TWIN: Final = "node_twin"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
     DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
+    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, POLICY_FAILURES, WEBHOOK_FAILING,
 )  # fmt: skip
-PER_NODE: Final = frozenset({AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN})
-"""Notified by each node about itself; all others are notified by one node for the cluster."""
-WARNINGS: Final = frozenset(
-    {ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS}
-)
-"""All others are critical unless their rule sets a severity: some clients or agents cannot work."""
-WITHOUT_NAMES: Final = {TASKS_UNTAKEN: "ready tasks fit no living agent", SCHEDULE_FAILURES: "schedules submit nothing"}
-"""For a reader of one tenant, in place of the summaries that name things of any tenant."""
+PER_NODE: Final = frozenset({
+    AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN, POLICY_FAILURES,
+    WEBHOOK_FAILING,
+})  # fmt: skip
+"""Alerts that each node sends about itself. A single node sends all other alerts for the whole cluster."""
+WARNINGS: Final = frozenset({
+    ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
+    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, WEBHOOK_FAILING,
+})  # fmt: skip
+"""Alerts with the severity "warning". All others are critical, unless their rule sets a severity."""
+WITHOUT_NAMES: Final = {
+    TASKS_UNTAKEN: "no available agent can run some of the ready tasks",
+    SCHEDULE_FAILURES: "some schedules failed to submit their tasks",
+    TASK_FAILURES: "some task types keep failing",
+    TASKS_PARKED: "some tasks are parked and need a manual retry",
+    QUOTA_CLOSED: "some quotas have been closed for a long time",
+    POLICY_FAILURES: "the scheduling policy has failed",
+}
+"""Summaries shown to a token that is limited to one tenant. The full summaries can contain other tenants' names."""
 REQUESTS_MIN: Final = 10
-"""With fewer requests in a window the availability is not evaluated."""
+"""Minimum number of requests in the window for the availability to be evaluated."""
 POINTS_MAX: Final = 300
-"""Moments that a window keeps."""
+"""Maximum number of samples that a sliding window keeps."""
 CERTIFICATE_CRITICAL_DAYS: Final = 3
 DAY_S: Final = 86_400
+NAMED_MAX: Final = 5
+"""Maximum number of task types, quotas or tenants listed in one alert summary."""
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Thresholds, and the windows that they are judged over: the table `[alerts]` of the configuration file."""
+    """Alert thresholds and evaluation windows, as set in the `[alerts]` table of the configuration file."""
 
     election_failures: int = 3
     election_window_s: float = 300
     assignment_ms: float = 500
-    """Exact for the bucket bounds of `taskquorum_placement_seconds`; in between is interpolated."""
+    """Threshold for the p99 assignment latency, which is interpolated between the buckets of `taskquorum_placement_seconds`."""
     assignment_window_s: float = 60
     node_failure_rate: float = 0.1
     inconsistent_s: float = 10
     availability: float = 0.99
     availability_window_s: float = 300
     disk_free: float = 0.15
-    """Share of the disk under the data directory; the alert is critical where submits are refused (`disk.FREE_SHARE_MIN`)."""
+    """The disk alert fires when less than this fraction is free. It is critical below `disk.FREE_SHARE_MIN`, where submits fail.
+    """
     open_files: float = 0.8
-    """Share of the files that the process may have open, and of the connections that clients may have."""
+    """Fraction of the open-file limit, or of the client connection limit, above which the alert fires."""
     certificate_days: float = 30
     untaken_s: float = 60
     blobs_missing_s: float = 600
+    task_failures: int = 5
+    """Number of consecutive failed attempts of one task type at which the alert fires."""
+    task_failure_window_s: float = 600
+    """A task type stops counting as failing this long after its last failure."""
+    quota_closed_s: float = 300
+    webhook_failing_s: float = 60
     clear_s: float = 30
 
 
 ErrorAt = Callable[[str, str, str], ConfigError]
-"""`ConfigFile.error_at`: makes the error for a table, a member and a problem, with their line."""
+"""Type of `ConfigFile.error_at`, which builds an error with a line number from a table, a setting and a message."""
 
 
 def limits_from(
     table: Mapping[str, Any], error_at: ErrorAt = lambda table, name, problem: ConfigError(f"--config: [{table}] {problem}")
 ) -> Limits:
-    """The table `[alerts]`. Raises ConfigError that names the setting."""
+    """Parses the `[alerts]` table. Raises a ConfigError that names the invalid setting."""
     try:
         limits = msgspec.convert(table, Limits)
     except msgspec.ValidationError as error:
-        # "… - at `$.member`", or "… unknown field `member`"
+        # The message ends in "at `$.NAME`" or "unknown field `NAME`". Extract the name.
         raise error_at("alerts", str(error).rstrip("`").rpartition("`")[2].removeprefix("$."), str(error)) from error
     for name in limits.__struct_fields__:
         value = getattr(limits, name)
         if value < 0 or (value == 0 and name.endswith("_window_s")):
-            raise error_at("alerts", name, f"{name} is {value}, and must be more than 0")
+            raise error_at("alerts", name, f"{name} must be greater than 0, got {value}")
     return limits
 
 
 class Alert(msgspec.Struct, frozen=True):
-    """Something that somebody should look at, as the API shows it."""
+    """A condition that needs an operator's attention."""
 
     name: str
     severity: str
-    """`critical`: some clients or agents cannot work; `warning`: they soon may not be able to."""
+    """`critical` if some clients or agents cannot work, or `warning` if that may happen soon."""
     since: datetime
     summary: str
     value: float | None = None
-    """What was measured, in the unit of `threshold`; null for what is not measured."""
+    """The measured value, in the same unit as `threshold`. Null if the alert is not based on a measurement."""
     threshold: float | None = None
 
 
 Buckets = Sequence[tuple[int | None, int]]
-"""(upper bound in µs or None for all, how many are not above it)"""
+"""Cumulative histogram buckets, as (upper bound in µs or None for infinity, count)."""
+
+
+class PolicyHealth(NamedTuple):
+    """Failure history of this node's scheduling policy."""
+
+    failures: int = 0
+    left_out: Sequence[str] = ()
+    """Tenants whose tasks are not being assigned, because they may have caused the failures."""
 
 
 class Sample(NamedTuple):
-    """What a node knows at one time. Counters never decrease."""
+    """The inputs of the alert rules at one moment. Counters never decrease."""
 
     election_failures: int = 0
     placements: Buckets = ()
-    """How long assignments took from when they were possible."""
+    """Histogram of the time from when an assignment became possible until it was committed."""
     placing_us: int = 0
-    """How long the oldest assignment has been possible that is not committed yet."""
+    """Age of the oldest assignment that is possible but not committed yet."""
     members: int = 0
     down: Sequence[str] = ()
     inconsistent: str = ""
-    """Why the replicas are not known to agree, or take no writes; empty when all is well."""
+    """Reason why the replicas may disagree or are not accepting writes, or "" if there is no problem."""
     requests: int = 0
-    """Without those that were refused because of a limit (429) or a full disk (507)."""
+    """Number of requests, excluding those rejected because of a limit (429) or a full disk (507)."""
     errors: int = 0
-    """Those of them that were answered with a 5xx."""
+    """Number of requests that got a 5xx response."""
     disk_free: float = 1.0
-    """Share of this node's disk."""
+    """Fraction of this node's disk that is free."""
     disk_free_min: float = 0.0
-    """Share below which it refuses submits."""
+    """Free fraction of the disk below which the node rejects submits."""
     files: int = 0
     files_max: int = 1
-    """Files that this process has open, connections among them, and how many it may have."""
+    """Limit on this process's open files, including connections. `files` is the current number."""
     connections: int = 0
     connections_max: int = 1
-    """The same for connections of clients, which get what the node's own files leave."""
+    """Limit on client connections. By default, it depends on how many file descriptors the node does not need for its own files.
+    """
     certificate: str = ""
-    """Which of its certificates ends first, in words; "" for none."""
+    """Description of the node's certificate that expires first, or "" if it has none."""
     certificate_s: float = 0.0
-    """In how many seconds that is."""
+    """Seconds until the certificate described by `certificate` expires."""
     unknown: Sequence[str] = ()
-    """Nodes that `--cluster` names and the cluster does not have."""
+    """Nodes that are listed in `--cluster` but are not members of the cluster."""
     alone: bool = False
-    """None of the nodes that it names are members: this node is a cluster of its own."""
+    """Whether none of the other nodes in `--cluster` is a member, so that this node forms a cluster by itself."""
     blobs_missing: int = 0
-    """Blobs that are stored, or lost, and whose files this node lacks."""
+    """Number of blobs whose files should be on this node but are missing."""
     untaken: int = 0
-    """Ready tasks that no live agent can take, however long they wait."""
+    """Number of ready tasks that no live agent can run, however long they wait."""
     untaken_types: Sequence[str] = ()
     schedules: Sequence[str] = ()
-    """Schedules whose last due time submitted nothing, each with the reason."""
+    """Schedules that failed to submit a task when they were last due, each with the reason."""
     budget_questions: int = 0
-    """Budgets of all tenants that wait for an answer."""
+    """Number of exhausted budgets, across all tenants, that are waiting for an answer."""
+    troubles: Troubles = Troubles()
+    policy: PolicyHealth = PolicyHealth()
+    webhook_failure: str = ""
+    """Reason why webhook deliveries are failing, or "" if they succeed."""
 
 
 class _Window:
-    """How much counts have grown in the last seconds."""
+    """Measures how much a set of counters has increased within a sliding time window."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
@@ -175,12 +213,12 @@ class _Window:
         if not seen or now_s - seen[-1][0] >= self._seconds / POINTS_MAX:
             seen.append((now_s, counts))
         before = seen[0][1]
-        # Buckets appear with the first assignment.
+        # Earlier samples can have fewer counters, because the histogram has no buckets before the first assignment.
         return tuple(count - (before[at] if at < len(before) else 0) for at, count in enumerate(counts))
 
 
 class _Duration:
-    """For how long a condition has held without a break."""
+    """Measures how long a condition has been continuously true."""
 
     def __init__(self) -> None:
         self._since_s: float | None = None
@@ -202,11 +240,11 @@ class _Finding(NamedTuple):
     threshold: float
     summary: str
     severity: str = ""
-    """Where it is not always the same."""
+    """Overrides the alert's default severity if it is not empty."""
 
 
 class Alerts:
-    """The state of all rules at one node."""
+    """Evaluates all rules for one node and tracks which alerts are firing."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -216,17 +254,21 @@ class Alerts:
         self._inconsistent = _Duration()
         self._unplaceable = _Duration()
         self._blobs_missing = _Duration()
+        self._webhook_failing = _Duration()
+        self._closed_quotas = ClosedQuotas()
+        self._policy_failures = 0
         self._firing: dict[str, tuple[Alert, float]] = {}
-        """By name: the alert, and when its condition was last met."""
+        """Maps the name of each firing alert to the alert and the time at which its condition was last met."""
 
     @property
     def firing(self) -> list[Alert]:
-        """In the order of NAMES."""
+        """The firing alerts, in the order of NAMES."""
         return [self._firing[name][0] for name in NAMES if name in self._firing]
 
     def observe(self, sample: Sample, now_s: float, wall: datetime) -> list[Alert]:
-        """Evaluates a sample taken at `now_s` (monotonic seconds) and `wall`; returns what fires after it."""
-        for name, found in (*self._judge(sample, now_s), *self._judge_node(sample, now_s), *self._judge_work(sample, now_s)):
+        """Evaluates a sample taken at `now_s` (monotonic seconds) and `wall`, and returns the firing alerts."""
+        judges = (self._judge, self._judge_node, self._judge_work, self._judge_troubles)
+        for name, found in (finding for judge in judges for finding in judge(sample, now_s)):
             previous = self._firing.get(name)
             if found.is_met:
                 since = wall if previous is None else previous[0].since
@@ -240,78 +282,129 @@ class Alerts:
     def _judge(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         limits = self._limits
         (failures,) = self._elections.growth(now_s, (sample.election_failures,))
-        text = f"{failures} elections failed in {limits.election_window_s:g} s: the nodes cannot agree on a leader"
+        text = (
+            f"{failures} leader elections failed in {limits.election_window_s:g} s. Check that a majority of the nodes can "
+            "reach each other."
+        )
         yield ELECTION_FAILURES, _Finding(failures > limits.election_failures, failures, limits.election_failures, text)
 
         counts = self._placements.growth(now_s, tuple(count for _, count in sample.placements))
         p99_us = quantile(0.99, [(bound, count) for (bound, _), count in zip(sample.placements, counts, strict=True)])
         late_ms = max(p99_us, sample.placing_us) / 1000
-        text = f"assignments take {late_ms:.0f} ms although an agent is free (p99 of {limits.assignment_window_s:g} s)"
+        text = (
+            f"assigning a task takes {late_ms:.0f} ms although an agent is free (p99 over {limits.assignment_window_s:g} "
+            "s). Check the leader's CPU load and disk latency."
+        )
         yield ASSIGNMENT_LATENCY, _Finding(late_ms > limits.assignment_ms, late_ms, limits.assignment_ms, text)
 
         rate = len(sample.down) / sample.members if sample.members else 0.0
-        text = f"{len(sample.down)} of {sample.members} nodes down: {', '.join(sample.down[:10])}"
+        text = f"{len(sample.down)} of {sample.members} nodes down: {', '.join(sample.down[:10])}. Restart or replace them."
         yield NODE_FAILURES, _Finding(rate > limits.node_failure_rate, rate, limits.node_failure_rate, text)
 
         lasted_s = self._inconsistent.seconds(bool(sample.inconsistent), now_s)
-        text = f"for {lasted_s:.0f} s {sample.inconsistent}"
+        text = f"{sample.inconsistent} for {lasted_s:.0f} s. Check the nodes' logs and see docs/operations/alerts.md."
         yield STATE_INCONSISTENT, _Finding(lasted_s > limits.inconsistent_s, lasted_s, limits.inconsistent_s, text)
 
         requests, errors = self._answers.growth(now_s, (sample.requests, sample.errors))
         share = 1 - errors / requests if requests >= REQUESTS_MIN else 1.0
-        text = f"{errors} of {requests} requests failed at this node in {limits.availability_window_s:g} s"
+        text = f"{errors} of {requests} requests to this node failed in {limits.availability_window_s:g} s. Check the node's log."
         yield AVAILABILITY, _Finding(share < limits.availability, share, limits.availability, text)
 
     def _judge_node(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
-        """What concerns this node's own machine and settings."""
+        """Evaluates the rules about this node's own machine and settings."""
         limits = self._limits
         full = sample.disk_free < sample.disk_free_min
-        text = f"{sample.disk_free:.1%} of this node's disk is free" + (": it refuses submits" if full else "")
+        text = f"only {sample.disk_free:.1%} of this node's disk is free" + (", so it rejects submits" if full else "")
+        text += ". Free some space or enlarge the disk."
         severity, threshold = ("critical", sample.disk_free_min) if full else ("warning", limits.disk_free)
         yield DISK_FULL, _Finding(full or sample.disk_free < limits.disk_free, sample.disk_free, threshold, text, severity)
 
         files, connections = sample.files / sample.files_max, sample.connections / sample.connections_max
-        text = f"{sample.files} of {sample.files_max} files are open: raise the limit (ulimit -n, LimitNOFILE)"
+        text = f"{sample.files} of at most {sample.files_max} files are open. Raise the limit (ulimit -n or LimitNOFILE)."
         if connections > files:
-            text = f"clients have {sample.connections} of {sample.connections_max} connections: further ones are refused"
+            text = (
+                f"clients use {sample.connections} of at most {sample.connections_max} connections, and further ones will "
+                "be rejected. Raise connections_max in [node], or spread the clients over more nodes."
+            )
         share = max(files, connections)
         yield OPEN_FILES, _Finding(share > limits.open_files, share, limits.open_files, text)
 
         days = sample.certificate_s / DAY_S
-        text = f"{sample.certificate} " + (f"ends in {days:.0f} days" if days > 0 else "has ended")
+        text = f"{sample.certificate} " + (f"expires in {days:.0f} days. Renew it." if days > 0 else "has expired. Renew it.")
         severity = "warning" if days > CERTIFICATE_CRITICAL_DAYS else "critical"
         ends = bool(sample.certificate) and days < limits.certificate_days
         yield CERTIFICATE_END, _Finding(ends, days, limits.certificate_days, text, severity)
 
         names = ", ".join(sample.unknown[:10])
-        text = f"--cluster names {names}, and the cluster has no such members"
+        text = f"--cluster lists nodes that are not members of the cluster: {names}. Add them, or correct --cluster."
         if sample.alone:
-            text = f"this node is a cluster of its own, with one copy of all data, although --cluster names {names} too"
+            text = (
+                "this node forms a cluster by itself and has the only copy of all data, although --cluster also lists "
+                f"{names}. Add the other nodes with `taskquorum cluster add`."
+            )
         severity = "critical" if sample.alone else "warning"
         yield UNKNOWN_MEMBERS, _Finding(bool(sample.unknown), len(sample.unknown), 0, text, severity)
 
         lasted_s = self._blobs_missing.seconds(bool(sample.blobs_missing), now_s)
-        text = f"this node has lacked files of blobs for {lasted_s:.0f} s, now {sample.blobs_missing}: see its log"
+        text = f"blob files have been missing on this node for {lasted_s:.0f} s ({sample.blobs_missing} now). See its log."
         yield BLOBS_MISSING, _Finding(lasted_s > limits.blobs_missing_s, sample.blobs_missing, 0, text)
 
+        failures, left_out = sample.policy
+        has_failed, self._policy_failures = failures > self._policy_failures, failures
+        text = "the scheduling policy has failed on this node. See the node's log for the cause."
+        if left_out:
+            text += f" Tasks of these tenants are not being assigned for now: {_some([repr(tenant) for tenant in left_out])}"
+        yield POLICY_FAILURES, _Finding(has_failed or bool(left_out), failures, 0, text)
+
+        lasted_s = self._webhook_failing.seconds(bool(sample.webhook_failure), now_s)
+        text = f"the alert webhook has been failing for {lasted_s:.0f} s: {sample.webhook_failure}. Check the receiver."
+        yield WEBHOOK_FAILING, _Finding(lasted_s > limits.webhook_failing_s, lasted_s, limits.webhook_failing_s, text)
+
     def _judge_work(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
-        """What was submitted and will not run, as things are."""
+        """Evaluates the rules about work that cannot start without intervention."""
         lasted_s = self._unplaceable.seconds(bool(sample.untaken), now_s)
         types = ", ".join(sample.untaken_types[:5])
-        text = f"{sample.untaken} ready tasks ({types}) wait, and no living agent can take them"
+        text = f"no available agent can run {sample.untaken} ready tasks ({types}). Run `taskquorum explain ID` to see why."
         yield TASKS_UNTAKEN, _Finding(lasted_s > self._limits.untaken_s, sample.untaken, 0, text)
 
-        text = f"{len(sample.schedules)} schedules submit nothing: {'; '.join(sample.schedules[:3])}"
+        text = f"{len(sample.schedules)} schedules failed to submit their tasks: {'; '.join(sample.schedules[:3])}"
         yield SCHEDULE_FAILURES, _Finding(bool(sample.schedules), len(sample.schedules), 0, text)
 
         asking = sample.budget_questions
-        text = f"{asking} exhausted {'budget waits' if asking == 1 else 'budgets wait'} for an answer: see the node's log"
+        text = (
+            f"{asking} exhausted {'budget is' if asking == 1 else 'budgets are'} waiting for an answer. Find the names in "
+            "the node's log, then run `taskquorum budget answer`."
+        )
         yield BUDGET_QUESTIONS, _Finding(asking > 0, asking, 0, text)
+
+    def _judge_troubles(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
+        """Evaluates the rules about work that has started but is not finishing."""
+        limits, troubles = self._limits, sample.troubles
+        recent = (one for one in troubles.failing if one.ago_ms <= limits.task_failure_window_s * 1000)
+        failing = sorted((one for one in recent if one.attempts >= limits.task_failures), key=lambda one: -one.attempts)
+        text = "task types keep failing: " + _some([f"{one} ({one.attempts} attempts in a row)" for one in failing])
+        yield TASK_FAILURES, _Finding(bool(failing), failing[0].attempts if failing else 0, limits.task_failures, text)
+
+        parked = troubles.parked
+        text = f"{parked} parked {'task needs' if parked == 1 else 'tasks need'} a manual retry: {_some(troubles.parked_types)}"
+        yield TASKS_PARKED, _Finding(parked > 0, parked, 0, text.removesuffix(": "))
+
+        closed_s = self._closed_quotas.observe(troubles.closed_quotas, now_s)
+        closed = [quota for quota, lasted_s in closed_s.items() if lasted_s > limits.quota_closed_s]
+        text = f"quotas have been closed for more than {limits.quota_closed_s:g} s: {_some(closed)}"
+        yield QUOTA_CLOSED, _Finding(bool(closed), max(closed_s.values(), default=0), limits.quota_closed_s, text)
+
+
+def _some(items: Sequence[object]) -> str:
+    more = f" and {len(items) - NAMED_MAX} more" if len(items) > NAMED_MAX else ""
+    return ", ".join(map(str, items[:NAMED_MAX])) + more
 
 
 def quantile(share: float, buckets: Buckets) -> float:
-    """The value that `share` of the counted are not above, as Prometheus' `histogram_quantile` interpolates it; 0 when
-    nothing was counted, and the last bound for what is beyond."""
+    """Estimates the `share` quantile of a histogram by interpolation, like Prometheus's `histogram_quantile`.
+
+    Returns 0 for an empty histogram, and the last finite bound if the quantile lies beyond it.
+    """
     total = buckets[-1][1] if buckets else 0
     if total == 0:
         return 0.0
@@ -325,7 +418,7 @@ def quantile(share: float, buckets: Buckets) -> float:
     return float(low)
 
 
-# ---- what the node itself remarks ----------------------------------------------------------------
+# ---- Alerts reported by the native node ----
 
 _NODE_ALERTS: Final = (
     (re.compile(r"clock of "), "clock_skew", "warning"),
@@ -334,17 +427,20 @@ _NODE_ALERTS: Final = (
     (re.compile(r".*state (hash )?differs"), "state_differs", "critical"),
     (re.compile(r"a peer sent a malformed"), "malformed_message", "warning"),
 )
-"""The node's own alerts are texts (`NodeView::alerts`): what each is called here."""
+"""Patterns that assign a name and a severity to the alerts that the Rust code reports as plain strings (`NodeView::alerts`)."""
+_FENCED_MEANS: Final = (
+    ". Until the node has copied the state, it acknowledges no writes. With three voters, losing one more node stops all writes."
+)
 
 
 class NodeAlerts:
-    """Classifies the alerts that the native node reports as text, and remembers since when each is reported."""
+    """Classifies the alerts that the native node reports as strings, and tracks when each one started."""
 
     def __init__(self) -> None:
         self._since: dict[str, datetime] = {}
 
     def classify(self, texts: Iterable[str], fenced: str | None, writes_stopped: str | None, wall: datetime) -> list[Alert]:
-        """The texts of now as alerts, one a name."""
+        """Converts the node's current alert strings to alerts, merging those that have the same name."""
         alerts: dict[str, Alert] = {}
         for text in texts:
             if text == fenced:
@@ -358,4 +454,6 @@ class NodeAlerts:
             summary = f"{alerts[name].summary}; {text}" if name in alerts else text
             alerts[name] = Alert(name, severity, self._since.get(name, wall), summary)
         self._since = {name: alert.since for name, alert in alerts.items()}
+        for name in alerts.keys() & {"fenced", "node_fenced"}:
+            alerts[name] = msgspec.structs.replace(alerts[name], summary=alerts[name].summary + _FENCED_MEANS)
         return list(alerts.values())

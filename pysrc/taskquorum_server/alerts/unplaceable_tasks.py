@@ -1,6 +1,7 @@
-"""Ready tasks that no live agent can take, however long they wait: queried from the leader's policy, which alone has the data.
+"""Finds the ready tasks that no live agent can ever run. Only the leader's policy has the data for this.
 
-A busy agent counts as able. A suspected or draining one does not; the alert's delay is longer than that usually lasts.
+A busy agent counts as able to run a task. A suspected or draining agent does not, but those states usually end before the alert's
+delay has passed.
 """
 
 from __future__ import annotations
@@ -11,19 +12,19 @@ if TYPE_CHECKING:
     from taskquorum_server.scheduling.policy import Policy
 
 CLASSES_MAX: Final = 64
-"""Classes of tasks that are checked, those with the most tasks first: each costs some operations over all agents."""
+"""Maximum number of task classes to check, starting with the largest. Each class costs several passes over all agents."""
 
 
 class Unplaceable(NamedTuple):
-    """How many, and of which types."""
+    """The number of ready tasks that no agent can run, and their task types."""
 
     tasks: int = 0
     types: tuple[str, ...] = ()
 
 
 def unplaceable(policy: Policy, now_us: int) -> Unplaceable:
-    """For `Services.query_policy`."""
-    # On a node that leads they are loaded.
+    """Counts the ready tasks that no agent can run. Pass this function to `PolicyQueries.submit`."""
+    # These imports are slow, so they are deferred. The policy thread has already loaded them when this function runs.
     import numpy as np
 
     from taskquorum_server.scheduling import columns as col

@@ -1,24 +1,26 @@
-"""Notifies a URL when alerts start and stop firing: signed, retried until it responds, and without blocking the node.
+"""Sends signed notifications to a URL when alerts start and stop firing, with retries and without blocking the node.
 
-What always holds:
+* One message is in flight at a time. Changes that happen meanwhile are merged into the latest state of each alert, so no backlog
+  builds up.
+* A message is tried at most ATTEMPTS_MAX times. A firing alert is sent again every REPEAT_S, in case the receiver missed it or
+  the original sender died. An alert is identified by `cluster_id`, `node_id` and `name`.
 
-* One message is in flight at a time; changes meanwhile are merged, the newest state of each alert counts: no backlog.
-* A message is tried at most ATTEMPTS_MAX times. A firing alert is repeated every REPEAT_S, for receivers that missed its start or
-  the death of its sender; `cluster_id`, `node_id` and `name` identify an alert.
-
-The signature is the header `Taskquorum-Signature: t=<unix seconds>,v1=<hex>`: the HMAC-SHA256, under the shared secret, of the
-time, a dot and the body. A receiver compares it in constant time and refuses what is older than some minutes.
+Each request has the header `Taskquorum-Signature: t=<unix seconds>,v1=<hex>`. The hex value is the HMAC-SHA256 of the time, a dot
+and the body, keyed with the shared secret. Receivers should compare it in constant time and reject requests that are more than a
+few minutes old.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import hmac
 import logging
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import aiohttp
 import msgspec
@@ -29,22 +31,28 @@ LOG = logging.getLogger("taskquorum.alerts")
 
 ATTEMPTS_MAX: Final = 10
 BACKOFF_S: Final = 1.0
-"""Before the second try; each further one waits twice as long, up to BACKOFF_S_MAX."""
+"""Delay before the first retry. It doubles with each further retry, up to BACKOFF_S_MAX."""
 BACKOFF_S_MAX: Final = 60.0
 TIMEOUT_S: Final = 10.0
 REPEAT_S: Final = 300.0
+PROBE_S: Final = 60.0
+"""Interval at which an idle webhook checks that its receiver accepts connections."""
+RETRY_S: Final = 10.0
+"""While the receiver is failing, this shorter interval is used instead of REPEAT_S and PROBE_S, so that the receiver gets the
+firing alerts soon after it recovers.
+"""
 _RETRYABLE_STATUSES: Final = frozenset({408, 425, 429})
-"""Answers below 500 after which another try may help."""
+"""Status codes below 500 that are worth retrying."""
 
 
 def signature(secret: str, unix_s: int, body: bytes) -> str:
-    """The value of `Taskquorum-Signature`."""
+    """Returns the value of the `Taskquorum-Signature` header."""
     mac = hmac.new(secret.encode(), b"%d.%b" % (unix_s, body), hashlib.sha256)
     return f"t={unix_s},v1={mac.hexdigest()}"
 
 
 class Webhook:
-    """The alerts that were notified, and the one task that sends. Belongs to the loop's thread."""
+    """Tracks which alerts have been sent, and delivers changes from a single task. Use it on the event loop's thread only."""
 
     def __init__(self, url: str, secret: str, node_id: str, now: Callable[[], float] = time.monotonic) -> None:
         self._url = url
@@ -53,34 +61,48 @@ class Webhook:
         self._now = now
         self._cluster_id: str | None = None
         self._notified: dict[str, tuple[Alert, float]] = {}
-        """By name: alerts notified as firing, and when last."""
+        """Maps the name of each alert that was reported as firing to the alert and the time of its last notification."""
         self._waiting: dict[str, dict[str, Any]] = {}
         self._wake = asyncio.Event()
+        self._failure = ""
+        self._last_send_failed = False
+        """Whether the last delivery failed. If so, connection checks are skipped, because only a successful delivery proves that
+        the receiver works again.
+        """
         self.sent = 0
         self.failed = 0
 
-    def notify(self, cluster_id: str | None, alerts: Sequence[Alert]) -> None:
-        """Takes the alerts that fire now; queues messages for those that started, changed severity or ended."""
+    def notify(self, cluster_id: str | None, alerts: Sequence[Alert]) -> str:
+        """Queues notifications for the alerts that have started, changed severity or been resolved. `alerts` are the firing ones.
+
+        Returns:
+            The reason why deliveries are failing, or "" if no failure is known.
+        """
+        repeat_s = RETRY_S if self._failure else REPEAT_S
         self._cluster_id = cluster_id
         now, firing = self._now(), {alert.name: alert for alert in alerts}
         for name, alert in firing.items():
             last = self._notified.get(name)
-            if last is None or last[0].severity != alert.severity or now - last[1] >= REPEAT_S:
+            if last is None or last[0].severity != alert.severity or now - last[1] >= repeat_s:
                 self._notified[name] = (alert, now)
                 self._queue(alert, "firing")
         for name in self._notified.keys() - firing.keys():
             self._queue(self._notified.pop(name)[0], "resolved")
+        return self._failure
 
     def _queue(self, alert: Alert, state: str) -> None:
         self._waiting[alert.name] = {"state": state, **msgspec.to_builtins(alert)}
         self._wake.set()
 
     async def run(self) -> None:
-        """Sends until it is cancelled."""
+        """Delivers the queued notifications until the task is cancelled."""
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         async with aiohttp.ClientSession(timeout=timeout) as session:
             while True:
-                await self._wake.wait()
+                while not self._wake.is_set():
+                    await self._probe()
+                    with contextlib.suppress(TimeoutError):
+                        await asyncio.wait_for(self._wake.wait(), RETRY_S if self._failure else PROBE_S)
                 self._wake.clear()
                 alerts, self._waiting = list(self._waiting.values()), {}
                 if await self._deliver(session, alerts):
@@ -88,10 +110,24 @@ class Webhook:
                 else:
                     self.failed += 1
                     names = ", ".join(alert["name"] for alert in alerts)
-                    LOG.error("alert webhook: delivery failed, notifications dropped: %s", names)
+                    LOG.error("alert webhook: delivery failed, so notifications were dropped for: %s. Check the receiver.", names)
+
+    async def _probe(self) -> None:
+        """Opens and closes a connection, to detect an unreachable receiver before an alert has to be sent."""
+        if self._last_send_failed:
+            return
+        try:
+            url = urlsplit(self._url)
+            async with asyncio.timeout(TIMEOUT_S):
+                _, writer = await asyncio.open_connection(url.hostname, url.port or (443 if url.scheme == "https" else 80))
+        except (OSError, TimeoutError, ValueError) as error:
+            self._failure = _unreachable(error)
+        else:
+            writer.close()
+            self._failure = ""
 
     async def _deliver(self, session: aiohttp.ClientSession, alerts: list[dict[str, Any]]) -> bool:
-        """Whether the receiver took them."""
+        """Posts the alerts, with retries. Returns whether the receiver accepted them."""
         body = msgspec.json.encode({"cluster_id": self._cluster_id, "node_id": self._node_id, "alerts": alerts})
         for attempt in range(ATTEMPTS_MAX):
             if attempt:
@@ -101,15 +137,23 @@ class Webhook:
                 "Taskquorum-Signature": signature(self._secret, int(time.time()), body),
             }
             try:
-                # A redirect could send the message to another party.
+                # Do not follow redirects, which could send the message to a third party.
                 async with session.post(self._url, data=body, headers=headers, allow_redirects=False) as answer:
                     status = answer.status
-            except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                LOG.warning("alert webhook: request failed: %s", type(error).__name__)
+            except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
+                self._failure, self._last_send_failed = _unreachable(error), True
+                LOG.warning("alert webhook: request failed with %s. Check that the receiver is reachable.", type(error).__name__)
                 continue
             if 200 <= status < 300:
+                self._failure, self._last_send_failed = "", False
                 return True
-            LOG.warning("the alert webhook answered %d", status)
+            self._failure, self._last_send_failed = f"the receiver responds with status {status}", True
+            LOG.warning("alert webhook: the receiver responded with status %d instead of 2xx. Check its log.", status)
             if status < 500 and status not in _RETRYABLE_STATUSES:
                 return False
         return False
+
+
+def _unreachable(error: Exception) -> str:
+    """Describes a connection error by its class only, because its message may contain secret parts of the URL."""
+    return f"the receiver cannot be reached ({type(error).__name__})"

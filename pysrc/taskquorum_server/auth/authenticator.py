@@ -1,11 +1,10 @@
-"""Authenticates requests by their token.
+"""Authenticates requests by their bearer token.
 
-What always holds:
-
-* A verified token is cached under its hash and revalidated after FRESH_S: a revoked or expired one stops working by then, for its
-  waiting and streaming calls too.
-* A token that is unknown here is looked up again after a read index: it may have just been created through another node.
-* No token is logged, returned, or cached for longer than FRESH_S.
+Invariants:
+* A verified token is cached under its hash and revalidated after FRESH_S. A revoked or expired token stops working within that
+  time, including for long polls and streams that are already open.
+* An unknown token is looked up again after a read index, because it may have just been created through another node.
+* A token is never logged or returned, and is not cached for longer than FRESH_S.
 """
 
 from __future__ import annotations
@@ -14,11 +13,13 @@ import logging
 import math
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from hmac import compare_digest
+from ssl import SSLContext
 from typing import TYPE_CHECKING, Final, Protocol
 
 from taskquorum.common.tls import trusting
-from taskquorum.errors import BusyError, UnauthorizedError
+from taskquorum.errors import BusyError, ProblemError, UnauthorizedError
 from taskquorum_server.auth import access
 from taskquorum_server.auth.access import (
     Grant,
@@ -26,11 +27,10 @@ from taskquorum_server.auth.access import (
     Principal,
     RateLimiter,
 )
+from taskquorum_server.auth.browsers import Browsers
 
 if TYPE_CHECKING:
     from taskquorum_server.config import Config
-    from taskquorum_server.http.call import Call
-    from taskquorum_server.services import Services
 
 LOG = logging.getLogger("taskquorum.access")
 
@@ -38,40 +38,51 @@ FRESH_S: Final = 0.25
 """How long a verified token is cached."""
 TOKENS_CACHED_MAX: Final = 10_000
 TOKENS_SWEPT_MAX: Final = 500
-"""Tokens revalidated in one sweep, four times a second: with more than 2,000 that have waiting calls on one node, a revoked
-one may keep working for more than a second."""
+"""Maximum number of cached tokens that are checked again in one sweep. Sweeps run four times a second. If more than 2,000 tokens
+have long polls or streams open on one node, a revoked token may therefore keep working for more than a second.
+"""
 _CHALLENGE: Final = b'WWW-Authenticate: Bearer realm="taskquorum"\r\n'
 _INVALID: Final = b'WWW-Authenticate: Bearer realm="taskquorum", error="invalid_token"\r\n'
 _NO_GRANT: Final = Grant(Principal("", frozenset(), ""))
-_ADMIN: Final = Grant(Principal("admin", frozenset(access.SCOPES), None))
+_ADMIN: Final = Grant(Principal("admin", frozenset(access.SCOPES), None, fleet="admin"))
 
 Document = Callable[[str, str, str], tuple[int, bytes | None, int]]
-"""`_native.Node.document`"""
+"""The signature of `_native.Node.document`."""
 
 
 class JwtVerifier(Protocol):
-    """Verifies JWTs."""
-
     def grant(self, token: str) -> Grant: ...
     def refresh(self) -> None: ...
 
 
+class Waiting(Protocol):
+    """A request that waits or streams, and must end when its token becomes invalid."""
+
+    @property
+    def on_gone(self) -> Callable[[], None] | None: ...
+    def revoke(self, problem: ProblemError) -> None: ...
+
+
 def _unknown() -> UnauthorizedError:
-    return UnauthorizedError("the token is unknown, expired or revoked", code="invalid_token", headers=_INVALID)
+    return UnauthorizedError(
+        "the token is unknown, expired or revoked. Check it, or ask an administrator for a new token",
+        code="invalid_token",
+        headers=_INVALID,
+    )
 
 
 class VerifiedToken:
-    """A token that was verified, and the calls that wait by it."""
+    """A verified token, together with the open requests that use it."""
 
     __slots__ = ("_prune_at", "digest", "expires", "fresh_until", "name", "principal", "rate_limiter", "revision", "waiting")
 
     def __init__(self, digest: str, name: str, grant: Grant | None = None) -> None:
         self.digest = digest
         self.name = name
-        """Id of its document; "" for the first administrator and for JWTs, whose grant is known at once."""
+        """The id of the token's document. Empty for the initial admin token and for JWTs, which have no document."""
         self.revision = -1
         self.fresh_until = 0.0
-        self.waiting: set[Call] = set()
+        self.waiting: set[Waiting] = set()
         self._prune_at = 64
         self.apply(grant or _NO_GRANT)
 
@@ -80,37 +91,62 @@ class VerifiedToken:
         self.expires = grant.expires
         self.rate_limiter = RateLimiter(grant.requests_per_s) if grant.requests_per_s else None
 
-    def add_waiting(self, call: Call) -> None:
-        """The call waits: it ends when the token does. It has an `on_gone` for as long as it does."""
+    def add_waiting(self, call: Waiting) -> None:
+        """Tracks a waiting request so that it can be closed when the token becomes invalid.
+
+        A request counts as waiting for as long as its `on_gone` callback is set.
+        """
         if len(self.waiting) >= self._prune_at:
-            self.waiting = {call for call in self.waiting if call.request.on_gone is not None}
+            self.waiting = {call for call in self.waiting if call.on_gone is not None}
             self._prune_at = 2 * len(self.waiting) + 64
         self.waiting.add(call)
 
 
-def configure_access(services: Services, config: Config) -> None:
-    """Configures access control and TLS to other nodes. Raises ConfigError."""
-    services.access = config.access
+@dataclass
+class AccessControl:
+    """How one node checks its clients and the other nodes. The defaults turn access control off."""
+
+    mode: str = "loopback"
+    """The access mode (`Config.access`) that the cluster status reports."""
+    browsers: Browsers = field(default_factory=Browsers)
+    authenticator: Authenticator | None = None
+    """Authenticates requests. None if access control is off."""
+    has_mutual_tls: bool = False
+    """Whether the nodes verify each other's certificates."""
+    peers_tls: SSLContext | None = None
+    """TLS context for requests to other nodes, or None without TLS."""
+
+
+def configure_access(config: Config, document: Document) -> AccessControl:
+    """Configures access control and TLS for connections to other nodes. Raises ConfigError."""
+    control = AccessControl(config.access, Browsers(config.access, config.allowed_hosts), None, config.tls_ca is not None)
     if config.tls_cert is not None:
-        services.peers_tls = trusting(config.tls_ca)
+        control.peers_tls = trusting(config.tls_ca)
     if config.access == "tokens":
-        services.authenticator = Authenticator(services.state.document, config.admin_token, _jwt_verifier(config))
+        control.authenticator = Authenticator(document, config.admin_token, _jwt_verifier(config))
         if not config.raft.loopback and config.tls_ca is None:
             LOG.warning(
-                "no --tls-ca: the Raft port %s is not authenticated, only the cluster's nodes may be able to reach it",
+                "the Raft port %s is not authenticated because --tls-ca is not set. Set it, or make sure that only the "
+                "cluster's nodes can reach the port",
                 config.raft,
             )
     elif config.insecure:
-        LOG.warning("--insecure: no access control, every client that reaches %s or %s has all rights", config.http, config.raft)
+        LOG.warning(
+            "access control is off (--insecure): any client that can reach %s or %s has full access. Use tokens outside a "
+            "trusted network",
+            config.http,
+            config.raft,
+        )
+    return control
 
 
 def _jwt_verifier(config: Config) -> JwtVerifier | None:
     if config.jwt_key is None:
         return None
-    # Few need it, and it is slow to load.
+    # Imported here because the JWT libraries are slow to load and few deployments need them.
     from taskquorum_server.auth.jwt_keys import JwtKeys
 
-    return JwtKeys(config.jwt_key)
+    return JwtKeys(config.jwt_key, config.jwt_issuer)
 
 
 def _digests(admin_token: str) -> tuple[str, ...]:
@@ -118,7 +154,7 @@ def _digests(admin_token: str) -> tuple[str, ...]:
 
 
 class Authenticator:
-    """The tokens that were used at one node; belongs to the event loop's thread."""
+    """Verifies and caches the tokens used on one node. Use it only from the event loop's thread."""
 
     def __init__(
         self,
@@ -128,7 +164,7 @@ class Authenticator:
         clock: Callable[[], float] = time.monotonic,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        """`admin_token` has the first administrator's, one a line, "" for none; `clock` and `wall` give seconds."""
+        """`admin_token` holds the initial admin tokens, one per line, and may be empty. `clock` and `wall` return seconds."""
         self._document = document
         self._admins = _digests(admin_token)
         self.jwt_verifier = jwt_verifier
@@ -136,42 +172,44 @@ class Authenticator:
         self._wall = wall
         self._tokens: dict[str, VerifiedToken] = {}
         self._by_header: dict[str, VerifiedToken] = {}
-        """By authorization header, which saves the hash for each request. Emptied by every sweep."""
+        """Tokens by Authorization header, which avoids hashing the token on every request. Each sweep clears this cache."""
 
     def set_admin_tokens(self, admin_token: str) -> None:
-        """Replaces the tokens of the first administrator; calls that wait with an old one end with the next sweep."""
+        """Replaces the initial admin tokens. Requests that are waiting with an old token are closed by the next sweep."""
         self._admins = _digests(admin_token)
 
-    def authenticate(self, call: Call, permission: Permission, final: bool = False) -> bool:
-        """Sets the call's principal; False when the token is unknown here, and the caller must retry with `final` after a read
-        index.
+    def authenticate(self, headers: Mapping[str, str], permission: Permission, final: bool = False) -> VerifiedToken | None:
+        """Authenticates a request and returns its token.
 
-        Raises UnauthorizedError, ForbiddenError for a missing permission, BusyError above the token's rate.
+        Returns None if this node does not know the token. The caller must then wait for a read index and retry with `final`.
+
+        Raises:
+            UnauthorizedError: The token is missing or invalid.
+            ForbiddenError: The token lacks the permission.
+            BusyError: The token has exceeded its rate limit.
         """
-        entry = self._find(call.request.headers, final)
+        entry = self.find(headers, final)
         if entry is None:
-            return False
+            return None
         if entry.rate_limiter is not None and (wait_s := entry.rate_limiter.acquire(self._clock())):
-            raise BusyError("the token's requests_per_s is exceeded", code="rate_limited", retry_after_s=math.ceil(wait_s))
+            raise BusyError(
+                "the token has exceeded its rate limit. Send fewer requests, or use a token with a higher requests_per_s",
+                code="rate_limited",
+                retry_after_s=math.ceil(wait_s),
+            )
         permission.check(entry.principal)
-        call.token_entry = entry
-        call.principal = entry.principal
-        return True
+        return entry
 
-    def has_valid_token(self, headers: Mapping[str, str]) -> bool:
-        """Whether the request has a valid token."""
-        try:
-            return self._find(headers, final=True) is not None
-        except UnauthorizedError:
-            return False
-
-    def _find(self, headers: Mapping[str, str], final: bool) -> VerifiedToken | None:
+    def find(self, headers: Mapping[str, str], final: bool) -> VerifiedToken | None:
+        """Returns the request's token, or None if this node does not know it and `final` is false. Raises UnauthorizedError."""
         header = headers.get("authorization", "")
         entry = self._by_header.get(header)
         if entry is not None and self._clock() < entry.fresh_until:
             return entry
         if header[:7].lower() != "bearer ":
-            raise UnauthorizedError("a token is needed: Authorization: Bearer tq_…", headers=_CHALLENGE)
+            raise UnauthorizedError(
+                "this request needs a token. Send it in the header 'Authorization: Bearer tq_…'", headers=_CHALLENGE
+            )
         token = header[7:]
         digest = access.digest(token)
         entry = self._tokens.get(digest)
@@ -207,9 +245,9 @@ class Authenticator:
         return entry
 
     def _refresh(self, entry: VerifiedToken) -> bool:
-        """Updates a cached token from its document; False when there is none.
+        """Updates a cached token from its stored document. Returns False if there is no such document.
 
-        Raises UnauthorizedError when the document is another token's, or the token has expired.
+        Raises UnauthorizedError if the stored hash differs or the token has expired.
         """
         if entry.name:
             _, text, revision = self._document("token", "", entry.name)
@@ -230,12 +268,11 @@ class Authenticator:
         return True
 
     def _is_admin(self, digest: str) -> bool:
-        # All are compared, so that the time taken reveals nothing.
+        # Compare against every admin token so that the timing does not reveal which one matched.
         return sum(compare_digest(digest, admin) for admin in self._admins) > 0
 
     def _revalidate(self, entry: VerifiedToken) -> None:
-        """Revalidates a cached token. Raises UnauthorizedError when it is no longer valid, and ends the calls that wait with
-        it."""
+        """Revalidates a cached token. If it is no longer valid, closes its waiting requests and raises UnauthorizedError."""
         try:
             if not self._refresh(entry):
                 raise _unknown()
@@ -247,7 +284,7 @@ class Authenticator:
             raise
 
     def sweep(self) -> None:
-        """Ends calls that wait with an invalid token: to be called every FRESH_S."""
+        """Closes waiting requests whose token is no longer valid. Call this every FRESH_S seconds."""
         self._by_header.clear()
         now = self._clock()
         stale = [entry for entry in self._tokens.values() if entry.waiting and now >= entry.fresh_until]

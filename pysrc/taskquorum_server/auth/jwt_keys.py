@@ -1,18 +1,19 @@
-"""JWTs of an external identity provider, verified with its public keys.
+"""Verifies JWTs from an external identity provider against the provider's public keys.
 
-What always holds: the type of the key fixes the algorithm, never the token; a token without an expiry, or for another audience,
-is rejected. Providers rotate keys and publish the next one beside the current one: the file may hold several, and is reloaded
-when it changes (`refresh`).
+The algorithm is determined by the key's type, never by the token. Tokens without an expiry or for another audience are rejected.
+To support key rotation, the key file may hold several keys and is reloaded when it changes (see `refresh`).
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import jwt
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
@@ -22,9 +23,9 @@ from taskquorum_server.auth import access
 from taskquorum_server.auth.access import Grant
 
 AUDIENCE: Final = "taskquorum"
-"""What `aud` must name, so that a token for another service of the same key is of no use here."""
+"""The required value of the `aud` claim. It keeps out tokens that were signed with the same key for another service."""
 LEEWAY_S: Final = 5
-"""How far the clocks of two machines may be apart."""
+"""Allowed clock skew between this node and the identity provider, in seconds."""
 RSA_BITS_MIN: Final = 2048
 KEYS_MAX: Final = 32
 _PEM: Final = re.compile(rb"-----BEGIN ([A-Z ]+)-----.*?-----END \1-----", re.DOTALL)
@@ -34,15 +35,19 @@ class _Key(NamedTuple):
     key: Any
     algorithm: str
     kid: str | None
-    """Its name in a JWK set; None for one from a PEM file, which is tried with every token."""
+    """The key's id in a JWK set. None for a key from a PEM file, which is tried for every token."""
 
 
 class JwtKeys:
-    """Public keys, RSA (RS256), P-256 (ES256) or Ed25519 (EdDSA): in PEM, one after the other, or a JWK set (RFC 7517)."""
+    """The public keys that verify JWTs, loaded from concatenated PEM blocks or a JWK set (RFC 7517).
 
-    def __init__(self, file: Path) -> None:
-        """Raises ConfigError for a file that holds none of them."""
+    Supported key types are RSA (RS256), P-256 (ES256) and Ed25519 (EdDSA).
+    """
+
+    def __init__(self, file: Path, issuers: Collection[str] = ()) -> None:
+        """If `issuers` are given, the claim `iss` must equal one of them. Raises ConfigError for a file without a usable key."""
         self._file = file
+        self._issuers = tuple(issuers)
         self.refresh()
 
     def refresh(self) -> None:
@@ -51,19 +56,26 @@ class JwtKeys:
             data = plain(self._file.read_bytes())
             keys = _load_jwk_set(data) if data.lstrip().startswith(b"{") else _load_pem(data)
         except OSError as error:
-            raise ConfigError(f"--jwt-key: {self._file} cannot be read: {error.strerror}") from error
-        except (ValueError, jwt.PyJWTError) as error:
-            raise ConfigError(f"--jwt-key: {self._file} is neither a public key in PEM nor a JWK set") from error
+            raise ConfigError(
+                f"--jwt-key: cannot read {self._file}: {error.strerror}. Check the path and the file's permissions"
+            ) from error
+        except (ValueError, TypeError, KeyError, AttributeError, RecursionError, UnsupportedAlgorithm, jwt.PyJWTError) as error:
+            # The libraries trust the file's structure, so a malformed one can raise any of these.
+            raise ConfigError(
+                f"--jwt-key: {self._file} is neither a public key in PEM nor a JWK set. Save your identity provider's "
+                "public keys in one of these formats"
+            ) from error
         if not keys or len(keys) > KEYS_MAX or not all(key.algorithm for key in keys):
             raise ConfigError(
-                f"--jwt-key: {self._file}: 1 to {KEYS_MAX} keys, each RSA of {RSA_BITS_MIN} bits or more, P-256 or Ed25519"
+                f"--jwt-key: {self._file} must contain 1 to {KEYS_MAX} keys, each of type RSA (at least {RSA_BITS_MIN} "
+                "bits), P-256 or Ed25519"
             )
         self._keys = keys
 
     def grant(self, token: str) -> Grant:
-        """What a token allows. Raises UnauthorizedError."""
+        """Verifies a JWT and returns its rights. Raises UnauthorizedError."""
         options: Any = {"require": ["exp", "aud"]}
-        problem: jwt.PyJWTError = jwt.InvalidSignatureError("no known key made its signature")
+        problem: jwt.PyJWTError = jwt.InvalidSignatureError("it was not signed with any key in the node's --jwt-key file")
         try:
             kid = jwt.get_unverified_header(token).get("kid")
             for key, algorithm, name in self._keys:
@@ -74,11 +86,17 @@ class JwtKeys:
                 except (jwt.InvalidSignatureError, jwt.InvalidAlgorithmError) as error:
                     problem = error
                     continue
+                if self._issuers and claims.get("iss") not in self._issuers:
+                    raise jwt.InvalidIssuerError(f"the node's setting jwt_issuer does not list the issuer {claims.get('iss')!r}")
                 grant = access.grant_from_claims(claims)
                 return grant._replace(expires=grant.expires + LEEWAY_S)
         except jwt.PyJWTError as error:
             problem = error
-        raise UnauthorizedError(f"JWT rejected: {problem}"[:200], code="invalid_token") from problem
+        raise UnauthorizedError(
+            f"JWT rejected: {str(problem)[:186].rstrip('.')}. Get a new token from your identity provider, or check the "
+            "node's JWT settings"[:200],
+            code="invalid_token",
+        ) from problem
 
 
 def _load_pem(data: bytes) -> list[_Key]:
@@ -87,14 +105,14 @@ def _load_pem(data: bytes) -> list[_Key]:
 
 
 def _load_jwk_set(data: bytes) -> list[_Key]:
-    """Those of a JWK set that are for signatures: login services keep others beside them."""
+    """Returns the signing keys of a JWK set. Identity providers also publish keys for other uses, which are skipped."""
     items = [item for item in json.loads(data).get("keys", ()) if item.get("use", "sig") == "sig"]
     keys = [(jwt.PyJWK(item).key, item.get("kid")) for item in items]
     return [_Key(key, _algorithm(key), kid) for key, kid in keys if _algorithm(key)]
 
 
 def _algorithm(key: Any) -> str:
-    """The only algorithm for this kind of key; "" for an unsupported key."""
+    """Returns the only algorithm accepted for this key, or "" if the key is not supported."""
     if isinstance(key, rsa.RSAPublicKey) and key.key_size >= RSA_BITS_MIN:
         return "RS256"
     if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1):

@@ -1,7 +1,8 @@
-"""What calls require of a token: each route names one of these, and docs/access.md lists them all.
+"""The permissions that routes require. docs/operations/access.md lists the permission of every route.
 
-A route that names none requires `admin` and all tenants. No scope includes another one, but `admin` includes all. What is read by
-an unguessable id is open to `submit` and `work` too: their tokens know the ids of their own tasks.
+A route without a permission requires `admin` for all tenants. `admin` includes every scope, but no other scope includes another.
+Tokens with `submit` or `work` may also read objects by id without having `read`. The ids cannot be guessed, so this only gives
+them access to objects that they already know, such as their own tasks.
 """
 
 from __future__ import annotations
@@ -12,17 +13,17 @@ from taskquorum_server.auth.access import Permission
 
 
 def own_tenant(*scopes: str) -> Permission:
-    """For tokens of any tenant, each of which sees its own."""
+    """Returns a permission for tokens of any tenant. Each token sees only its own tenant's data."""
     return Permission(scopes, cluster=False)
 
 
 def all_tenants(*scopes: str) -> Permission:
-    """For tokens of all tenants: the call reads or changes cluster-wide objects."""
+    """Returns a permission that needs a token for all tenants, for routes that read or change cluster-wide objects."""
     return Permission(scopes)
 
 
 OPEN: Final = Permission(open=True)
 SUBMITS, WORKS, READS, OPERATES = own_tenant("submit"), own_tenant("work"), own_tenant("read"), own_tenant("operate")
 SHARES: Final = own_tenant("submit", "work")
-"""Clients and agents both write what they share."""
+"""The permission for shared data, which both clients and agents may write."""
 LOOKS: Final = own_tenant("read", "submit", "work")

@@ -1,41 +1,45 @@
-"""Restricts callers of one tenant to its data.
+"""Restricts a caller that is bound to a tenant to that tenant's data.
 
-Requests reach the state in two ways, and both are authorized here, not in the handlers: a path or query names what is read
-(`authorize_path`), and every change is a command, which names every tenant, task and agent that it touches (`Tenancy.authorize`).
-So an operation in a batch or a transaction is authorized like the single call, and no handler can forget it.
+Authorization happens here instead of in the handlers, so no handler can omit it. Reads name their object in the path or query and
+are checked by `authorize_object`, or by `check_task` in an operation. Writes are commands, which name every tenant, task and
+agent that they touch, and are checked by `authorize_commands`. An operation in a batch or transaction is therefore checked in the
+same way as a single request.
 
-What always holds: objects of another tenant are answered as if they did not exist. A caller of all tenants costs nothing here.
+Objects of another tenant are treated as if they did not exist. The same functions also enforce the limits of the `work`
+scope, which are defined in `work_limits.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
-from msgspec import Raw, Struct
+from msgspec import Raw
 
 from taskquorum.common.ids import is_uuid, uuid_bytes
 from taskquorum.common.protocol import TENANT_LABEL
 from taskquorum.errors import ConflictError, ForbiddenError, InvalidError, NotFoundError, ProblemError
+from taskquorum_server._native import AgentStatus
+from taskquorum_server.auth import work_limits
+from taskquorum_server.auth.access import Principal
+from taskquorum_server.auth.work_limits import AgentFacts
+from taskquorum_server.http import rejection_text
 from taskquorum_server.node import commands as cmd
+from taskquorum_server.node.node import Node
 from taskquorum_server.node.protocol import Native
-
-if TYPE_CHECKING:
-    from taskquorum_server.features.agents.schema import Held
-    from taskquorum_server.http.call import Call
-    from taskquorum_server.http.routing import Route
+from taskquorum_server.turns import paced
 
 AGENTS_CACHED_MAX: Final = 20_000
 NO_TASK_ID: Final = "00000000-0000-0000-0000-000000000000"
-"""A task id that no task has."""
+"""A task id that never belongs to a real task."""
 
 
-# ---- what a command names --------------------------------------------------------------------------
+# ---- objects that a command refers to ----
 
 
 class Reference(NamedTuple):
-    """One thing that a command names: `kind` is `tenant`, `task`, `dependency`, `agent` or `new_agent`."""
+    """An object that a command refers to. `kind` is `tenant`, `task`, `dependency`, `agent` or `new_agent`."""
 
     kind: str
     name: str
@@ -44,7 +48,7 @@ class Reference(NamedTuple):
 
 
 def references(command: cmd.Command, at: int | None = None) -> Iterator[Reference]:
-    """Everything of a tenant that a command names; `at` is its position in a transaction."""
+    """Yields every tenant-owned object that a command refers to. `at` is the command's position in a transaction."""
     tenant, agent_id = getattr(command, "tenant", None), getattr(command, "agent_id", None)
     if tenant is not None:
         yield Reference("tenant", tenant, at)
@@ -61,7 +65,7 @@ def references(command: cmd.Command, at: int | None = None) -> Iterator[Referenc
             yield Reference("task", task_id, at)
     specs: Sequence[cmd.TaskSpec] = getattr(command, "tasks", ())
     own_ids = {spec.id for spec in specs}
-    for spec in specs:
+    for spec in paced(specs):
         for dependency in spec.dependencies:
             if dependency not in own_ids:
                 yield Reference("dependency", dependency, at)
@@ -71,65 +75,71 @@ def references(command: cmd.Command, at: int | None = None) -> Iterator[Referenc
                 yield from references(operation.command, position)
 
 
-# ---- whose it is -----------------------------------------------------------------------------------
+# ---- ownership ----
 
 
-class _Task(Struct):
-    task_id: str | None = None
-
-
-class _AgentLabels(Struct):
-    agent_epoch: int = 0
-    labels: dict[str, str] = {}
-
-
-_decode_agent: Final = msgspec.json.Decoder(_AgentLabels).decode
+_decode_agent: Final = msgspec.json.Decoder(AgentFacts).decode
 
 
 class Tenancy:
-    """Tenants of tasks and agents in this node's state; belongs to the event loop's thread."""
+    """Looks up the tenants of tasks and agents in this node's state. Use it only from the event loop's thread."""
 
     def __init__(self, native: Native) -> None:
         self._native = native
-        self._agents: dict[str, tuple[int, str]] = {}
+        self._agents: dict[str, AgentFacts] = {}
 
     def tenant_of_task(self, task_id: str) -> str | None:
-        """The task's tenant; None for a task that is not in this node's state."""
+        """Returns the task's tenant, or None if the task is not in this node's state."""
         return self._native.task_budget(uuid_bytes(task_id))[0] or None if is_uuid(task_id) else None
 
     def tenant_of_agent(self, agent_id: str) -> str | None:
-        """The tenant that the agent works for, "" for all; None for an agent that is not in this node's state."""
+        """Returns the agent's tenant, "" if it works for all tenants, or None if the agent is not in this node's state."""
+        agent = self.agent(agent_id)
+        return None if agent is None else agent.labels.get(TENANT_LABEL, "")
+
+    def agent(self, agent_id: str) -> AgentFacts | None:
+        """Returns the agent's newest registration in this node's state."""
         _, epoch, _ = self._native.agent_epoch(agent_id)
         if not epoch:
             return None
         known = self._agents.get(agent_id)
-        if known is None or known[0] != epoch:
+        if known is None or known.agent_epoch != epoch:
             _, text = self._native.agent(agent_id)
             if text is None:
                 return None
-            agent = _decode_agent(text)
             if len(self._agents) >= AGENTS_CACHED_MAX:
                 self._agents.clear()
-            known = self._agents[agent_id] = (agent.agent_epoch, agent.labels.get(TENANT_LABEL, ""))
-        return known[1]
+            known = self._agents[agent_id] = _decode_agent(text)
+        return known
 
     def owner_of(self, reference: Reference) -> str | None:
-        """The tenant of what a command names; None when it is not in this node's state."""
+        """Returns the tenant that owns the referenced object, or None if the object is not in this node's state."""
         if reference.kind == "tenant":
             return reference.name
         return self.tenant_of_agent(reference.name) if reference.kind.endswith("agent") else self.tenant_of_task(reference.name)
 
-    def authorize(self, tenant: str, command: cmd.Command) -> tuple[ProblemError | None, bool]:
-        """(why a caller of the tenant may not propose the command, whether all that it names is in this node's state)"""
+    def authorize(
+        self, tenant: str, command: cmd.Command, own_agents: set[str] | None = None
+    ) -> tuple[ProblemError | None, bool]:
+        """Checks whether a caller of `tenant` may propose the command.
+
+        `own_agents` caches the agents that have already passed the check in this request.
+
+        Returns the error (None if the command is allowed), and whether all referenced objects were found in this node's state.
+        """
         if isinstance(command, cmd.Submit) and command.tenant == tenant and not any(spec.dependencies for spec in command.tasks):
-            return None, True  # Most submits name their tenant alone.
-        named = list(references(command))
+            return None, True  # Fast path: most submits refer only to their own tenant.
+        named = dict.fromkeys(references(command))
         if not named:
             return ForbiddenError(
-                "the call needs a token for all tenants, this one is for a single tenant", code="wrong_tenant"
+                "this request needs a token for all tenants, but the token is bound to one tenant. Use a token whose "
+                "tenant is '*'",
+                code="wrong_tenant",
             ), True
-        all_known = True
-        for reference in named:
+        all_known, own_agents = True, set() if own_agents is None else own_agents
+        for reference in paced(named):
+            if reference.kind == "agent" and reference.name in own_agents:
+                continue
             owner = self.owner_of(reference)
             if owner is None:
                 all_known = False
@@ -138,140 +148,250 @@ class Tenancy:
                 if reference.position is not None:
                     problem.extra["index"] = reference.position
                 return problem, True
+            elif reference.kind == "agent":
+                own_agents.add(reference.name)
         return None, all_known
-
-    def split_by_tenant(self, tenant: str, items: bytes) -> tuple[bytes, list[str]]:
-        """Of a JSON array of assignments or calls: those of the tenant's tasks, and the ids of the others."""
-        kept, others = [], []
-        for item in _decode_items(items):
-            task_id = _decode_task(item).task_id or ""
-            if self.tenant_of_task(task_id) == tenant:
-                kept.append(bytes(item))
-            else:
-                others.append(task_id)
-        return (b"[" + b",".join(kept) + b"]" if others else items), others
 
 
 _decode_items: Final = msgspec.json.Decoder(list[Raw]).decode
-_decode_task: Final = msgspec.json.Decoder(_Task).decode
 
 
 def hidden_error(reference: Reference) -> ProblemError:
-    """How another tenant's is answered: as if there were none."""
+    """Returns the error for another tenant's object. It reads like the error for an object that does not exist."""
     match reference.kind:
         case "tenant":
             return wrong_tenant("/tenant")
         case "dependency":
-            return InvalidError(f"no task {reference.name}", code="unknown_dependency")
+            return InvalidError(rejection_text.plain(f"no task {reference.name}"), code="unknown_dependency")
         case "agent":
-            return NotFoundError("there is no such agent: register", code="unknown_agent", field="id")
+            return NotFoundError(
+                "the agent is not registered. Check the id, or register the agent with POST /api/v1/agents",
+                code="unknown_agent",
+                field="id",
+            )
         case "new_agent":
-            # The one thing that cannot be hidden: ids are the whole cluster's.
-            return ConflictError("the id is taken", code="exists", field="/id")
+            # This conflict cannot be hidden, because agent ids are unique across all tenants.
+            return ConflictError("the agent id is already in use. Choose another id", code="exists", field="/id")
         case _:
-            return NotFoundError("there is no task with this id", field="id")
+            return NotFoundError(
+                "the task was not found. Check the id; finished tasks are deleted after the retention period", field="id"
+            )
 
 
 def wrong_tenant(field: str) -> ForbiddenError:
-    return ForbiddenError("the token is for another tenant", code="wrong_tenant", field=field)
+    return ForbiddenError(
+        "the token is for another tenant than the request names. Leave out the tenant, or use a token for that tenant",
+        code="wrong_tenant",
+        field=field,
+    )
 
 
 # ---- requests --------------------------------------------------------------------------------------
 
 
-def pin_tenant(call: Call, route: Route, tenant: str) -> None:
-    """Fixes the query's tenant. Raises ForbiddenError when it names another."""
-    if "tenant" in route.query:
-        if call.query.get("tenant", tenant) != tenant:
-            raise wrong_tenant("tenant")
-        call.query = {**call.query, "tenant": tenant}
+class Requester(Protocol):
+    """The caller of a request (`http.caller.Caller`), as far as authorization needs it."""
+
+    node: Node
+    state: Native
+    tenancy: Tenancy
+    principal: Principal
+    scopes: tuple[str, ...]
+
+    @property
+    def tenant(self) -> str | None: ...
+    def fail(self, problem: ProblemError) -> None: ...
 
 
-def authorize_path(call: Call, route: Route, then: Callable[[], None]) -> None:
-    """Calls `then` if the object that the path names belongs to the caller's tenant, or does not exist."""
+def requested_tenant(call: Requester, named: str | None) -> str | None:
+    """Returns the tenant that a request names, or else the caller's. Raises ForbiddenError if it names another tenant."""
     tenant = call.tenant
-    if tenant is None:
+    if tenant is not None and named not in (None, tenant):
+        raise wrong_tenant("tenant")
+    return tenant or named
+
+
+def authorize_object(
+    call: Requester, reference: Reference, then: Callable[[], object], *, local: bool, input_of: str | None = None
+) -> None:
+    """Calls `then` if the caller may use the task or agent, or if it does not exist.
+
+    With `local`, this node's state decides even if it is out of date. `input_of` is a task that needs this task's result.
+    """
+    tenant, is_limited = call.tenant, _is_limited(call.principal, reference.kind, call.scopes)
+    if tenant is None and not is_limited:
         then()
         return
-    pin_tenant(call, route, tenant)
-    if not route.subject:
-        then()
-        return
-    reference = Reference(route.subject, call.params["id"])
-    with_local_state = call.query.get("consistency") == "local"
 
     def authorize(final: bool) -> None:
-        owner = call.services.tenancy.owner_of(reference)
-        if owner is None and not final:
-            call.services.node.await_read_index(lambda: authorize(True), call.fail)
-        elif owner in (None, tenant):
-            then()
-        else:
+        owner = call.tenancy.owner_of(reference)
+        if tenant is not None and owner not in (None, tenant):
             raise hidden_error(reference)
+        problem = _object_problem(call, reference, input_of) if is_limited else None
+        if not final and (owner is None or problem is not None):
+            # This node may not have applied the newest registration or submit yet.
+            call.node.await_read_index(lambda: authorize(True), call.fail)
+        elif problem is not None:
+            raise problem
+        else:
+            then()
 
-    authorize(with_local_state)
+    authorize(local)
+
+
+def check_task(call: Requester, task_id: str) -> None:
+    """Raises ProblemError if the caller may not use the task. Call it when this node's state is current enough to read."""
+    if call.tenant is not None or call.principal.task_types:
+        authorize_object(call, Reference("task", task_id), lambda: None, local=True)
+
+
+def _is_limited(principal: Principal, kind: str, scopes: Collection[str]) -> bool:
+    """Returns whether the caller may only access its own agents or its token's task types in this request.
+
+    `kind` is the kind of object being accessed, and `scopes` are the scopes that allow the request.
+    """
+    return principal.relies_on_work(scopes) and (kind.endswith("agent") or bool(principal.task_types))
+
+
+def _object_problem(call: Requester, reference: Reference, input_of: str | None) -> ProblemError | None:
+    if input_of and work_limits.is_input(call.state, call.principal, reference.name, input_of):
+        return None
+    return _work_problem(call, reference, or_descendant=call.scopes != ("work",))
+
+
+def _work_problem(call: Requester, reference: Reference, *, or_descendant: bool) -> ProblemError | None:
+    """Returns the error if a `work` token may not access the agent or task because of its fleet or task types, or else None."""
+    if reference.kind == "agent":
+        agent = call.tenancy.agent(reference.name)
+        return None if agent is None else work_limits.agent_problem(call.principal, reference.name, agent)
+    return work_limits.task_problem(call.state, call.principal, reference.name, or_descendant=or_descendant)
+
+
+_Verdict = tuple[ProblemError | None, bool]
+"""The result of authorizing a command: the error (None if it is allowed), and whether the result is final. If it is not, the
+check is repeated after this node has caught up with the leader.
+"""
+_ALLOWED: Final[_Verdict] = (None, True)
+
+
+def _authorize_work(call: Requester, command: cmd.Command, own_agents: set[str]) -> _Verdict:
+    """Checks that a command from a `work` token only refers to the token's own agents and task types.
+
+    `own_agents` caches the agents that have already passed the check in this request.
+    """
+    principal = call.principal
+    if isinstance(command, cmd.RegisterAgent):
+        is_live = call.state.agent_epoch(command.agent_id)[2] in (AgentStatus.UP, AgentStatus.DRAINING)
+        live = call.tenancy.agent(command.agent_id) if is_live else None
+        # An id that looks free here may just have been taken through another node.
+        return work_limits.registration_problem(principal, command, live), False
+    if isinstance(command, cmd.SendSignal) and _is_limited(principal, "task", call.scopes):
+        return work_limits.broadcast_problem(principal), True
+    if not principal.task_types and getattr(command, "agent_id", None) in own_agents:
+        return _ALLOWED
+    is_certain = True
+    for part, position in _parts(command):
+        is_attempt = isinstance(part, cmd.Plan) or hasattr(part, "agent_id")
+        # The `submit` scope also allows transactions, but operations that act as an agent require `work`.
+        scopes = ("work",) if is_attempt and position is not None else call.scopes
+        for reference in paced(dict.fromkeys(references(part, position))):
+            if reference.kind == "tenant" or not _is_limited(principal, reference.kind, scopes):
+                continue
+            problem = _work_problem(call, reference, or_descendant=reference.kind == "dependency" or not is_attempt)
+            if problem is not None:
+                if position is not None:
+                    problem.extra["index"] = position
+                return problem, False
+            if call.tenancy.owner_of(reference) is None:
+                is_certain = False
+            elif reference.kind == "agent":
+                own_agents.add(reference.name)
+    return None, is_certain
+
+
+def _parts(command: cmd.Command) -> list[tuple[cmd.Command, int | None]]:
+    """Returns the operations of a transaction with their positions. Any other command is returned as the only item."""
+    if not isinstance(command, cmd.Txn):
+        return [(command, None)]
+    return [(operation.command, at) for side in (command.then, command.otherwise) for at, operation in enumerate(side)]
 
 
 def authorize_commands(
-    call: Call, commands: Sequence[cmd.Command], then: Callable[[Sequence[ProblemError | None]], None]
+    call: Requester, commands: Sequence[cmd.Command], then: Callable[[Sequence[ProblemError | None]], None]
 ) -> None:
-    """Passes to `then`, for each command, why the caller may not propose it, or None."""
-    tenant, tenancy = call.tenant, call.services.tenancy
-    if tenant is None:
+    """Authorizes the commands and calls `then` with one entry per command: the error, or None if it is allowed."""
+    tenant, tenancy = call.tenant, call.tenancy
+    is_worker = call.principal.relies_on_work(("work",))
+    if tenant is None and not is_worker:
         then([None] * len(commands))
         return
-    found = [tenancy.authorize(tenant, command) for command in commands]
-    if all(all_known for _, all_known in found):
+
+    def verdicts() -> Iterator[_Verdict]:
+        tenants_agents, own_agents = set[str](), set[str]()
+        for command in paced(commands):
+            problem, is_certain = _ALLOWED if tenant is None else tenancy.authorize(tenant, command, tenants_agents)
+            if problem is None and is_worker:
+                problem, is_work_certain = _authorize_work(call, command, own_agents)
+                is_certain &= is_work_certain
+            yield problem, is_certain
+
+    found = list(verdicts())
+    if all(is_certain for _, is_certain in found):
         then([problem for problem, _ in found])
         return
-    # What is still unknown after the read index does not exist, and is refused by the state machine.
-    call.services.node.await_read_index(lambda: then([tenancy.authorize(tenant, command)[0] for command in commands]), call.fail)
+    # Wait until this node has caught up with the leader, and check again. An object that is still unknown then does not exist, so
+    # the command can be allowed here and the state machine will reject it.
+    call.node.await_read_index(lambda: then([problem for problem, _ in verdicts()]), call.fail)
 
 
-def find_hidden_tasks(call: Call, task_ids: Collection[str], then: Callable[[Collection[str]], None]) -> None:
-    """Passes to `then` those of the tasks that belong to other tenants."""
-    tenant, tenancy = call.tenant, call.services.tenancy
-    if tenant is None or not task_ids:
+def find_hidden_tasks(call: Requester, task_ids: Collection[str], then: Callable[[Collection[str]], None]) -> None:
+    """Passes to `then` the tasks that belong to other tenants, or are outside the token's task types."""
+    tenant, tenancy = call.tenant, call.tenancy
+    is_limited = bool(call.principal.task_types) and _is_limited(call.principal, "task", call.scopes)
+    if (tenant is None and not is_limited) or not task_ids:
         then(())
         return
 
-    def find() -> None:
-        then([task_id for task_id in task_ids if tenancy.tenant_of_task(task_id) not in (None, tenant)])
+    def is_hidden(task_id: str, owner: str | None) -> bool:
+        if tenant is not None and owner not in (None, tenant):
+            return True
+        return is_limited and _work_problem(call, Reference("task", task_id), or_descendant=True) is not None
 
-    if any(tenancy.tenant_of_task(task_id) is None for task_id in task_ids):
-        call.services.node.await_read_index(find, call.fail)
-    else:
-        find()
+    def find(final: bool) -> None:
+        hidden = []
+        for task_id in paced(task_ids):
+            owner = tenancy.tenant_of_task(task_id)
+            if owner is None and not final:  # This node may not have applied the task's submit yet.
+                call.node.await_read_index(lambda: find(True), call.fail)
+                return
+            if is_hidden(task_id, owner):
+                hidden.append(task_id)
+        then(hidden)
+
+    find(False)
 
 
-def check_held(call: Call, held: Sequence[Held], then: Callable[[], None]) -> None:
-    """Calls `then` unless the agent claims to hold another tenant's task: the answer would reveal it."""
-
-    def check(hidden: Collection[str]) -> None:
-        if hidden:
-            raise hidden_error(Reference("task", next(iter(hidden))))
-        then()
-
-    find_hidden_tasks(call, () if call.tenant is None else [item.task_id for item in held], check)
-
-
-def visible_candidates(call: Call, agents: Sequence[dict[str, Any]] | None) -> list[dict[str, Any]]:
-    """Of the agents that a task might go to, those that work for the caller's tenant or for all."""
-    return [agent for agent in agents or () if call.services.tenancy.tenant_of_agent(str(agent["agent_id"])) in ("", call.tenant)]
+def visible_candidates(call: Requester, agents: Sequence[dict[str, Any]] | None) -> list[dict[str, Any]]:
+    """Returns the candidate agents that work for the caller's tenant or for all tenants."""
+    return [agent for agent in agents or () if call.tenancy.tenant_of_agent(str(agent["agent_id"])) in ("", call.tenant)]
 
 
 def filter_by_label(
     page: tuple[int, bytes, str | None, int | None], label: tuple[str, str]
 ) -> tuple[int, bytes, str | None, int | None]:
-    """A page of agents without those that lack a label: the node filters by one label only, and that is the tenant's. No total
-    count."""
+    """Removes the agents that lack `label` from a page, and drops the page's total count.
+
+    The native query can filter by only one label, which is already used for the tenant.
+    """
     revision, items, cursor, _ = page
     kept = [bytes(item) for item in _decode_items(items) if _decode_agent(item).labels.get(label[0]) == label[1]]
     return revision, b"[" + b",".join(kept) + b"]", cursor, None
 
 
-def agent_labels(call: Call, labels: dict[str, Any]) -> dict[str, Any]:
-    """An agent's labels, with the tenant that it works for. Raises ForbiddenError when they name another than the caller's."""
+def agent_labels(call: Requester, labels: dict[str, Any]) -> dict[str, Any]:
+    """Adds the caller's fleet and tenant to an agent's labels. Raises ForbiddenError if the labels name another tenant."""
+    if call.principal.fleet:
+        labels = {**labels, work_limits.FLEET_LABEL: call.principal.fleet}
     tenant = call.tenant
     if tenant is None:
         return labels

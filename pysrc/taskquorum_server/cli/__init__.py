@@ -1,15 +1,18 @@
-"""Commands that need the server: `taskquorum.cli` adds them where it is installed."""
+"""The commands that need the server package. `taskquorum.cli` adds them if it is installed."""
 
 from __future__ import annotations
 
-import typer
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import typer
 
 
 def register(app: typer.Typer) -> None:
-    """Adds all of them to the application."""
-    from taskquorum_server.cli import backup, certificates, dev, inspect, mirror, serve
+    """Adds the server's commands to the application."""
+    from taskquorum_server.cli import backup, certificates, dev, inspect, mirror, serve_command
 
-    serve.register(app)
+    serve_command.register(app)
     dev.register(app)
     inspect.register(app)
     backup.register(app)

@@ -1,4 +1,4 @@
-"""Backup of a running cluster into one file, and restore of that file into a new cluster."""
+"""The `taskquorum backup` and `taskquorum restore` commands."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from typing import Annotated, Any
 
 import typer
 
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json
+from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_fields, print_json, say
 
 FileArgument = Annotated[Path, typer.Argument(metavar="FILE")]
+NAMED_MAX = 20
+"""Maximum number of lost blobs that the warning lists."""
 
 
 def register(app: typer.Typer) -> None:
@@ -21,7 +23,10 @@ def register(app: typer.Typer) -> None:
 
 
 def backup(file: FileArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Write the cluster's state at one revision to a new file, checked before it gets its name."""
+    """Back up a running cluster to a new file.
+
+    The backup holds the state at a single revision, and is verified before the file gets its final name.
+    """
     from taskquorum_server.tools.backup import save_backup
 
     _print(asyncio.run(save_backup(server, file)), {"file": str(file), "file_bytes": None}, json)
@@ -29,12 +34,17 @@ def backup(file: FileArgument, server: ServerOption = SERVER, json: JsonOption =
 
 def restore(
     file: FileArgument,
-    data_dir: Annotated[Path, typer.Option(help="The new node's data directory: absent or empty.")],
-    node_id: Annotated[str, typer.Option(help="Its name; it starts under no other.")] = "",
-    cluster: Annotated[str, typer.Option(help="NODE=HOST:PORT[,…] as for serve; it starts with no other list.")] = "",
+    data_dir: Annotated[Path, typer.Option(help="The new node's data directory. It must be empty or not exist.")],
+    node_id: Annotated[str, typer.Option(help="The new node's id. The node will refuse to start with a different one.")] = "",
+    cluster: Annotated[
+        str, typer.Option(help="The new cluster's nodes, as for `serve`. The node will refuse to start with a different list.")
+    ] = "",
     json: JsonOption = False,
 ) -> None:
-    """Restore a backup as the first state of a NEW cluster: do it on each of its nodes with the same file, then start them."""
+    """Restore a backup into a node of a new cluster.
+
+    Run this for each node of the new cluster with the same file, and then start the nodes.
+    """
     from taskquorum_server.config import parse_cluster
     from taskquorum_server.tools.backup import restore_backup
 
@@ -47,4 +57,9 @@ def _print(manifest: Mapping[str, Any], more: Mapping[str, Any], json: bool) -> 
     if json:
         print_json(shown)
     else:
-        print_fields({**shown, "files": len(manifest["files"])})
+        print_fields(shown | {name: len(manifest[name]) for name in ("files", "lost_blobs") if name in manifest})
+    if lost := manifest.get("lost_blobs"):
+        say(f"warning: the backup is incomplete. Stored values refer to lost blobs ({len(lost)} in all):")
+        for blob in lost[:NAMED_MAX]:
+            say(f"{blob['sha256']} (tenant {blob['tenant']!r}, {blob['bytes']} bytes)")
+        say("Upload the same content again to bring a blob back. With --json, `lost_blobs` lists all of them.")

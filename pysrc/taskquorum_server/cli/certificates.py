@@ -1,4 +1,4 @@
-"""`taskquorum certs`: certificates for TLS between nodes and with clients."""
+"""The `taskquorum certs` command, which creates TLS certificates for nodes."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ import typer
 
 from taskquorum.cli.output import JsonOption, print_fields, print_json
 
-certs = typer.Typer(help="Certificates for TLS.", no_args_is_help=True)
+certs = typer.Typer(help="Create TLS certificates for a cluster.", no_args_is_help=True)
 
 
 @certs.command()
 def init(
     directory: Annotated[Path, typer.Argument(metavar="DIR")],
-    node: Annotated[list[str], typer.Option(help="NODE[,…]: the nodes' ids.")],
+    node: Annotated[list[str], typer.Option(help="The ids of the nodes, separated by commas.")],
     host: Annotated[
-        list[str] | None, typer.Option(help="A name or address by which clients reach them; may stand several times.")
+        list[str] | None, typer.Option(help="A host name or IP address by which clients reach the nodes. Can be repeated.")
     ] = None,
     json: JsonOption = False,
 ) -> None:
-    """Make an authority, if there is none in DIR, and a certificate for each node."""
+    """Create a certificate for each node, and a CA if DIR does not have one yet."""
     from taskquorum_server.tools.certificates import init as make
 
     names = [name.strip() for item in node for name in item.split(",") if name.strip()]

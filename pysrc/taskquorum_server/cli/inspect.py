@@ -1,4 +1,4 @@
-"""`taskquorum inspect DIR`: what is in a stopped node's data directory. It never writes there."""
+"""The `taskquorum inspect` command, which reads a stopped node's data directory without changing it."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ import typer
 
 from taskquorum.cli.output import JsonOption, print_fields, print_json, print_rows
 from taskquorum.errors import TaskquorumError
-from taskquorum_server._native import NativeError, inspect_directory
 
 LAST_ENTRIES_MAX = 1_000
 
 
 class CannotInspect(TaskquorumError):
-    """The directory cannot be looked into; the text says what to do."""
+    """Raised when a data directory cannot be inspected. The message says what to do."""
 
 
 def register(app: typer.Typer) -> None:
@@ -26,11 +25,14 @@ def register(app: typer.Typer) -> None:
 
 
 def inspect(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="Data directory of a node that is stopped.")],
-    entries: Annotated[int, typer.Option(min=0, max=LAST_ENTRIES_MAX, help="Show so many of the last log entries.")] = 10,
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The data directory of a stopped node.")],
+    entries: Annotated[int, typer.Option(min=0, max=LAST_ENTRIES_MAX, help="Number of recent log entries to show.")] = 10,
     json: JsonOption = False,
 ) -> None:
-    """Look into a stopped node's files: identity, applied index, rows, last log entries."""
+    """Show the contents of a stopped node's data directory.
+
+    The output has the node's identity, its applied index, its row counts and its last log entries.
+    """
     found = read(directory, entries)
     if json:
         print_json(found)
@@ -44,7 +46,10 @@ def inspect(
 
 
 def read(directory: Path, entries: int) -> dict[str, Any]:
-    """What `inspect` prints, as JSON values. Raises CannotInspect."""
+    """Returns the data that `inspect` prints, as JSON values. Raises CannotInspect."""
+    # Imported here because `serve` must set the allocator's defaults before the extension is loaded (see `node_process.py`).
+    from taskquorum_server._native import NativeError, inspect_directory
+
     try:
         found: dict[str, Any] = msgspec.json.decode(inspect_directory(str(directory), entries))
     except NativeError as error:

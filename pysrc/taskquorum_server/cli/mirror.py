@@ -1,17 +1,16 @@
-"""The PostgreSQL mirror as a process of its own."""
+"""The `taskquorum mirror` command, which runs the PostgreSQL mirror as a separate process."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import signal
-import sys
 from collections.abc import Coroutine
 from typing import Annotated, Any
 
 import typer
 
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_json
+from taskquorum.common import logs
 
 
 def register(app: typer.Typer) -> None:
@@ -21,23 +20,32 @@ def register(app: typer.Typer) -> None:
 
 def mirror(
     dsn: Annotated[
-        str, typer.Option(envvar="TASKQUORUM_DSN", help="postgresql://USER:PASSWORD@HOST/DATABASE", show_default=False)
+        str,
+        typer.Option(
+            envvar="TASKQUORUM_DSN", help="The database, as postgresql://USER:PASSWORD@HOST/DATABASE.", show_default=False
+        ),
     ],
     tenant: Annotated[
-        list[str] | None, typer.Option(help="A tenant without limits of its own; may be given several times.")
+        list[str] | None,
+        typer.Option(help="Also copy the existing tasks of this tenant, if it has no limits set. Can be repeated."),
     ] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Keep tasks, nodes and the log current in a PostgreSQL database until SIGTERM (docs/mirror.md)."""
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s", stream=sys.stderr)
+    """Copy tasks, nodes and the log to PostgreSQL, and keep them up to date.
+
+    It runs until SIGTERM or Ctrl-C. See docs/operations/mirror.md.
+    """
+    logs.set_up("info", "text")
     import uvloop
 
     try:
         from taskquorum_server.mirror.loop import keep_current
         from taskquorum_server.mirror.writer import Place
     except ModuleNotFoundError as error:
-        raise ValueError(f"the mirror needs {error.name}: pip install 'taskquorum[postgres]'") from error
+        raise ValueError(
+            f"the mirror needs the package {error.name}. Install it with: pip install 'taskquorum[postgres]'"
+        ) from error
     place = Place()
     uvloop.run(_until_stopped(keep_current(dsn, server, place, tenant or [])))
     if json:

@@ -1,102 +1,64 @@
-"""`taskquorum serve`: one node, until SIGTERM.
+"""Starts the process of `taskquorum serve` with as few imports as possible.
 
-Flags go before the environment, that before the file; what each setting means and which values are
-refused is config.py's business.
+typer and pydantic would stay in a node's memory, and importing them takes about a third of its start time. Ordinary command lines
+are therefore parsed here. All others go to typer (see `serve_command`), which prints the help and the usage errors.
 """
 
-from __future__ import annotations
-
-import gc
 import os
+import sys
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Final
 
-import typer
+from taskquorum_server.cli.node_process import prepare_process
 
-
-def serve(
-    node_id: Annotated[str | None, typer.Option(help="This node's name in the cluster.")] = None,
-    data_dir: Annotated[Path | None, typer.Option(help="Where its log and state are kept.")] = None,
-    role: Annotated[str | None, typer.Option(help="voter, or observer: follows the cluster without voting.")] = None,
-    http: Annotated[str | None, typer.Option(help="HOST:PORT of the HTTP API.")] = None,
-    raft: Annotated[str | None, typer.Option(help="HOST:PORT for the other nodes.")] = None,
-    cluster: Annotated[str | None, typer.Option(help="NODE=HOST:PORT[,…]: all nodes, for the first start.")] = None,
-    snapshot_rate_mib: Annotated[int | None, typer.Option(help="MiB a second at which snapshots leave; default 32.")] = None,
-    log_format: Annotated[str | None, typer.Option(help="text, or json: one object a line.")] = None,
-    alert_webhook: Annotated[str | None, typer.Option(help="URL that receives alerts when they start and stop firing.")] = None,
-    alert_secret: Annotated[str | None, typer.Option(help="Key that signs them; better in the environment.")] = None,
-    otlp_endpoint: Annotated[str | None, typer.Option(help="URL of an OTLP/HTTP receiver that gets traces.")] = None,
-    blob_bucket: Annotated[str | None, typer.Option(help="s3://BUCKET/PREFIX for blobs; default: the nodes' disks.")] = None,
-    config: Annotated[Path | None, typer.Option(help="A TOML file with the same names.")] = None,
-    insecure: Annotated[bool | None, typer.Option("--insecure", help="Allow other than loopback without access control.")] = None,
-    admin_token_file: Annotated[
-        Path | None, typer.Option(help="The first administrator's token: turns access control on.")
-    ] = None,
-    jwt_key: Annotated[Path | None, typer.Option(help="Public key (PEM) whose JWTs are taken as tokens.")] = None,
-    tls_cert: Annotated[Path | None, typer.Option(help="Certificate (PEM) for HTTPS.")] = None,
-    tls_key: Annotated[Path | None, typer.Option(help="Its key.")] = None,
-    tls_ca: Annotated[
-        Path | None, typer.Option(help="The cluster's own authority: nodes prove themselves to each other.")
-    ] = None,
-    small: Annotated[bool | None, typer.Option("--small", help="For few agents: saves 60 MB until there are more.")] = None,
-    allow_skip_time: Annotated[
-        bool | None, typer.Option("--allow-skip-time", help="For tests: an administrator may move cluster time forward.")
-    ] = None,
-    json: Annotated[bool, typer.Option("--json", help="Print the ready line as JSON.")] = False,
-    check: Annotated[
-        bool, typer.Option("--check", help="Check the settings and files, print what counts, and start nothing.")
-    ] = False,
-) -> None:
-    """Run one node. Prints one line when ready; SIGTERM hands over leadership, flushes and exits 0."""
-    # Looking for garbage while modules are loaded takes a tenth of the start and finds none; `policy_thread` turns it on again.
-    gc.disable()
-    from taskquorum_server.config import load_config
-    from taskquorum_server.main import serve as run
-
-    options: dict[str, Any] = {
-        "node_id": node_id,
-        "data_dir": data_dir,
-        "role": role,
-        "http": http,
-        "raft": raft,
-        "cluster": cluster,
-        "insecure": insecure,
-        "snapshot_rate_mib": snapshot_rate_mib,
-        "log_format": log_format,
-        "alert_webhook": alert_webhook,
-        "alert_secret": alert_secret,
-        "otlp_endpoint": otlp_endpoint,
-        "blob_bucket": blob_bucket,
-        "small": small,
-        "allow_skip_time": allow_skip_time,
-        "json": json or None,
-        "admin_token_file": admin_token_file,
-        "jwt_key": jwt_key,
-        "tls_cert": tls_cert,
-        "tls_key": tls_key,
-        "tls_ca": tls_ca,
-    }
-    flags = {name: str(value) for name, value in options.items() if value is not None}
-    loaded = load_config(flags, os.environ, config)
-    if check:
-        from taskquorum.cli.output import print_fields, say
-        from taskquorum_server.startup import check as check_files
-        from taskquorum_server.startup import effective_settings
-
-        for warning in check_files(loaded, os.environ):
-            say(f"warning: {warning}")
-        print_fields(effective_settings(loaded))
-        return
-    raise typer.Exit(run(loaded))
-
-
-def register(app: typer.Typer) -> None:
-    """Adds the command to the application."""
-    app.command()(serve)
+TEXTS: Final = frozenset({
+    "--node-id", "--role", "--http", "--raft", "--cluster", "--log-format", "--alert-webhook", "--alert-secret",
+    "--otlp-endpoint", "--blob-bucket",
+})  # fmt: skip
+PATHS: Final = frozenset({"--data-dir", "--config", "--admin-token-file", "--jwt-key", "--tls-cert", "--tls-key", "--tls-ca"})
+NUMBERS: Final = frozenset({"--snapshot-rate-mib"})
+LISTS: Final = frozenset({"--jwt-issuer", "--allowed-hosts"})
+SWITCHES: Final = frozenset({"--insecure", "--small", "--allow-skip-time", "--json"})
 
 
 def alone(arguments: list[str]) -> None:
-    """The command line `taskquorum serve`, whose other commands are not loaded."""
-    app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
-    app.command()(serve)
-    app(arguments, prog_name="taskquorum serve")
+    """Runs `taskquorum serve` without loading the other commands, and exits."""
+    flags = parse(arguments)
+    if flags is None:
+        from taskquorum_server.cli import serve_command
+
+        serve_command.alone(arguments)
+        return
+    prepare_process()
+    from taskquorum_server.config import load_config
+    from taskquorum_server.main import serve
+
+    file = flags.pop("config", None)
+    sys.exit(serve(load_config(flags, os.environ, None if file is None else Path(file))))
+
+
+def parse(arguments: list[str]) -> dict[str, str] | None:
+    """Returns the given settings by name, or None if typer has to handle the command line."""
+    flags: dict[str, str] = {}
+    remaining = iter(arguments)
+    for argument in remaining:
+        option, has_value, value = argument.partition("=")
+        name = option.removeprefix("--").replace("-", "_")
+        if argument in SWITCHES:
+            flags[name] = str(True)
+            continue
+        if not has_value:
+            value = next(remaining, "-")
+            if value.startswith("-"):
+                return None
+        if option in TEXTS:
+            flags[name] = value
+        elif option in PATHS:
+            flags[name] = str(Path(value))
+        elif option in NUMBERS and value.isdecimal():
+            flags[name] = str(int(value))
+        elif option in LISTS:
+            flags[name] = f"{flags[name]},{value}" if name in flags else value
+        else:
+            return None
+    return flags

@@ -1,1 +1,1 @@
-"""The HTTP API by feature: routes, bodies, answers, handlers and what belongs to them."""
+"""The HTTP API, with one package per feature for its routes, request and response schemas, and handlers."""

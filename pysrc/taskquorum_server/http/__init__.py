@@ -1,1 +1,1 @@
-"""The HTTP API: route table, schemas, and handlers that decode, call the node, and encode."""
+"""Shared HTTP infrastructure: routing, request decoding, error responses, streaming and OpenAPI generation."""

@@ -1,10 +1,10 @@
-"""References to blobs between a client's JSON and the stored one (invariants.md: text-is-no-reference).
+"""Translates blob references between a client's JSON and the stored JSON (invariants.md: text-is-no-reference).
 
-A reference is an object with a member whose value is the blob's SHA-256. Its name is the client's choice, in the header
-`Taskquorum-Blob-Member`, as the boundary of a multipart message is: so no text needs an escape. Without the header nothing in a
-request is a reference, and answers show references as `$blob`.
+A reference is an object with a field whose value is the blob's SHA-256. The client chooses that field's name in the
+`Taskquorum-Blob-Member` header, like a multipart boundary, so user data never needs escaping. Without the header, a request
+contains no references, and responses show references as `$blob`.
 
-What always holds: only `declared` writes the stored spelling (`codec::blob`), and no answer shows it.
+Only `declared` writes the stored form of a reference (`codec::blob`), and that form never appears in a response.
 """
 
 from __future__ import annotations
@@ -15,29 +15,34 @@ from typing import Final
 
 from taskquorum.errors import MalformedError
 from taskquorum_server._native import BLOB_REFERENCE
+from taskquorum_server.turns import paced
 
 _HEADER: Final = "taskquorum-blob-member"
 _NAME: Final = re.compile(r"\$[\w-]{1,63}", re.ASCII)
 _STORED: Final = BLOB_REFERENCE.encode()
 _STORED_NAME: Final = _STORED.split(b'"')[1]
-# A user's own member of that name is stored with one more `~`. An escape of JSON would not outlast a template, which is decoded.
+# If user data has a field with the name that marks stored blob references, it is escaped by appending `~`. A JSON escape sequence
+# would not work, because it is lost when a template's JSON is decoded and encoded again.
 _USERS_MEMBER: Final = re.compile(rb'%b(?=~*"\s*:)' % re.escape(_STORED_NAME))
 _ESCAPED_MEMBER: Final = re.compile(rb'%b~(?=~*"\s*:)' % re.escape(_STORED_NAME))
 
 
 def declared(body: bytes, headers: Mapping[str, str]) -> bytes:
-    """A request's JSON as it is stored. Raises MalformedError for a header that is no such name."""
+    """Converts a request's JSON to its stored form. Raises MalformedError if the header's field name is invalid."""
     if b"$" not in body:
         return body
     member = _member(headers)
     if member is None:
         return _escaped(body)
-    between = re.split(rb'(?<!\\)"%b"\s*:\s*"(?=[0-9a-f]{64}")' % re.escape(member), body) if member in body else [body]
-    return _STORED.join(map(_escaped, between))
+    # Find the field name, and then check that its opening quote is not escaped. Putting the lookbehind after the name lets the
+    # pattern start with literal text, which makes the search fast.
+    name = b'"%b"' % re.escape(member)
+    between = _split(re.compile(rb'%b(?<!\\%b)\s*+:\s*+"(?=[0-9a-f]{64}")' % (name, name)), body)
+    return _STORED.join([_escaped(text) for text in paced(between)])
 
 
 def shown(body: bytes, headers: Mapping[str, str]) -> bytes:
-    """Stored JSON as the client that sent these headers reads it."""
+    """Converts stored JSON to the form that the client with these headers expects."""
     if b"$" not in body or _STORED_NAME not in body:
         return body
     name = headers.get(_HEADER, "")
@@ -46,11 +51,25 @@ def shown(body: bytes, headers: Mapping[str, str]) -> bytes:
 
 
 def _escaped(text: bytes) -> bytes:
-    return _USERS_MEMBER.sub(_STORED_NAME + b"~", text)
+    return (_STORED_NAME + b"~").join(_split(_USERS_MEMBER, text))
+
+
+def _split(pattern: re.Pattern[bytes], text: bytes) -> list[bytes]:
+    """Works like `pattern.split`, but pauses regularly so that other requests can run. A body can have hundreds of thousands of
+    matches.
+    """
+    pieces, end = [], 0
+    for match in paced(pattern.finditer(text)):
+        pieces.append(text[end : match.start()])
+        end = match.end()
+    return [*pieces, text[end:]]
 
 
 def _member(headers: Mapping[str, str]) -> bytes | None:
     name = headers.get(_HEADER)
     if name is not None and not _NAME.fullmatch(name):
-        raise MalformedError("`$` and 1 to 63 letters, digits, `_` or `-`", field="Taskquorum-Blob-Member")
+        raise MalformedError(
+            f"Taskquorum-Blob-Member must be `$` followed by 1 to 63 letters, digits, `_` or `-`, got {name[:100]!r}",
+            field="Taskquorum-Blob-Member",
+        )
     return None if name is None else name.encode()

@@ -1,51 +1,56 @@
-"""How JSON enters the server: validation of the text, and decoding.
+"""Validates and decodes the JSON bodies of requests.
 
-What always holds: an accepted value reads back the same everywhere. So numbers that readers would round or cannot hold are
-refused, and so are half a surrogate pair and what nests too deep. Of a duplicate member the last counts, as in Python and
-JavaScript. A user's own JSON is not interpreted further: it is stored and answered as the text that was sent.
+An accepted value must read back the same in every language. Numbers that clients would round or could not represent are therefore
+rejected, as are unpaired surrogates and JSON that nests too deeply. If a field is duplicated, the last value wins, as in Python
+and JavaScript. User data is not interpreted further: it is stored and returned exactly as it was sent.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from difflib import get_close_matches
-from functools import lru_cache
+from decimal import Decimal
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 import msgspec
 from msgspec import Raw, Struct
 
 from taskquorum.common.json_errors import BYTE_ORDER_MARK, place
-from taskquorum.common.protocol import BODY_BYTES_MAX, JSON_DEPTH_MAX
+from taskquorum.common.protocol import JSON_DEPTH_MAX
 from taskquorum.errors import InvalidError, MalformedError, ProblemError
 from taskquorum_server._http import json_path, scan_json
-from taskquorum_server.http import problems
+from taskquorum_server.http import json_pieces, money_fields, problems
+from taskquorum_server.http.money_fields import CurrencySource
+from taskquorum_server.turns import paced, pause
 
 T = TypeVar("T")
 
 REPAIRS_MAX: Final = 16
-"""Kinds of members in one body that are read as what was meant (`_decode_repaired`)."""
-NAMES_SHOWN_MAX: Final = 8
+"""Maximum number of distinct fields in one body that `_decode_repaired` corrects."""
 _STEPS_SHOWN_MAX: Final = 8
 _NUL: Final = b"\\u0000"
 _PROSE: Final = frozenset({"message", "text", "prompt", "refuse", "reason", "description"})
-"""Members of structs that hold free text: any character is allowed. All other texts are names."""
+"""Fields that hold free text, in which any character is allowed. All other strings are names and must not contain NUL."""
 _NUMBER: Final = re.compile(rb"[-+.0-9eE]+")
+_ZERO: Final = re.compile(rb"-?0(\.0+)?([eE][-+]?[0-9]+)?")
+_INTEGER_TEXT_MAX: Final = 100
+_raw: Final = msgspec.json.Decoder(Raw)
 
 
 def strip_bom(body: bytes) -> bytes:
-    """The body without the byte order mark that some editors begin a file with."""
+    """Removes the byte order mark that some editors put at the start of a file."""
     return body[3:] if body.startswith(BYTE_ORDER_MARK) else body
 
 
 def check_text(text: bytes, base: str = "") -> None:
-    """Refuses JSON text that would not come back as it is. `base` is the JSON pointer of where it stands.
+    """Rejects JSON text that would not read back unchanged. `base` is the text's JSON pointer in the request body.
 
-    Raises InvalidError for a number and MalformedError for the rest, with the pointer to it in `field`.
+    Raises InvalidError for an out-of-range number and MalformedError for anything else, with the value's pointer in `field`.
     """
     found = scan_json(text, JSON_DEPTH_MAX)
     if found is not None:
+        pause()
         raise _refusal(text, base, *found)
 
 
@@ -53,102 +58,129 @@ def _refusal(text: bytes, base: str, what: int, offset: int) -> ProblemError:
     field = (base + _pointer(text, offset)) or None
     match what:
         case 1:
-            return MalformedError(f"the JSON nests deeper than {JSON_DEPTH_MAX} levels", code="too_deep", field=field)
+            return MalformedError(
+                f"the JSON is nested more than {JSON_DEPTH_MAX} levels deep. Flatten it, or send the nested part as a string",
+                code="too_deep",
+                field=field,
+            )
         case 2:
             number = _NUMBER.match(text, offset - (text[offset - 1 : offset] == b"-"))
             shown = number[0].decode() if number else ""
             shown = shown if len(shown) <= 40 else f"{shown[:37]}… ({len(shown)} digits)"
-            detail = f"{shown} does not fit a number of 64 bits, so that readers would change it: send it as text"
+            detail = (
+                f"the number {shown} does not fit into 64 bits, so clients could not read it back unchanged. Send it as a string"
+            )
             return InvalidError(detail, code="number_out_of_range", field=field)
         case 3:
-            return MalformedError("the JSON holds half of a surrogate pair", code="malformed_json", field=field)
+            return MalformedError(
+                "the JSON contains half of a surrogate pair (\\uD800 to \\uDFFF). Remove it, or add the missing half",
+                code="malformed_json",
+                field=field,
+            )
         case _:
-            detail = f"the body is not UTF-8: {place(text, offset)} has the byte 0x{text[offset]:02X}"
+            detail = f"the body is not UTF-8: {place(text, offset)} has the byte 0x{text[offset]:02X}. Encode the body as UTF-8"
             return MalformedError(detail, code="malformed_json", field=field)
 
 
 def _pointer(text: bytes, offset: int) -> str:
-    """The JSON pointer to what stands at an offset, at most _STEPS_SHOWN_MAX steps of it."""
+    """Returns the JSON pointer of the value at a byte offset, cut to _STEPS_SHOWN_MAX segments."""
     steps = []
     for step in json_path(text, offset)[:_STEPS_SHOWN_MAX]:
         try:
             name = str(step) if isinstance(step, int) else msgspec.json.decode(step, type=str)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            break  # The fault is in the name.
+            break  # The error is in the field name itself.
         steps.append("/" + problems.step(name[:200]))
     return "".join(steps)
 
 
-def decode(decoder: msgspec.json.Decoder[T], text: bytes, base: str = "") -> T:
-    """JSON text that was checked, as a struct. `base` is the JSON pointer of where it stands in the body.
+def decode(decoder: msgspec.json.Decoder[T], text: bytes, base: str = "", currency: CurrencySource = None) -> T:
+    """Decodes JSON text that has passed `check_text`. `base` is the text's JSON pointer in the request body.
 
-    Raises ProblemError 400 or 422 that names the field and what is wrong with it.
+    Amounts of money must be in the currency that `currency` returns. Raises ProblemError 400 or 422 with the field and the
+    reason.
     """
+    if not json_pieces.has_many_values(text):
+        return _decode_at_once(decoder, text, base, currency)
+    pause()
+    well_formed = bytes(_decode_at_once(_raw, text, base))
+    return cast(T, json_pieces.decode(decoder.type, well_formed, base, partial(_decode_at_once, currency=currency)))
+
+
+def _decode_at_once(decoder: msgspec.json.Decoder[T], text: bytes, base: str, currency: CurrencySource = None) -> T:
     try:
         try:
             value = decoder.decode(text)
         except msgspec.ValidationError as error:
-            value = _decode_repaired(decoder, text, base, error)
+            value = _decode_repaired(decoder, text, base, error, currency)
     except msgspec.DecodeError as error:
+        pause()
         raise problems.from_decode(error, base, text) from error
     except RecursionError as error:
-        raise MalformedError("the JSON nests too deep", code="too_deep", field=base or None) from error
-    if _NUL in text:
+        raise MalformedError(
+            "the JSON is nested too deeply. Flatten it, or send the nested part as a string", code="too_deep", field=base or None
+        ) from error
+    if _NUL in text and not (isinstance(value, str) and base.rpartition("/")[2] in _PROSE):
         _check_names(value, base)
     return value
 
 
 def _check_names(value: Any, at: str) -> None:
-    """Raises MalformedError for a NUL character in a name: it would end the name where names are keys."""
+    """Raises MalformedError if a name contains a NUL character, which would end the name early in storage keys."""
     if isinstance(value, str):
         if "\0" in value:
-            raise MalformedError("a name holds no NUL character (\\u0000)", code="nul_character", field=at)
+            raise MalformedError("a name must not contain the NUL character (\\u0000). Remove it", code="nul_character", field=at)
     elif isinstance(value, Struct):
-        for field in msgspec.structs.fields(value):
-            if field.name not in _PROSE:
-                _check_names(getattr(value, field.name), f"{at}/{field.encode_name}")
+        for name, written in zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True):
+            if name not in _PROSE:
+                _check_names(getattr(value, name), f"{at}/{written}")
     elif isinstance(value, dict):
-        for name, item in value.items():
+        for name, item in paced(value.items()):
             _check_names(name, at)
-            if name != "task_data":  # Of a template's tasks.
-                _check_names(item, f"{at}/{problems.step(str(name))}")
+            _check_names(item, f"{at}/{problems.step(str(name)[:255])}")
     elif isinstance(value, list):
-        for position, item in enumerate(value):
+        for position, item in enumerate(paced(value)):
             _check_names(item, f"{at}/{position}")
 
 
-# ---- what other languages write ------------------------------------------------------------------
+# ---- accepting the output of other languages' serializers ----
 
 
-def _decode_repaired(decoder: msgspec.json.Decoder[T], text: bytes, base: str, first: msgspec.ValidationError) -> T:
-    """Decodes equivalent output of some serialisers: `5.0` for 5, and null for a member that is left out.
+def _decode_repaired(
+    decoder: msgspec.json.Decoder[T], text: bytes, base: str, first: msgspec.ValidationError, currency: CurrencySource
+) -> T:
+    """Decodes a body that failed validation, after correcting two habits of some serializers: `5.0` for 5, and null for an
+    omitted field.
 
-    Each round repairs one member wherever it occurs, so that a long list needs no more rounds than a short one.
+    Amounts of money with a currency are converted to integers here too, so that they add no cost to decoding other bodies. Each
+    pass corrects one field in all items of a list, so a long list needs no more passes than a short one.
     """
     error = first
-    for _ in range(REPAIRS_MAX if len(text) <= BODY_BYTES_MAX else 0):
+    for _ in paced(range(REPAIRS_MAX)):
         message, steps = problems.located(error)
         repair = next((repair for pattern, repair in _REPAIRS if pattern.fullmatch(message)), None)
-        changed = None if repair is None else _apply_repair(text.strip(), steps, repair)
-        if changed is None or changed == text:
+        changed: bytes | None = text.strip()
+        if _MAY_BE_MONEY.fullmatch(message):
+            changed = money_fields.rewrite(text.strip(), steps, base, currency)
+        if repair is not None and changed is not None:
+            changed = _apply_repair(changed, steps, repair)
+        if changed is None or changed == text.strip():
             break
         text = changed
         try:
             return decoder.decode(text)
         except msgspec.ValidationError as next_error:
             if repair is _drop_null and "missing required" in str(next_error):
-                break  # It is needed, so that null is what is wrong.
+                break  # The field is required, so report the null itself as the error.
             error = next_error
-    problem = problems.from_validation(error, base)
-    if problem.code == "unknown_field":
-        path = tuple("0" if step.isdigit() else step for step in problems.located(error)[1])
-        problem.detail += _hint(str(problem.field).rpartition("/")[2], _members(cast(Any, decoder.type), path))
-    raise problem from error
+    raise problems.from_validation(error, base, text, decoder.type) from error
 
 
-def _integral(text: bytes) -> bytes:
-    number = float(text)
-    return b"%d" % number if number.is_integer() and abs(number) < 1 << 53 else text
+def as_integer(text: bytes) -> bytes:
+    """Rewrites a JSON number such as `5.0` or `5e3` as an integer if it is exactly one. Returns any other number unchanged."""
+    if len(text) > _INTEGER_TEXT_MAX or not 0 < abs(number := float(text)) < 1 << 53:
+        return b"0" if _ZERO.fullmatch(text) else text
+    return b"%d" % number if Decimal(text.decode()) == int(number) else text
 
 
 def _drop_null(text: bytes) -> None:
@@ -156,62 +188,35 @@ def _drop_null(text: bytes) -> None:
 
 
 _Repair = Callable[[bytes], bytes | None]
-"""From a member's text to another; None leaves the member out."""
+"""Maps a field's JSON text to its corrected text, or to None to remove the field."""
 _REPAIRS: Final[Sequence[tuple[re.Pattern[str], _Repair]]] = (
-    (re.compile(r"Expected `[^`]*\bint\b[^`]*`, got `float`"), _integral),
+    (re.compile(r"Expected `[^`]*\bint\b[^`]*`, got `float`"), as_integer),
     (re.compile(r"Expected `.*`, got `null`"), _drop_null),
 )
+_MAY_BE_MONEY: Final = re.compile(r"Expected `[^`]*\bint\b[^`]*`, got `(str|float)`")
 _decode_object: Final = msgspec.json.Decoder(dict[str, Raw]).decode
 _decode_array: Final = msgspec.json.Decoder(list[Raw]).decode
 
 
 def _apply_repair(text: bytes, steps: Sequence[str], repair: _Repair) -> bytes | None:
-    """The text with the member at `steps` repaired: in every item of a list, and in every value of a map (`...`). All else
-    stays byte for byte. None leaves it out."""
+    """Applies `repair` to the field at the path `steps`, in every list item and every map value (`...`) along that path.
+
+    All other bytes stay unchanged. Returns None if the value itself should be removed.
+    """
     if not steps:
-        # Elsewhere in a list something else may stand at the same place.
+        # Other items of the list may have a different kind of value at the same path.
         fits = text == b"null" if repair is _drop_null else _NUMBER.fullmatch(text)
         return repair(text) if fits else text
     if text.startswith(b"["):
-        items = _decode_array(text)
+        items = paced(_decode_array(text))
         return msgspec.json.encode([Raw(_apply_repair(bytes(item), steps[1:], repair) or bytes(item)) for item in items])
     if not text.startswith(b"{"):
         return text
     members = _decode_object(text)
-    for name in list(members) if steps[0] == "..." else [name for name in steps[:1] if name in members]:
+    for name in paced(list(members)) if steps[0] == "..." else [name for name in steps[:1] if name in members]:
         changed = _apply_repair(bytes(members[name]), steps[1:], repair)
         if changed is None:
             del members[name]
         else:
             members[name] = Raw(changed)
     return msgspec.json.encode(members)
-
-
-# ---- members that there are not ------------------------------------------------------------------
-
-
-def _hint(wrong: str, names: Sequence[str]) -> str:
-    """What may have been meant by a member that the object does not have."""
-    if near := get_close_matches(wrong, names, 1):
-        return f": did you mean {near[0]!r}?"
-    return f": there are {', '.join(names)}" if 0 < len(names) <= NAMES_SHOWN_MAX else ""
-
-
-@lru_cache(256)
-def _members(shape: Any, path: tuple[str, ...]) -> list[str]:
-    """The names of the members that the object at a path of a body can have."""
-    [root], components = msgspec.json.schema_components([shape])
-
-    def parts(schema: Any) -> list[Any]:
-        if "$ref" in schema:
-            return parts(components[schema["$ref"].rpartition("/")[2]])
-        return [part for schema_part in schema["anyOf"] for part in parts(schema_part)] if "anyOf" in schema else [schema]
-
-    found = parts(root)
-    for step in path:
-        below = [
-            schema_part.get("properties", {}).get(step) or schema_part.get("items") or schema_part.get("additionalProperties")
-            for schema_part in found
-        ]
-        found = [part for schema in below if isinstance(schema, dict) for part in parts(schema)]
-    return sorted({name for schema_part in found for name in schema_part.get("properties", ())})

@@ -1,6 +1,6 @@
-"""An answer of many bytes, made no faster than the client reads it.
+"""Streams a large binary response at the pace at which the client reads it.
 
-What always holds: an answer that is not whole ends with a broken connection, never as if it were.
+If the response cannot be completed, the connection is aborted, so a client never mistakes a partial response for a complete one.
 """
 
 from __future__ import annotations
@@ -12,11 +12,10 @@ from contextlib import aclosing
 from taskquorum.errors import ProblemError, UnavailableError
 from taskquorum_server._http import Stream
 from taskquorum_server.http.call import LOG, OCTETS, Call
-from taskquorum_server.http.leader_proxy import run_in_background
 
 
 class _Ending:
-    """Breaks the answer off when the client leaves, its token ends or the node stops."""
+    """Aborts the response when the client disconnects, its token becomes invalid or the node stops."""
 
     def __init__(self, stream: Stream, woken: asyncio.Event) -> None:
         self._stream, self._woken = stream, woken
@@ -27,7 +26,7 @@ class _Ending:
 
 
 def answer_later(call: Call, work: Callable[[], Awaitable[None]]) -> None:
-    """Runs a handler that awaits; what it raises is answered."""
+    """Runs an asynchronous handler and turns its exceptions into error responses."""
 
     async def run() -> None:
         try:
@@ -35,24 +34,32 @@ def answer_later(call: Call, work: Callable[[], Awaitable[None]]) -> None:
         except ProblemError as problem:
             call.fail(problem)
         except Exception:  # noqa: BLE001 — a bug in a handler is that request's 500.
-            if not call.services.stopping:
-                LOG.exception("internal error: %s %s failed, answering 500", call.request.method, call.request.path)
-                call.fail(ProblemError("the request failed"))
+            if not call.lifetime.is_stopping:
+                LOG.exception(
+                    "internal error in %s %s, responding with 500. This is a bug; please report it with this traceback",
+                    call.request.method,
+                    call.request.path,
+                )
+                call.fail(
+                    ProblemError(
+                        "the request failed because of a bug in the server. Please report it with the traceback in the node's log"
+                    )
+                )
         finally:
             if not call.request.is_answered:
-                call.fail(UnavailableError("the node is stopping", code="stopping"))
+                call.fail(UnavailableError("the node is stopping. Retry on another node", code="stopping"))
 
-    run_in_background(call.services, run())
+    call.lifetime.run(run())
 
 
 async def send_bytes(call: Call, chunks: AsyncGenerator[bytes, None], extra: bytes = b"", status: int = 200) -> None:
-    """Raises what `chunks` raises before its first chunk; a later OSError or ProblemError is logged."""
+    """Streams `chunks` as the response. An error before the first chunk is raised; a later OSError or ProblemError is logged."""
     async with aclosing(chunks):
         chunk = await anext(chunks, b"")
         stream, drained = call.stream(OCTETS, extra, status), asyncio.Event()
         ending = _Ending(stream, drained)
         stream.on_drain, call.request.on_gone = drained.set, ending.end
-        call.services.streams.add(ending)
+        call.lifetime.streams.add(ending)
         try:
             while chunk and stream.open:
                 stream.send(chunk)
@@ -62,7 +69,7 @@ async def send_bytes(call: Call, chunks: AsyncGenerator[bytes, None], extra: byt
                 chunk = await anext(chunks, b"")
             stream.end()
         except (OSError, ProblemError) as error:
-            LOG.error("%s was broken off: %s", call.request.path, error)
+            LOG.error("the response to %s was aborted before it was complete: %s", call.request.path, error)
         finally:
             stream.abort()
-            call.services.streams.discard(ending)
+            call.lifetime.streams.discard(ending)

@@ -1,36 +1,32 @@
-"""One request on its way through a handler: its parameters, and its answer.
+"""Defines `Call`, which holds one request's parameters and sends its response.
 
-A handler takes a `Call`, decodes, calls the node, and answers in callbacks. Any exception on the way becomes a problem document;
-after a client has disconnected, nothing further is done for it.
+A handler takes a `Call`, decodes the body, and either awaits an operation (see `caller.py`) or calls the node and responds from
+callbacks. Any exception becomes a problem document. No further work is done for a client that has disconnected.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
 from taskquorum.common.ids import is_uuid
 from taskquorum.common.protocol import API_BASE
-from taskquorum.errors import InvalidError, ProblemError
+from taskquorum.errors import BusyError, InvalidError, ProblemError
+from taskquorum_server import turns
 from taskquorum_server._http import Request, Stream
-from taskquorum_server.auth import tenancy
-from taskquorum_server.auth.access import UNRESTRICTED, Permission
+from taskquorum_server._native import Refusal
 from taskquorum_server.http import blob_references, problems
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
+from taskquorum_server.http.caller import Caller, Host
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import (
     Failed,
     OnOutcomes,
     Outcome,
-    guarded,
 )
-
-if TYPE_CHECKING:
-    from taskquorum_server.auth.authenticator import VerifiedToken
-    from taskquorum_server.services import Services
 
 LOG = logging.getLogger("taskquorum.api")
 T = TypeVar("T")
@@ -39,102 +35,139 @@ JSON: Final = b"application/json"
 NDJSON: Final = b"application/x-ndjson"
 SSE: Final = b"text/event-stream"
 OCTETS: Final = b"application/octet-stream"
+IF_MATCH_RETRIES_MAX: Final = 32
+_NO_QUERY: Final[Mapping[str, Any]] = {}
 
 
-class Call:
-    """A request with its path parameters, its checked query and its principal."""
+class CallHooks(NamedTuple):
+    """The functions that a call uses while it decodes its body and sends its response."""
 
-    __slots__ = ("is_audited", "params", "principal", "query", "request", "services", "token_entry")
+    currency: Callable[[], str]
+    record_response: Callable[[Request], None]
 
-    def __init__(self, services: Services, request: Request, params: Mapping[str, str], query: Mapping[str, Any]) -> None:
-        self.services = services
+
+class Call(Caller):
+    """An HTTP request with its path parameters, its validated query parameters and its authenticated caller."""
+
+    __slots__ = ("_hooks", "is_audited", "params", "query", "request")
+
+    def __init__(self, host: Host, hooks: CallHooks, request: Request, params: Mapping[str, str]) -> None:
+        Caller.__init__(self, host)
+        self._hooks = hooks
         self.request = request
         self.params = params
-        self.query = query
-        self.principal = UNRESTRICTED
-        self.token_entry: VerifiedToken | None = None
-        """The verified token of the request, where there is access control."""
+        self.query = _NO_QUERY
         self.is_audited = request.route is not None and request.route.is_audited
-        """The call needs an operator's rights: who made it is recorded in the log."""
+        """True if the request needs operator rights and is therefore recorded in the audit log."""
 
     @property
-    def tenant(self) -> str | None:
-        """The only tenant that the caller may see; None for all."""
-        return self.principal.tenant
+    def headers(self) -> Mapping[str, str]:
+        return self.request.headers
 
-    def check_permission(self, operation: str) -> Permission:
-        """Raises ForbiddenError unless the caller may make the call with this name."""
-        permission = self.services.routes[operation].permission
-        permission.check(self.principal)
-        return permission
+    @property
+    def started(self) -> float:
+        return self.request.started
 
-    # ---- what it carries -------------------------------------------------------------------
+    @property
+    def on_gone(self) -> Callable[[], None] | None:
+        return self.request.on_gone
+
+    @on_gone.setter
+    def on_gone(self, callback: Callable[[], None] | None) -> None:
+        self.request.on_gone = callback
+
+    @property
+    def is_answered(self) -> bool:
+        return self.request.is_answered
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the request accepts this node's state even if it is out of date."""
+        return self.query.get("consistency") == "local"
+
+    @property
+    def currency(self) -> Callable[[], str]:
+        """The function that reads the cluster's currency, in which a body may give amounts of money."""
+        return self._hooks.currency
+
+    # ---- reading the request ----
 
     def decode(self, decoder: msgspec.json.Decoder[T]) -> T:
-        """The body as a struct. Raises ProblemError 400 or 422 that names the field."""
+        """Decodes the body. Raises ProblemError 400 or 422 with the invalid field."""
         body = strip_bom(self.request.body) or b"{}"
         check_text(body)
-        return decode(decoder, body)
+        turns.pause()
+        return decode(decoder, body, "", self._hooks.currency)
 
     def task_id(self) -> str:
-        """The path's task id in lower case. Raises InvalidError when it is no UUID."""
-        text = self.params["id"]
-        if not is_uuid(text):
-            raise InvalidError(f"a task id is a UUID of 36 characters, and {text[:100]!r} is none", field="id")
-        return text.lower()
+        """Returns the task id in the path, in lower case. Raises InvalidError if it is not a UUID."""
+        return checked_task_id(self.params["id"] or self.name("id"))
 
     def name(self, name: str, length_max: int = 255) -> str:
-        """A name in the path. Raises InvalidError when it is empty or too long."""
+        """Returns a path parameter. Raises InvalidError if it is empty or too long."""
         text = self.params[name]
-        if not text or len(text) > length_max:
-            raise InvalidError(f"1 to {length_max} characters", field=name)
+        if not text:
+            raise InvalidError(f"the {name} in the path is empty. Add it, or remove the extra slash", field=name)
+        if len(text) > length_max:
+            raise InvalidError(f"the {name} in the path must have at most {length_max} characters, got {len(text)}", field=name)
         return text
 
-    # ---- what it waits for -----------------------------------------------------------------
+    # ---- reads and proposals ----
 
     def read(self, then: Callable[[], None]) -> None:
         """Calls `then` when local state may be read at the requested consistency."""
         if self.query.get("consistency") == "local":
             then()
         else:
-            self.services.node.await_read_index(then, self.fail)
+            self.node.await_read_index(then, self.fail)
 
-    def propose(self, command: cmd.Command, then: Callable[[Outcome], None]) -> None:
-        """Proposes one command; `then` gets its outcome if it was accepted, else the refusal is answered."""
+    def propose(self, command: cmd.Command, then: Callable[[Outcome], None], retries_left: int = IF_MATCH_RETRIES_MAX) -> None:
+        """Proposes one command and calls `then` with its outcome. If the command is rejected, responds with the error instead."""
 
         def ended(outcomes: Sequence[Outcome]) -> None:
             outcome = outcomes[0]
-            if outcome.refusal:
+            if not outcome.refusal:
+                then(outcome)
+            elif not self._is_if_match_any_race(outcome):
                 raise problems.from_outcome(outcome)
-            then(outcome)
+            elif not retries_left:
+                raise BusyError(
+                    "the update failed because other clients keep changing this object; retry the request", retry_after_s=1
+                )
+            else:
+                self.is_audited = False  # The first proposal has written the audit record.
+                current = msgspec.structs.replace(command, condition=cmd.KeyCondition(revision=outcome.key_revision))
+                self.propose(current, then, retries_left - 1)
 
         self.propose_all((command,), ended, self.fail)
 
+    def _is_if_match_any_race(self, outcome: Outcome) -> bool:
+        """Returns whether a write with `If-Match: *` was rejected although the object exists, and should be retried.
+
+        A command can only require an exact revision, not mere existence. The retry therefore uses the current revision, which the
+        rejection reports.
+        """
+        is_any = self.request.headers.get("if-match", "").strip() == "*"
+        return is_any and outcome.refusal == Refusal.PRECONDITION_FAILED and outcome.key_revision > 0
+
     def propose_all(self, commands: Sequence[cmd.Command], then: OnOutcomes, failed: Failed) -> None:
-        """Proposes commands as `Node.propose` does, if the caller is authorized for all of them. For audited calls the record
-        of who made them is part of the same proposal."""
+        """Authorizes the commands and proposes them like `Node.propose`. An audited request adds its audit record to the same
+        proposal.
+        """
         if self._is_audited:
             commands, done = (*commands, self._audit_command()), then
             then = lambda outcomes: done(outcomes[:-1])  # noqa: E731
-        if self.tenant is None:
-            self.services.node.propose(commands, then, failed)
-            return
-
-        def propose(problems_found: Sequence[ProblemError | None]) -> None:
-            problem = next(filter(None, problems_found), None)
-            if problem is not None:
-                failed(problem)
-            else:
-                self.services.node.propose(commands, then, failed)
-
-        tenancy.authorize_commands(self, commands, propose)
+        Caller.propose_all(self, commands, then, failed)
 
     @property
     def _is_audited(self) -> bool:
         return self.token_entry is not None and self.is_audited
 
     def _audit_command(self) -> cmd.Audit:
-        """The audit record as a command. Bodies of calls on a tenant's objects may hold its data: they are left out."""
+        """Builds the audit command.
+
+        The body is omitted for requests on a tenant's objects, because it may contain tenant data.
+        """
         request = self.request
         return cmd.Audit(
             tenant=self.query.get("tenant", self.tenant or ""),
@@ -145,26 +178,20 @@ class Call:
         )
 
     def audit(self, then: Callable[[], None]) -> None:
-        """Calls `then` once the audit record is committed: for what is done without a command."""
+        """Calls `then` once the audit record is committed. Used by audited requests that propose no command of their own."""
         if self._is_audited:
-            self.services.node.propose((self._audit_command(),), lambda _: then(), self.fail)
+            self.node.propose((self._audit_command(),), lambda _: then(), self.fail)
         else:
             then()
 
-    def call_later(self, delay_s: float, then: Callable[[], None]) -> Callable[[], None]:
-        """Calls `then` after a time; returns what stops that. The call ends before if its token does."""
-        if self.token_entry is not None:
-            self.token_entry.add_waiting(self)
-        return self.services.loop.call_later(delay_s, guarded, then, self.fail).cancel
-
-    # ---- how it is answered ----------------------------------------------------------------
+    # ---- responding ----
 
     def json(self, body: bytes, revision: int | None = None, status: int = 200, extra: bytes = b"") -> None:
-        """Answers with JSON text."""
+        """Responds with JSON that is already encoded."""
         self.answer(status, body, JSON, revision, extra)
 
     def object(self, value: Any, revision: int | None = None, status: int = 200, extra: bytes = b"") -> None:
-        """Answers with a value as JSON."""
+        """Encodes a value as JSON and responds with it."""
         self.answer(status, msgspec.json.encode(value), JSON, revision, extra)
 
     def answer(self, status: int, body: bytes, content_type: bytes, revision: int | None = None, extra: bytes = b"") -> None:
@@ -173,31 +200,25 @@ class Call:
         if content_type != OCTETS:
             body = blob_references.shown(body, self.request.headers)
         self.request.answer(status, body, content_type, extra)
-        self.services.metrics.record_response(self.request)
+        self._hooks.record_response(self.request)
 
     def stream(self, content_type: bytes, extra: bytes = b"", status: int = 200) -> Stream:
-        """Starts a response without an end: it ends at the latest when the caller's token expires. HEAD is refused, as the
-        length is unknown."""
+        """Starts a streaming response, which ends at the latest when the caller's token expires. HEAD requests are rejected."""
         if self.request.method == "HEAD":
             raise ProblemError(
-                "a stream has no length to ask for", status=405, code="method_not_allowed", headers=b"Allow: GET\r\n"
+                "HEAD is not supported because this endpoint streams its response. Use GET",
+                status=405,
+                code="method_not_allowed",
+                headers=b"Allow: GET\r\n",
             )
         if self.token_entry is not None:
             self.token_entry.add_waiting(self)
         stream = self.request.stream(status, content_type, b"Cache-Control: no-store\r\n" + extra)
-        self.services.metrics.record_response(self.request)
+        self._hooks.record_response(self.request)
         return stream
 
-    def revoke(self, problem: ProblemError) -> None:
-        """Ends a call that waits or streams, as if the client had left."""
-        gone, self.request.on_gone = self.request.on_gone, None
-        if gone is not None:
-            gone()
-            if not self.request.is_answered:
-                self.fail(problem)
-
-    def fail(self, problem: ProblemError) -> None:
-        """Answers with a problem document; too late for an answer, it is only logged."""
+    def send_problem(self, problem: ProblemError) -> None:
+        """Responds with a problem document. If a response was already sent, only logs the error."""
         if self.request.is_answered:
             LOG.warning("%s %s: error after the response was sent: %s", self.request.method, self.request.path, problem)
             return
@@ -205,6 +226,13 @@ class Call:
             LOG.error("%s %s failed: %s", self.request.method, self.request.path, problem)
         body, extra = problems.render(problem)
         self.answer(problem.status, body, problems.CONTENT_TYPE, None, extra)
+
+
+def checked_task_id(text: str) -> str:
+    """Returns a task id in lower case. Raises InvalidError if it is not a UUID."""
+    if not is_uuid(text):
+        raise InvalidError(f"the task id must be a UUID of 36 characters, got {text[:100]!r}", field="id")
+    return text.lower()
 
 
 def call_once(function: Callable[..., None]) -> Callable[..., None]:

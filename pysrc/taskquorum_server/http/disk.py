@@ -1,4 +1,4 @@
-"""Free space of the node's disk: below a share, submits are refused while running work continues.
+"""Tracks the node's free disk space. When it is low, submits are rejected while running tasks continue.
 
 See invariants.md: full-disk-refuses-submits.
 """
@@ -11,13 +11,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from taskquorum.errors import StorageFullError
+
 FREE_SHARE_MIN: Final = 0.05
 CHECK_S: Final = 1.0
-"""Asking the file system costs a system call; the answer is good for so long."""
+"""How long the free space is cached, to avoid a system call per request."""
 
 
 class Disk:
-    """How full the file system under `path` is, at most `CHECK_S` ago."""
+    """Reports the free space of the file system that holds `path`. The value is at most `CHECK_S` old."""
 
     def __init__(self, path: Path, clock: Callable[[], float] = time.monotonic) -> None:
         self._path = path
@@ -26,7 +28,7 @@ class Disk:
         self._free_share = 1.0
 
     def free_share(self) -> float:
-        """The share that is free. Raises OSError when the data directory is gone."""
+        """Returns the free fraction of the disk. Raises OSError if the data directory no longer exists."""
         now = self._clock()
         if now - self._checked_at >= CHECK_S:
             self._checked_at = now
@@ -35,5 +37,17 @@ class Disk:
         return self._free_share
 
     def full(self) -> bool:
-        """Less than `FREE_SHARE_MIN` is free. Raises OSError when the data directory is gone."""
+        """Returns whether less than `FREE_SHARE_MIN` of the disk is free.
+
+        Raises OSError if the data directory no longer exists.
+        """
         return self.free_share() < FREE_SHARE_MIN
+
+    def check(self) -> None:
+        """Raises StorageFullError if the disk is too full to accept submits."""
+        if self.full():
+            raise StorageFullError(
+                "less than 5 % of this node's disk is free, so it rejects submits. Use another node, or retry after space has "
+                "been freed",
+                retry_after_s=30,
+            )

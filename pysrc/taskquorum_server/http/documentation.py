@@ -1,4 +1,4 @@
-"""The API's own description: `/openapi.json`, and `/docs`, one page that needs no network."""
+"""Serves the API's documentation: `/openapi.json`, and `/docs`, a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from taskquorum.common.release import release
+from taskquorum_server.auth.authenticator import AccessControl
 from taskquorum_server.http import openapi as rendering
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.routing import Router
 
 _STYLE: Final = (
     "body{font:15px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;color:#1b1f24}"
@@ -28,14 +30,14 @@ def _document(routes: tuple[Any, ...], guarded: bool = True) -> bytes:
     return msgspec.json.encode(rendering.published(routes, release(), guarded=guarded))
 
 
-def openapi(call: Call) -> None:
-    """This API as OpenAPI 3.1."""
-    call.json(_document(tuple(call.services.routes.values()), call.services.authenticator is not None))
+def openapi(call: Call, router: Router, access: AccessControl) -> None:
+    """Returns the OpenAPI 3.1 document."""
+    call.json(_document(router.routes, access.authenticator is not None))
 
 
-def docs(call: Call) -> None:
-    """This API as a page."""
-    page = _page(tuple(call.services.routes.values()))
+def docs(call: Call, router: Router) -> None:
+    """Returns the API reference as an HTML page."""
+    page = _page(router.routes)
     policy = b"Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'\r\nX-Content-Type-Options: nosniff\r\n"
     call.answer(200, page, b"text/html; charset=utf-8", None, policy)
 
@@ -56,7 +58,7 @@ def _page(routes: tuple[Any, ...]) -> bytes:
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>"
         f"<title>taskquorum API</title><style>{_STYLE}</style><h1>taskquorum API</h1>"
         f"<p>Version {escape(document['info']['version'])}, as in <code>/openapi.json</code>.</p>"
-        f"{sections}<h2>Shapes</h2>{shapes}</html>"
+        f"{sections}<h2>Schemas</h2>{shapes}</html>"
     ).encode()
 
 
@@ -68,7 +70,7 @@ def _call(method: str, path: str, operation: Mapping[str, Any]) -> str:
     )
     table = f"<table>{rows}</table>" if rows else ""
     body = operation.get("requestBody")
-    shown = {"answers": operation["responses"], **({"body": body["content"]} if body else {})}
+    shown = {"responses": operation["responses"], **({"body": body["content"]} if body else {})}
     return (
         f"<details><summary><b>{method.upper()}</b> <code>{escape(path)}</code> — {escape(operation['summary'])}</summary>"
         f"<div class=in>{table}{_json(shown)}</div></details>"

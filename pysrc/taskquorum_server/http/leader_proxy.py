@@ -1,7 +1,7 @@
-"""Forwards requests that only the leader can answer to its HTTP address.
+"""Forwards requests that only the leader can handle to the leader's HTTP address.
 
-What always holds: a request is forwarded at most once (the header `Taskquorum-Forwarded` prevents loops), on a connection that
-carries nothing else meanwhile, with the caller's token, and the leader's response is returned unchanged.
+A request is forwarded at most once, which the `Taskquorum-Forwarded` header enforces. It carries the caller's token and has a
+connection to itself while it runs. The leader's response is returned unchanged.
 """
 
 from __future__ import annotations
@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Any, Final
 
 import msgspec
 
-from taskquorum.errors import ProblemError, UnavailableError
+from taskquorum.errors import ProblemError, UnavailableError, problem_error
 from taskquorum_server.http.call import SSE, Call
+from taskquorum_server.http.caller import Caller
+from taskquorum_server.http.peers import Connection, IdleConnections
 from taskquorum_server.http.streams import EventStream
-
-if TYPE_CHECKING:
-    from taskquorum_server.services import Services
+from taskquorum_server.node.node import Node
 
 LOG = logging.getLogger("taskquorum.api")
 
@@ -28,84 +28,70 @@ FORWARD_S: Final = 12.0
 HEAD_BYTES_MAX: Final = 1 << 16
 ANSWER_BYTES_MAX: Final = 8 << 20
 _RETURNED_HEADERS: Final = ("taskquorum-revision", "retry-after")
-"""Headers of the answer that come back beside its type."""
-IDLE_CONNECTIONS_MAX: Final = 64
-"""Kept open to the leader; further ones are closed after their request."""
+"""The leader's response headers that are passed on to the client, in addition to the content type."""
 _BROKEN: Final = (OSError, ValueError, EOFError, asyncio.LimitOverrunError, TimeoutError)
-_Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-def cluster_status(services: Services) -> dict[str, Any]:
-    """This node's view of the cluster."""
-    shown: dict[str, Any] = msgspec.json.decode(services.state.status())
+def cluster_status(node: Node) -> dict[str, Any]:
+    """Returns this node's view of the cluster."""
+    shown: dict[str, Any] = msgspec.json.decode(node.native.status())
     return shown
 
 
-def leader_address(services: Services) -> str | None:
-    """The HTTP address of the leader that this node knows, None without one."""
-    if services.node.leader is None:
+def leader_address(node: Node) -> str | None:
+    """Returns the leader's HTTP address, or None if this node knows no leader."""
+    if node.leader is None:
         return None
-    addresses = {item["node_id"]: item.get("http_address") for item in cluster_status(services).get("nodes", ())}
-    return addresses.get(services.node.leader)
-
-
-def run_in_background(services: Services, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Runs a rare call that waits for another node."""
-    task = services.loop.create_task(work)
-    services.background.add(task)
-    task.add_done_callback(services.background.discard)
-    return task
-
-
-class IdleConnections:
-    """Connections to the leader between two requests, for calls that are too frequent for a handshake each."""
-
-    def __init__(self) -> None:
-        self._address = ""
-        self._idle: list[_Connection] = []
-
-    def take(self, address: str) -> _Connection | None:
-        if address != self._address:
-            self.close()
-            self._address = address
-        while self._idle:
-            reader, writer = connection = self._idle.pop()
-            if not reader.at_eof() and not writer.is_closing():
-                return connection
-            writer.close()
-        return None
-
-    def keep(self, address: str, connection: _Connection) -> bool:
-        """False when there is no room for it."""
-        has_room = address == self._address and len(self._idle) < IDLE_CONNECTIONS_MAX
-        if has_room:
-            self._idle.append(connection)
-        return has_room
-
-    def close(self) -> None:
-        self._address = ""
-        while self._idle:
-            self._idle.pop()[1].close()
+    addresses = {item["node_id"]: item.get("http_address") for item in cluster_status(node).get("nodes", ())}
+    return addresses.get(node.leader)
 
 
 def forward_to_leader(call: Call, *, keep_alive: bool = False) -> None:
-    """Forwards this request to the leader; 503 `no_leader` when there is none or the request was forwarded already, and
-    `starting` on the leader itself while its policy is loading.
+    """Forwards the request to the leader.
 
-    `keep_alive` is for requests that may be repeated: the leader may be closing the connection that is used again."""
-    if call.services.node.is_leader:
-        call.fail(
-            UnavailableError("this node leads, and its placement policy is still loading", code="starting", retry_after_s=1)
+    Responds with 503 `no_leader` if there is no leader or the request was already forwarded, and with 503 `starting` if this node
+    is the leader and its policy is still loading. Use `keep_alive` only for requests that are safe to retry, because the leader
+    may be closing the reused connection.
+    """
+    try:
+        address = _address_for(call)
+    except ProblemError as problem:
+        call.fail(problem)
+    else:
+        call.lifetime.run(_forward(call, address, call.peers.idle if keep_alive else None))
+
+
+async def get_from_leader(caller: Caller, target: str) -> dict[str, Any]:
+    """Sends a GET request to the leader as part of an operation, and returns the JSON object in the response.
+
+    Raises the leader's error, or the errors that `forward_to_leader` responds with.
+    """
+    status, headers, body = await caller.in_task(request_node(caller, _address_for(caller), "GET", target))
+    try:
+        document = msgspec.json.decode(body, type=dict[str, Any])
+    except msgspec.DecodeError:
+        raise _no_answer() from None
+    if status != 200:
+        retry_after = headers.get("retry-after", "")
+        raise problem_error(status, document, int(retry_after) if retry_after.isdecimal() else None)
+    return document
+
+
+def _address_for(call: Caller) -> str:
+    """Returns the address to forward the request to. Raises UnavailableError if there is none."""
+    if call.node.is_leader:
+        raise UnavailableError(
+            "this node is the leader, but its placement policy is still loading. Retry in a few seconds",
+            code="starting",
+            retry_after_s=1,
         )
-    elif (address := _address_for(call)) is not None:
-        run_in_background(call.services, _forward(call, address, call.services.leader_connections if keep_alive else None))
-
-
-def _address_for(call: Call) -> str | None:
-    """Where the request goes; None when it has been refused."""
-    address = None if FORWARDED in call.request.headers else leader_address(call.services)
+    address = None if FORWARDED in call.headers else leader_address(call.node)
     if address is None:
-        call.fail(UnavailableError("this node knows no leader to forward the request to", code="no_leader", retry_after_s=1))
+        raise UnavailableError(
+            "cannot forward the request because this node knows no leader. Retry after the election",
+            code="no_leader",
+            retry_after_s=1,
+        )
     return address
 
 
@@ -115,8 +101,9 @@ def _target(call: Call) -> str:
 
 async def _forward(call: Call, address: str, idle: IdleConnections | None) -> None:
     request = call.request
+    media = "octet-stream" if request.route.body is bytes else "json"
     try:
-        _answer(call, *await request_node(call, address, request.route.method, _target(call), request.body, idle))
+        _answer(call, *await request_node(call, address, request.route.method, _target(call), request.body, idle, media=media))
     except ProblemError as problem:
         call.fail(problem)
 
@@ -127,25 +114,36 @@ def _answer(call: Call, status: int, headers: dict[str, str], body: bytes) -> No
 
 
 async def request_node(
-    call: Call, address: str, method: str, target: str, body: bytes = b"", idle: IdleConnections | None = None, extra: str = ""
+    call: Caller,
+    address: str,
+    method: str,
+    target: str,
+    body: bytes = b"",
+    idle: IdleConnections | None = None,
+    extra: str = "",
+    media: str = "json",
 ) -> tuple[int, dict[str, str], bytes]:
-    """One request to another node for the caller of `call`: status, headers (names in lower case) and body. `extra`
-    holds further header lines.
+    """Sends one request to another node on behalf of the caller, and returns the status, headers and body.
 
-    Raises UnavailableError when it does not answer in FORWARD_S."""
+    `extra` holds additional header lines, and `media` is the subtype of the body's media type. Response header names are in lower
+    case. Raises UnavailableError if the node does not respond within FORWARD_S.
+    """
     connection, is_kept = None if idle is None else idle.take(address), False
     try:
         async with asyncio.timeout(FORWARD_S):
             connection = connection or await _connect(call, address)
             more = extra + ("Connection: close\r\n" if idle is None else "")
+            if body:
+                more += f"Content-Type: application/{media}\r\nContent-Length: {len(body)}\r\n"
             status, headers = await _send(call, connection, f"{method} {target} HTTP/1.1\r\nHost: {address}\r\n{more}", body)
             answer = await _read_body(connection[0], headers)
         is_kept = idle is not None and headers.get("connection") != "close" and idle.keep(address, connection)
         return status, headers, answer
     except _BROKEN as error:
-        # Frequent calls would fill the log while a leader is down.
+        # Pooled connections are used for frequent requests. Log those at debug level, or they would flood the log while the
+        # leader is down.
         level = logging.WARNING if idle is None else logging.DEBUG
-        LOG.log(level, "%s %s sent to the node at %s failed: %s", method, target, address, error or type(error).__name__)
+        LOG.log(level, "could not forward %s %s to the node at %s: %s", method, target, address, error or type(error).__name__)
         raise _no_answer() from error
     finally:
         if connection is not None and not is_kept:
@@ -153,14 +151,18 @@ async def request_node(
 
 
 def relay_from_leader(call: Call, admit: Callable[[EventStream], None], ended: Callable[[EventStream], None]) -> None:
-    """Answers with the server-sent events that the leader has for this request, no faster than the client reads them. The stream
-    ends when the leader's does. `admit` is called before anything is sent and may raise ProblemError, `ended` at the end."""
-    if (address := _address_for(call)) is not None:
-        _Relay(call, address, ended).begin(admit)
+    """Relays the leader's server-sent events for this request, at the pace at which the client reads them.
+
+    The stream ends when the leader's stream ends. `admit` is called before anything is sent and may raise ProblemError. `ended`
+    is called at the end.
+    """
+    _Relay(call, _address_for(call), ended).begin(admit)
 
 
 class _Relay:
-    """Holds one piece of the leader's stream at a time. A piece is whole messages, so keepalives may go between two."""
+    """Relays the leader's stream one chunk at a time. A chunk holds only whole messages, so keepalives can be sent between
+    chunks.
+    """
 
     def __init__(self, call: Call, address: str, ended: Callable[[EventStream], None]) -> None:
         self._call = call
@@ -172,7 +174,7 @@ class _Relay:
 
     def begin(self, admit: Callable[[EventStream], None]) -> None:
         admit(self._stream)
-        self._task = run_in_background(self._call.services, self._run())
+        self._task = self._call.lifetime.run(self._run())
         self._task.add_done_callback(self._on_done)
         self._call.request.on_gone = self._cancel
 
@@ -210,7 +212,7 @@ class _Relay:
             call.fail(problem)
 
     async def _copy(self, reader: asyncio.StreamReader) -> None:
-        """Reads chunks of HTTP/1.1 (RFC 9112 §7.1) as a node writes them."""
+        """Reads and relays a chunked HTTP/1.1 body (RFC 9112 §7.1), in the form in which nodes write it."""
         while 0 < (size := int(await reader.readuntil(b"\r\n"), 16)) <= ANSWER_BYTES_MAX:
             self._pieces.append((await reader.readexactly(size + 2))[:-2])
             self._taken.clear()
@@ -219,21 +221,22 @@ class _Relay:
 
 
 def _no_answer() -> ProblemError:
-    return UnavailableError("the leader did not respond", code="no_leader", retry_after_s=1)
+    return UnavailableError(
+        "the leader did not respond. Retry, and check the connection between the nodes if this persists",
+        code="no_leader",
+        retry_after_s=1,
+    )
 
 
-async def _connect(call: Call, address: str) -> _Connection:
+async def _connect(call: Caller, address: str) -> Connection:
     host, _, port = address.rpartition(":")
-    return await asyncio.open_connection(host.strip("[]"), int(port), limit=HEAD_BYTES_MAX, ssl=call.services.peers_tls)
+    return await asyncio.open_connection(host.strip("[]"), int(port), limit=HEAD_BYTES_MAX, ssl=call.peers.tls)
 
 
-async def _send(call: Call, connection: _Connection, head: str, body: bytes) -> tuple[int, dict[str, str]]:
-    """Sends a request that begins with `head` in the caller's name; the status and headers of its answer."""
+async def _send(call: Caller, connection: Connection, head: str, body: bytes) -> tuple[int, dict[str, str]]:
+    """Sends a request that starts with `head`, using the caller's token. Returns the response's status and headers."""
     reader, writer = connection
-    if body:
-        media = "octet-stream" if call.request.route.body is bytes else "json"
-        head += f"Content-Type: application/{media}\r\nContent-Length: {len(body)}\r\n"
-    if (authorization := call.request.headers.get("authorization")) is not None:
+    if (authorization := call.headers.get("authorization")) is not None:
         head += f"Authorization: {authorization}\r\n"
     writer.write(f"{head}{FORWARDED}: 1\r\n\r\n".encode("latin-1") + body)
     first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").rstrip().split("\r\n")
@@ -244,5 +247,8 @@ async def _send(call: Call, connection: _Connection, head: str, body: bytes) -> 
 async def _read_body(reader: asyncio.StreamReader, headers: dict[str, str]) -> bytes:
     length = int(headers.get("content-length", "0"))
     if length > ANSWER_BYTES_MAX:
-        raise ValueError(f"an answer of {length} bytes")
+        raise ValueError(
+            f"the response has {length} bytes, more than the {ANSWER_BYTES_MAX} that can be forwarded. Send the request "
+            "directly to that node"
+        )
     return await reader.readexactly(length)

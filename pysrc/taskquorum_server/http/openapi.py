@@ -1,4 +1,4 @@
-"""OpenAPI 3.1 from the route table and the structs: there is no second description to go stale."""
+"""Generates the OpenAPI 3.1 document from the route table and the schemas, so that it cannot go out of date."""
 
 from __future__ import annotations
 
@@ -9,25 +9,31 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from taskquorum.common.protocol import BATCH_ITEMS_MAX
+from taskquorum_server.http.field_types import MONEY_TEXT_SCHEMA
 from taskquorum_server.http.problem_answers import Problem
 from taskquorum_server.http.routing import Lines, OneOf, Route
 
 _REF: Final = "#/components/schemas/{name}"
 _PARAMETER = re.compile(r"\{(\w+)(:path)?\}")
 _HEADERS: Final[Mapping[str, Mapping[str, Any]]] = {
-    "If-Match": {"pattern": '^(W/)?"[0-9]{1,19}"$'},
+    "If-Match": {"pattern": '^(\\*|(W/)?"[0-9]{1,19}")$'},
     "Last-Event-ID": {"pattern": "^[0-9]{1,18}$"},
-    "Idempotency-Key": {"maxLength": 255},
+    "Idempotency-Key": {"minLength": 1, "maxLength": 255},
 }
-"""What a header's text may be."""
-_STATUS: Final = {200: "Done", 201: "Created", 202: "Accepted", 206: "A part", 308: "Elsewhere"}
+"""JSON Schema constraints for the values of request headers."""
+_STATUS: Final = {200: "OK", 201: "Created", 202: "Accepted", 206: "Partial content", 308: "Permanent redirect"}
 
 
 def document(routes: Sequence[Route], version: str) -> dict[str, Any]:
-    """The whole document."""
+    """Builds the OpenAPI document for the routes."""
     types = _types(routes)
     schemas, components = msgspec.json.schema_components(types, ref_template=_REF)
     _complete(types, schemas, components)
+    for component in components.values():
+        # `max_cost` also accepts a string such as "0.50 USD". Its type does not say so, because the string is converted to an
+        # integer before decoding, so add it to the schema here.
+        component.get("properties", {}).get("max_cost", {}).get("anyOf", []).append(MONEY_TEXT_SCHEMA)
     by_type = {_key(kind): schema for kind, schema in zip(types, schemas, strict=True)}
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
@@ -42,8 +48,10 @@ def document(routes: Sequence[Route], version: str) -> dict[str, Any]:
 
 
 def published(routes: Sequence[Route], version: str, *, guarded: bool) -> dict[str, Any]:
-    """`document` as a node serves it, with all further response types and headers. `guarded`: whether a token is required;
-    else generated clients need not have one."""
+    """Builds the document that a node serves, which adds alternative media types and 304 responses to `document`.
+
+    If `guarded` is false, the token is marked as optional so that generated clients do not require one.
+    """
     shown = document(routes, version)
     for route in routes:
         operation = shown["paths"][_PARAMETER.sub(r"{\1}", route.path)][route.method.lower()]
@@ -52,12 +60,12 @@ def published(routes: Sequence[Route], version: str, *, guarded: bool) -> dict[s
         for media in route.media:
             operation["responses"]["200"]["content"][media] = {"schema": {"type": "string"}}
         if route.method == "GET" and "If-None-Match" in route.headers:
-            operation["responses"]["304"] = {"description": "As it was when the tag was given"}
+            operation["responses"]["304"] = {"description": "Not modified since the given ETag"}
     return shown
 
 
 def _complete(types: Sequence[Any], schemas: Sequence[Any], components: Mapping[str, Any]) -> None:
-    """Adds what msgspec leaves out and generators of clients go by: the format of times, and the type of enumerations."""
+    """Adds details that msgspec omits but client generators need: the format of times and the type of enums."""
     structs: set[str] = set()
 
     def mark_times(kind: inspect.Type, schema: Mapping[str, Any]) -> None:
@@ -107,7 +115,8 @@ def _schema(shape: Any, schemas: Mapping[str, Any]) -> Any:
     if not isinstance(shape, OneOf):
         return schemas[_key(shape)]
     single = [schemas[_key(kind)] for kind in shape.types]
-    return {"anyOf": [*single, {"type": "array", "items": {"anyOf": single}}] if shape.array else single}
+    array = {"type": "array", "items": {"anyOf": single}, "maxItems": BATCH_ITEMS_MAX}
+    return {"anyOf": [*single, array] if shape.array else single}
 
 
 def _operation(route: Route, schemas: Mapping[str, Any]) -> dict[str, Any]:
@@ -116,7 +125,7 @@ def _operation(route: Route, schemas: Mapping[str, Any]) -> dict[str, Any]:
         "summary": route.summary,
         "tags": [route.tag],
         "responses": _answers(route, schemas),
-        # One of the scopes; required where access control is on.
+        # With access control on, the token needs any one of these scopes.
         "security": [] if route.permission.open else [{"token": [scope]} for scope in route.permission.scopes],
     }
     in_path = {"type": "string", "format": "uuid"} if route.subject == "task" else {"type": "string"}
@@ -156,7 +165,7 @@ def _answers(route: Route, schemas: Mapping[str, Any]) -> dict[str, Any]:
             content = {"application/json": {"schema": _schema(answer, schemas)}}
         answers[str(status)] = {"description": _STATUS[status], "content": content}
     answers["default"] = {
-        "description": "Refused: a problem document (RFC 9457)",
+        "description": "An error, as a problem document (RFC 9457)",
         "content": {"application/problem+json": {"schema": schemas[_key(Problem)]}},
     }
     return answers

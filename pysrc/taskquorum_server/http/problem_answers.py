@@ -1,4 +1,4 @@
-"""Shapes of refusals, for OpenAPI: `problems.py` makes them."""
+"""Schemas of error responses, used for OpenAPI. `problems.py` builds the actual responses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TaskStatus = Annotated[str, Meta(extra_json_schema={"enum": list(STATUSES)})]
 
 
 class Holder(Struct):
-    """Who has what was asked for: of a task the agent, of an agent's id the newer registration, of a lock its owner."""
+    """The current holder of the requested object: a task's agent, an agent id's newer registration, or a lock's owner."""
 
     agent_id: str | UnsetType = UNSET
     agent_epoch: int | UnsetType = UNSET
@@ -27,7 +27,7 @@ class Holder(Struct):
 
 
 class Waits(Struct):
-    """A link of a deadlock: who waits for which lock."""
+    """One link in a deadlock cycle: an owner and the lock that it is waiting for."""
 
     wants: str
     owner: str | UnsetType | None = UNSET
@@ -51,9 +51,14 @@ class Fault(Struct):
 
 
 class Problem(Struct):
-    """RFC 9457. `field` is a JSON pointer, or the name of a parameter or header. What follows it belongs to some codes: `faults`
-    are all of a graph, `cycle` names the tasks on one, `limit` what is over `max`, `index` is the operation of a transaction,
-    `current` the key that is there, `circle` a deadlock, `oldest` and `newest` can still be read, one of `scopes` is needed."""
+    """An error response (RFC 9457).
+
+    `field` is a JSON pointer into the body, or the name of a parameter or header. The remaining fields appear only with some
+    codes. `faults` lists all errors in a graph, and `cycle` the tasks in a dependency cycle. `limit` names the limit whose value
+    `max` was exceeded. `index` is the failed operation of a transaction. `current` is the key's current version. `circle`
+    describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
+    token needs one.
+    """
 
     type: str
     title: str

@@ -1,6 +1,6 @@
-"""Query parameters: each route names its own, any other is refused.
+"""Parses query parameters. Each route declares its parameters, and any others are rejected.
 
-A parameter is checked by its kind, and so described in OpenAPI by the same object.
+One `Query` object both validates a parameter and describes it in OpenAPI.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from difflib import get_close_matches
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
@@ -26,7 +27,7 @@ QUERY_FIELDS_MAX: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """One parameter. `parse` raises ValueError with the reason."""
+    """One query parameter. For an invalid value, `parse` raises ValueError with a description of the expected format."""
 
     name: str
     parse: Callable[[str], Any]
@@ -37,7 +38,7 @@ class Query:
 def integer(name: str, low: int, high: int, description: str = "") -> Query:
     def parse(text: str) -> int:
         if not (text.isascii() and text.isdigit()) or len(text) > 19 or not low <= int(text) <= high:
-            raise ValueError(f"an integer from {low} to {high}")
+            raise ValueError(f"{'a number of milliseconds' if name.endswith('_ms') else 'an integer'} from {low} to {high}")
         return int(text)
 
     return Query(name, parse, {"type": "integer", "minimum": low, "maximum": high}, description)
@@ -45,7 +46,7 @@ def integer(name: str, low: int, high: int, description: str = "") -> Query:
 
 def boolean(name: str, description: str = "") -> Query:
     def parse(text: str) -> bool:
-        word = text.lower()  # Python and C# write `True`.
+        word = text.lower()  # Python and C# clients send `True`.
         if word not in ("true", "false", "1", "0"):
             raise ValueError("true or false")
         return word in ("true", "1")
@@ -53,13 +54,13 @@ def boolean(name: str, description: str = "") -> Query:
     return Query(name, parse, {"type": "boolean"}, description)
 
 
-def text(name: str, length_max: int, description: str = "") -> Query:
+def text(name: str, length_max: int, description: str = "", length_min: int = 1) -> Query:
     def parse(value: str) -> str:
-        if not 0 < len(value) <= length_max:
-            raise ValueError(f"1 to {length_max} characters")
+        if not length_min <= len(value) <= length_max:
+            raise ValueError(f"a string of {length_min} to {length_max} characters")
         return value
 
-    return Query(name, parse, {"type": "string", "minLength": 1, "maxLength": length_max}, description)
+    return Query(name, parse, {"type": "string", "minLength": length_min, "maxLength": length_max}, description)
 
 
 def choice(name: str, choices: Sequence[str], description: str = "") -> Query:
@@ -72,12 +73,12 @@ def choice(name: str, choices: Sequence[str], description: str = "") -> Query:
 
 
 def choices(name: str, allowed: Sequence[str], description: str = "") -> Query:
-    """Several of a few words, with commas between."""
+    """Returns a parameter that takes a comma-separated list of words from `allowed`."""
 
     def parse(value: str) -> frozenset[str]:
         words = frozenset(value.split(","))
         if not words <= set(allowed):
-            raise ValueError("words out of " + ", ".join(allowed) + ", with commas between")
+            raise ValueError("one or more of " + ", ".join(allowed) + " (separated by commas)")
         return words
 
     schema = {"type": "array", "items": {"type": "string", "enum": list(allowed)}}
@@ -96,7 +97,7 @@ def uuid(name: str, description: str = "") -> Query:
 
 def _tenant(value: str) -> str:
     if not 0 < len(value.encode()) <= TENANT_BYTES_MAX:
-        raise ValueError(f"1 to {TENANT_BYTES_MAX} bytes")
+        raise ValueError(f"a name of 1 to {TENANT_BYTES_MAX} bytes")
     return value
 
 
@@ -107,7 +108,7 @@ def tenant(description: str) -> Query:
 def _label(value: str) -> tuple[str, str]:
     key, found, wanted = value.partition("=")
     if not found or not key or len(value) > 511:
-        raise ValueError("key=value")
+        raise ValueError("in the form key=value")
     return key, wanted
 
 
@@ -115,35 +116,41 @@ def _moment(value: str) -> int:
     try:
         moment = datetime.fromisoformat(value.replace("Z", "+00:00").replace(" ", "+"))
     except ValueError:
-        raise ValueError("an RFC 3339 time") from None
+        raise ValueError("an RFC 3339 time such as 2030-01-31T12:00:00Z") from None
     if moment.tzinfo is None:
-        raise ValueError("an RFC 3339 time with a time zone")
+        raise ValueError("an RFC 3339 time with a time zone, such as 2030-01-31T12:00:00Z")
     return wall_us(moment)
 
 
-CONSISTENCY: Final = choice("consistency", ("linearizable", "local"), "`local` answers from this node's applied state.")
-WAIT_MS: Final = integer("wait_ms", 0, WAIT_MS_MAX, "Longest wait, in milliseconds.")
-UNTIL: Final = choice("until", STATUSES, "Status to wait for; any end ends the wait too.")
-LIMIT: Final = integer("limit", 1, LIST_LIMIT_MAX, "Items of a page, 100 by default.")
-CURSOR: Final = text("cursor", 2048, "`next_cursor` of the page before.")
-COUNT: Final = boolean("count", "Also count all that match.")
-DRY_RUN: Final = boolean("dry_run", "Answer with the plan, take nothing.")
-STRICT: Final = boolean("strict", "Refuse what would be a warning: the default for graphs that a strategy made.")
-TENANT: Final = tenant("`default` by default.")
-LABEL: Final = Query("label", _label, {"type": "string", "pattern": "^[^=]+=.*$"}, "key=value")
-CREATED_AFTER: Final = Query("created_after", _moment, {"type": "string", "format": "date-time"}, "Only what was created later.")
+CONSISTENCY: Final = choice(
+    "consistency", ("linearizable", "local"), "With `local`, the node responds from its own state, which may be out of date."
+)
+WAIT_MS: Final = integer("wait_ms", 0, WAIT_MS_MAX, "Maximum time to wait, in milliseconds.")
+UNTIL: Final = choice("until", STATUSES, "The status to wait for. The wait also ends when the task finishes or is parked.")
+LIMIT: Final = integer("limit", 1, LIST_LIMIT_MAX, "Number of items per page. Defaults to 100.")
+CURSOR: Final = text("cursor", 2048, "The `next_cursor` of the previous page.")
+COUNT: Final = boolean("count", "Include the total number of matching items.")
+DRY_RUN: Final = boolean("dry_run", "Return the forecast without submitting anything.")
+STRICT: Final = boolean("strict", "Treat warnings as errors. This is the default for generated graphs.")
+TENANT: Final = tenant("The tenant. Defaults to the token's tenant, or else to `default`.")
+LABEL: Final = Query("label", _label, {"type": "string", "pattern": "^[^=]+=.*$"}, "A label to match, as `key=value`.")
+CREATED_AFTER: Final = Query(
+    "created_after", _moment, {"type": "string", "format": "date-time"}, "Return only items created after this time."
+)
 
 
 def parse(query: str, known: Mapping[str, Query]) -> dict[str, Any]:
-    """The parameters of a query string.
+    """Parses and validates a query string.
 
-    Raises InvalidError for one that is unknown, stands twice or has a bad value, MalformedError when
-    it is not UTF-8 or holds a NUL.
+    Raises InvalidError for an unknown, repeated or invalid parameter, and MalformedError if the string is not UTF-8 or contains
+    NUL.
     """
     values: dict[str, Any] = {}
     pairs = query.split("&")
     if len(pairs) > QUERY_FIELDS_MAX:
-        raise InvalidError(f"at most {QUERY_FIELDS_MAX} parameters", code="too_many_parameters")
+        raise InvalidError(
+            f"a request can have at most {QUERY_FIELDS_MAX} query parameters, got {len(pairs)}", code="too_many_parameters"
+        )
     for pair in pairs:
         if not pair:
             continue
@@ -151,22 +158,31 @@ def parse(query: str, known: Mapping[str, Query]) -> dict[str, Any]:
         name, value = decode(name, plus=True), decode(raw, plus=True)
         parameter = known.get(name)
         if parameter is None:
-            raise InvalidError(f"unknown parameter {name[:100]!r}", code="unknown_parameter", field=name[:100])
+            raise InvalidError(
+                f"unknown parameter {name[:100]!r}. {_hint(name[:100], known)}", code="unknown_parameter", field=name[:100]
+            )
         try:
             parsed = parameter.parse(value)
             if name not in values:
                 values[name] = parsed
-            elif isinstance(parsed, frozenset):  # A list, as many clients write one.
+            elif isinstance(parsed, frozenset):  # Many clients send a list by repeating the parameter.
                 values[name] |= parsed
             else:
-                raise InvalidError("the parameter stands twice", field=name)
+                raise InvalidError(f"the parameter {name} is given more than once. Send it only once", field=name)
         except ValueError as error:
-            raise InvalidError(f"expected {error}", field=name) from error
+            raise InvalidError(f"the parameter {name} must be {error}, got {value[:100]!r}", field=name) from error
     return values
 
 
+def _hint(name: str, known: Mapping[str, Query]) -> str:
+    """Returns a sentence that suggests a fix for an unknown parameter."""
+    if near := get_close_matches(name, known, 1, 0.7):
+        return f"Did you mean {near[0]!r}?"
+    return f"The valid parameters are {', '.join(known)}" if known else "Remove it; this endpoint takes no query parameters"
+
+
 def decode(raw: str, *, plus: bool = False) -> str:
-    """Percent-decodes a part of the target. Raises MalformedError: not UTF-8, or a NUL."""
+    """Percent-decodes a part of the URL. Raises MalformedError if the result is not UTF-8 or contains NUL."""
     if plus:
         raw = raw.replace("+", " ")
     if "%" not in raw:
@@ -174,7 +190,7 @@ def decode(raw: str, *, plus: bool = False) -> str:
     try:
         decoded = unquote_to_bytes(raw).decode()
     except UnicodeDecodeError:
-        raise MalformedError("the request target is not UTF-8") from None
+        raise MalformedError("the URL is not valid UTF-8. Encode it as UTF-8 before percent-encoding it") from None
     if "\0" in decoded:
-        raise MalformedError("the request target holds a NUL character", code="nul_character")
+        raise MalformedError("the URL contains a NUL character (%00). Remove it", code="nul_character")
     return decoded

@@ -1,4 +1,4 @@
-"""How a feature writes down its routes: one `route` for each call of the API, with all that OpenAPI says of it."""
+"""Helpers with which features declare their routes, including the information that OpenAPI needs."""
 
 from __future__ import annotations
 
@@ -11,27 +11,32 @@ from taskquorum_server.http.field_types import DocumentDeleted
 from taskquorum_server.http.routing import Handler, Route
 
 _SLACK: Final = 4096
-"""Room around a payload of its largest size."""
+"""Extra bytes allowed in a body for the JSON that surrounds a payload of the maximum size."""
 
 
 def queries(*parameters: query.Query) -> dict[str, query.Query]:
-    """A route's query parameters by name."""
+    """Returns a route's query parameters, keyed by name."""
     return {parameter.name: parameter for parameter in parameters}
 
 
 LOCAL: Final = queries(query.CONSISTENCY)
 OF_TENANT: Final = queries(query.TENANT)
 PAGE: Final = (query.LIMIT, query.CURSOR, query.COUNT, query.CONSISTENCY)
-IDEMPOTENCY: Final = {"Idempotency-Key": "The same key and body replays status and answer; another body is refused."}
+IDEMPOTENCY: Final = {
+    "Idempotency-Key": "A retry with the same key returns the original response, or is rejected if its body differs."
+}
 EVENTS: Final = ("text/event-stream",)
-"""With `follow`."""
-RESUMES: Final = {"Last-Event-ID": "The `id` of the last message seen: the stream goes on after it."}
-SEEN: Final = {"If-None-Match": "The `ETag` of an answer before: 304 if nothing has changed."}
-CONDITIONS: Final = {"If-Match": 'The key\'s revision in quotes: "7".', "If-None-Match": "`*`: only if there is no such key."}
+"""The media type of routes that stream when `follow` is set."""
+RESUMES: Final = {"Last-Event-ID": "The `id` of the last message received. The stream resumes after it."}
+SEEN: Final = {"If-None-Match": "The `ETag` of an earlier response. If nothing has changed, the response is a 304."}
+CONDITIONS: Final = {
+    "If-Match": 'The key\'s revision in quotes, such as "7", or `*` for any revision of a key that exists.',
+    "If-None-Match": "With `*`, the request succeeds only if the object does not exist.",
+}
 
 
 def route(name: str, method: str, path: str, handler: Handler, summary: str, tag: str, answers: Any, **more: Any) -> Route:
-    """A call below the base path. `permission` is required: what the call needs of a token."""
+    """Declares a route under the API's base path. `more` must include the `permission` that a token needs."""
     if "body" in more:
         more.setdefault("body_bytes_max", BODY_BYTES_MAX + _SLACK)
     return Route(name, method, API_BASE + path, handler, summary, tag, answers=answers, **more)
@@ -48,13 +53,15 @@ def document_routes(
     write: Permission,
     list_all: Permission | None = None,
 ) -> tuple[Route, ...]:
-    """Routes to write, read, delete and list one kind of documents; `list_all` where a list needs another permission than a
-    single one."""
+    """Returns the routes that write, read, delete and list one kind of document.
+
+    `list_all` is the permission for listing, if it differs from `read`.
+    """
     tenant = (query.TENANT,) if kind.scoped else ()
     name, one = path[1:-1], path + "/{id}"
     return (
         route(
-            f"put_{name}", "PUT", one, kind.put, f"Write a {what}", "operator", {200: shown, 201: shown},
+            f"put_{name}", "PUT", one, kind.put, f"Create or replace a {what}", "operator", {200: shown, 201: shown},
             query=queries(*tenant), headers=CONDITIONS, body=body, body_required=True, permission=write,
         ),
         route(
@@ -66,7 +73,8 @@ def document_routes(
             query=queries(*tenant), headers=CONDITIONS, permission=write,
         ),
         route(
-            f"list_{name}s", "GET", path, kind.listing, f"List {name}s by name", "operator", {200: lists.list_type(shown)},
+            f"list_{name}s", "GET", path, kind.listing, f"List {name}s, ordered by name", "operator",
+            {200: lists.list_type(shown)},
             query=queries(*tenant, *PAGE), permission=list_all or read,
         ),
     )  # fmt: skip

@@ -1,27 +1,26 @@
-"""Which handler answers which method and path.
+"""Maps a request's method and path to its handler.
 
-Paths are matched segment by segment in a tree; `{name}` takes one segment and `{name:path}` the
-rest with its slashes. Segments are percent-decoded after the split, so an encoded slash stays
-inside its segment.
+Paths are matched segment by segment in a tree. `{name}` matches one segment, and `{name:path}` matches the rest of the path
+including slashes. Segments are percent-decoded after the split, so an encoded slash stays inside its segment.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from taskquorum.common.protocol import API_BASE, BODY_BYTES_MAX
 from taskquorum_server.auth.access import ADMIN_ONLY, Permission
-from taskquorum_server.http.call import Call
 from taskquorum_server.http.query import Query, decode
 
-Handler = Callable[[Call], None]
+Handler = Callable[..., Coroutine[Any, Any, None] | None]
+"""A function or coroutine function that takes the `Call`, followed by the components that its annotations name."""
 
 
 @dataclass(frozen=True, slots=True)
 class OneOf:
-    """Alternatives, with `array` also as items of one, for a body or an answer."""
+    """A request or response body that has one of several types. With `array`, it may also be an array of them."""
 
     types: tuple[Any, ...]
     array: bool = False
@@ -29,7 +28,7 @@ class OneOf:
 
 @dataclass(frozen=True, slots=True)
 class Lines:
-    """An answer in NDJSON, with such an object a line."""
+    """An NDJSON response with one object of the type `line` per line."""
 
     line: Any
 
@@ -40,15 +39,15 @@ _SUBJECTS: Final = {
     "/negotiations/{id}": "task",
     "/agents/{id}": "agent",
 }
-"""What the id in a path is of, by the path's beginning."""
+"""Maps a path prefix to the kind of object that its `{id}` refers to."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Route:
-    """One call of the API, with what OpenAPI says of it."""
+    """One endpoint of the API, with its OpenAPI description."""
 
     name: str
-    """Its `operationId`: generated clients call their functions so, and it never changes."""
+    """The OpenAPI `operationId`. Generated clients use it as a function name, so it must never change."""
     method: str
     path: str
     handler: Handler
@@ -56,25 +55,25 @@ class Route:
     tag: str
     query: Mapping[str, Query] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
-    """Request headers with a meaning, described."""
+    """The request headers that the route uses, with their descriptions."""
     body: Any = None
-    """Struct, or `OneOf` such, that the body is decoded into; `bytes`: no JSON; None: no body."""
+    """The Struct (or `OneOf` Structs) of the request body. `bytes` for a binary body, and None for no body."""
     body_required: bool = False
     body_bytes_max: int = BODY_BYTES_MAX
     ndjson: bool = False
     """Whether the body may be `application/x-ndjson`."""
     answers: Mapping[int, Any] = field(default_factory=dict)
-    """Status → struct of the answer, `Lines` of such, or a media type that is not JSON."""
+    """Maps each success status to its response type: a Struct, `Lines` of a Struct, or a media type other than JSON."""
     media: tuple[str, ...] = ()
-    """What else the 200 may be, as text."""
+    """Additional text media types that a 200 response may have."""
     permission: Permission = ADMIN_ONLY
-    """Required of a token: `auth/permissions.py`."""
+    """The permission that a token needs (see `auth/permissions.py`)."""
     process_only: bool = False
-    """It reads no replicated state, only this process: a fenced node answers it too."""
+    """True if the route reads no replicated state, so that even a node whose state is damaged can serve it."""
     subject: str = field(init=False, default="")
-    """`task` or `agent` where the path's `id` is one's."""
+    """`task` or `agent` if the path's `id` refers to a task or an agent, and otherwise empty."""
     is_audited: bool = field(init=False, default=False)
-    """Whether the log records who made the call: it needs an operator's rights."""
+    """Whether requests need operator rights and are therefore recorded in the audit log."""
 
     def __post_init__(self) -> None:
         path = self.path.removeprefix(API_BASE)
@@ -102,14 +101,16 @@ _NOTHING: Final[Mapping[str, str]] = {}
 
 
 class Router:
-    """A fixed set of routes."""
+    """Matches paths against a fixed set of routes."""
 
     def __init__(self, routes: Sequence[Route]) -> None:
         self.routes = tuple(routes)
+        self.permissions = {route.name: route.permission for route in routes}
+        """The permission of each route by name, for requests that do the work of another route."""
         self._root = _Branch()
         self._exact: dict[str, Match] = {}
         self._cached: dict[str, Match] = {}
-        """Paths with parameters: each agent repeats the same few."""
+        """Recent matches of paths with parameters. Each agent requests the same few paths repeatedly."""
         for route in routes:
             self._add(route)
 
@@ -124,17 +125,24 @@ class Router:
                 else:
                     branch.wild = branch.wild or _Branch()
                     branch = branch.wild
-                assert branch.name in ("", name), f"two names for one place in {route.path}"
+                assert branch.name in ("", name), (
+                    f"{route.path} names a path parameter differently from another route at the same position. Use the same name"
+                )
                 branch.name = name
             else:
                 branch = branch.static.setdefault(segment, _Branch())
-        assert route.method not in branch.methods, f"{route.method} {route.path} stands twice"
+        assert route.method not in branch.methods, (
+            f"the route {route.method} {route.path} is declared twice. Remove one declaration"
+        )
         branch.methods[route.method] = route
         if "{" not in route.path:
             self._exact[route.path] = (branch.methods, _NOTHING)
 
     def match(self, path: str) -> Match | None:
-        """(routes by method, path parameters). Raises MalformedError for a path that cannot be decoded."""
+        """Returns the path's routes by method and its parameters, or None.
+
+        Raises MalformedError if the path cannot be decoded.
+        """
         known = self._exact.get(path) or self._cached.get(path)
         if known is not None:
             return known

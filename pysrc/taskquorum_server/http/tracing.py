@@ -1,11 +1,11 @@
-"""Traces, where they are enabled: one from a submit over the assignment to the agent and its result.
+"""Creates OpenTelemetry spans that follow a task from its submit through its assignment to the agent.
 
-A submit continues the trace of its `traceparent` header, or begins one. The context must follow the task to any node, so the task
-carries it in the label `traceparent` (W3C Trace Context); a task that has such a label keeps it. The node that sends the
-assignment passes it to the agent, whose own spans are in taskquorum/agent/tracing.py.
+A submit continues the trace in its `traceparent` header, or starts a new trace. The context must follow the task to any node, so
+it is stored in the task's `traceparent` label (W3C Trace Context) unless the task already has that label. The node that sends the
+assignment passes the context to the agent, whose spans are created in taskquorum/agent/tracing.py.
 
-What always holds: nothing waits for a span (a thread of the SDK exports them, and drops what exceeds its queue), and a node
-without `--otlp-endpoint` neither loads nor does anything of this.
+No request ever waits for a span: an OpenTelemetry thread exports spans and drops them when its queue is full. A node without
+`--otlp-endpoint` neither loads OpenTelemetry nor creates spans.
 """
 
 from __future__ import annotations
@@ -21,18 +21,21 @@ from taskquorum.common.ids import uuid_bytes
 from taskquorum.errors import ConfigError, ProblemError
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import OnOutcomes, Outcome, Propose
+from taskquorum_server.turns import paced
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
-    from taskquorum_server.http.call import Call
+    from taskquorum_server.http.caller import Caller
     from taskquorum_server.node.protocol import Native
 
 LABEL: Final = "traceparent"
+STATE_LABEL: Final = "tracestate"
 LABELS_MAX: Final = 64
+LABEL_LENGTH_MAX: Final = 255
 ASSIGNED_MAX: Final = 10_000
 EXPORT_S: Final = 2
-"""A receiver that is gone must not hold up the end of a node."""
+"""Timeout for exporting spans. It is short so that an unreachable collector does not delay the node's shutdown."""
 _Tasks = list[dict[str, Any]]
 
 
@@ -43,7 +46,7 @@ class _Event(msgspec.Struct):
 
 
 class _Traced(msgspec.Struct):
-    """What of a stored task a trace needs."""
+    """The fields of a stored task that tracing needs."""
 
     task_type: str = ""
     labels: dict[str, str] = {}
@@ -54,15 +57,19 @@ _task: Final = msgspec.json.Decoder(_Traced)
 
 
 def provider(endpoint: str, node_id: str) -> TracerProvider:
-    """Exports to an OTLP/HTTP receiver, what is left when the process ends too. Raises ConfigError when the extra is not
-    installed."""
+    """Returns a provider that exports spans to an OTLP/HTTP collector, and flushes them when the process exits.
+
+    Raises ConfigError if the `otel` extra is not installed.
+    """
     try:
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
         from opentelemetry.sdk.resources import Resource
         from opentelemetry.sdk.trace import TracerProvider
         from opentelemetry.sdk.trace.export import BatchSpanProcessor
     except ImportError as error:
-        raise ConfigError("--otlp-endpoint: traces need the extra: pip install 'taskquorum[otel]'") from error
+        raise ConfigError(
+            "--otlp-endpoint needs the OpenTelemetry packages. Install them with: pip install 'taskquorum[otel]'"
+        ) from error
     tracer_provider = TracerProvider(resource=Resource.create({"service.name": "taskquorum", "service.instance.id": node_id}))
     tracer_provider.add_span_processor(
         BatchSpanProcessor(OTLPSpanExporter(endpoint=f"{endpoint.rstrip('/')}/v1/traces", timeout=EXPORT_S))
@@ -71,23 +78,30 @@ def provider(endpoint: str, node_id: str) -> TracerProvider:
 
 
 class Tracing:
-    """Makes the spans of one node."""
+    """Creates the spans of one node."""
 
-    def __init__(self, provider: TracerProvider) -> None:
+    def __init__(self) -> None:
+        self.is_on = False
+        """False until `start` is called. The other methods must not be used before then."""
+        self._traced_attempts: dict[tuple[str, int], None] = {}
+        """Recent attempts for which an `assign` span was already exported. It prevents duplicate spans when two polls return the
+        same assignment.
+        """
+
+    def start(self, provider: TracerProvider) -> None:
+        """Turns tracing on."""
         from opentelemetry import trace
         from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
         self._trace = trace
         self._tracer = provider.get_tracer("taskquorum")
         self._context = TraceContextTextMapPropagator()
-        self._traced_attempts: dict[tuple[str, int], None] = {}
-        """The newest attempts that have their span: an agent may have two polls, and both may return the same assignment."""
+        self.is_on = True
 
-    def submit(self, call: Call, propose: Propose, commands: Sequence[cmd.Grows], then: OnOutcomes) -> None:
-        """Hands submits to `propose` in a span that began with the request and ends when they are applied."""
-        request = call.request
-        began_ns = time_ns() - int((monotonic() - request.started) * 1e9)
-        parent = self._context.extract({name: request.headers.get(name, "") for name in ("traceparent", "tracestate")})
+    def submit(self, call: Caller, propose: Propose, commands: Sequence[cmd.Grows], then: OnOutcomes) -> None:
+        """Passes submits to `propose` inside a span that runs from the start of the request until they are applied."""
+        began_ns = time_ns() - int((monotonic() - call.started) * 1e9)
+        parent = self._context.extract({name: call.headers.get(name, "") for name in ("traceparent", "tracestate")})
         span = self._tracer.start_span("submit", parent, self._trace.SpanKind.SERVER, start_time=began_ns)
         carrier: dict[str, str] = {}
         self._context.inject(carrier, self._trace.set_span_in_context(span))
@@ -103,24 +117,23 @@ class Tracing:
             call.fail(problem)
 
         for command in commands:
-            add_label(command, carrier[LABEL])
+            add_label(command, carrier[LABEL], carrier.get(STATE_LABEL, ""))
         propose(commands, applied, failed)
 
     def trace_assignments(self, assignments: bytes, native: Native) -> bytes:
-        """The assignments (a JSON array), each with the `traceparent` of its task if it has one; exports a span from the last
-        wait to the assignment."""
+        """Adds each task's `traceparent` to a JSON array of assignments, and exports an `assign` span for each traced task."""
         tasks: _Tasks = msgspec.json.decode(assignments, type=list[dict[str, msgspec.Raw]])
         for task in tasks:
             task_id, epoch = msgspec.json.decode(task["task_id"]), msgspec.json.decode(task["epoch"])
             _, row = native.task(uuid_bytes(task_id), False, True)
             stored = _task.decode(row) if row is not None else _Traced()
             if LABEL in stored.labels:
-                task[LABEL] = stored.labels[LABEL]
+                task.update(_trace_context(stored))
                 self._trace_assignment(task_id, epoch, stored)
         return msgspec.json.encode(tasks)
 
     def _trace_assignment(self, task_id: str, epoch: int, task: _Traced) -> None:
-        """From what the task waited in last until its assignment, by the times in the log."""
+        """Exports a span from the task's previous event to its assignment, using the timestamps in the log."""
         if (task_id, epoch) in self._traced_attempts:
             return
         self._traced_attempts[task_id, epoch] = None
@@ -128,7 +141,7 @@ class Tracing:
             del self._traced_attempts[next(iter(self._traced_attempts))]
         for before, event in zip(task.events, task.events[1:], strict=False):
             if event.type == "assigned" and event.epoch == epoch:
-                parent = self._context.extract({LABEL: task.labels[LABEL]})
+                parent = self._context.extract(_trace_context(task))
                 span_attributes: dict[str, str | int] = {
                     "taskquorum.task_id": task_id,
                     "taskquorum.task_type": task.task_type,
@@ -142,8 +155,15 @@ def _ns(moment: datetime) -> int:
     return int(moment.timestamp() * 1e6) * 1000
 
 
-def add_label(command: cmd.Grows, traceparent: str) -> None:
-    """Adds the label to the command's tasks, except those that have one or LABELS_MAX others."""
-    for task in command.tasks:
-        if len(task.labels) < LABELS_MAX:
-            task.labels = {LABEL: traceparent, **task.labels}
+def _trace_context(task: _Traced) -> dict[str, str]:
+    return {name: task.labels[name] for name in (LABEL, STATE_LABEL) if name in task.labels}
+
+
+def add_label(command: cmd.Grows, traceparent: str, tracestate: str = "") -> None:
+    """Adds the trace context to the labels of the command's tasks. Skips tasks that have their own context or too many labels."""
+    while len(tracestate) > LABEL_LENGTH_MAX:  # Shorten it by dropping whole entries from the end, as W3C Trace Context requires.
+        tracestate = tracestate.rpartition(",")[0]
+    for task in paced(command.tasks):
+        if LABEL not in task.labels and len(task.labels) < LABELS_MAX:
+            state = {STATE_LABEL: tracestate} if tracestate and len(task.labels) + 1 < LABELS_MAX else {}
+            task.labels = {LABEL: traceparent, **state, **task.labels}

@@ -1,6 +1,6 @@
-"""The PostgreSQL mirror: four tables, kept current from the committed log (docs/mirror.md).
+"""Mirrors the cluster's committed state into PostgreSQL tables (see docs/operations/mirror.md).
 
-`source` follows the cluster, `writer` commits batches together with the place they reach, `steps` has the statements for steps,
-`loop` brings them together and starts again after every failure.
-Only `taskquorum mirror` imports this package: it needs the extra `postgres`.
+`source` reads from the cluster, `writer` commits each batch together with its position, and `steps` has the statements for task
+steps. `loop` connects them and restarts after failures. The package needs the `postgres` extra, so only `taskquorum mirror`
+imports it.
 """

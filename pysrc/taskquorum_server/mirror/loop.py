@@ -1,7 +1,7 @@
-"""The loop of the mirror: one writer for each of the four tables, and what ends or restarts them.
+"""The mirror's main loop, which runs one writer each for the log, tasks, steps and nodes, and restarts them after failures.
 
-What always holds: each batch is read after the one before it was written, so a task's row never goes back for good; after any
-failure all four resume from the position in the database.
+A batch is only read after the previous one has been written, so newer data is never overwritten with older data. After any
+failure, all four writers resume from the position stored in the database.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import asyncpg
 
 from taskquorum.client.transport import Link
 from taskquorum.errors import GoneError
-from taskquorum_server.mirror.schema import MirrorError
+from taskquorum_server.mirror.session import POOLER_ADVICE, MirrorError
 from taskquorum_server.mirror.source import Source
 from taskquorum_server.mirror.steps import DueTask, StepPage
 from taskquorum_server.mirror.writer import Place, Writer
@@ -27,13 +27,13 @@ LOG = logging.getLogger("taskquorum.mirror")
 
 NODES_INTERVAL_S: Final = 2.0
 RETRY_S: Final = 1.0
-"""Pause before the database is tried again."""
+"""Delay before reconnecting to the database."""
 BATCH_INTERVAL_S: Final = 0.1
-"""A batch begins so long after the one before: a transaction for each single change costs the machine more than its rows do."""
+"""Minimum interval between batches. With one transaction per change, the transactions would cost more than the rows."""
 STEPS_INTERVAL_S: Final = 1.0
-"""A task's steps are read at most once in this time: each read is a request to a node."""
+"""Minimum interval between two reads of a task's steps, because each read is a request to a node."""
 STEPS_TASKS_MAX: Final = 16
-"""Tasks whose steps are read at once and written in one transaction; a page of each, 8 MiB or so at most, is in memory."""
+"""Number of tasks whose steps are read together and written in one transaction. Each holds up to about 8 MiB in memory."""
 DEFAULT_TENANT: Final = "default"
 
 TRANSIENT_ERRORS: Final = (
@@ -44,15 +44,20 @@ TRANSIENT_ERRORS: Final = (
     asyncpg.OperatorInterventionError,
     asyncpg.InsufficientResourcesError,
     asyncpg.TransactionRollbackError,
+    asyncpg.LockNotAvailableError,
+    asyncpg.IdleInTransactionSessionTimeoutError,
+    asyncpg.ReadOnlySQLTransactionError,
+    asyncpg.TargetServerAttributeNotMatched,
 )
-"""What a database recovers from: it is down, starts, ends sessions, is full. Anything else ends the mirror."""
+"""Errors that the mirror retries: the database is down, starting, full, closing sessions, or read-only during a failover. Any
+other error stops the mirror.
+"""
 
 
 async def keep_current(dsn: str, servers: str | list[str], place: Place, tenants: Sequence[str] = ()) -> None:
-    """Keeps the database current until it is cancelled, and `place` with it. `tenants` are listed beside those that the cluster
-    names.
+    """Keeps the database and `place` up to date until cancelled. `tenants` are mirrored in addition to those the cluster lists.
 
-    Raises MirrorError, ProblemError or ValueError for what only an operator can put right.
+    Raises MirrorError, ProblemError or ValueError for failures that need an operator.
     """
     link = Link(servers)
     try:
@@ -63,23 +68,25 @@ async def keep_current(dsn: str, servers: str | list[str], place: Place, tenants
                     await _write(writer, Source(link), tenants)
                 finally:
                     writer.close()
-            except asyncpg.ClientConfigurationError:
-                raise  # An invalid DSN; it is an InterfaceError too.
             except TRANSIENT_ERRORS as error:
                 LOG.warning("database unavailable, retrying in %g s: %s", RETRY_S, str(error) or type(error).__name__)
                 await asyncio.sleep(RETRY_S)
+            except (asyncpg.InvalidSQLStatementNameError, asyncpg.DuplicatePreparedStatementError) as error:
+                raise MirrorError(f"a pooler has moved the mirror to another session ({error}). {POOLER_ADVICE}") from error
             except asyncpg.PostgresError as error:
-                raise MirrorError(f"database error: {error}") from error
+                raise MirrorError(
+                    f"database error: {error}. Correct the cause and restart the mirror, which resumes where it stopped."
+                ) from error
     finally:
         await link.close()
 
 
 async def _write(writer: Writer, source: Source, tenants: Sequence[str]) -> None:
-    """Runs until one of the four fails, and raises what it failed with."""
+    """Runs the four writers until one of them fails, and raises its exception."""
     cluster_id = await _cluster_id(source)
     await writer.resume(cluster_id)
     LOG.info(
-        "mirroring cluster %s from log index %d and revision %d on",
+        "mirroring cluster %s, starting from log index %d and revision %d",
         cluster_id,
         writer.place.log_index,
         writer.place.revision or 0,
@@ -91,7 +98,7 @@ async def _write(writer: Writer, source: Source, tenants: Sequence[str]) -> None
             group.create_task(_write_steps(writer, source))
             group.create_task(_write_nodes(writer, source, cluster_id))
     except BaseExceptionGroup as failed:
-        # The first is the cause; the others met the same broken session.
+        # Raise the first exception. The others are consequences of the same broken session.
         raise failed.exceptions[0] from failed
 
 
@@ -131,10 +138,11 @@ async def _restart_listing(writer: Writer, source: Source, tenants: Sequence[str
 
 
 async def _follow_tasks(writer: Writer, source: Source) -> None:
-    """Follows the changes, and reads the lists that are still due in between.
+    """Mirrors the stream of task changes. Between its batches, it also copies existing tasks page by page for tenants that need a
+    full listing.
 
-    Changes continue meanwhile: listing many tasks takes longer than the cluster retains changes. A page is read after the last
-    change was written, and a change in flight is sent again if the page was newer.
+    The two are interleaved because a long listing can outlast the time for which the cluster retains changes. A page is only read
+    after the latest change was written. If a change then overwrites a row from a newer page, a later change corrects that row.
     """
     changes = source.changes((writer.place.revision or 0) + 1)
     next_changes = asyncio.ensure_future(anext(changes))
@@ -159,7 +167,10 @@ async def _follow_tasks(writer: Writer, source: Source) -> None:
 
 
 async def _write_steps(writer: Writer, source: Source) -> None:
-    """Apart from the tasks, whose rows would otherwise wait for megabytes of results. Each pass takes every due task once."""
+    """Repeatedly mirrors the steps of all tasks whose steps may have changed.
+
+    It runs separately from the other writers, so that large step results do not delay updates to the `tasks` table.
+    """
     while True:
         started_s = time.monotonic()
         after_id: UUID | None = None
@@ -173,7 +184,10 @@ async def _write_steps(writer: Writer, source: Source) -> None:
 
 
 async def _read_steps(source: Source, task: DueTask) -> StepPage | None:
-    """The page after the task's newest row, or the first one if steps were deleted since that was read."""
+    """Reads the next page of a task's steps that have not been mirrored yet.
+
+    If the task has since discarded the steps that were mirrored, it reads from the first step again.
+    """
     page = await source.steps(str(task.id), task.number)
     if page is None or task.is_continued_by(page):
         return page
@@ -184,7 +198,10 @@ async def _write_nodes(writer: Writer, source: Source, cluster_id: str) -> None:
     while True:
         view = await source.view()
         if view.cluster_id not in (None, cluster_id):
-            raise MirrorError(f"the servers belong to cluster {view.cluster_id} now, and the database mirrors {cluster_id}")
+            raise MirrorError(
+                f"the servers now belong to cluster {view.cluster_id}, but the database mirrors cluster {cluster_id}. "
+                "Check the server addresses, or give the new cluster its own database or schema."
+            )
         if view.nodes:
             await writer.put_nodes(view.nodes)
         await asyncio.sleep(NODES_INTERVAL_S)

@@ -1,7 +1,7 @@
-"""What the mirror makes in the database, as numbered migrations.
+"""Defines the mirror's database schema as numbered migrations.
 
-What always holds: a migration that has been released is never changed, only followed by another; the four mirrored tables
-have the documented columns and no others, what the mirror keeps for itself has tables of its own.
+A released migration must never change; add a new one instead. The mirrored tables have exactly the documented columns, and the
+mirror keeps its own bookkeeping in separate tables.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import asyncpg
 
-from taskquorum.errors import TaskquorumError
+from taskquorum_server.mirror.session import MirrorError, transaction
 
 _TABLES: Final = """
 CREATE TABLE tasks (
@@ -26,8 +26,8 @@ CREATE TABLE tasks (
     dependencies      UUID[],
     priority          INTEGER,
     retry_count       INTEGER
-) WITH (fillfactor = 80);  -- A task changes some four times: its new versions find room on the page of the old one.
--- Of columns that never change, so that those versions need no new index entries.
+) WITH (fillfactor = 80);  -- A task is updated about four times, so leave room for new row versions on the same page.
+-- Only immutable columns are indexed, so that updates do not create new index entries.
 CREATE INDEX tasks_created_at ON tasks (created_at);
 CREATE INDEX tasks_parent_task_id ON tasks (parent_task_id) WHERE parent_task_id IS NOT NULL;
 
@@ -49,19 +49,19 @@ CREATE TABLE raft_log (
     "timestamp"  TIMESTAMP
 );
 
--- One row: up to where all is in the tables. No revision: the tasks have never been listed.
+-- A single row with the position up to which the cluster is mirrored. `revision` is NULL before the first listing of tasks.
 CREATE TABLE mirror_cursor (
     cluster_id TEXT PRIMARY KEY,
     log_index  BIGINT NOT NULL DEFAULT 0,
     revision   BIGINT
 );
--- Whose tasks are listed page by page, because their changes cannot be followed from the beginning.
+-- Tenants whose tasks are listed page by page, because the cluster does not retain all changes from the start.
 CREATE TABLE mirror_tenant (
     tenant    TEXT PRIMARY KEY,
     listed    BOOLEAN NOT NULL DEFAULT false,
     next_page TEXT
 );
--- What the cluster had compacted before it was read: entries that raft_log lacks, changes that tasks never showed.
+-- Ranges of log entries and task changes that were not mirrored, usually because the cluster compacted them first.
 CREATE TABLE mirror_gap (
     table_name TEXT,
     first      BIGINT,
@@ -89,7 +89,7 @@ CREATE VIEW agent_work AS
            max(completed_at) AS last_end
     FROM tasks WHERE assigned_agent_id IS NOT NULL GROUP BY assigned_agent_id;
 
--- One row a command, those of a batch unfolded.
+-- One row per command, with batches expanded.
 CREATE VIEW raft_commands AS
     SELECT log_index, 1::BIGINT AS position, term, "timestamp", command_type, command_data
     FROM raft_log WHERE command_type <> 'batch'
@@ -126,14 +126,14 @@ CREATE TABLE task_steps (
 );
 CREATE INDEX task_steps_number ON task_steps (task_id, number);
 
--- Tasks whose steps may have changed since they were read. `marks` grows with each sign of that.
+-- Tasks whose steps may have changed since they were read. `marks` counts the possible changes.
 CREATE TABLE mirror_steps_due (
     task_id UUID PRIMARY KEY,
     marks   BIGINT NOT NULL DEFAULT 1
 );
 
--- A forgotten task's id is used again: the earlier task's steps must go, also if the new one never has any. A trigger costs
--- nothing for all other tasks, where a statement would look each of them up.
+-- When a deleted task's id is reused, the old task's steps must be removed even if the new task has none. A trigger is
+-- cheaper than a statement, which would have to look up every task.
 CREATE FUNCTION mirror_task_replaced() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     INSERT INTO mirror_steps_due (task_id) VALUES (NEW.id) ON CONFLICT (task_id) DO UPDATE SET marks = mirror_steps_due.marks + 1;
@@ -149,36 +149,52 @@ CREATE OR REPLACE VIEW mirror_status AS
            (SELECT count(*) FROM mirror_steps_due) AS tasks_with_steps_to_read
     FROM mirror_cursor;
 
--- The tasks that were mirrored before are listed again, for their steps.
+-- List the tasks that are already mirrored again, so that their steps are read.
 UPDATE mirror_tenant SET listed = false, next_page = NULL;
 """
 
-MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS)
-"""Migration n is the n-th, from 1."""
+_JOURNAL: Final = """
+-- `kind` is NULL for steps that an earlier release recorded or mirrored.
+ALTER TABLE task_steps
+    ADD COLUMN kind      VARCHAR(20),
+    ADD COLUMN cancelled BOOLEAN NOT NULL DEFAULT false,
+    ADD COLUMN reopened  BOOLEAN NOT NULL DEFAULT false,
+    ADD COLUMN question  JSONB;
 
+CREATE TABLE task_warnings (
+    task_id  UUID,
+    position INTEGER,
+    code     TEXT NOT NULL,
+    message  TEXT NOT NULL,
+    PRIMARY KEY (task_id, position)
+);
+"""
 
-class MirrorError(TaskquorumError):
-    """The database cannot be what the mirror writes to; the text says why and what to do."""
+MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL)
+"""All migrations in order. The schema version is the number of migrations applied."""
 
 
 async def migrate(connection: Any) -> int:
-    """Brings the schema to this release's version and returns how many migrations that took.
+    """Upgrades the schema to this release's version and returns the number of migrations applied.
 
-    The caller holds the mirror's lock. Raises MirrorError for a schema of a newer release, and where a table of the same name
-    is somebody else's.
+    The caller must hold the mirror's lock. Raises MirrorError if the schema is from a newer release, or if another application
+    already has a table with one of the mirror's names.
     """
     await connection.execute(
         "CREATE TABLE IF NOT EXISTS mirror_schema (version INTEGER PRIMARY KEY, applied_at TIMESTAMPTZ NOT NULL DEFAULT now())"
     )
     version: int = await connection.fetchval("SELECT coalesce(max(version), 0) FROM mirror_schema")
     if version > len(MIGRATIONS):
-        raise MirrorError(f"the database has schema {version} of a newer release, this one knows {len(MIGRATIONS)}: upgrade")
+        raise MirrorError(
+            f"the database has schema version {version} from a newer release, but this mirror only supports version "
+            f"{len(MIGRATIONS)}. Upgrade the mirror."
+        )
     for number, statements in enumerate(MIGRATIONS[version:], version + 1):
         try:
-            async with connection.transaction():
+            async with transaction(connection):
                 await connection.execute(statements)
                 await connection.execute("INSERT INTO mirror_schema (version) VALUES ($1)", number)
         except asyncpg.DuplicateTableError as error:
-            advice = "give the mirror a database or a schema of its own, by ?search_path=NAME in the DSN"
-            raise MirrorError(f"{error}, and it is not the mirror's: {advice}") from error
+            advice = "Give the mirror its own database, or its own schema with ?search_path=NAME in the DSN."
+            raise MirrorError(f"{error} and does not belong to the mirror. {advice}") from error
     return len(MIGRATIONS) - version

@@ -1,16 +1,16 @@
-"""The mirror's input from a cluster: two streams, lists, steps and the nodes, from any server that answers.
+"""Reads the mirror's input (the log, task changes, task lists, steps and nodes) from any available server.
 
-Streams are pulled: while the database writes, they fill a buffer of fixed size, and then the server pauses. So a batch is what
-arrived while the previous one was written.
+The streams have backpressure. While the database is being written, they fill a fixed-size buffer and then the server pauses. Each
+batch therefore holds the data that arrived while the previous batch was written.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Final
+from typing import Final, TypeVar
 
 import aiohttp
 import msgspec
@@ -26,11 +26,14 @@ from taskquorum_server.features.tasks.rows import (
     TaskRow,
 )
 from taskquorum_server.mirror.steps import StepPage
+from taskquorum_server.mirror.storable import without_half_pairs
+
+T = TypeVar("T")
 
 LOG = logging.getLogger("taskquorum.mirror")
 
 PAGE_ITEMS: Final = 500
-"""Tasks of one page. A server scans up to 20,000 tasks for a page of any size, so small ones cost it more."""
+"""Number of tasks per page. A server scans up to 20,000 tasks for a page of any size, so small pages are more expensive."""
 
 
 class TaskPage(Struct):
@@ -53,27 +56,45 @@ class NodeRow(Struct):
 
 
 class ClusterView(Struct):
-    """A node's view of its cluster; without an id before it belongs to one."""
+    """A node's view of its cluster. `cluster_id` is None until the node has joined one."""
 
     cluster_id: str | None
     nodes: list[NodeRow]
 
 
-_page: Final = msgspec.json.Decoder(TaskPage).decode
-_entry: Final = msgspec.json.Decoder(LogRow).decode
-_changes: Final = msgspec.json.Decoder(TaskChanges).decode
-_steps: Final = msgspec.json.Decoder(StepPage).decode
-_view: Final = msgspec.json.Decoder(ClusterView).decode
+def _decoder(kind: type[T]) -> Callable[[bytes | str], T]:
+    """Returns a JSON decoder that replaces unpaired surrogates, which msgspec rejects but earlier releases may have stored."""
+    decoder = msgspec.json.Decoder(kind)
+
+    def decode(text: bytes | str) -> T:
+        try:
+            return decoder.decode(text)
+        except (msgspec.DecodeError, UnicodeError):
+            return decoder.decode(without_half_pairs(text if isinstance(text, str) else text.decode(errors="replace")))
+
+    return decode
+
+
+_page: Final = _decoder(TaskPage)
+_entry: Final = _decoder(LogRow)
+_changes: Final = _decoder(TaskChanges)
+_steps: Final = _decoder(StepPage)
+_view: Final = _decoder(ClusterView)
 
 
 class Source:
-    """A cluster behind a list of servers. Every call retries on all of them: only what every server refuses is raised."""
+    """Reads from a cluster through a list of servers. Requests are retried on all servers, and only permanent
+    errors are raised.
+    """
 
     def __init__(self, link: Link) -> None:
         self._link = link
 
     async def entries(self, start: int) -> AsyncGenerator[list[LogRow], None]:
-        """The committed log from `start` on: never an empty batch. Raises GoneError when no server has it: each cuts its own."""
+        """Yields non-empty batches of committed log entries from index `start`.
+
+        Each server compacts its log independently, so GoneError is only raised when none of them has the entries.
+        """
         failures: list[GoneError] = []
         while True:
             try:
@@ -84,14 +105,14 @@ class Source:
                         yield [_entry(message.data) for message in messages]
             except GoneError as error:
                 failures.append(error)
-                # Others that follow the same cluster move from server to server too: twice around meets all.
+                # Other streams share this connection and may switch it to another server too, which can skip a server. Allow
+                # twice as many failures as there are servers before giving up.
                 if len(failures) >= 2 * len(self._link.servers):
                     raise min(failures, key=lambda one: int(one.extra["oldest"])) from error
                 self._link.next_server(self._link.server)
 
     async def changes(self, start: int) -> AsyncGenerator[tuple[list[TaskRow], list[ForgottenTask], int], None]:
-        """Tasks as they are after the changes from revision `start` on, and the revision up to which these are complete.
-
+        """Yields batches of changes from revision `start`, as (changed tasks, deleted tasks, revision reached).
         Raises GoneError.
         """
         async with aclosing(self._follow("/tasks/changes", {}, "from_revision", start)) as pieces:
@@ -101,20 +122,22 @@ class Source:
                 yield items, [task for message in decoded for task in message.forgotten], decoded[-1].revision
 
     async def page(self, tenant: str, cursor: str | None) -> TaskPage:
-        """A page of a tenant's tasks, newest first, at least as new as all that was read before."""
+        """Returns a page of a tenant's tasks, newest first. The data is at least as recent as every earlier read."""
         params = {"tenant": tenant, "limit": str(PAGE_ITEMS)} | ({} if cursor is None else {"cursor": cursor})
         return _page(await self._get("/tasks/distributed", params))
 
     async def steps(self, task_id: str, after: int) -> StepPage | None:
-        """A page of a task's steps with numbers above `after`, at least as new as all that was read before; None for a task that
-        the cluster does not have."""
+        """Returns a page of a task's steps with numbers above `after`, or None if the cluster does not have the task.
+
+        The data is at least as recent as every earlier read.
+        """
         try:
             return _steps(await self._get(f"/tasks/{task_id}/steps", {"after": str(after)}))
         except NotFoundError:
             return None
 
     async def tenants(self) -> list[str]:
-        """Tenants that an operator has written a document for."""
+        """Returns the tenants that have a tenant document."""
         found: list[str] = []
         cursor: dict[str, str] = {}
         while True:
@@ -125,7 +148,7 @@ class Source:
             cursor = {"cursor": answer["next_cursor"]}
 
     async def view(self) -> ClusterView:
-        """The cluster as one of its nodes sees it."""
+        """Returns the cluster status as seen by one of the nodes."""
         return _view(await self._get("/cluster/status", {}))
 
     async def _get(self, path: str, params: dict[str, str]) -> bytes:
@@ -139,7 +162,7 @@ class Source:
                 return body
 
     async def _follow(self, path: str, params: dict[str, str], place: str, start: int) -> AsyncGenerator[list[SseMessage], None]:
-        """A stream that survives the failure of any server: it resumes after the last id, on the next one."""
+        """Follows an event stream. If a server fails, the stream resumes after the last event id on the next server."""
         attempt = 0
         while True:
             server = self._link.server
@@ -159,7 +182,7 @@ class Source:
             attempt += 1
             if attempt % len(self._link.servers) == 0:
                 LOG.warning(
-                    "stream %s: no server available, the last was %s (%s); retrying",
+                    "stream %s: no server is available (last tried %s: %s); retrying",
                     path,
                     server,
                     failure or type(failure).__name__,

@@ -1,1 +1,1 @@
-"""The only interface to the native node: typed commands in, outcomes out."""
+"""Interface to the native node, which accepts typed commands and returns their outcomes."""

@@ -1,8 +1,8 @@
-"""Whether there is a leader, and whether it still answers what this node sends to it.
+"""Detects a leader that has stopped responding, and counts failed elections.
 
-A node that is partitioned together with its leader keeps that leader for up to two more election timeouts, and its requests would
-wait in vain. Missing answers show the partition sooner: a request is pending, and none was answered for a whole election timeout.
-An overloaded cluster answers late, but it answers.
+If this node and the leader are both cut off from the majority, the leader only steps down after up to two election timeouts.
+Requests would hang in the meantime. This module notices sooner, when requests are pending and the leader has not responded for a
+whole election timeout. Overload does not trigger this, because an overloaded cluster still responds, only later.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 
 
 class LeaderLiveness:
-    """Counts pending requests. `now` returns monotonic seconds; `limit_s` is the longest time without an answer."""
+    """Tracks pending requests to the leader. `now` returns monotonic seconds, and `limit_s` is the longest acceptable silence."""
 
     def __init__(self, now: Callable[[], float], limit_s: float) -> None:
         self._now = now
@@ -21,32 +21,32 @@ class LeaderLiveness:
         self._since: float | None = None
 
     def on_request(self) -> None:
-        """A request was sent that a leader must answer."""
+        """Records that a request was sent that needs a response from the leader."""
         self._waiting += 1
         if self._since is None:
             self._since = self._now()
 
     def on_answer(self, answered: bool) -> None:
-        """It was answered, or timed out: only an answer ends the silence."""
+        """Records that a request got a response or timed out. Only a response resets the silence timer."""
         self._waiting -= 1
-        assert self._waiting >= 0, "more ended than was asked"
+        assert self._waiting >= 0, "more requests finished than were sent; please report this bug"
         if answered:
             self._since = self._now() if self._waiting else None
 
     def reset(self) -> None:
-        """Another leader is known: the silence was the previous one's, and pending requests are sent again."""
+        """Restarts the silence timer for a new leader, to which the pending requests are sent again."""
         self._since = self._now() if self._waiting else None
 
     @property
     def is_silent(self) -> bool:
-        """A request is pending, and none has been answered for `limit_s`."""
+        """Whether the leader has responded to no request for `limit_s`, although at least one was waiting."""
         return self._since is not None and self._now() - self._since >= self._limit_s
 
 
 class Elections:
-    """Counts failed elections: each `timeout_s` without a leader is one.
+    """Counts each `timeout_s` without a leader as one failed election.
 
-    The nodes of a cluster do not all start at once, so the first START_S of a node's first search do not count.
+    The nodes of a cluster do not all start at once, so the first START_S seconds before a node's first leader are not counted.
     """
 
     START_S: Final = 30.0
@@ -59,7 +59,7 @@ class Elections:
         self._since: float | None = None
 
     def record_leader(self, known: bool) -> None:
-        """A leader is known from now, or none is."""
+        """Records whether a leader is currently known."""
         if known:
             self._failed, self._since, self._grace_s = self.failed, None, 0.0
         elif self._since is None:
@@ -67,6 +67,6 @@ class Elections:
 
     @property
     def failed(self) -> int:
-        """How many, with those of now."""
+        """Number of failed elections, including the current period without a leader."""
         lasted_s = 0.0 if self._since is None else max(0.0, self._now() - self._since)
         return self._failed + int(lasted_s / self._timeout_s)

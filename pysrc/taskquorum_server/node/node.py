@@ -1,21 +1,19 @@
-"""The native node on the event loop: batches calls into Rust, and dispatches its notices to callbacks.
+"""Connects the native node to the event loop by batching calls into Rust and dispatching its notices to callbacks.
 
-What always holds:
+* All calls made in one loop iteration are sent together, as one `propose`, one `read_index` and one `beat`.
+* Each accepted call gets exactly one callback, with either its outcomes or an error.
+* Watches on tasks, agents and events are reference-counted here. Rust is only called for the first and the last watcher.
+* All methods must be called on the loop's thread. Callbacks run on that thread and may call any method.
 
-* All calls of one loop iteration cross together: one `propose`, one `read_index`, one `beat`.
-* Each accepted call gets one callback: with its outcomes, or with a problem.
-* Watches of tasks, agents and events are counted here; Rust is called for the first and the last one only.
-* All methods belong to the loop's thread; callbacks run on it and may call any method.
-
-A `ProblemError` that a callback raises is passed to its own `failed`; any other exception is logged and becomes a 500: a bug in
-one request must not affect others.
+If a callback raises `ProblemError`, the error is passed to the call's `failed` callback. Any other exception is logged and
+becomes a 500 response, so that a bug in one request does not affect others.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
-from asyncio import AbstractEventLoop
+from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -23,8 +21,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from taskquorum.errors import BusyError, OutcomeUnknownError, ProblemError, UnavailableError
+from taskquorum_server import turns
 from taskquorum_server._native import Busy, Notice, ProposalEnd
-from taskquorum_server.node.commands import Command, encode
+from taskquorum_server._native import Outcome as Outcome
+from taskquorum_server.node.commands import Command, LazyCommands, encode_all
 from taskquorum_server.node.leader_liveness import Elections, LeaderLiveness
 from taskquorum_server.node.protocol import Native
 
@@ -33,49 +33,41 @@ LOG = logging.getLogger("taskquorum.node")
 PROPOSE_TIMEOUT_MS: Final = 10_000
 READ_TIMEOUT_MS: Final = 5_000
 HEARTBEAT_TIMEOUT_MS: Final = 900
-"""Below the second that an agent waits for the answer to a heartbeat."""
+"""Timeout for relaying a heartbeat. It is shorter than the one second that an agent waits for the response."""
 HEARTBEAT_BATCH_S: Final = 0.1
-"""Each message to the leader costs both nodes a dozen wake-ups, whatever is in it."""
+"""Time for which heartbeats are batched. Every message to the leader costs both nodes about a dozen thread wake-ups."""
 GROUP_COMMANDS_MAX: Final = 1_000
 GROUP_BYTES_MAX: Final = 4 << 20
+PARSED_ON_LOOP_BYTES_MAX: Final = 1 << 20
+"""Larger command groups are parsed on a worker thread, because parsing them can take tenths of a second."""
+VERSION_CHECK_S: Final = 1.0
 DRAIN_MAX: Final = 4_096
 ELECTION_TIMEOUT_S: Final = 1.0
-"""Without a leader for so long, polls end with 503, and the agents retry at the next node."""
+"""After this long without a leader, polls fail with 503 and agents move to the next node."""
 
 
-class Outcome(NamedTuple):
-    """The outcome of a command (`codec::outcome::Outcome`)."""
+class StepOutcome(NamedTuple):
+    """The outcome of a command on a task's journal (`codec::outcome::StepOutcome`)."""
 
-    refusal: int
-    revision: int
-    status: int
-    epoch: int
-    agent_id: str
-    agent_epoch: int
-    ids: Sequence[bytes]
-    names: Sequence[str]
-    replayed: bool
-    field: str
-    detail: str
-    key_revision: int
-    create_revision: int
-    key_version: int
-    lock: bytes | None = None
-    """The outcome at a lock: JSON, see `_native.pyi`."""
-    conflict: str = ""
-    """The id of the conflict that kept a completion from counting."""
-    of_transaction: tuple[bool, int, Sequence[tuple[Any, ...]], bytes, str] | None = None
-    """(succeeded, refused operation from 1 or 0, its operations' outcomes, the value read, the key's lease)"""
-    step: tuple[int, str, int, int] | None = None
-    """(children ended, what holds a call back or "", ms until its turn, cluster time)"""
+    calls_ended: int
+    held_back: str
+    """Reason why the step has to wait, or "" if it may start."""
+    wait_ms: int
+    cluster_us: int
+    last_number: int
+    kept: Sequence[tuple[int, str, str, int]]
+    """Effects that a retry or fork will not run again, each as (step number, name, key, occurrence)."""
+    kept_count: int
 
-
-_outcome: Final[Callable[[tuple[Any, ...]], Outcome]] = partial(tuple.__new__, Outcome)
-"""From the tuple that crosses, which has all fields."""
+    @classmethod
+    def of(cls, outcome: Outcome) -> StepOutcome:
+        """Extracts the step outcome from the outcome of an accepted journal command."""
+        assert outcome.step is not None
+        return cls._make(outcome.step)
 
 
 class Heartbeat(NamedTuple):
-    """The leader's answer to a heartbeat. `lease_ms` 0: the lease was not renewed."""
+    """The leader's response to a heartbeat. If `lease_ms` is 0, the lease was not renewed."""
 
     lease_ms: int
     heartbeat_ms: int
@@ -84,26 +76,27 @@ class Heartbeat(NamedTuple):
 
 
 ANY_AGENT: Final = ""
-"""For `Node.watch_agent`: called back when any agent's registration or status changes."""
+"""Pass this id to `Node.watch_agent` to watch the registration and status of all agents."""
 Load = tuple[int, int, int] | None
-"""Of an agent's cpu, memory and network, in basis points."""
+"""An agent's CPU, memory and network load in basis points, or None if not reported."""
 Failed = Callable[[ProblemError], None]
 OnOutcomes = Callable[[list[Outcome]], None]
 Propose = Callable[[Sequence[Command], OnOutcomes, Failed], None]
-"""`Node.propose`, or a function that authorizes the caller first."""
+"""Type of `Node.propose`, and of wrappers that authorise the caller first."""
 
 
-class _Proposal(NamedTuple):
-    commands: Sequence[bytes]
-    """Encoded."""
+class _Proposal(msgspec.Struct):
+    count: int
+    pieces: Sequence[bytes]
+    """The commands as JSON. Each piece has one or more of them, separated by commas."""
     then: OnOutcomes
     failed: Failed
 
 
 class Node:
-    """Callbacks over a `Native`; `on_notify` is to be called whenever its eventfd is readable.
+    """Callback-based wrapper around a native node. Call `on_notify` whenever the node's eventfd is readable.
 
-    `clock` returns monotonic seconds, used for leader timeouts; the default is the loop's.
+    `clock` returns the monotonic seconds used for leader timeouts. It defaults to the loop's clock.
     """
 
     def __init__(self, native: Native, loop: AbstractEventLoop, clock: Callable[[], float] | None = None) -> None:
@@ -116,16 +109,24 @@ class Node:
         self.on_stopped: Callable[[str], None] = lambda detail: None
         self.on_leader_lost: Callable[[], None] = lambda: None
         self.on_leader_known: Callable[[], None] = lambda: None
-        """A leader is known, after none was."""
+        """Called when a leader becomes known after a period without one."""
         self.on_elected: Callable[[], None] = lambda: None
         self.on_schedules_changed: Callable[[], None] = lambda: None
-        """A schedule changed or fired."""
+        """Called when a schedule has changed or fired."""
         self.on_blob: Callable[[str, str, int], None] = lambda tenant, sha256, create_revision: None
         self.on_blobs: Callable[[bool], None] = lambda verify: None
         self._loop = loop
         self._now = clock or loop.time
         self._leaderless_since: float | None = self._now()
+        self._has_journal = False
+        self._machine_version = 0
+        self._version_read_at = float("-inf")
         self._proposals: list[_Proposal] = []
+        self._groups_being_parsed = 0
+        self._early_notices: dict[int, tuple[int, int, list[Outcome]]] = {}
+        """Results of proposals that finished before the worker thread that submitted them had returned their token, keyed by that
+        token.
+        """
         self._reads: list[tuple[Callable[[], None], Failed]] = []
         self._heartbeats: list[tuple[tuple[str, int, Load], Callable[[Heartbeat], None], Failed]] = []
         self._flushing = False
@@ -141,22 +142,44 @@ class Node:
         self._locks: dict[int, list[Callable[[int], None]]] = {}
         self._events: list[Callable[[int], None]] = []
 
-    # ---- out: collected in one loop iteration, sent at its end ----------------------------
+    # ---- Outgoing calls, which are batched per loop iteration ----
 
     def propose(self, commands: Sequence[Command], then: OnOutcomes, failed: Failed) -> None:
-        """Proposes commands; `then` gets one outcome a command. Fails at once while the node is cut off."""
+        """Proposes commands and calls `then` with one outcome per command. Fails immediately if no leader is reachable."""
         if self.is_cut_off:
             failed(_no_leader())
             return
-        self._proposals.append(_Proposal(list(map(encode, commands)), then, failed))
+        if turns.is_active():
+            then = turns.continued(partial(guarded, then, failed))
+        whole = commands.encoded() if isinstance(commands, LazyCommands) else None
+        encoded = [whole] if whole else list(map(encode_all, turns.paced_runs(commands)))
+        turns.pause()
+        self._proposals.append(_Proposal(len(commands), encoded, then, failed))
         self._flush_soon()
 
+    def has_machine_version(self, version: int) -> bool:
+        """Returns whether all nodes support this machine version. An upgrade is detected within `VERSION_CHECK_S`."""
+        if self._machine_version < version and self._now() >= self._version_read_at + VERSION_CHECK_S:
+            self._machine_version = msgspec.json.decode(self.native.status()).get("machine_version", 0)
+            self._version_read_at = self._now()
+        return self._machine_version >= version
+
+    def has_journal(self) -> bool:
+        """Returns whether this node has applied the upgrade to machine version 7. True is cached, since
+        versions never decrease.
+        """
+        self._has_journal = self._has_journal or self.native.has_journal()
+        return self._has_journal
+
     def await_read_index(self, then: Callable[[], None], failed: Failed) -> None:
-        """Calls `then` once local state is as new as every write acknowledged before this call. Fails at once while the
-        node is cut off."""
+        """Calls `then` when the local state includes all writes acknowledged so far. Fails immediately if no
+        leader is reachable.
+        """
         if self.is_cut_off:
             failed(_no_leader())
             return
+        if turns.is_active():
+            then = turns.continued(partial(guarded, then, failed))
         self._reads.append((then, failed))
         self._flush_soon()
 
@@ -170,7 +193,9 @@ class Node:
         *,
         batched: bool = False,
     ) -> None:
-        """Relays an agent's heartbeat to the leader; a `batched` one waits up to `HEARTBEAT_BATCH_S` for others."""
+        """Relays an agent's heartbeat to the leader. With `batched`, it waits up to `HEARTBEAT_BATCH_S` to be
+        sent with others.
+        """
         self._heartbeats.append(((agent_id, agent_epoch, load), then, failed))
         if not batched:
             self._flush_soon()
@@ -184,11 +209,11 @@ class Node:
                 self.native.report_connected(agents)
 
     def transfer_leader(self, to: str | None, then: Callable[[bool, str], None], failed: Failed) -> None:
-        """Requests a leadership transfer; `then` gets whether it succeeded, and why not."""
+        """Requests a leadership transfer. `then` receives whether it succeeded and, if not, the reason."""
         self._start_operation(lambda: self.native.transfer_leader(to, PROPOSE_TIMEOUT_MS), then, failed)
 
     def await_member(self, node_id: str, timeout_ms: int, then: Callable[[bool, str], None], failed: Failed) -> None:
-        """Waits until the requested change of a member is complete; `then` gets whether it is, and the progress."""
+        """Waits for a membership change to complete. `then` receives whether it did, and a description of the progress."""
         self._start_operation(lambda: self.native.await_member(node_id, timeout_ms), then, failed)
 
     def snapshot(self, then: Callable[[bool, str], None], failed: Failed) -> None:
@@ -196,7 +221,7 @@ class Node:
         self._start_operation(lambda: self.native.snapshot(), then, failed)
 
     def verify(self, timeout_ms: int, then: Callable[[bool, str], None], failed: Failed) -> None:
-        """Has every node recompute its state hash over all rows; `status` shows what came out."""
+        """Makes every node recompute its state hash from all rows. `status` shows the result."""
         self._start_operation(lambda: self.native.verify(timeout_ms), then, failed)
 
     def _start_operation(self, start: Callable[[], int], then: Callable[[bool, str], None], failed: Failed) -> None:
@@ -238,34 +263,53 @@ class Node:
         group: list[_Proposal] = []
         count = size = 0
         for proposal in proposals:
-            added = sum(map(len, proposal.commands))
-            if group and (count + len(proposal.commands) > GROUP_COMMANDS_MAX or size + added > GROUP_BYTES_MAX):
+            added = sum(map(len, proposal.pieces))
+            if group and (count + proposal.count > GROUP_COMMANDS_MAX or size + added > GROUP_BYTES_MAX):
                 self._propose_group(group, count)
                 group, count, size = [], 0, 0
             group.append(proposal)
-            count += len(proposal.commands)
+            count += proposal.count
             size += added
         self._propose_group(group, count)
 
     def _propose_group(self, group: list[_Proposal], count: int) -> None:
-        text = b"[" + b",".join([command for proposal in group for command in proposal.commands]) + b"]"
+        text = b"[%b]" % b",".join([piece for proposal in group for piece in proposal.pieces])
+        propose = partial(self.native.propose, text, PROPOSE_TIMEOUT_MS)
+        if len(text) <= PARSED_ON_LOOP_BYTES_MAX:
+            self._await_outcomes(group, count, propose)
+            return
+
+        def on_parsed(token: Future[int]) -> None:
+            self._groups_being_parsed -= 1
+            self._await_outcomes(group, count, token.result)
+
+        self._groups_being_parsed += 1
+        self._loop.run_in_executor(None, propose).add_done_callback(on_parsed)
+
+    def _await_outcomes(self, group: list[_Proposal], count: int, get_token: Callable[[], int]) -> None:
         try:
-            token = self.native.propose(text, PROPOSE_TIMEOUT_MS)
+            token = get_token()
         except Busy:
             for proposal in group:
                 proposal.failed(_busy())
         except ValueError:
-            if len(group) > 1:  # One command is invalid: the others must not fail with it.
+            if len(group) > 1:  # Propose them separately, so that one invalid command does not fail the others.
                 for proposal in group:
-                    self._propose_group([proposal], len(proposal.commands))
+                    self._propose_group([proposal], proposal.count)
                 return
-            LOG.exception("internal error: the native node rejected an encoded command")
-            group[0].failed(ProblemError("the command could not be encoded"))
+            LOG.exception("internal error: the native node rejected an encoded command; please report this bug")
+            group[0].failed(
+                ProblemError(
+                    "the command could not be encoded because of an internal error, so nothing was done. Please report this bug."
+                )
+            )
         else:
             self._in_flight[token] = (group, count)
             self._liveness.on_request()
+            if token in self._early_notices:
+                self._on_proposed(token, *self._early_notices.pop(token))
 
-    # ---- in: what the eventfd announces ---------------------------------------------------
+    # ---- Incoming notices ----
 
     def on_notify(self) -> None:
         """Dispatches the notices of the native node."""
@@ -275,15 +319,25 @@ class Node:
                 try:
                     self._HANDLERS[notice[0]](self, *notice[1:])
                 except Exception:
-                    LOG.exception("internal error: the handler of notice %r failed, notice dropped", notice[0])
+                    LOG.exception(
+                        "internal error: the handler for notice %r failed and the notice was dropped; please report this bug",
+                        notice[0],
+                    )
             if len(notices) < DRAIN_MAX:
                 return
 
-    def _on_proposed(self, token: int, end: int, revision: int, outcomes: list[tuple[Any, ...]]) -> None:
+    def _on_proposed(self, token: int, end: int, revision: int, outcomes: list[Outcome]) -> None:
+        if self._groups_being_parsed and token not in self._in_flight:
+            self._early_notices[token] = (end, revision, outcomes)
+            return
         group, count = self._in_flight.pop(token)
         self._liveness.on_answer(end == ProposalEnd.APPLIED)
         if end == ProposalEnd.APPLIED and len(outcomes) != count:
-            LOG.error("internal error: %d outcomes for %d commands, answering outcome_unknown", len(outcomes), count)
+            LOG.error(
+                "internal error: got %d outcomes for %d commands, responding with outcome_unknown; please report this bug",
+                len(outcomes),
+                count,
+            )
             end = ProposalEnd.OUTCOME_UNKNOWN
         if end:
             problem = refusal(self.native) if end == ProposalEnd.REFUSED else _failure(end)
@@ -292,8 +346,8 @@ class Node:
             return
         first = 0
         for proposal in group:
-            own_outcomes = list(map(_outcome, outcomes[first : first + len(proposal.commands)]))
-            first += len(proposal.commands)
+            own_outcomes = outcomes[first : first + proposal.count]
+            first += proposal.count
             guarded(proposal.then, proposal.failed, own_outcomes)
 
     def _on_readable(self, token: int, ok: bool) -> None:
@@ -302,7 +356,11 @@ class Node:
             if ok:
                 guarded(then, failed)
             else:
-                failed(UnavailableError("no leader confirmed the read in time", code="no_leader"))
+                failed(
+                    UnavailableError(
+                        "the read timed out because no leader confirmed it. Retry, or use another node.", code="no_leader"
+                    )
+                )
 
     def _on_heartbeat(self, token: int, lease_ms: int, heartbeat_ms: int, stale: bool, unknown: bool) -> None:
         then, failed = self._heartbeats_in_flight.pop(token)
@@ -373,20 +431,20 @@ class Node:
 
     @property
     def is_leaderless(self) -> bool:
-        """No leader has been known for one election timeout."""
+        """Whether no leader has been known for at least one election timeout."""
         since = self._leaderless_since
         return since is not None and self._now() - since >= ELECTION_TIMEOUT_S
 
     @property
     def is_cut_off(self) -> bool:
-        """No leader can be reached, as far as this node knows: requests that need one are refused at once."""
+        """Whether the leader appears to be unreachable. Requests that need a leader are then rejected immediately."""
         if self._liveness.is_silent:
             self._probe()
             return True
         return self.is_leaderless
 
     def _probe(self) -> None:
-        """Sends a read index of its own: the answer ends the silence."""
+        """Sends a read index request to check whether a silent leader responds again."""
         if self._probing:
             return
 
@@ -400,27 +458,31 @@ class Node:
         self._probing = True
         self._liveness.on_request()
 
-    # ---- interest --------------------------------------------------------------------------
+    # ---- Watches ----
 
     def watch_task(self, task_id: bytes, callback: Callable[[int], None]) -> Callable[[], None]:
-        """Calls back with the status (as a number) at every change, until the returned function is called."""
+        """Calls `callback` with the status number whenever the task changes. Returns a function that ends the watch."""
         return _subscribe(self._tasks, task_id, callback, self.native.watch_task)
 
     def watch_agent(self, agent_id: str, callback: Callable[[bool, bytes | None], None]) -> Callable[[], None]:
-        """Calls back when the agent has something to fetch, until the returned function is called: with whether that is about the
-        agent itself, and with the tasks' ids, None for all that it holds."""
+        """Calls `callback` whenever there are updates for an agent. Returns a function that ends the watch.
+
+        The callback receives whether the agent itself changed, and the ids of the changed tasks (None for all of its tasks).
+        """
         return _subscribe(self._agents, agent_id, callback, self.native.watch_agent)
 
     def is_agent_connected(self, agent_id: str) -> bool:
-        """Whether the agent is connected: it waits here for something to fetch."""
+        """Returns whether the agent is waiting for updates on this node."""
         return agent_id in self._agents
 
     def watch_lock(self, asked: int, callback: Callable[[int], None]) -> Callable[[], None]:
-        """Calls back when a wait for a lock is over, with its token or 0, until the returned function is called."""
+        """Calls `callback` with the lock's token, or 0 on failure, when a lock wait ends. Returns a function
+        that ends the watch.
+        """
         return _subscribe(self._locks, asked, callback, self.native.watch_lock)
 
     def watch_events(self, callback: Callable[[int], None]) -> Callable[[], None]:
-        """Calls back with the newest revision that has events, until the returned function is called."""
+        """Calls `callback` with the latest revision whenever there are new events. Returns a function that ends the watch."""
         if not self._events:
             self.native.watch_events(True)
         self._events.append(callback)
@@ -454,38 +516,54 @@ def _subscribe(
 
 
 def guarded(then: Callable[..., None], failed: Failed, *arguments: Any) -> None:
-    """Calls `then`, and `failed` when that raises."""
+    """Calls `then`, and reports any exception that it raises to `failed`."""
     try:
         then(*arguments)
     except ProblemError as problem:
         failed(problem)
     except Exception:
-        LOG.exception("internal error: a callback failed, answering 500")
-        failed(ProblemError("the request failed"))
+        LOG.exception("internal error: a callback failed, responding with status 500; please report this bug")
+        failed(
+            ProblemError("the request failed because of an internal error. Retry, and check the server log if it fails again.")
+        )
 
 
 def _log_failure(problem: ProblemError) -> None:
-    LOG.error("internal error: a watch callback failed: %s", problem)
+    LOG.error("internal error: a watch callback failed: %s; please report this bug", problem)
 
 
 def _no_leader() -> ProblemError:
-    return UnavailableError("this node has known no leader for an election timeout: nothing was done", code="no_leader")
+    return UnavailableError("this node cannot reach a leader, so nothing was done. Retry, or use another node.", code="no_leader")
 
 
 def refusal(native: Native) -> ProblemError:
-    """Why this node refuses requests: it has fenced itself, or no majority agrees on the state."""
+    """Returns the error for a node that rejects requests because its state may be damaged, or because no majority of nodes agrees
+    on the state.
+    """
     status = msgspec.json.decode(native.status())
     if status.get("fenced"):
-        return UnavailableError(f"this node has fenced itself: {status['fenced']}", code="fenced", retry_after_s=1)
+        return UnavailableError(
+            f"this node has fenced itself: {status['fenced']}. Use another node while it recovers.",
+            code="fenced",
+            retry_after_s=1,
+        )
     stopped = status.get("writes_stopped")
-    return UnavailableError(stopped or "writes are stopped on this node", code="writes_stopped", retry_after_s=1)
+    return UnavailableError(
+        stopped or "this node is not accepting writes. Retry on another node, and check `taskquorum cluster status`.",
+        code="writes_stopped",
+        retry_after_s=1,
+    )
 
 
 def _busy() -> ProblemError:
-    return BusyError("the node's queue is full: nothing was done", retry_after_s=1)
+    return BusyError("this node's queue is full, so nothing was done. Retry after a short pause.", retry_after_s=1)
 
 
 def _failure(end: int) -> ProblemError:
     if end == ProposalEnd.OUTCOME_UNKNOWN:
-        return OutcomeUnknownError("timed out: the command may or may not take effect; retry with the same id or idempotency key")
-    return UnavailableError("timed out without a leader: nothing was done", code="no_leader")
+        return OutcomeUnknownError(
+            "the request timed out and may or may not take effect. Retry with the same id or idempotency key."
+        )
+    return UnavailableError(
+        "the request timed out waiting for a leader, so nothing was done. Retry, or use another node.", code="no_leader"
+    )

@@ -1,7 +1,16 @@
-"""The arrays the kernels work on, grouped by what a row is.
+"""Defines the arrays that the placement kernels work on, grouped by the meaning of a row.
 
-Named tuples, because numba takes them as they are: a kernel gets five groups instead of fifty arguments. All are
-C-contiguous, grow by doubling (`array_growth.grown`), and keep their meaning when they do: a new row is all fill values.
+The groups are named tuples because numba accepts those directly, so a kernel takes five arguments instead of fifty. All arrays
+are C-contiguous and grow by doubling (`array_growth.grown`). Existing rows keep their meaning, and new rows hold fill values.
+
+Terms used in this package:
+
+* A *class* is a task type together with one set of requirements.
+* A *form* is a set of classes that differ only in their preferences, so that the same agents can run all of them.
+* A *lane* is a service class (critical, interactive, batch or best effort). It follows from a task's priority.
+* A *slice* is a batch of up to SLICE_TASKS tasks whose placement is optimised together.
+* A task's *area* is its dominant share of the cluster times its predicted duration, in share-microseconds.
+* A *cell* is a scalar that is stored in an array so that a kernel can update it.
 """
 
 from typing import Final, NamedTuple
@@ -17,119 +26,136 @@ U32 = NDArray[np.uint32]
 U64 = NDArray[np.uint64]
 F64 = NDArray[np.float64]
 
-# Row states of a task.
+# Values of `Tasks.state`.
 FREE: Final = 0
-"""Not in use; `sibling` links the free rows."""
+"""The row is unused. Free rows are linked through `Tasks.sibling`."""
 QUEUED: Final = 1
-"""In its group's heap."""
+"""The task is waiting in its group's heap."""
 STALLED: Final = 2
-"""Excludes agents and found no other: out of its heap until capacity appears, so that it blocks no one."""
+"""The task cannot be placed, because every agent that has room is on its list of excluded agents. It is kept out of the queue
+until more capacity appears, so that it does not block other tasks.
+"""
 PENDING: Final = 3
-"""Decided here, not yet confirmed by the log; its capacity counts as leased."""
+"""The scheduler has chosen an agent for the task, but the assignment is not yet committed to the log. The capacity that the task
+needs already counts as used.
+"""
 HELD: Final = 4
-"""Assigned by the log."""
+"""The task's assignment to an agent has been committed to the log."""
 DEAD: Final = 5
-"""No longer a task, but still linked in a heap or in the stalled list; freed when it is reached."""
+"""The task is gone, but its row is still linked in a heap or in the stalled list. The row is freed when it is next reached."""
 GATHERED: Final = 6
-"""Waits in the list of its gang, while another member stands in the queue for it or some are missing; or, without a gang, was
-fetched ahead by an agent (prefetch_kernels.py)."""
+"""The task is waiting, but is not in any of the queue's heaps. This state has two uses. A member of a gang (tasks that must start
+together) has it while the gang is incomplete or another member holds the gang's place in the queue. Any other task has it while
+an agent has prefetched the task (see prefetch_kernels.py).
+"""
 
 # Bits of `Tasks.flags`, as in `PolicyBatch.flags`.
 PREEMPTIBLE: Final = 1
 CHECKPOINTED: Final = 2
 IDEMPOTENT: Final = 4
 AHEAD: Final = 8
-"""An agent has fetched it ahead."""
+"""An agent has prefetched the task."""
 DIRECT: Final = 16
-"""With `OP_TAKEN`: the log handed it over in the command that made it possible, without a decision."""
+"""Set with `OP_TAKEN` when the state machine assigned the task directly, without a decision by the policy."""
 LATE: Final = 64
-"""Of the policy's own: the log knows that it is not expected to end by its deadline."""
+"""The log has recorded that the task is expected to miss its deadline. Only the policy sets this flag."""
 URGENT: Final = 128
-"""Of the policy's own: its deadline has moved it one service class up."""
+"""The task was moved up one service class, for example from batch to interactive, because its deadline is near. Only the
+scheduler sets this flag.
+"""
 
-# Operations of a delta, as in `PolicyBatch.op`.
+# Kinds of change to a task that the scheduler receives from the state machine. The values match `PolicyBatch.op`.
 OP_READY: Final = 1
 OP_GONE: Final = 2
 OP_TAKEN: Final = 3
 OP_FREED: Final = 4
 
-# Cells of `Queue.cell`.
+# Indexes into `Queue.cell`.
 USED: Final = 0
-"""Task rows ever used; rows beyond are untouched."""
+"""Number of task rows that have ever been used. Later rows are untouched."""
 FREE_HEAD: Final = 1
 QUEUED_COUNT: Final = 2
 DEAD_COUNT: Final = 3
 PENDING_COUNT: Final = 4
 HELD_COUNT: Final = 5
 STALLED_COUNT: Final = 6
-"""Entries of the stalled list, dead ones included."""
+"""Length of `Queue.stalled`, the list of tasks that exclude every agent with room. It includes tasks that have since been
+removed.
+"""
 ACTIVE_COUNT: Final = 7
-"""Groups in `Groups.active`."""
+"""Number of groups in `Groups.active`."""
 CAPACITY: Final = 8
-"""Version that grows whenever some agent may take more than before."""
+"""Version number that increases whenever an agent may have gained free capacity."""
 STALLED_AT: Final = 9
-"""`CAPACITY` when the stalled tasks were last put back."""
+"""Value that the `CAPACITY` counter had when the STALLED tasks were last put back in the queue."""
 MATCH_NEXT: Final = 10
-"""The match row that makes room next."""
+"""Row of the `Match` cache that the next cache miss will overwrite."""
 GROUPS_USED: Final = 11
-"""Group rows ever used."""
+"""Number of group rows that have ever been used."""
 GROUPS_FREE: Final = 12
-"""Head of the free groups, linked through `Groups.klass`; −1 for none."""
+"""Head of the list of free group rows, or −1 if it is empty. The list is linked through `Groups.klass`."""
 MATCH_ASKED: Final = 13
-"""How often a match row was asked for, and how often it had to be computed."""
+"""Number of lookups in the match cache. `MATCH_MADE` counts the misses."""
 MATCH_MADE: Final = 14
 KEPT: Final = 15
-"""The agent that the last slice kept for somebody, −1 for none."""
+"""Agent that the last scheduling round reserved for a task that does not fit yet, or −1 if none was reserved."""
 BESIDE_COUNT: Final = 16
-"""Groups in `Groups.beside`."""
+"""Number of groups in `Groups.beside`."""
 LIMIT_OPENED: Final = 17
-"""1 when an attempt with a limit ended since groups last came back."""
+"""Set to 1 when an attempt that counted against a concurrency or rate limit finishes. It is cleared once the tasks that wait for
+a limit have been checked again.
+"""
 WAKE_AT: Final = 18
-"""When time opens the next limit that is closed, 0 for never."""
+"""Earliest time at which a rate limit that has been reached allows another task to start, or 0 if no task waits for one."""
 SLACK_AT: Final = 19
-"""When deadlines are to be looked at next, 0 while no queued task has one."""
+"""Time of the next deadline check, or 0 if no queued task has a deadline."""
 HARD_ROW: Final = 20
-"""The task that has a place kept until it starts, −1 for none."""
+"""Row of the critical or urgent task for which an agent stays reserved until the task starts, or −1 if there is none."""
 SETTLED: Final = 21
-"""1 when nobody stood in another's way in the last slice decided."""
+"""Set to 1 if the last batch of placed tasks did not compete for capacity. Each task then has its best agent, so there is no need
+to look for a better assignment.
+"""
 CELLS: Final = 32
 
-# Cells of `Scores.cell`.
+# Indexes into `Scores.cell`.
 SCORED_VERSION: Final = 0
-"""`Agents.version` that the scores hold for."""
+"""Value of `Agents.version` for which the cached scores are valid."""
 SCORED_NEXT: Final = 1
-"""The row that makes room next."""
+"""Row of the score cache that is evicted next."""
 SCORED_ASKED: Final = 2
-"""How often the scores of a form were asked for, and how often they were not kept: both are counted for ever."""
+"""Number of lookups in the score cache. `SCORED_MADE` counts the misses. Neither counter is ever reset."""
 SCORED_MADE: Final = 3
 SCORED_USED: Final = 4
-"""Rows in use: those beyond were never taken."""
+"""Number of rows in use in the score cache."""
 SCORED_CELLS: Final = 5
 
-# Service classes ("lanes"), from the priority of a task.
+# Service classes, which the code calls "lanes". A task's priority determines its service class.
 LANES: Final = 4
 CRITICAL: Final = 0
 INTERACTIVE: Final = 1
 BATCH: Final = 2
 BEST_EFFORT: Final = 3
 
-# Cells of `Shares.mean`.
+# Indexes into `Shares.mean`.
 MEAN_RUN_US: Final = 0
-"""Mean duration of what finished, in microseconds."""
+"""Mean duration of finished attempts, in microseconds."""
 MEAN_COUNT: Final = 1
 MEANS: Final = 4
 
-# Rules of order.
+# Rules for ordering the queue.
 BY_AREA: Final = 0
-"""The product's: lane stride, tenant's virtual time, aged area, rank."""
+"""The order used in production. It picks the service class and then the tenant that has used the least of its fair share. Among
+that tenant's tasks, it prefers those that need little work or have waited long, and within a graph those on the longest remaining
+path.
+"""
 BY_SUBMIT: Final = 1
-"""First come, first served, whatever the tenant and priority: a baseline."""
+"""Baseline for benchmarks: first come, first served, regardless of tenant and priority."""
 BY_CHANCE: Final = 2
-"""A fixed shuffle of the task ids: a baseline."""
+"""Baseline for benchmarks: a fixed pseudo-random order of the task ids."""
 
 
 class Tasks(NamedTuple):
-    """One row a task the leader knows: queued, pending or held. Times are microseconds of cluster time."""
+    """Has one row for each queued, pending or assigned task. Times are microseconds of cluster time."""
 
     hi: U64
     lo: U64
@@ -137,183 +163,220 @@ class Tasks(NamedTuple):
     priority: I64
     tenant: I64
     limit: I64
-    """Row of `Limits` by key, 0 for none."""
+    """The task's row in `Limits`, or 0 if it has no concurrency or rate limit."""
     gang: I64
-    """Row of `Gangs`, 0 for none."""
+    """The task's row in `Gangs`, or 0 if it is not in a gang."""
     flags: I8
-    """PREEMPTIBLE, CHECKPOINTED, IDEMPOTENT, AHEAD, LATE, URGENT."""
+    """Bit set of PREEMPTIBLE, CHECKPOINTED, IDEMPOTENT, AHEAD, LATE and URGENT."""
     deadline: I64
-    """Cluster time by which it must have ended, 0 for none."""
+    """Cluster time by which the task must finish, or 0 if it has no deadline."""
     path: I64
-    """Microseconds that what follows it in its graph is predicted to take."""
+    """Predicted duration, in microseconds, of the longest chain of tasks that must run after this task in its graph."""
     unit: I64
-    """Row of `UnitCosts` of the graph it belongs to, −1 for a lone task."""
+    """Row of the task's graph in `UnitCosts`, or −1 for a standalone task."""
     group: I64
-    """Its row in `Groups` while it is queued."""
+    """The task's row in `Groups` while it is queued."""
     first: I64
-    """Order inside the group: lower `first`, then lower `second`, then lower id. Of a lone task the submit's revision, of
-    a task of a graph its negative rank."""
+    """Primary sort key within a group of queued tasks. Tasks are served in ascending order of `first`, `second` and id. A
+    standalone task uses the revision at which it was submitted. A task in a graph uses the negated length of its longest
+    remaining path, so that long paths start first.
+    """
     second: I64
-    """Of a lone task its position in the submit, of a task of a graph (negative out-degree, position)."""
+    """Secondary sort key. A standalone task uses its position in the submit request. A task in a graph uses its number of
+    dependent tasks (most first), followed by its position.
+    """
     ready: I64
-    """When it became ready."""
+    """Time at which the task became ready."""
     expected: I64
-    """Microseconds it is expected to run by what the submitter said; else −1 − octaves of its size / 2, which keeps tasks of
-    unlike sizes in groups of their own, or 0 without a size."""
+    """Run time in microseconds as estimated by the submitter. If there is no estimate, the field holds the negative value −1 −
+    log2(input size) / 2, so that tasks with very different input sizes are queued in separate groups. It is 0 if the input size
+    is unknown too.
+    """
     size: F64
-    """ln of the size of its input, 0 when it was not told."""
+    """Natural logarithm of the input size, or 0 if no size was given."""
     epoch: I64
     state: I8
     agent: I64
     devices: I64
-    """Bit set of the devices it leases on its agent."""
+    """Bit set of the devices that the task leases on its agent."""
     since: I64
-    """When it was proposed or taken."""
+    """Time at which the assignment was proposed or made."""
     ends: I64
-    """When it is predicted to end, from `since`."""
+    """Predicted finish time: `since` plus the predicted duration."""
     bound: I64
-    """Microseconds that nine of ten such attempts do not exceed, as predicted at `since`."""
+    """90th percentile of the attempt's duration in microseconds, as predicted when it was placed."""
     charge: F64
-    """Share-microseconds its tenant was charged when it was placed."""
+    """Usage that was charged to the task's tenant for fair sharing: the task's fraction of the cluster multiplied by its duration
+    in microseconds.
+    """
     excluded: I64
-    """Where its excluded agents begin in the pool, −1 for none; a pool list ends with −1."""
+    """Offset of the task's excluded agents in `Queue.pool`, or −1 if it has none. Each list in the pool ends with −1."""
     child: I64
     sibling: I64
     after: I64
-    """Next task that leases from the same agent, −1 at the end."""
+    """Next task in the linked list of tasks on the same agent, or −1 at the end."""
     previous: I64
 
 
 class Gangs(NamedTuple):
-    """One row a gang, from 1 on."""
+    """Has one row for each gang, which is a set of tasks that must start together. Row 0 is unused."""
 
     size: I64
-    """Members that start together."""
+    """Number of members that must start together."""
     waiting: I64
-    """Members that wait."""
+    """Number of members that are waiting."""
     first: I64
-    """First of them, linked through `Tasks.after`; −1 for none."""
+    """Row of the first waiting member, or −1. The members are linked through `Tasks.after`."""
     leader: I64
-    """The member that stands in the queue, −1 for none."""
+    """Row of the member that represents the gang in the queue, or −1."""
 
 
 class Queue(NamedTuple):
-    """The queue itself: the id table and the counters; the heaps are in `Groups`."""
+    """Holds the ready queue's lookup table from task id to row, and its counters. The order of the tasks is kept in `Groups`."""
 
     table: I64
-    """Open addressing by id, a power of two, at most half full; −1 is empty."""
+    """Open-addressing hash table from task id to row. Its size is a power of two, it is at most half full, and −1 is an empty
+    slot.
+    """
     blocked: I64
-    """Per class: capacity version at which it found no agent; until that version changes it is not tried again."""
+    """For each task class, the value of the `CAPACITY` counter when no agent had room for the class. The class is skipped until
+    the counter changes, which means that capacity may have been freed.
+    """
     stalled: I64
     pool: I64
-    """Excluded agents of tasks that have any."""
+    """Lists of excluded agents, for the tasks that have any."""
     gangs: Gangs
     cell: I64
 
 
 class Groups(NamedTuple):
-    """Queued tasks that differ only in their arrival (or, within a graph, their rank): one pairing heap each.
+    """Has one row for each group of similar queued tasks. Each group keeps its tasks in a pairing heap.
 
-    Every rule of order above the task compares groups, so a decision looks at groups, not at tasks.
+    The tasks of a group have the same tenant, requirements, priority and limits, so they only need to be ordered by arrival (or
+    by rank within a graph). All other ordering rules compare whole groups. The cost of choosing the next task therefore depends
+    on the number of groups and not on the number of tasks.
     """
 
     table: I64
-    """Open addressing by key, a power of two, at most half full; −1 is empty."""
+    """Open-addressing hash table from group key to row. Its size is a power of two, it is at most half full, and −1 is an empty
+    slot.
+    """
     unit: I64
     tenant: I64
     klass: I64
     priority: I64
     limit: I64
     expected: I64
-    """Expected duration in microseconds, in steps of ESTIMATE_STEPS an octave; 0 for the class's prediction."""
+    """Expected duration of the group's tasks in microseconds, rounded to ESTIMATE_STEPS steps per doubling. It is 0 if the tasks
+    have no estimate of their own, and the duration predicted for their class is used instead.
+    """
     root: I64
-    """Heap root, −1 when empty."""
+    """Task row at the root of the group's heap, or −1 if the heap is empty."""
     active: I64
-    """Groups with a heap, in no particular order."""
+    """Unordered list of the groups that have queued tasks and can be served."""
     active_at: I64
-    """Where a group stands in `active`, −1 when it does not."""
+    """Index of each group in `active`, or −1 if the group is not active."""
     beside: I64
-    """Groups with a heap that are not active, because their limit is closed."""
+    """Groups that have queued tasks but are set aside because their concurrency or rate limit has been reached."""
 
 
 class Limits(NamedTuple):
-    """What keys allow and were given. `key`, `most`, `rate` and `interval` have a row a limit, `running` one a concurrency
-    key, `next_at` one a rate's key; row 0 of each is none."""
+    """Holds the concurrency and rate limits and their current usage.
+
+    `key`, `most`, `rate` and `interval` have one row per limit, `running` has one row per concurrency key, and `next_at` has one
+    row per rate key. Row 0 of each array means "no limit".
+    """
 
     key: I64
     most: I64
-    """Attempts with the key beside which a task with this limit does not start."""
+    """A task with this limit cannot start while this many attempts with the same concurrency key are running."""
     rate: I64
     interval: I64
-    """Microseconds between two starts."""
+    """Minimum time between two starts, in microseconds."""
     running: I64
-    """Attempts pending or held."""
+    """Number of pending or assigned attempts with each concurrency key."""
     next_at: I64
-    """Earliest next start."""
+    """Earliest time at which the next task with each rate key may start."""
 
 
 class Times(NamedTuple):
-    """What each class is predicted to take, beside its p50 (`Shares.median`), and which of its tasks run. Written by
-    `predict.settle`."""
+    """Holds the duration predictions for each task class, and counts the class's running attempts.
+
+    `prediction_kernels.settle` writes the predictions. The predicted median is stored separately, in `Shares.median`.
+    """
 
     width: F64
-    """What nine of ten do not exceed, in p50s."""
+    """90th percentile of the duration, as a multiple of the median."""
     straggle: F64
-    """The same for 95 of 100: past it a task is a straggler."""
+    """95th percentile of the duration, as a multiple of the median. An attempt that runs longer is a straggler."""
     most: F64
-    """No bound lies above it, µs."""
+    """Upper limit for the class's predicted 90th percentile, in microseconds."""
     slope: F64
-    """Exponent of the size of the input."""
+    """The predicted duration grows with the input size raised to this power."""
     size: F64
-    """ln of the size that the p50 holds for: the mean of what ended, before that of what is known to wait."""
+    """Logarithm of the input size for which the median duration is predicted. It is the mean over the finished tasks, or over the
+    waiting tasks if none has finished yet.
+    """
     running: I64
-    """Attempts pending or held."""
+    """Number of pending or assigned attempts."""
     started: I64
-    """Sum of when they began."""
+    """Sum of the start times of the running attempts."""
     moved: I8
-    """Whether a task has ended since the class was settled."""
+    """Whether a task of the class has finished since its prediction was last computed."""
 
 
 class Shares(NamedTuple):
-    """What lanes, tenants and keys were given, and what a class is predicted to cost."""
+    """Tracks how much capacity each service class, tenant and concurrency or rate limit has used. Also holds the predicted
+    duration and resource needs of each task class.
+    """
 
     weight: F64
-    """Per tenant: its weight."""
+    """Fair-share weight of each tenant."""
     virtual: F64
-    """Per tenant: virtual time, share-microseconds per weight."""
+    """Each tenant's usage so far (fraction of the cluster × microseconds) divided by its weight. The tenant with the lowest value
+    is served first.
+    """
     queued: I64
-    """Per tenant: tasks queued or stalled."""
+    """Number of queued or stalled tasks of each tenant."""
     leased: I64
-    """Per tenant: tasks pending or held."""
+    """Number of pending or assigned tasks of each tenant."""
     lane_pass: F64
-    """Per lane: its stride, share-microseconds per weight."""
+    """Each service class's usage so far (fraction of the cluster × microseconds) divided by its weight. The service class with
+    the lowest value is served first.
+    """
     lane_queued: I64
     lane_slots: I64
-    """Per lane: slots leased."""
+    """Number of agent slots that the tasks of each service class occupy."""
     median: F64
-    """Per class: predicted p50 in microseconds."""
+    """Predicted median duration of each class, in microseconds."""
     late: F64
-    """Per class: predicted p90 in microseconds."""
+    """Predicted 90th percentile duration of each class, in microseconds."""
     share: F64
-    """Per class: dominant share of the whole cluster, max over resources of demand / total."""
+    """Dominant share of each class: the largest fraction of any cluster resource that one of its tasks needs."""
     total: I64
-    """Per resource: what all placeable agents have."""
+    """Total amount of each resource on all agents that can accept tasks."""
     mean: F64
     limits: Limits
     times: Times
 
 
 class UnitCosts(NamedTuple):
-    """One row a graph of which some task is known."""
+    """Has one row for each graph that has a task known to the policy."""
 
     area: F64
-    """Predicted share-microseconds of what has not finished."""
+    """Predicted work left in the graph: the sum, over its unfinished tasks, of the task's fraction of the cluster times its
+    duration in microseconds.
+    """
     since: I64
-    """When its first task became ready."""
+    """Time at which the graph's first task became ready."""
 
 
 class Classes(NamedTuple):
-    """One row a requirement class; capability needs lie in a pool, for few of many dimensions are asked for."""
+    """Has one row for each task class, which is a task type together with one set of requirements.
+
+    The required capabilities of all classes are stored back to back in the `need_*` arrays. A full matrix would be mostly empty,
+    because each class requires only a few of the many capabilities.
+    """
 
     need_from: I64
     need_count: I64
@@ -325,65 +388,70 @@ class Classes(NamedTuple):
     kind: I64
     """Index of the task type."""
     form: I64
-    """Classes that differ only in what they prefer have one form: the same agents can take them. 0 for a class that was never
-    told."""
+    """Index of the class's "form", which is shared by all classes that differ only in their preferences and can therefore run on
+    the same agents. It is 0 if the scheduler has not received the class's description yet.
+    """
     match_row: I64
-    """Row of `Match`, −1 when none is kept."""
+    """The class's row in the `Match` cache, or −1 if it is not cached."""
     seen: I64
-    """Tasks of it that were ready so far: the class mix."""
+    """Number of tasks of the class that have become ready so far. These counts estimate the mix of future tasks."""
 
 
 class Agents(NamedTuple):
-    """One row an agent, by the index the feed gives it."""
+    """Has one row for each agent. The row number is the agent's index in the updates that the scheduler receives."""
 
     capability: I32
-    """Declared level per asked-for dimension in basis points, −1 when not declared."""
+    """Declared level of each requested capability, in basis points, or −1 if the agent does not declare it."""
     learned: I32
-    """The same with what outcomes taught: for scores alone."""
+    """Capability levels adjusted by task outcomes. They affect scores only, never eligibility."""
     outcomes: F64
-    """Per dimension: outcomes that count for it, faded, and below what they were worth on average, 0..1."""
+    """Number of task outcomes seen for each capability, with older outcomes counting less. `worth` holds their mean quality, from
+    0 to 1.
+    """
     worth: F64
     total: I64
     leased: I64
     labels: U64
     kinds: U64
-    """Bit set of the asked-for task types it takes."""
+    """Bit set of the task types that the agent accepts. It only covers types for which a task has been submitted."""
     placeable: I8
     epoch: I64
     load: I32
-    """Running mean of reported cpu, memory and network load in basis points."""
+    """Running mean of the reported CPU, memory and network load, in basis points."""
     node: I64
     rank: I64
-    """Its place in the order of agent ids: the last tie-break."""
+    """Position of the agent when sorted by id. It is the final tie-breaker."""
     tasks: I64
-    """First of the tasks that lease from it, linked through `Tasks.after`; −1 for none."""
+    """First task in the agent's list of leased tasks, or −1. The list is linked through `Tasks.after`."""
     succeeded: I64
     failed: I64
     node_total: I64
-    """Slots per node, for spreading."""
+    """Number of slots on each node, used to spread tasks across nodes."""
     node_leased: I64
     device_size: I64
-    """Per resource what one of its devices holds, 0 for a resource that does not come in devices."""
+    """Capacity of one device for each resource, or 0 if the resource is not divided into devices."""
     device_from: I64
-    """Per resource the first of its devices in `device_leased`."""
+    """Index in `device_leased` of the first device of each resource."""
     device_leased: I64
-    """Per device what is leased of it; no columns while no agent has devices."""
+    """Leased amount of each device. The array has no columns until an agent with devices registers."""
     changed: I64
-    """Grows whenever what is leased from the agent changes, or how many attempts ended there."""
+    """Counter that increases whenever the agent's leases or its number of finished attempts change."""
     most: I64
-    """Per resource the most that an agent has; not per agent."""
+    """Largest amount of each resource on any single agent. Indexed by resource, not by agent."""
     measured: I64
-    """Per resource the column of `load` that measures it, −1 for none; row 0 only is not per agent."""
+    """Column of `load` that measures each resource, or −1 if none does. Indexed by resource, not by agent."""
     version: I64
-    """One cell: grows when anything static about an agent changes."""
+    """Single counter that increases whenever a static property of any agent changes."""
 
 
 class Deltas(NamedTuple):
-    """The deltas of one batch, one row each; what an operation does not have is 0 (−1 for no unit)."""
+    """Holds a batch of changes to tasks, with one row per change. Fields that a change does not use are 0, except for `unit`,
+    which is −1.
+    """
 
     op: I8
     ids: U64
-    """u64[n, 2]: the halves of the task id in native byte order, as stored."""
+    """The two halves of each task id in native byte order, as u64[n, 2]."""
     epoch: U32
     klass: I64
     agent: U32
@@ -402,93 +470,106 @@ class Deltas(NamedTuple):
     success: I8
     run_us: U64
     size: F64
-    """ln of the size of the input, 0 when it was not told; of what was freed written when it leaves, like `bound`."""
+    """Logarithm of the input size, or 0 if no size was given. For a finished attempt, `apply_deltas` fills it in."""
     bound: I64
-    """Of freed attempts: what was predicted at their start (`Tasks.bound`; `expected` has the p50)."""
+    """For a finished attempt, the p90 duration predicted at its start (`Tasks.bound`). `expected` holds the median."""
     since: I64
-    """Of freed attempts: `Tasks.since`."""
+    """For a finished attempt, its start time (`Tasks.since`)."""
 
 
 class Match(NamedTuple):
-    """Static match of a class with every agent, kept for the classes in use."""
+    """Caches how well each recently used class matches each agent, regardless of current load."""
 
     value: I16
-    """Basis points, −1 where the agent can never take the class."""
+    """Match in basis points, or −1 if the agent can never run the class."""
     at: I64
-    """`Agents.version` the row was computed at."""
+    """Value of `Agents.version` when the row was computed."""
     owner: I64
     peer: I64
-    """Per form the row made last for a class of it, −1 for none: it says which agents can take any of them."""
+    """For each set of classes that can run on the same agents (`Classes.form`), the cache row that was computed last, or −1. The
+    other classes of the set reuse that row to see which agents are eligible.
+    """
     level: I32
-    """`Agents.learned` once more, i32[pairs of dimensions, agents] as in pair_kernels.py: a row is read from end to end."""
+    """Transposed copy of `Agents.learned`, so that one capability can be read sequentially for all agents. Each i32 packs the
+    levels of two capabilities (see pair_kernels.py), which gives the shape [capabilities / 2, agents].
+    """
     level_at: I64
-    """`Agents.version` each pair was copied at."""
+    """For each row of `level`, the value of `Agents.version` when the row was copied."""
     pair: I64
-    """Room to work in: the pairs that a class asks for, what they weigh, and the weighted sum of each agent. Agents come in
-    whole blocks here and in `level`."""
+    """Scratch space for matching one class. `pair` lists the rows of `level` that hold the capabilities that the class requests,
+    `weight` holds their weights, and `weighted` receives each agent's weighted sum. `weighted` and `level` are padded to whole
+    blocks of agents.
+    """
     weight: I32
     weighted: I32
     fit: I16
-    """The term fit by row and agent, kept only where agents have devices; see device_kernels.py."""
+    """Cached `fit` score term by row and agent. Only used when agents have devices (see device_kernels.py)."""
     fit_at: I64
-    """`Agents.changed` the fit was computed at, −1 for never."""
+    """Value of `Agents.changed` when the fit was computed, or −1 if it has not been computed."""
     mix: I64
-    """Classes that ask for devices: those that stand for the tasks to come."""
+    """The most common task classes that need devices such as GPUs. Future tasks are assumed to resemble them."""
     mix_weight: I64
-    """How many of all tasks are of them, in basis points."""
+    """Fraction of all tasks that belongs to each class in `mix`, in basis points."""
     mix_able: I8
-    """u8[agents, mix]: whether the agent could ever take the class."""
+    """Whether each agent could ever run each class in `mix`, as u8[agents, mix]."""
 
 
 class Scores(NamedTuple):
-    """What agents are worth to the forms decided last; see score_kernels.py."""
+    """Caches each agent's score for recently placed tasks (see score_kernels.py). Task classes with the same hard requirements
+    (`Classes.form`) share a row.
+    """
 
     value: I32
-    """i32[forms, agents]: basis points times SCALE without match and spread, −1 where none of the form fits now."""
+    """Cached score by row and agent, in basis points times SCALE, or −1 if such a task does not fit on the agent now. It leaves
+    out the match and spread terms, which are added when an agent is chosen.
+    """
     form: I64
-    """The form of each row, −1 for none."""
+    """The set of task classes (a value of `Classes.form`) whose scores each row holds, or −1 for an unused row."""
     klass: I64
-    """A class of that form whose static match is known."""
+    """For each row, one task class that is used to recompute the row's scores. That class must be in the `Match` cache."""
     spread: I32
-    """Per agent: what the free slots of its node are worth now."""
+    """Current weighted `spread` term of each agent, which rewards free slots on the agent's node."""
     node: I32
-    """Per agent: its node."""
+    """Node index of each agent."""
     total: I32
-    """Room to add up the scores of one class, −1 beyond the last agent; a whole number of blocks."""
+    """Scratch space for the total scores of one class. It is padded with −1 to a whole number of blocks."""
     top: I32
-    """The highest of each block of `total`."""
+    """Highest score in each block of `total`."""
     standings: I64
-    """i64[agents, TERMS + 1], see `kernels.stand`."""
+    """Score terms that do not depend on the class, as i64[agents, TERMS + 1] (see `match_kernels.stand`)."""
     seen: I64
-    """`Agents.changed` at which each agent was scored, −1 for one that is to be scored anew."""
+    """Value of `Agents.changed` when each agent was scored, or −1 if the agent must be scored again."""
     weights: I64
-    """Those that the scores hold for."""
+    """Term weights with which the cached scores were computed."""
     rest: I64
-    """The same without that of the match."""
+    """Copy of `weights` with the weight of the match term set to 0."""
     cell: I64
-    """SCORED_VERSION to SCORED_USED."""
+    """Counters, indexed by the SCORED_* constants."""
 
 
 class Slice(NamedTuple):
-    """What one decision answers, a row a task in the order served, and the room that it works in."""
+    """Holds the output of one scheduling round, with one row per placed task in the order of placement, and the round's scratch
+    space.
+    """
 
     task: I64
     agent: I64
     terms: I16
-    """i16[tasks, TERMS]"""
+    """Score terms of each task on its chosen agent, as i16[tasks, TERMS]."""
     other: I64
-    """Whom each agent was chosen against; what was there stays where that is nobody."""
+    """Runner-up agent for each task. The entry is left unchanged if there was no runner-up."""
     other_terms: I16
     values: F64
-    """Per group row, see `order_kernels.open_flows`; so are the next three."""
+    """Sort value of each group. This array and the next three are filled by `order_kernels.open_flows`."""
     places: I64
     heaps: I64
     flows: I64
     spread: I64
-    """Per node: the score term."""
+    """The `spread` score term of each node."""
     extra: I64
-    """Per resource: what a reserved agent has left besides."""
+    """Amount of each resource that will still be free on the reserved agent after the task that it is reserved for has started.
+    """
     members: I64
-    """Of the gang that waits for room."""
+    """Task rows of the gang that is waiting for capacity."""
     waits: I64
-    """That gang, and how many of them are seated."""
+    """Two values: the gang that is waiting for capacity, and the number of its members for which capacity is already held."""

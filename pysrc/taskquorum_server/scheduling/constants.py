@@ -1,14 +1,16 @@
-"""Every number the placement policy is tuned by, in one file, the same for every workload.
+"""Tuning constants of the placement policy. The same values apply to every workload.
 
-Scores are integers in basis points (1/10,000), so that a replay agrees to the last bit.
+Scores are integers in basis points (1/10,000), so that a replay produces exactly the same decisions.
 """
 
 from typing import Final
 
 SCALE: Final = 10_000
-"""One whole, in basis points."""
+"""100%, in basis points."""
 QUANTUM: Final = 50
-"""Match, success and load are rounded down to multiples of this: near-equal agents tie, and ties go to the best fit."""
+"""The match, success and load terms of an agent's score are rounded down to a multiple of this value. Similar agents then tie on
+these terms, and the agent that the task fits best is chosen.
+"""
 
 TERMS: Final = 6
 MATCH: Final = 0
@@ -17,249 +19,328 @@ LOAD: Final = 2
 FIT: Final = 3
 DATA: Final = 4
 SPREAD: Final = 5
-"""The score terms, in the order in which they are proposed with a decision."""
+"""MATCH, SUCCESS, LOAD, FIT, DATA and SPREAD are the indexes of the terms that make up an agent's score, in the order in which
+they are reported.
+"""
 WEIGHTS: Final = (4000, 2000, 1500, 1500, 500, 500)
-"""What each term weighs unless the cluster's settings say otherwise; together one SCALE."""
+"""Default weights of the score terms, which the cluster settings can override. They add up to SCALE."""
 NEUTRAL: Final = 5000
-"""What a term is worth where it has no meaning (data locality without artefacts, fit without divisible resources)."""
+"""Value of a score term that does not apply, such as data locality without artefacts or fit without divisible resources."""
 
 LOAD_FORGIVEN: Final = 500
-"""Reported load below this costs no capacity: an idle machine is never quite idle."""
+"""Reported load below this level does not reduce an agent's free capacity, because even an idle machine reports some load."""
 LOAD_ALPHA: Final = 3000
 """Weight of a new load report in the running mean."""
 
 SLICE_TASKS: Final = 64
-"""Tasks that change places together (see slice_optimizer.py), and the least that one decision looks for."""
+"""Number of tasks whose placement is optimised together (see slice_optimizer.py). Each scheduling round tries to place at least
+this many tasks.
+"""
 DECISION_TASKS: Final = 1024
-"""Most of one decision: it goes on from slice to slice as long as nobody stands in another's way. The view is brought up to
-date in between."""
+"""Maximum number of tasks placed in one scheduling round. A round only goes beyond SLICE_TASKS tasks while they do not compete
+for capacity. Changes from the log are applied between rounds.
+"""
 DECISION_WORK: Final = 4_000_000
-"""Scores added up in one decision, about 2 ms: what is left waits for the next."""
+"""Work limit for one scheduling round (about 2 ms), where computing one agent's total score for one task counts as 1. The
+remaining tasks wait for the next round.
+"""
 SCORING: Final = 64
-"""What it costs to find out what an agent is worth to a form, in scores that are added up."""
+"""Work counted against DECISION_WORK for each agent whose score is not cached and has to be computed from scratch."""
 SCORED_FORMS: Final = 64
-"""Forms (see `Classes.form`) whose scores with every agent are kept from decision to decision."""
+"""Number of rows in the score cache. Each row holds all agents' scores for tasks with the same hard requirements."""
 PENDING_US: Final = 2_000_000
-"""A proposed decision that was neither confirmed nor refused by then is taken back into the queue; the task's epoch makes a
-late one harmless."""
+"""A task goes back to the queue if its proposed assignment has been neither committed nor rejected within this time. If the
+assignment is committed later, the task's epoch prevents it from being assigned twice.
+"""
 IDLE_WAIT_MS: Final = 1000
 BUSY_WAIT_MS: Final = 5
 MATCH_ROWS: Final = 1024
-"""Classes whose static match against every agent is kept; the oldest row makes room."""
+"""Number of classes whose match with every agent is cached. The oldest row is evicted first."""
 
-# Resources in devices (see device_kernels.py).
+# Resources that are divided into devices (see device_kernels.py).
 DEVICES_MAX: Final = 62
-"""Devices of one agent; a resource that would go beyond counts as undivided."""
+"""Maximum number of devices per agent. A resource that would exceed this limit is treated as undivided."""
 GROWTH_SCALE: Final = 500.0
 GROWTH_MAX: Final = 8000
 FIT_QUANTUM: Final = 100
-"""The fit of a growth g of unusable capacity, in thousandths of a device, is 1 / (1 + e^(g / GROWTH_SCALE)) in steps of this."""
+"""The fit score on agents with devices is rounded down to a multiple of this value. A placement that makes g thousandths of a
+device unusable for other tasks has a fit of 1 / (1 + e^(g / GROWTH_SCALE)).
+"""
 LEFTOVER: Final = 300
-"""What the share of a resource that stays free costs of the fit, against the largest agent."""
+"""Penalty on an agent's fit score for each resource that a placement leaves free, in basis points. The full penalty applies if
+the free amount equals the capacity of the largest agent, and smaller amounts cost proportionally less.
+"""
 MIX_CLASSES: Final = 128
-"""The most frequent classes stand for the tasks to come."""
+"""Number of most frequent classes that are used to estimate the future workload."""
 MIX_RENEWED: Final = 4096
-"""Tasks after which the class mix is counted anew; early on whenever their number has doubled."""
+"""The list of the most common task classes is recomputed every MIX_RENEWED tasks. Before that many tasks have been seen, it is
+recomputed whenever their number has doubled.
+"""
 
 # Prediction (see prediction.py).
 MEMORY_SAMPLES: Final = 8.0
 MEMORY_TURNS: Final = 0.5
-"""How many ended attempts of a class count: so many, and so many for each that runs beside them."""
+"""The duration prediction for a task class is based on about the last MEMORY_SAMPLES + MEMORY_TURNS × n finished attempts, where
+n attempts of the class run at the same time.
+"""
 USUAL_TURNS: Final = 4.0
-"""The same for how many usually run."""
+"""The usual number n of concurrent attempts of a task class is averaged over about the last MEMORY_SAMPLES + USUAL_TURNS × n
+finished attempts.
+"""
 SAMPLES_MIN: Final = 3
-"""Finished attempts below which nobody plans by a prediction."""
+"""Minimum number of finished attempts before a prediction is used for planning."""
 SPREAD_START: Final = 0.2
 SPREAD_WEIGHT: Final = 1.5
-"""σ of a new class, and how many samples that is worth."""
+"""The durations of a new task class are assumed to be log-normal with σ = SPREAD_START. That assumption counts as much as this
+many measured durations.
+"""
 SPREAD_MIN: Final = 0.03
 PRIOR_WEIGHT: Final = 0.05
-"""How many samples of its own the level above is worth."""
+"""A task class's initial duration estimate comes from its task type or from all tasks. It counts as much as this many measured
+durations.
+"""
 FIT_ROUNDS: Final = 12
-"""Rounds of EM for classes with running tasks; about 1 µs."""
+"""Number of expectation-maximisation iterations used to include still-running attempts in a duration estimate. They take about 1
+µs.
+"""
 SLOPE_MAX: Final = 1.5
 SLOPE_START: Final = 0.7
 SLOPE_RIDGE: Final = 0.15
-"""Larger inputs take longer by this exponent until a class has shown otherwise, and what sum of squares of ln size that is
-worth."""
+"""Until a task class has data of its own, its duration is assumed to grow as (input size)^SLOPE_START. This value is the ridge
+regression penalty that pulls the fitted exponent towards SLOPE_START.
+"""
 SIZE_REACH: Final = 3.0
-"""Largest effect of a size, as a logarithm."""
+"""The input size can change a predicted duration by a factor of at most e^SIZE_REACH."""
 QUANTILE: Final = 0.9
 QUANTILE_START: Final = 1.25
 QUANTILE_MIN: Final = 0.0
 QUANTILE_MAX: Final = 3.0
 QUANTILE_STEP: Final = 0.1
 LATE: Final = 0.95
-"""Share of attempts that end before they count as stragglers."""
+"""Quantile of the duration beyond which an attempt counts as a straggler."""
 LATE_START: Final = 1.8
 BEYOND: Final = 0.1
 BEYOND_START: Final = 1.0
-"""A bound lies at most e^(BEYOND + BEYOND_START/√samples) above the longest that was seen."""
+"""A predicted upper bound exceeds the longest observed duration by a factor of at most e^(BEYOND + BEYOND_START/√samples)."""
 JUDGED_US: Final = 500_000
-"""Attempts shorter than this move no bound: their overrun changes no decision."""
+"""Attempts shorter than this are not used to calibrate the predicted p90 and p95 durations. Even if they take longer than
+predicted, the difference is too small to affect scheduling.
+"""
 
 TRANSFER_SAMPLES: Final = 32.0
-"""Attempts over which the mean time of a transfer runs."""
+"""Number of attempts over which the transfer time is averaged. That is the time spent sending a task to its agent and the result
+back.
+"""
 TRANSFER_US_MAX: Final = 1_000_000
-"""No transfer counts as longer: an agent that was stopped for a while says nothing of the next one."""
+"""Upper limit for one transfer time sample, so that an agent that was paused does not distort the mean."""
 
-# What outcomes teach of agents (see feedback_kernels.py).
+# Learning agents' capability levels from task outcomes (see feedback_kernels.py).
 DECLARED_WEIGHT: Final = 8.0
-"""How many outcomes a declared level is worth."""
+"""When an agent's real capability level is estimated, the level that it declared counts as much as this many task outcomes."""
 LEARNED_REACH: Final = 3000
-"""Farthest a learned level lies from the declared one, in basis points."""
+"""Maximum distance between a learned and a declared capability level, in basis points."""
 LEARNED_MEMORY: Final = 0.995
-"""What an outcome weighs after the next one came."""
+"""Decay factor that is applied to earlier outcomes whenever a new outcome arrives."""
 LEARNED_EVERY_US: Final = 1_000_000
-"""Least time between two moments at which scores follow what was learned."""
+"""Minimum interval at which learned capability levels are applied to the scores."""
 PAIRS: Final = 1 << 16
-"""(class, agent) pairs whose outcomes are kept apart; beyond three quarters of them new ones are not."""
+"""Size of the table of outcomes per (class, agent) pair. No more pairs are added once it is three quarters full."""
 PACE_SAMPLES: Final = 20.0
-"""Outcomes over which an agent's pace with a class runs."""
+"""Number of outcomes over which an agent's speed on a class is averaged."""
 PACE_WEIGHT: Final = 4.0
-"""How many outcomes the pace of all others is worth."""
+"""When an agent's speed is estimated, the average speed of all agents has the weight of this many outcomes."""
 
-# Order (see order_kernels.py).
+# Queue order (see order_kernels.py).
 LANE_WEIGHTS: Final = (8.0, 4.0, 2.0, 1.0)
-"""Stride weights of critical, interactive, batch and best-effort work."""
+"""Relative shares of the cluster that critical, interactive, batch and best-effort tasks get when they compete."""
 CRITICAL_SLOTS: Final = 0.25
-"""Share of all slots that critical work may hold while another lane waits."""
+"""Fraction of all slots that critical tasks may occupy while tasks of another service class are waiting."""
 PRIORITY_FACTOR: Final = 2.0
-"""A step of priority inside a lane counts like an area smaller by this factor."""
+"""Within a service class, each additional priority level divides a task's sort key by this factor. Lower keys are served first.
+"""
 AGEING_DURATIONS: Final = 40.0
-"""τ of the ageing, in mean durations: a task that waited τ counts like half its area, after 3 τ like a tenth."""
+"""Controls how fast a waiting task moves up the queue. After waiting this many mean task durations, its sort key is halved. After
+three times as long, the key is a tenth. Lower keys are served first.
+"""
 MEAN_SAMPLES: Final = 4096
-"""Finished attempts over which the mean duration runs."""
+"""Number of finished attempts over which the mean duration is averaged."""
 DURATION_US: Final = 1_000_000
-"""What a task is taken to last, in microseconds, before anything is known."""
+"""Assumed duration of a task before any task has finished, in microseconds."""
 ESTIMATE_STEPS: Final = 64
-"""Steps an octave in which expected durations are told apart: about 1 %."""
+"""Expected durations are rounded to this many steps per doubling, which is a resolution of about 1%."""
 OVERDUE: Final = 0.25
-"""A task that ran past its predicted end is predicted to go on for this share of the time it has run."""
+"""A task that has passed its predicted finish time is expected to continue for this fraction of its run time so far."""
 RESERVE_AGENTS: Final = 256
-"""Agents looked at for a reservation."""
+"""Maximum number of agents that are examined when one is reserved for a task that does not fit anywhere yet."""
 
 # Deadlines (see slack_kernels.py).
 SLACK_LOOK_US: Final = 1_000_000
-"""Deadlines of what waits are looked at this often: their predictions move."""
+"""The deadlines of waiting tasks are checked at least this often, because the predictions change."""
 SLACK_PAUSE_US: Final = 100_000
-"""And never more often than this."""
+"""Minimum interval between two deadline checks."""
 PROMOTED_MAX: Final = 256
-"""Tasks moved up in one look; the others follow with the next."""
+"""Maximum number of tasks that one deadline check moves to a higher service class. The next check handles the rest."""
 LATE_MAX: Final = 256
-"""Tasks of which the log is told in one look that they will miss their deadlines."""
+"""Maximum number of tasks that one deadline check reports to the log as likely to miss their deadline."""
 
-# Movement (see movement.py and pace_kernels.py).
+# Preemption, rebalancing and cloning (see movement.py and pace_kernels.py).
 MOVE_BEAT_US: Final = 500_000
-"""How often it is looked for attempts to take back."""
+"""Interval between searches for running attempts that should be moved."""
 PACE_GAIN: Final = 0.5
-"""Weight of a new report in an attempt's pace, and in what it says of its agent."""
+"""Weight of the newest progress report in two moving averages: how fast the attempt is progressing, and how much its agent has
+slowed down.
+"""
 USUAL_GAIN: Final = 0.2
-"""The same in its usual pace."""
+"""Weight of the newest progress report in the moving average of how fast an attempt normally progresses."""
 SLOWED: Final = 0.5
-"""An agent whose attempts proceed at less than this share of their usual pace is slowed."""
+"""An agent counts as slowed down when its attempts progress at less than this fraction of their usual pace."""
 SLOW_LEAST: Final = 0.01
 IDLE_BEATS: Final = 2
-"""Looks at which an agent must hold nothing before its load is taken for others'."""
+"""Once an agent has had no tasks for this many consecutive checks, any load that it reports is assumed to come from other
+processes on its machine.
+"""
 SLOW_KEPT_US: Final = 300_000_000
-"""Time constant in which an idle agent that reports no load is no longer taken for slow."""
+"""An idle agent that reports no load gives no sign of whether it is still slow, so its estimated slowdown fades with this time
+constant.
+"""
 SPEED_SAMPLES: Final = 8
-"""Attempts that must have ended on an agent before its speed is believed by half."""
+"""An agent's measured speed is trusted more as it finishes more attempts. After this many attempts, the measurement has a weight
+of 50%.
+"""
 IMBALANCE: Final = 0.25
-"""Between the most used agent and the mean, as shares of what they have, before anything is rebalanced."""
+"""Rebalancing starts when the utilisation of the busiest agent exceeds the mean utilisation by this much."""
 IMBALANCE_BEATS: Final = 3
 MOVED_SHARE: Final = 0.05
-"""Of the running attempts, at most this share is moved within MOVED_WINDOW_US."""
+"""Maximum fraction of the running attempts that may be moved within MOVED_WINDOW_US."""
 MOVED_WINDOW_US: Final = 10_000_000
 MOVE_PAUSE_US: Final = 60_000_000
-"""A task is taken back at most once in this time; `machine::limits` holds it too."""
+"""Minimum interval between two moves of the same task. The state machine enforces it too (`machine::limits`)."""
 MOVE_COST_US: Final = 1_000_000
-"""What a move takes besides the work that is repeated: the way to the next agent, and its start there."""
+"""Fixed cost of moving a task, apart from redone work: the time to deliver it to the next agent and start it there."""
 MOVE_COST_TIMES: Final = 2.0
 MOVE_GAIN_US: Final = 5_000_000
-"""A task moves only if it ends sooner by more than this, and by more than MOVE_COST_TIMES what the move costs."""
+"""A task is only moved if the time saved exceeds both this value and MOVE_COST_TIMES times the cost of the move."""
 PREEMPT_LANES: Final = 2
-"""Service classes between a task and one that gives way to it."""
+"""A task can only preempt tasks that are at least this many service classes below it."""
 PREEMPT_DONE: Final = 0.1
-"""Share of its predicted duration up to which any attempt may be preempted; later only those that allow it."""
+"""An attempt that has run for less than this fraction of its predicted duration may always be preempted. Later, it may only be
+preempted if its task allows that.
+"""
 PREEMPT_MAX: Final = 16
-"""Waiting tasks for which places are made in one look."""
+"""Maximum number of waiting tasks that one check makes room for by preempting running attempts."""
 STRAGGLES_AFTER: Final = 1.645 / 1.282
-"""A task straggles when it runs longer than 19 of 20 do: in logarithms, this many times as far from the p50 as the p90 lies."""
+"""Converts a predicted p90 duration into the p95, beyond which an attempt counts as a straggler. For log-normal durations, ln(p95
+/ p50) is this multiple of ln(p90 / p50).
+"""
 STRAGGLES_ON: Final = 2.0
-"""And when it is predicted to go on for more than this many p50s."""
+"""A second copy of an unusually slow attempt is only started if the attempt's predicted remaining time exceeds this multiple of
+the median duration.
+"""
 CLONED_SHARE: Final = 0.05
-"""Of all slots, at most this share runs clones at a time, but one always may."""
+"""Maximum fraction of all slots that may be used for second copies of unusually slow attempts. One copy is always allowed."""
 
-# Tasks fetched ahead (see prefetch.py).
+# Prefetching (see prefetch.py).
 AHEAD_US: Final = 100_000.0
-"""An attempt that may end within this time is about to end,"""
+"""An agent may prefetch a task if one of its attempts could finish within this time."""
 AHEAD_CHANCE: Final = 0.005
-"""if the chance of that is at least this: a place that is 20 s from coming free is not worth an entry in the log."""
+"""An agent only prefetches a task if one of its attempts has at least this probability of finishing within AHEAD_US. Each
+prefetch costs a log entry, which is wasted on a slot that will be busy for another 20 s or so.
+"""
 AHEAD_BETTER: Final = 2.0
-"""What an agent has at hand goes to one where an end is this many times as likely."""
+"""A prefetched task moves to another agent if a slot there is this many times as likely to become free soon."""
 AHEAD_BINS: Final = 80
-"""Durations of attempts that ended are kept in so many bins of half an octave, up to 12 days."""
+"""Number of bins in the histogram of attempt durations. Each bin spans a factor of √2, which covers up to 12 days."""
 AHEAD_SAMPLES: Final = 4096
-"""Attempts over which they run: beyond it each counts half."""
+"""When a duration histogram holds more than this many attempts, all of its counts are halved."""
 AHEAD_PRIORITY: Final = 5
-"""Tasks from this priority on can have a place made for them, and wait in the queue for it."""
+"""Tasks with at least this priority are not prefetched. They stay in the queue, where they can preempt other tasks."""
 
 # Graphs (see task_graphs.py and rank_kernels.py).
 PLAN_NODES: Final = 200
-"""Graphs up to this size get a better order than their ranks."""
+"""The tasks of a graph normally start in order of their longest remaining path. For graphs with at most this many tasks, the
+planner searches for an order that finishes sooner.
+"""
 PLAN_WORK: Final = 70_000
-"""Nodes scheduled in search of it: 4 to 8 ms."""
+"""Work limit for the search for a better task order in one graph, as the total number of tasks in all simulated schedules (4 to 8
+ms).
+"""
 PLAN_SPREADS: Final = 16
-"""Sizes of noise put on the ranks, from a 64th to a quarter."""
+"""The search for a better task order restarts with random noise added to the tasks' ranks. This is the number of noise levels,
+which range from 1/64 to 1/4 of the rank.
+"""
 PLAN_PASSES: Final = 8
-"""Forward and backward passes from one beginning."""
+"""Maximum number of times that the planner tries to improve one task order by scheduling the graph backwards and then forwards
+again.
+"""
 RANK_MOVED: Final = 0.2
-"""Ranks are computed anew when a class is predicted to take longer or shorter by this share."""
+"""The ranks of a graph's tasks (their longest remaining paths) are recomputed when the predicted duration of a task class changes
+by this fraction.
+"""
 RANKED_AT_ONCE: Final = 64
-"""Graphs ranked anew with one batch; the others follow with the next."""
+"""Maximum number of graphs whose task ranks are recomputed after one batch of updates. The rest are handled after the next batch.
+"""
 
 # Matching (see slice_optimizer.py).
 MATCH_MS: Final = 20.0
-"""What a slice may take at most; the greedy answer stands after it."""
+"""Time limit for optimising the placement of one batch of tasks. If it is exceeded, the initial greedy placement is used."""
 FLOW_WORK: Final = 4_000_000
-"""Arcs looked at by a flow before it gives up: about 10 ms."""
+"""Maximum number of arcs that the min-cost flow examines before it gives up (about 10 ms)."""
 FLOW_CLASSES: Final = 256
-"""Up to so many classes a flow looks at all agents; beyond, at twice FLOW_ARCS of them."""
+"""With up to this many task classes in a batch, the min-cost flow considers every agent for every class. With more classes, it
+only considers 2 × FLOW_ARCS agents per class.
+"""
 FLOW_ARCS: Final = 16
 FLOW_ROUNDS: Final = 4
-"""At most so many flows for such a batch: the second takes other arcs, later ones only follow when tasks were left out."""
+"""Maximum number of min-cost flow runs when only some agents are considered for each task class. The second run uses a better
+choice of agents. Further runs only happen if tasks are still unplaced.
+"""
 GAP_AGENTS: Final = 4
-"""Agents that score best, looked at for each class of unequal sizes beside those of the greedy answer."""
+"""When tasks of unequal size are placed together, each class considers this many of its best-scoring agents, in addition to the
+agents that the greedy placement chose.
+"""
 GAP_PAIRS: Final = 4096
-"""(task, agent) pairs of such a slice; more are left to the greedy answer."""
+"""Maximum number of (task, agent) combinations for which the generalised assignment solver runs. A larger batch keeps its greedy
+placement.
+"""
 GAP_SLICES: Final = 4
-"""Slices of the search for it, see GAP_SLICE_MS."""
+"""Number of search rounds that the generalised assignment solver spends on one batch of tasks. Each takes about GAP_SLICE_MS."""
 
 # Generalised assignment (see generalized_assignment.py).
 GAP_STEPS: Final = 200
-"""Subgradient steps."""
+"""Number of subgradient steps used to compute the Lagrangian lower bound on the cost of an assignment."""
 GAP_STEP: Final = 2.0
-"""First step length, in units of the distance to the target."""
+"""Initial step length of the subgradient method, as a multiple of the gap between the current lower bound and the estimated
+optimal cost.
+"""
 GAP_STALE: Final = 10
-"""Steps without a better bound before the step length is halved."""
+"""Number of steps without a better bound after which the step length is halved."""
 GAP_TARGET: Final = 0.02
-"""How far above the bound the answer is taken to lie."""
+"""Fraction by which the optimal cost is assumed to exceed the lower bound."""
 GAP_NEAR: Final = 5
-"""Agents of least reduced cost that a task is moved to."""
+"""Number of candidate agents to which the local search may move each task. The cheapest agents are used, counting the price of
+their capacity.
+"""
 GAP_PRICE: Final = 4.0
-"""First price of overload, in multipliers."""
+"""The local search may overload an agent at a penalty. The penalty starts at this multiple of the price of the agent's capacity
+(its Lagrange multiplier).
+"""
 GAP_PRICE_LEAST: Final = 0.05
-"""What is added to it, in mean costs per mean size."""
+"""Constant added to the initial penalty for overloading an agent, so that overload is never free. It is a fraction of the mean
+task cost divided by the mean task size.
+"""
 GAP_CHEAPER: Final = 0.95
-"""See GAP_DEARER."""
+"""The penalty for overloading an agent is multiplied by this factor when the search reaches a local optimum with no overloaded
+agent.
+"""
 GAP_DEARER: Final = 1.2
-"""How the price of overload follows a feasible and an infeasible local optimum."""
+"""The penalty for overloading an agent is multiplied by this factor when the search reaches a local optimum that overloads an
+agent.
+"""
 GAP_KICK: Final = 150
-"""A kick moves at most 2 + n / this many tasks."""
+"""A random perturbation ("kick") of a solution with n tasks moves at most 2 + n / GAP_KICK of them."""
 GAP_SLICE_WORK: Final = 50_000
-"""A slice of the search, in pairs of moves."""
+"""Number of candidate moves that one round of the local search evaluates. Each candidate moves up to two tasks."""
 GAP_SLICE_MS: Final = 0.6
-"""About how long a slice takes: none is begun later than this before the end."""
+"""Approximate duration of one search round. No round is started if less time than this remains."""
 GAP_SLICES_MAX: Final = 200_000
-"""Slices of one search: about a minute."""
+"""Maximum number of rounds in one search (about a minute)."""

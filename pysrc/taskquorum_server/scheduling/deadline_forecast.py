@@ -1,9 +1,10 @@
-"""Deadlines that are predicted to be missed, reported to the log, which resolves them as timing conflicts.
+"""Finds tasks and graphs that are predicted to miss their deadline, so that the log can record a timing conflict.
 
-Predictions move with every attempt that ends, so a deadline that could be met at the submit may be missed later. The earliest end
-of a task is its p50 from now, and that of its graph when what follows the task has ended too. What always holds: nothing is
-reported on the ground of an assumed duration; and each task and each graph is reported once in one leadership, of which the log
-keeps the first record alone.
+Predictions change with every finished attempt, so a deadline that was feasible at submit time can become infeasible later. A task
+is expected to finish one median duration from now, and its graph when the path after the task has finished too.
+
+Nothing is reported on the basis of a default duration. Each leader reports a task or graph at most once, and the log only keeps
+the first report.
 """
 
 from dataclasses import dataclass
@@ -14,16 +15,18 @@ from numpy.typing import NDArray
 from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import I64
-from taskquorum_server.scheduling.feed import Batch, column
+from taskquorum_server.scheduling.feed import Batch, column, has_rows, is_zero
 from taskquorum_server.scheduling.view import View
 
 
 @dataclass(frozen=True, slots=True)
 class Forecasts:
-    """Tasks that will be late, or whose graphs will, one column per field, as `policy_forecast` takes them."""
+    """Tasks that are predicted to miss their own or their graph's deadline, with one array per field as `policy_forecast`
+    expects.
+    """
 
     rows: I64
-    """Those that are late themselves, as rows of the view, valid until the next `apply`."""
+    """Row indexes, in the task arrays, of the tasks that will miss their own deadline. They are valid until the next `apply`."""
     graphs: list[int]
     task_ids: bytes
     epochs: bytes
@@ -32,28 +35,28 @@ class Forecasts:
 
 
 class DeadlineForecast:
-    """Finds tasks and graphs that will miss their deadlines. One owner: the policy."""
+    """Finds tasks and graphs that will miss their deadlines. Only the policy thread uses it."""
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._graphs: set[int] = set()
-        """Graphs that were reported."""
+        """Graphs that have already been reported as late."""
         self.next_check_us = 0
-        """When the next check is due, 0 while no task has a deadline."""
+        """Time of the next check, or 0 while no task has a deadline."""
 
     def apply(self, batch: Batch, now_us: int) -> None:
-        """Follows the view: a new task with a deadline is checked soon."""
+        """Processes a batch of changes, and schedules a deadline check soon if any task in the batch has a deadline."""
         if batch.reset:
             self._graphs.clear()
             self.next_check_us = 0
-        if (ended := column(batch, "graphs_ended")).size:
-            self._graphs.difference_update(ended.tolist())
-        if column(batch, "deadline_us").any():
+        if has_rows(batch, "graphs_ended"):
+            self._graphs.difference_update(column(batch, "graphs_ended").tolist())
+        if not is_zero(batch, "deadline_us"):
             next_us = now_us + k.SLACK_PAUSE_US
             self.next_check_us = min(self.next_check_us or next_us, next_us)
 
     def find_late(self, now_us: int) -> Forecasts | None:
-        """What will be late, at most LATE_MAX tasks; None when no check is due, or nothing is late."""
+        """Returns up to LATE_MAX tasks that will be late, or None if no check is due or no task is late."""
         if not 0 < self.next_check_us <= now_us:
             return None
         t = self._view.tasks
@@ -61,7 +64,7 @@ class DeadlineForecast:
         if rows.size == 0:
             self.next_check_us = 0
             return None
-        known = self._view.predictor.known(self._view.fleet.classes.kind.size)
+        known = self._view.predictor.known(self._view.fleet.class_kind.size)
         rows = rows[(t.expected[rows] > 0) | known[t.klass[rows]]]
         ends = self._ends(rows, now_us)
         graph_ends = ends + t.path[rows]
@@ -80,17 +83,22 @@ class DeadlineForecast:
 
     @staticmethod
     def _next_check(latest: I64, now_us: int) -> int:
-        """When the next one would be late if nothing changed; predictions do, so at least once in SLACK_LOOK_US. `latest` is when
-        each must have begun."""
+        """Returns the time of the next check, given the latest time at which each task can start.
+
+        That is when the next task would become late, but at most SLACK_LOOK_US from now because predictions change.
+        """
         upcoming = latest[latest >= now_us]
         at = int(upcoming.min()) + 1 if upcoming.size else now_us + k.SLACK_LOOK_US
         return min(max(at, now_us + k.SLACK_PAUSE_US), now_us + k.SLACK_LOOK_US)
 
     def _late_graphs(self, rows: I64, ends: I64, known: NDArray[np.bool_]) -> dict[int, int]:
-        """The graphs that will be late and were not reported, by the position in `rows` of a task on their critical path."""
+        """Returns the task graphs that will miss their deadline and have not been reported yet.
+
+        The result maps the index in `rows` of a task on the graph's critical path to the graph's number.
+        """
         t = self._view.tasks
         late = np.flatnonzero((ends > t.deadline[rows]) & (t.unit[rows] >= 0))
-        # A graph's deadline is that of its tasks, but for those with an earlier one of their own.
+        # Tasks inherit their graph's deadline unless their own is earlier, so the latest deadline is the graph's.
         late = late[np.argsort(-t.deadline[rows[late]], kind="stable")]
         units, first = np.unique(t.unit[rows[late]], return_index=True)
         found = {}
@@ -102,12 +110,12 @@ class DeadlineForecast:
         return found
 
     def mark_reported(self, forecasts: Forecasts) -> None:
-        """The forecasts were proposed."""
+        """Records that these predicted deadline misses were proposed to the log, so that they are not reported again."""
         self._view.tasks.flags[forecasts.rows] |= col.LATE
         self._graphs.update(forecasts.graphs)
 
     def _ends(self, rows: I64, now_us: int) -> I64:
-        """When tasks will have ended at the earliest, in µs of cluster time."""
+        """Returns the expected finish times of tasks if the waiting ones started now, in µs of cluster time."""
         t = self._view.tasks
         klass = t.klass[rows].astype(np.int64)
         predicted = self._view.shares.median[klass] + self._view.size_adjustment_us(klass, t.size[rows])

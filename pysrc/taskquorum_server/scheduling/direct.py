@@ -1,9 +1,12 @@
-"""Direct assignment: agents, by task type, to which the log may assign tasks without a decision for each.
+"""Chooses, for each task type, the agents to which the state machine may assign tasks directly.
 
-The log assigns a task to one of them in the same command that makes it ready, as long as none is queued
-(`rust/machine/src/tasks/direct.rs`). So the policy names only agents between which it would choose by their load alone, and only
-for types whose tasks have equal requirements, and need nothing but slots. What is queued while it names them must be unplaceable
-on any of them; or all of it is interchangeable, and an agent that ends a task takes the next one in the same command.
+While no task is queued, the state machine assigns a task to one of these agents in the same command that makes the task ready,
+without waiting for the scheduler (`rust/machine/src/tasks/direct.rs`). The state machine cannot compare agents, so the scheduler
+only lists ("announces") agents that differ in nothing but load. It only does so for types whose tasks all have the same
+requirements and need nothing but slots.
+
+A list is only sent if no queued task can run on its agents, or if all queued tasks are interchangeable. In the second case, an
+agent that finishes a task gets the next one in the same command.
 """
 
 from typing import Final
@@ -18,46 +21,76 @@ from taskquorum_server.scheduling.kernels import explain_kernels
 from taskquorum_server.scheduling.view import View
 
 AGENTS_MAX: Final = 32
-"""Of one type, as `machine::limits` has it."""
+"""Maximum number of agents per task type that may receive tasks without going through the scheduler. It matches the limit in
+`machine::limits`.
+"""
 TYPES_MAX: Final = 256
-"""The same for types; a further one replaces the one that was announced longest ago."""
+"""Maximum number of task types that may be assigned without going through the scheduler. Beyond it, the oldest type is removed.
+"""
 TYPES_CHECKED_MAX: Final = 8
-"""Task types that are checked after one decision, and queued classes beside them."""
+"""Limits the work of choosing agents for direct assignment. The choice is skipped if it involves more task types than this, or
+more distinct sets of requirements among the queued tasks.
+"""
 RENEWAL_US: Final = 1_000_000
-"""A type whose tasks still need decisions is announced again after so long: the log may not have received it."""
+"""Time after which a task type's list of agents for direct assignment is sent again, if tasks of that type still reach the
+scheduler. The first message may have been lost.
+"""
 ROWS_PER_US: Final = 10
-"""After a check of so many task rows there is none for a microsecond."""
+"""Limits the CPU time spent scanning the queue for direct assignment. After scanning n task rows, the next scan waits n /
+ROWS_PER_US microseconds.
+"""
 NEAR: Final = k.SCALE * 500
-"""What an agent may score less than the best, without its load: a third of what the load weighs."""
+"""An agent gets direct assignments only if its score, ignoring load, is within this distance of the best agent's score. The value
+is a third of the weight that load has in the score.
+"""
 BUSY: Final = 9000
-"""An agent that reports more load than this, in basis points, gets tasks by decisions alone."""
+"""An agent that reports a load above this value, in basis points, gets no direct assignments if another agent is clearly less
+busy. If all agents are about equally busy, the scheduler would have no better choice than the state machine.
+"""
+LESS_BUSY: Final = 2000
+"""Difference in reported load, in basis points, from which one agent counts as clearly less busy than another."""
 
 _encode: Final = msgspec.json.Encoder().encode
 _Agents = tuple[tuple[int, int], ...]
-"""Numbers and registrations, in the order in which tasks are assigned to them."""
+"""(index, agent epoch) pairs, in the order in which the agents receive tasks."""
+
+
+def _distinct(indexes: NDArray[np.int64]) -> list[int]:
+    """Returns the distinct values in ascending order. It is much faster than `np.unique` for small indexes."""
+    found: list[int] = np.bincount(indexes).nonzero()[0].tolist()
+    return found
 
 
 class DirectAssignment:
-    """The agents that were announced to the log. One owner: the policy."""
+    """Tracks the lists of agents to which the state machine may assign tasks without the scheduler. Only the scheduler's thread
+    uses it.
+    """
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._announced: dict[int, tuple[_Agents, int]] = {}
-        """Per task type, by number: the agents, and when they were announced. Oldest first."""
+        """The list of agents that was last sent for each task type, and the time at which it was sent. The oldest entry comes
+        first.
+        """
         self._classes = 0
-        """Number of classes when the types were last checked."""
+        """Number of distinct sets of task requirements (classes) at the last call of `updates`. A change triggers a recheck."""
         self._next_check_us = 0
 
     def clear(self) -> None:
-        """The log may not have it: after a change of leaders, or when a proposal was refused."""
+        """Discards the record of which agent lists were sent, so that they are sent again. After a leader change or a rejected
+        proposal, they may not have reached the log.
+        """
         self._announced.clear()
         self._next_check_us = 0
 
     def with_decision(self, rows: NDArray[np.int64], now_us: int) -> bytes:
-        """The announcement to send with a decision on these task rows, as `policy_assign` takes it; b"" for none. It says that
-        no queued task could go to these agents, or that all queued ones are interchangeable."""
+        """Returns the encoded lists of agents that may receive tasks directly, or b"" if there is nothing to send.
+
+        The lists are passed to `policy_assign` together with the assignments of the tasks in `rows`. They are only sent if no
+        queued task can run on the listed agents, or if all queued tasks are interchangeable.
+        """
         view = self._view
-        kinds = np.unique(view.fleet.classes.kind[view.tasks.klass[rows]]).tolist()
+        kinds = _distinct(view.fleet.class_kind[view.tasks.klass[rows]])
         if view.queued == 0:
             kinds = [kind for kind in kinds if self._is_due(kind, now_us)]
         if not kinds or len(kinds) > TYPES_CHECKED_MAX or now_us < self._next_check_us:
@@ -69,25 +102,30 @@ class DirectAssignment:
             return self._announce(
                 {kind: agents for kind in kinds if (agents := self._equivalent_agents(kind)) or kind in self._announced}, now_us
             )
-        kind = int(view.fleet.classes.kind[view.tasks.klass[waiting[0]]])
+        kind = int(view.fleet.class_kind[view.tasks.klass[waiting[0]]])
         if kind in kinds and self._are_interchangeable(waiting) and (agents := self._equivalent_agents(kind)):
             return self._announce({kind: agents}, now_us, int(view.tasks.ready[waiting].max()))
         return b""
 
     def _is_due(self, kind: int, now_us: int) -> bool:
-        """Whether a type that needed a decision is announced again: after RENEWAL_US, or when its agents are all full."""
+        """Returns whether a task type's list of agents should be sent again, because it is older than RENEWAL_US or all of its
+        agents are full.
+        """
         agents, announced_us = self._announced.get(kind, ((), 0))
         a = self._view.fleet.agents
         return now_us >= announced_us + RENEWAL_US or all(a.leased[at, 0] >= a.total[at, 0] for at, _ in agents)
 
     def updates(self, now_us: int) -> bytes:
-        """The announcement to send without a decision: an announced agent has become suspected, or a type's tasks differ now;
-        b"" for none."""
+        """Returns urgent changes to the lists of agents that may receive tasks directly, or b"" if there are none.
+
+        A list must change when one of its agents stops accepting tasks, or when the tasks of its type no longer all have the same
+        requirements.
+        """
         fleet = self._view.fleet
         placeable, epoch = fleet.agents.placeable, fleet.agents.epoch
         changes_by_type: dict[int, _Agents] = {}
         for kind, (agents, _) in self._announced.items():
-            # An agent that has registered again is recognised in the log by its epoch.
+            # An agent that has re-registered can stay on the list. Its entry has an old epoch, so the state machine ignores it.
             kept = tuple(named for named in agents if placeable[named[0]] or epoch[named[0]] != named[1])
             if kept and self._classes != fleet.class_count and not self._equivalent_agents(kind):
                 kept = ()
@@ -113,25 +151,33 @@ class DirectAssignment:
         )
 
     def _equivalent_agents(self, kind: int) -> _Agents:
-        """The agents between which only their load decides for a task of the type; none when its tasks have different
-        requirements, or need more than slots."""
+        """Returns the best agents for a task type that differ only in load.
+
+        The result is empty if the type's tasks have different requirements or need more than slots.
+        """
         fleet = self._view.fleet
-        classes = np.flatnonzero(fleet.classes.kind[: fleet.class_count] == kind)
+        classes = np.flatnonzero(fleet.class_kind[: fleet.class_count] == kind)
         if classes.size != 1 or fleet.classes.demand[classes[0], 1:].any():
             return ()
         match, success = self._terms(int(classes[0]))
         count, weights = fleet.agent_count, self._view.weights
         score = weights[k.MATCH] * match + weights[k.SUCCESS] * success
-        eligible = (match >= 0) & (fleet.agents.placeable[:count] != 0) & (fleet.newest_load[:count] <= BUSY)
+        eligible = (match >= 0) & (fleet.agents.placeable[:count] != 0)
         if not eligible.any():
             return ()
+        load = fleet.newest_load[:count]
+        eligible &= (load <= BUSY) | (load < load[eligible].min() + LESS_BUSY)
         near = np.flatnonzero(eligible & (score >= score[eligible].max() - NEAR))
         used = fleet.agents.leased[near, 0] / np.maximum(fleet.agents.total[near, 0], 1)
         near = near[np.lexsort((fleet.agents.rank[near], used))][:AGENTS_MAX]
         return tuple(zip(near.tolist(), fleet.agents.epoch[near].tolist(), strict=True))
 
     def _terms(self, klass: int) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-        """How every agent matches a class (−1: not at all), and its chance of success."""
+        """Returns two components of each agent's score for tasks of a requirement class.
+
+        The first is how well the agent matches the requirements, or −1 if it cannot run the tasks. The second is its estimated
+        chance of success.
+        """
         view, fleet = self._view, self._view.fleet
         count = fleet.agent_count
         scores, free, terms = np.zeros(count, np.int64), np.zeros(count, np.int64), np.zeros((count, k.TERMS), np.int64)
@@ -141,7 +187,7 @@ class DirectAssignment:
         return terms[:, k.MATCH], terms[:, k.SUCCESS]
 
     def _are_interchangeable(self, waiting: NDArray[np.int64]) -> bool:
-        """Whether it makes no difference which of these task rows is next but for the time that they have waited."""
+        """Returns whether the waiting tasks differ only in how long they have waited."""
         t = self._view.tasks
         first = waiting[0]
         if (
@@ -155,12 +201,12 @@ class DirectAssignment:
         return bool(one_rank and (t.excluded[waiting] < 0).all() and not t.deadline[waiting].any())
 
     def _is_unplaceable(self, waiting: NDArray[np.int64]) -> bool:
-        """Whether no agent could take any of these task rows if it were empty."""
+        """Returns whether none of the waiting tasks could run on any agent, even an idle one."""
         view, fleet = self._view, self._view.fleet
-        # An agent that is excluded may be the only one that was in question.
+        # The check below ignores the agents that a task excludes, so it gives no reliable answer for a task that excludes any.
         if (view.tasks.excluded[waiting] >= 0).any():
             return False
-        classes = np.unique(view.tasks.klass[waiting]).tolist()
+        classes = _distinct(view.tasks.klass[waiting])
         if len(classes) > TYPES_CHECKED_MAX:
             return False
         total = fleet.agents.total[: fleet.agent_count]

@@ -1,7 +1,8 @@
-"""Why a task is where it is: which constraints each agent fails, what would make the task run, and when about.
+"""Explains why a task is waiting: the constraints that each agent fails, its queue position and its estimated start.
 
-What always holds: an agent fails no constraint exactly when the kernels could place the task on it now, and scores and order are
-computed by the kernels (`explain_kernels`); the code here only names them. Levels are 0..1 as in the API.
+An agent passes all constraints exactly when it is eligible for the task and has room for it now. Reservations are not among the
+constraints, because each scheduling round works them out as it goes through the queue (`reserve_kernels`). Scores and order come
+from the kernels (`explain_kernels`), and this module only labels them. Levels range from 0 to 1, as in the API.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,7 +15,7 @@ from numpy.typing import NDArray
 from taskquorum.common.protocol import SCORE_TERMS
 from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.feed import AgentUpdate
+from taskquorum_server.scheduling.feed import AgentUpdate, ClassSpec
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.kernels import (
     explain_kernels,
@@ -22,6 +23,7 @@ from taskquorum_server.scheduling.kernels import (
     limit_kernels,
     queue_kernels,
 )
+from taskquorum_server.scheduling.name_columns import NOBODY, SHARED, TENANT
 from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.view import View
 
@@ -30,46 +32,62 @@ _STATES: Final = {col.QUEUED: "queued", col.STALLED: "queued", col.GATHERED: "qu
 
 
 class Test(NamedTuple):
-    """One constraint of a class, and how every agent stands to it."""
+    """One condition that an agent must meet to run a task, such as a required label, and whether each agent meets it."""
 
     constraint: str
     name: str | None
     needs: Any
     has: Callable[[int], Any]
-    """What an agent, by row, has of it."""
+    """Returns an agent's actual value for the constraint, given the agent's row."""
     met: NDArray[np.bool_]
 
     def to_json(self, agent: int | None = None) -> dict[str, Any]:
-        """As JSON, with what an agent has."""
+        """Returns the constraint as a JSON object, including the actual value of `agent` if one is given."""
         shown = {"constraint": self.constraint, "name": self.name, "needs": self.needs}
+        if self.constraint == "too_many_names":
+            shown["detail"] = (
+                f"the scheduler has reached its limit of distinct requirement names, so {self.name!r} must wait until "
+                "tasks that require other names have finished"
+            )
         return shown if agent is None else {**shown, "has": self.has(agent)}
 
 
 def tests_of(view: View, klass: int, excluded: frozenset[int] = frozenset()) -> list[Test]:
-    """The constraints of a class in the order in which they are shown: permanent ones first, those that end by themselves
-    last."""
+    """Returns the conditions that an agent must meet to run tasks of a requirement class.
+
+    They are in display order, with permanent conditions (such as labels) first and temporary ones (such as free capacity) last.
+    """
     fleet = view.fleet
     a, m = fleet.agents, fleet.agent_count
     spec = fleet.class_spec(klass)
+    names, nothing = fleet.names, np.zeros(m, np.int64)
     takes = _bit(a.kinds, int(fleet.classes.kind[klass]))[:m]
-    tests = [
-        Test("status", None, "up", _declared(fleet, _status), a.placeable[:m] != 0),
-        Test("task_type", None, spec.task_type, _declared(fleet, lambda agent: list(agent.task_types)), takes),
-    ]
+    tests = [Test("status", None, "up", _declared(fleet, _status), a.placeable[:m] != 0)]
+    if not names.is_refused(names.types, spec.task_type):
+        tests.append(Test("task_type", None, spec.task_type, _declared(fleet, lambda agent: list(agent.task_types)), takes))
     for label, value in spec.labels:
-        has = _declared(fleet, partial(_label, label))
-        tests.append(Test("label", label, value, has, _bit(a.labels, fleet.label_at((label, value)))[:m]))
+        if not names.is_refused(names.labels, (label, value)):
+            has = _declared(fleet, partial(_label, label))
+            tests.append(Test("label", label, value, has, _bit(a.labels, names.labels.at.get((label, value), NOBODY))[:m]))
     if spec.tenant:
-        works_for = _bit(a.labels, fleet.tenant_at(spec.tenant))[:m]
+        works_for = _bit(a.labels, names.labels.at.get((TENANT, spec.tenant), SHARED))[:m]
         tests.append(Test("tenant", None, spec.tenant, _declared(fleet, lambda agent: None), works_for))
     for name, least, _ in spec.capabilities:
-        level = a.capability[:m, fleet.dimension_at(name)]
-        tests.append(
-            Test("capability", name, least / k.SCALE, _cell(np.maximum(level, 0) / k.SCALE), np.maximum(level, 0) >= least)
-        )
-    demands = [(name, amount, fleet.resource_at(name)) for name, amount in spec.resources if amount > 0]
-    for name, amount, at in demands:
-        tests.append(Test("resource", name, amount, _cell(a.total[:m, at]), a.total[:m, at] >= amount))
+        if not names.is_refused(names.capabilities, name):
+            level = np.maximum(a.capability[:m, names.capabilities.at.get(name, NOBODY)], 0)
+            tests.append(Test("capability", name, least / k.SCALE, _cell(level / k.SCALE), level >= least))
+    demands = []
+    for name, amount in spec.resources:
+        if amount > 0 and not names.is_refused(names.resources, name):
+            at = names.resources.at.get(name)
+            total = nothing if at is None else a.total[:m, at]
+            tests.append(Test("resource", name, amount, _cell(total), total >= amount))
+            demands += [] if at is None else [(name, amount, at)]
+    if lacks_column := _refused_names(fleet, spec):
+        # The scheduler can track only a limited number of names. If the task type is the only name that did not fit, agents that
+        # accept every task type can still run the task.
+        met = takes if lacks_column == [spec.task_type] and spec.task_type not in names.types.at else nothing != 0
+        tests.append(Test("too_many_names", lacks_column[0], None, _declared(fleet, lambda agent: None), met))
     if excluded:
         tests.append(Test("excluded", None, None, _declared(fleet, lambda agent: None), ~np.isin(np.arange(m), list(excluded))))
     for name, amount, at in demands:
@@ -78,8 +96,24 @@ def tests_of(view: View, klass: int, excluded: frozenset[int] = frozenset()) -> 
     return tests
 
 
+def _refused_names(fleet: Fleet, spec: ClassSpec) -> list[str]:
+    """Returns the required resources, capabilities, labels and task types that the scheduler has no room to track.
+
+    Only names that at least one agent offers are included.
+    """
+    names = fleet.names
+    if not names.has_refused:
+        return []
+    return [
+        *(name for name, amount in spec.resources if amount > 0 and names.is_refused(names.resources, name)),
+        *(name for name, least, _ in spec.capabilities if least > 0 and names.is_refused(names.capabilities, name)),
+        *(label[0] for label in spec.labels if names.is_refused(names.labels, label)),
+        *([spec.task_type] if names.is_refused(names.types, spec.task_type) else []),
+    ]
+
+
 def _bit(words: col.U64, bit: int) -> NDArray[np.bool_]:
-    """One bit of each agent's set."""
+    """Returns whether `bit` is set in each agent's bit set."""
     is_set: NDArray[np.bool_] = (words[:, bit // 64] >> np.uint64(bit % 64)) & np.uint64(1) != 0
     return is_set
 
@@ -89,7 +123,10 @@ def _cell(column: NDArray[Any]) -> Callable[[int], Any]:
 
 
 def _declared(fleet: Fleet, of: Callable[[AgentUpdate], Any]) -> Callable[[int], Any]:
-    """Something that an agent declared; None for one that has only a number."""
+    """Returns a getter that takes an agent's row and applies `of` to that agent's registration.
+
+    The getter returns None if the scheduler has not received the registration yet.
+    """
 
     def has(row: int) -> Any:
         agent = fleet.agent_spec(row)
@@ -102,8 +139,8 @@ def _status(agent: AgentUpdate) -> str:
     if agent.status != "up":
         return str(agent.status)
     if not agent.placeable:
-        return "its node drains"
-    return "it has lost too many leases, and rests" if agent.cordoned_until_us else "suspected: its beats are late"
+        return "its node is draining"
+    return "cordoned: it lost too many leases" if agent.cordoned_until_us else "suspected: its heartbeats are late"
 
 
 def _label(label: str, agent: AgentUpdate) -> str | None:
@@ -111,7 +148,7 @@ def _label(label: str, agent: AgentUpdate) -> str | None:
 
 
 def _free(a: col.Agents, resource: int) -> NDArray[np.int64]:
-    """What every agent has free of a resource: see `kernels.fit`."""
+    """Returns each agent's free amount of a resource, computed as in `match_kernels.fit`."""
     whole = a.total[:, resource]
     free = whole - a.leased[:, resource]
     measured = int(a.measured[resource])
@@ -122,15 +159,18 @@ def _free(a: col.Agents, resource: int) -> NDArray[np.int64]:
 
 
 def named_terms(terms: Any) -> dict[str, float]:
-    """Score terms 0..1 by name."""
+    """Returns the components of a placement score by name, each scaled to the range 0 to 1."""
     return {name: int(value) / k.SCALE for name, value in zip(SCORE_TERMS, terms, strict=False)}
 
 
 def explain(
-    task_id: bytes, task_type: str, requirements: Mapping[str, Any], shown: int, tenant: str = ""
+    task_id: bytes, task_type: str, requirements: Mapping[str, Any], shown: int, tenant: str = "", hide_others: bool = False
 ) -> Callable[[Policy, int], dict[str, Any]]:
-    """A query for the policy: all it knows of a task that has not ended, with at most `shown` agents. `requirements` as in a
-    submit command. Times are milliseconds from now."""
+    """Returns a policy query that explains an unfinished task, listing at most `shown` agents.
+
+    `requirements` has the format of a submit command. With `hide_others`, the agents of other tenants are neither listed nor
+    counted. Times in the result are milliseconds from now.
+    """
 
     def answer(policy: Policy, now_us: int) -> dict[str, Any]:
         view = policy.view
@@ -141,13 +181,13 @@ def explain(
         if klass is None:
             return found
         size = round(float(np.exp(view.tasks.size[row]))) if row >= 0 else 0
-        forecast = view.predictor.forecast(klass, int(view.fleet.classes.kind[klass]), size if size > 1 else 0)
+        forecast = view.predictor.forecast(klass, int(view.fleet.class_kind[klass]), size if size > 1 else 0)
         found["predicted"] = dict(zip(("p50_ms", "p90_ms", "samples", "level"), forecast, strict=True))
         if row >= 0 and found["state"] == "held":
             found["ends_in_ms"] = max(0, int(view.tasks.ends[row]) - now_us) / 1000
             return found
         excluded = _excluded(view, row) if row >= 0 else frozenset()
-        found |= _agents(view, klass, excluded, shown)
+        found |= _agents(view, klass, excluded, shown, tenant if hide_others else None)
         if found["state"] == "queued":
             found["held_back"] = _held_back(view, row, now_us)
             found |= _queue(policy, row, klass, now_us, found["agents"]["feasible"] > 0)
@@ -157,7 +197,7 @@ def explain(
 
 
 def _held_back(view: View, row: int, now_us: int) -> list[dict[str, Any]]:
-    """What keeps a queued task from starting whatever the agents: the keys it shares with others, and its gang."""
+    """Returns the reasons other than agents for which a queued task cannot start: concurrency limit, rate limit or gang."""
     t, limits, gangs = view.tasks, view.shares.limits, view.queue.gangs
     reasons = []
     limit, gang = int(t.limit[row]), int(t.gang[row])
@@ -165,15 +205,43 @@ def _held_back(view: View, row: int, now_us: int) -> list[dict[str, Any]]:
         running = int(limits.running[limits.key[limit]])
         opens_us = limit_kernels.opens_at(limits, limit, now_us)
         if opens_us < 0:
-            most = int(limits.most[limit])
-            reasons.append({"constraint": "concurrency", "needs": most, "has": running, "detail": f"{running} run with its key"})
+            reasons.append(_full_key(int(limits.most[limit]), running, *view.kept_places.get(limit, (0, ()))))
         elif opens_us > now_us:
-            wait = f"its rate lets it start in {(opens_us - now_us) / 1e6:.1f} s"
+            wait = f"its rate limit allows it to start in {(opens_us - now_us) / 1e6:.1f} s"
             reasons.append({"constraint": "rate", "detail": wait})
     size, ready = int(gangs.size[gang]), int(gangs.waiting[gang])
     if gang and ready < size:
-        reasons.append({"constraint": "gang", "needs": size, "has": ready, "detail": f"{ready} of {size} of its gang are ready"})
+        reasons.append(
+            {
+                "constraint": "gang",
+                "needs": size,
+                "has": ready,
+                "detail": f"only {ready} of the {size} tasks in its gang are ready",
+            }
+        )
     return reasons
+
+
+def _full_key(most: int, running: int, kept: int, keepers: tuple[str, ...]) -> dict[str, Any]:
+    """Returns the explanation for a task that is blocked by its concurrency limit.
+
+    `kept` is the number of slots that suspended tasks hold, and `keepers` lists some of those tasks. `most` is the limit minus
+    `kept`.
+    """
+    reason = {
+        "constraint": "concurrency",
+        "needs": most + kept,
+        "has": running + kept,
+        "detail": f"its concurrency key is at its limit, with {running} running",
+    }
+    if keepers:
+        keep = f"a slot held by the suspended task {keepers[0]}" if len(keepers) == 1 else "slots held by suspended tasks"
+        among = "" if len(keepers) == 1 else f", including {', '.join(keepers)}"
+        reason |= {
+            "task_id": keepers[0],
+            "detail": f"its concurrency key is at its limit, with {running} running and {keep}{among}",
+        }
+    return reason
 
 
 def _excluded(view: View, row: int) -> frozenset[int]:
@@ -184,24 +252,30 @@ def _excluded(view: View, row: int) -> frozenset[int]:
     return frozenset(pool[: int(np.argmax(pool < 0))].tolist())
 
 
-def _agents(view: View, klass: int, excluded: frozenset[int], shown: int) -> dict[str, Any]:
-    """The result of every agent: how many could take the task, how many fail on which constraint, and the first `shown` of
-    them."""
+def _agents(view: View, klass: int, excluded: frozenset[int], shown: int, tenant: str | None) -> dict[str, Any]:
+    """Counts the agents that could take the task and those that fail each constraint, and describes the best `shown` agents.
+
+    If `tenant` is given, only the agents that may work for that tenant are included.
+    """
     fleet = view.fleet
     m = fleet.agent_count
-    listed = np.array([spec is not None and spec.status != "left" for spec in map(fleet.agent_spec, range(m))], np.bool_)
+
+    def is_listed(spec: AgentUpdate | None) -> bool:
+        return spec is not None and spec.status != "left" and (tenant is None or spec.tenant in ("", tenant))
+
+    listed = np.array([is_listed(fleet.agent_spec(row)) for row in range(m)], np.bool_)
     tests = tests_of(view, klass, excluded)
     failed = np.array([~test.met for test in tests]).reshape(len(tests), m)
     scores, free = np.zeros(m, np.int64), np.zeros(m, np.int64)
     terms = np.zeros((m, k.TERMS), np.int64)
     explain_kernels.weigh(fleet.classes, fleet.agents, fleet.match, view.queue.cell, view.weights, m, klass, scores, terms, free)
-    # What is free in all may lie on several devices.
+    # An agent can have enough free capacity in total but not on a single device.
     split_devices = (scores < 0) & ~failed.any(axis=0)
     if split_devices.any():
         tests.append(Test("devices", None, None, _declared(fleet, lambda agent: None), ~split_devices))
         failed = np.vstack((failed, split_devices))
     first = np.where(failed.any(axis=0), failed.argmax(axis=0), -1)
-    # Best first; of those that cannot take it, those with the fewest unmet constraints.
+    # Sort by the number of failed constraints, and then by score.
     order = np.lexsort((fleet.agents.rank[:m], free, -scores, failed.sum(axis=0)))
     order = order[listed[order]]
     blocked = []
@@ -222,7 +296,7 @@ def _agents(view: View, klass: int, excluded: frozenset[int], shown: int) -> dic
 
 
 def _queue(policy: Policy, row: int, klass: int, now_us: int, feasible: bool) -> dict[str, Any]:
-    """Its place among the tasks that wait, and when it is predicted to start."""
+    """Returns a task's position in the queue and its predicted start time."""
     view = policy.view
     t, fleet = view.tasks, view.fleet
     queue: dict[str, Any] = {"lane": LANES[group_kernels.lane_of(int(t.priority[row]))], "waiting": view.queued}
@@ -233,14 +307,15 @@ def _queue(policy: Policy, row: int, klass: int, now_us: int, feasible: bool) ->
             t, view.queue, view.groups, view.shares, view.units, row, now_us, policy.order, values
         )
         queue |= {"place": ahead + 1, "others": others}
-    # Computed also when it is not needed, so that the warm-up compiles it.
+    # Call this kernel even if its result is not needed, so that the warm-up compiles it.
     room_us = explain_kernels.room_from(
         t, fleet.classes, fleet.agents, view.shares, fleet.match, view.queue.cell, fleet.agent_count, klass, now_us, False
     )
     at = now_us if feasible else room_us
     if at < 0:
         return {"queue": queue, "starts_in_ms": None}
-    # Tasks of other tenants are served in between; each takes a mean duration on one of all slots.
+    # Estimate the wait by assuming that each task ahead occupies one slot for the mean duration. Other tenants' tasks take turns
+    # with this tenant's, so count up to as many of theirs.
     turns = ahead + min(ahead, others)
     mean_us = float(view.shares.mean[col.MEAN_RUN_US]) or float(k.DURATION_US)
     waits_us = at - now_us + turns * mean_us / max(1, int(view.shares.total[0]))

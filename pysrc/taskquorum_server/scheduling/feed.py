@@ -1,5 +1,6 @@
-"""The shape of the feed from a node to the policy: `taskquorum_server._native.PolicyBatch`, and its JSON columns."""
+"""Defines the feed of changes from a node to the policy: `_native.PolicyBatch` and the JSON objects in it."""
 
+from functools import cache
 from typing import Any, Protocol
 
 import msgspec
@@ -12,23 +13,31 @@ from taskquorum_server.scheduling.kernels import group_kernels
 
 
 class ClassSpec(msgspec.Struct, frozen=True):
-    """A requirement class: tasks with equal requirements."""
+    """A requirement class, which covers all tasks with the same type and requirements."""
 
     klass: int
     task_type: str
     capabilities: list[tuple[str, int, int]] = []
-    """(dimension, least level in basis points, weight in thousandths); least 0 is a preference only."""
+    """Required capabilities as (name, minimum level in basis points, weight in thousandths). A capability with a minimum of 0 is
+    preferred but not required.
+    """
     resources: list[tuple[str, int]] = []
     labels: list[tuple[str, str]] = []
-    """`a|b` as a value: one of them."""
+    """Required labels as (key, value). A value of `a|b` accepts either alternative."""
     tenant: str = ""
-    """Tenant whose agents may take it, beside those that work for all; empty where all agents do."""
+    """Tenant whose dedicated agents may run these tasks, in addition to the agents that serve all tenants. Empty if no agent is
+    dedicated to a tenant.
+    """
+    owner: str = ""
+    """Tenant that submitted the first task with these requirements. The scheduler can track only a limited number of distinct
+    resource, capability, label and task type names, and new names in these requirements count toward this tenant's limit.
+    """
     seen: int = 0
-    """Number of earlier tasks of the class; set by the bench alone, the node does not send it yet."""
+    """Initial value for the count of this class's tasks. Only the benchmark sets it."""
 
 
 class AgentUpdate(msgspec.Struct, frozen=True):
-    """An agent that registered or changed."""
+    """Describes an agent that has registered or changed."""
 
     agent: int
     agent_id: str
@@ -38,58 +47,65 @@ class AgentUpdate(msgspec.Struct, frozen=True):
     status: Any = None
     capabilities: list[tuple[str, int]] = []
     resources: list[tuple[str, int]] = []
-    """`x/device` beside `x`: `x` comes in devices that hold so much each (device_kernels.py)."""
+    """(name, amount) pairs. An extra entry `x/device` divides resource `x` into devices of that size (see device_kernels.py)."""
     labels: list[tuple[str, str]] = []
     task_types: list[str] = []
-    """Empty: any."""
+    """Task types that the agent accepts. An empty list accepts all types."""
     drain_until_us: int | None = None
-    """Cluster time by which its draining node must be free of tasks."""
+    """If the agent's node is draining, the cluster time by which its tasks must be gone."""
     cordoned_until_us: int = 0
-    """Cluster time until which it gets no work, for it has lost too many leases."""
+    """Cluster time until which the agent gets no tasks because it has lost too many leases."""
     reset: int = 0
-    """Revision at which what was learned of it was last reset."""
+    """Revision at which the agent's learned statistics were last reset."""
     prefetch: int = 0
-    """Tasks that it can prefetch."""
+    """Number of tasks that the agent can prefetch."""
 
     @property
     def tenant(self) -> str:
-        """The only tenant that it works for, "" for all."""
+        """The only tenant that the agent works for, or "" if it works for all."""
         return dict(self.labels).get(TENANT_LABEL, "")
 
 
 class LimitSpec(msgspec.Struct, frozen=True):
-    """What keys allow: tasks of one tenant with the same keys and numbers share a limit, from 1 on. 0 is no key."""
+    """A concurrency and rate limit. All tasks of a tenant that were submitted with the same limit settings share one.
+
+    Limits and keys are numbered from 1, and key 0 means that there is no key.
+    """
 
     limit: int
     key: int = 0
     max: int = 0
-    """Attempts with the key beside which no further one starts."""
+    """Maximum number of concurrent attempts with the key."""
     rate: int = 0
     per_minute: int = 0
+    kept: tuple[int, tuple[str, ...]] | None = None
+    """Number of slots that suspended tasks hold (already subtracted from `max`), and the ids of some of those tasks."""
 
 
 class GangSpec(msgspec.Struct, frozen=True):
-    """A gang, from 1 on, and how many of its members start together."""
+    """A gang's number (from 1) and the number of members that must start together."""
 
     gang: int
     size: int
 
 
 class GraphUpdate(msgspec.Struct, frozen=True):
-    """A graph of tasks, sent with the first of them; its number is not reused before a reset."""
+    """A task graph, which the scheduler receives together with the graph's first task. The graph's number is not reused until the
+    scheduler reloads its whole state.
+    """
 
     unit: int
-    """Its number, from 1 on."""
+    """The graph's number, starting at 1."""
     tasks: list[tuple[int, int]]
-    """(position, class) of what has not ended."""
+    """The unfinished tasks, each as (position in the graph, index of its requirement class)."""
     edges: list[tuple[int, int]] = []
-    """(position of the dependency, position of the dependent)."""
+    """The graph's edges, each as (position of a task, position of a task that depends on it)."""
     expected_us: list[tuple[int, int]] = []
-    """(position, microseconds) of tasks with a duration given at the submit."""
+    """(position, microseconds) for each task that was submitted with an expected duration."""
 
 
 class Batch(Protocol):
-    """`PolicyBatch` as this package reads it: `runtime::feed::Columns` has the columns, with their types."""
+    """The interface of `PolicyBatch` that this package uses. `runtime::feed::Columns` defines the columns and their types."""
 
     @property
     def reset(self) -> bool: ...
@@ -104,17 +120,17 @@ class Batch(Protocol):
     @property
     def heartbeat_ms(self) -> int: ...
     def column(self, name: str) -> tuple[str, bytes]:
-        """NumPy's name of its type, and the column."""
+        """Returns a column's NumPy type name and its data."""
 
     def objects(self, name: str) -> bytes:
-        """A JSON array."""
+        """Returns the named objects as a JSON array."""
 
     def __len__(self) -> int:
-        """Operations in it."""
+        """Returns the number of task changes in the batch."""
 
 
 class ArrayBatch:
-    """A batch whose columns are attributes, arrays of their types: for warm-up, tests and benches."""
+    """A batch whose columns are NumPy arrays stored as attributes, for the warm-up, tests and benchmarks."""
 
     reset = False
     leader = True
@@ -136,7 +152,7 @@ class ArrayBatch:
 
 
 class Feed(Protocol):
-    """What the policy needs of a node."""
+    """The methods of the native node that the policy uses."""
 
     def policy_wait(self, timeout_ms: int) -> Batch | None: ...
     def policy_assign(
@@ -154,26 +170,58 @@ class Feed(Protocol):
 
 
 def column(batch: Batch, name: str) -> NDArray[Any]:
-    """A column of a batch as an array of its type, without a copy."""
+    """Returns a column of a batch as a NumPy array, without copying it."""
     kind, buffer = batch.column(name)
-    return np.frombuffer(buffer, dtype=kind)
+    return np.frombuffer(buffer, kind)
+
+
+def has_rows(batch: Batch, name: str) -> bool:
+    """Returns whether a column of a batch is not empty."""
+    return bool(batch.column(name)[1])
+
+
+def is_zero(batch: Batch, name: str) -> bool:
+    """Returns whether all values in a column of a batch are 0. It is several times faster than asking NumPy."""
+    buffer = batch.column(name)[1]
+    return buffer == bytes(len(buffer))
+
+
+def has_flags(batch: Batch, flags: int) -> bool:
+    """Returns whether any task change in a batch has one of the flags."""
+    return bool(batch.column("flags")[1].translate(None, _without(flags)))
+
+
+@cache
+def _without(flags: int) -> bytes:
+    """Returns every byte in which none of the flags is set."""
+    return bytes(value for value in range(256) if not value & flags)
+
+
+def has_objects(batch: Batch, name: str) -> bool:
+    """Returns whether a batch has any of the named objects."""
+    return batch.objects(name) not in (b"", b"[]")
 
 
 def expected_us(batch: Batch, size: NDArray[np.float64]) -> NDArray[np.int64]:
-    """`Tasks.expected` of each delta, whose sizes are `size`. Durations given at the submit are rounded to ESTIMATE_STEPS an
-    octave."""
+    """Returns the value to store in `Tasks.expected` for each task in a batch.
+
+    If the task was submitted with an expected duration, the value is that duration, rounded to a logarithmic scale with
+    ESTIMATE_STEPS steps per doubling. Otherwise it is a negative number that identifies a range of input sizes, or 0 if the size
+    is unknown too. `size` holds the natural logarithms of the input sizes.
+    """
     by_size = np.zeros(size.size, np.int64)
-    if size.any():
+    if not is_zero(batch, "size_hint"):
         by_size = np.where(size > 0, -1 - (size / (2 * np.log(2))).astype(np.int64), 0)
-    expected = column(batch, "expected_us").astype(np.int64)
-    if not expected.any():
+    if is_zero(batch, "expected_us"):
         return by_size
+    expected = column(batch, "expected_us").astype(np.int64)
     group_kernels.stepped(expected, k.ESTIMATE_STEPS)
     return np.where(expected > 0, expected, by_size)
 
 
 def sizes(batch: Batch) -> NDArray[np.float64]:
-    """ln of the size of each delta's input, 0 where it is unknown (or 1)."""
-    hints = column(batch, "size_hint")
-    logarithms: NDArray[np.float64] = np.log(np.maximum(hints, 1)) if hints.any() else np.zeros(hints.size)
+    """Returns the natural logarithm of the input size of each task in a batch, or 0 where the size is unknown."""
+    if is_zero(batch, "size_hint"):
+        return np.zeros(len(batch))
+    logarithms: NDArray[np.float64] = np.log(np.maximum(column(batch, "size_hint"), 1))
     return logarithms

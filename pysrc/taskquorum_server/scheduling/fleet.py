@@ -1,20 +1,22 @@
-"""What agents declare and classes require, as arrays.
+"""Maintains the arrays that describe what each agent offers and what each class of tasks requires.
 
-What always holds: only dimensions, resources, labels and task types that some class requires have a column; a class that requires
-a new one fills the column from what the agents declared. What is kept per class and per agent as Python objects is small and
-changes rarely.
+A class covers all tasks with the same type and requirements. Each capability, resource, label or task type needs its own column
+in these arrays, and `name_columns` decides which of them get one. A class that requires a name without a column matches no agent.
+Its row is rewritten when the name gets a column.
 """
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import Any, TypeVar
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.array_growth import grown
+from taskquorum_server.scheduling.array_growth import doubled, grown
 from taskquorum_server.scheduling.columns import (
+    OP_READY,
+    OP_TAKEN,
     SCORED_ASKED,
     SCORED_USED,
 )
@@ -24,27 +26,30 @@ from taskquorum_server.scheduling.feed import (
     Batch,
     ClassSpec,
     column,
+    has_rows,
 )
 from taskquorum_server.scheduling.fleet_arrays import aligned, no_agents, no_classes, no_match, no_scores, zeros
 from taskquorum_server.scheduling.kernels.match_kernels import match_mix
+from taskquorum_server.scheduling.name_columns import ANY_TYPE, NOBODY, SHARED, SLOTS, TENANT, NameColumns
 
-_SLOTS = "slots"
+_Item = TypeVar("_Item", bound=tuple[Any, ...])
 _DEVICE = "/device"
-"""An agent's resource `gpu_milli/device` says what one of the devices that make up `gpu_milli` holds."""
-_ALTERNATIVES = "|"
-"""A class may require a label with one of several values: `T4|A10`."""
-_TENANT = ""
-"""No label has this name: required by classes of one tenant, and set on agents of that tenant and of all tenants."""
+"""Suffix of the resource that gives a device size. For example, `gpu_milli/device` is the `gpu_milli` of one device."""
 _MEASURED = {"cpu_milli": 0, "memory_mb": 1}
 _CLASSES = msgspec.json.Decoder(list[ClassSpec])
 _AGENTS = msgspec.json.Decoder(list[AgentUpdate])
-_Needs = tuple[str, frozenset[tuple[Any, ...]], frozenset[tuple[str, int]], frozenset[tuple[str, str]]]
-"""What makes a class: task type, capabilities, resources, labels with its tenant."""
+_Needs = tuple[str, str, tuple[tuple[str, int, int], ...], tuple[tuple[str, int], ...], tuple[tuple[str, str], ...]]
+"""The values that identify a class of tasks: the task type, the tenant, and the sorted capabilities, resources and labels."""
+_NO_PERIOD = (0.0, 0.0)
+_SHARE_CELLS = 1 << 18
+"""Number of elements of `demand` that are processed at a time when computing shares, which limits temporary memory."""
 
 
 class Fleet:
-    """Agents, requirement classes, and the match between them. One owner: the view. `agents`, `classes` and `match` are replaced
-    when they grow."""
+    """Holds the agents, the requirement classes and the matches between them. The view owns this object.
+
+    `agents`, `classes` and `match` are replaced when their arrays grow, so do not keep references to them.
+    """
 
     def __init__(self) -> None:
         classes, agents = 16, 16
@@ -56,16 +61,18 @@ class Fleet:
         self._mix_at = 0
         self._mix_version = -1
         self.drain_until = zeros(i64, agents)
-        """Per agent: by when (cluster µs) its draining node must be free of tasks; 0 for one that does not drain."""
+        """Cluster time (µs) by which each agent's tasks must be gone because its node is draining, or 0."""
         self.cordoned_until = zeros(i64, agents)
-        """Per agent: until when (cluster µs) it gets no work."""
+        """Cluster time (µs) until which each agent is cordoned."""
         self.prefetch = zeros(u8, agents)
-        """Per agent: tasks that it can prefetch."""
+        """Number of tasks that each agent can prefetch."""
         self._declared_placeable = zeros(np.bool_, agents)
+        self._placeable_us = _NO_PERIOD
+        """The period of cluster time in which `agents.placeable` is up to date. Agent updates and heartbeats reset it."""
         self.reported = zeros(np.int32, agents, 3)
-        """Running mean of reported cpu, memory and network load in basis points."""
+        """Running mean of each agent's reported CPU, memory and network load, in basis points."""
         self.newest_load = zeros(np.int32, agents)
-        """The largest of the three in the newest report."""
+        """Highest of the CPU, memory and network load in each agent's latest report."""
         self._slowdown = zeros(np.int32, agents)
         self.failure_detector = FailureDetector(agents)
         self.agent_count = 0
@@ -73,110 +80,158 @@ class Fleet:
         self._needs = 0
         self._agent_specs: list[AgentUpdate | None] = []
         self._agent_at: dict[str, int] = {}
-        self._dimensions: dict[str, int] = {}
-        self._resources: dict[str, int] = {_SLOTS: 0}
-        self._labels: dict[tuple[str, str], int] = {}
-        self._answered: dict[tuple[str, str], list[int]] = {}
-        """The bits that a label of an agent answers."""
+        self.names = NameColumns()
+        self.class_kind = zeros(i64, classes)
+        """Task type index of each class."""
+        self.demand_added: list[tuple[int, int]] = []
+        """Resource demands that the scheduler only started to track after their requirement class was added, as (class, resource
+        column) pairs. `View._lease_added_demands` processes and clears this list.
+        """
         self._kinds: dict[str, int] = {}
         self.kind_names: list[str] = []
-        """Task types by number."""
+        """Name of each task type, by index."""
         self._nodes: dict[str, int] = {}
         self._class_of: dict[_Needs, int] = {}
         self._forms: dict[_Needs, int] = {}
         self._class_specs: dict[int, ClassSpec] = {}
-        self._columns_changed = False
-        """There is a column that was not filled from the agents' declarations yet."""
+        self._filled_width = self.names.width
+        """Number of requirement names that had an array column when the agents' rows were last filled in. If more names have a
+        column now, the rows must be filled in again.
+        """
 
     def class_of(self, task_type: str, requirements: Mapping[str, Any], tenant: str = "") -> int | None:
-        """The class of tasks with these requirements, None when there was none yet. `requirements` as in a submit command
-        (`node/commands`): levels in basis points. `tenant` counts where classes have theirs."""
-        capabilities = frozenset(
+        """Returns the class of tasks with these requirements, or None if there has been no such task.
+
+        `requirements` has the format of a submit command (`node/commands`), with levels in basis points. A class that is specific
+        to `tenant` takes precedence over a shared one.
+        """
+        capabilities = _sorted(
             (name, need.get("min_bp", 0), need.get("weight_milli", 1000))
             for name, need in requirements.get("capabilities", {}).items()
         )
-        resources = frozenset({_SLOTS: 1, **requirements.get("resources", {})}.items())
-        labels = frozenset(requirements.get("labels", {}).items())
-        shared = self._class_of.get((task_type, capabilities, resources, labels))
-        return self._class_of.get((task_type, capabilities, resources, labels | {(_TENANT, tenant)}), shared)
+        resources = _sorted({SLOTS: 1, **requirements.get("resources", {})}.items())
+        labels = _sorted(requirements.get("labels", {}).items())
+        shared = self._class_of.get((task_type, "", capabilities, resources, labels))
+        return self._class_of.get((task_type, tenant, capabilities, resources, labels), shared)
 
     def kind_of(self, task_type: str) -> int | None:
-        """The number of a task type, None when no class has it."""
+        """Returns the index of a task type, or None if no class has that type."""
         return self._kinds.get(task_type)
 
     def class_spec(self, klass: int) -> ClassSpec:
-        """The specification of a class."""
         return self._class_specs[klass]
 
     def agent_spec(self, row: int) -> AgentUpdate | None:
-        """The newest update of an agent, None when it has only a number."""
+        """Returns the latest description of an agent, or None if the feed has only mentioned its index."""
         return self._agent_specs[row]
 
-    def dimension_of(self, name: str) -> int | None:
-        """The column of a dimension, None when no class requires it."""
-        return self._dimensions.get(name)
-
-    def dimension_at(self, name: str) -> int:
-        """The column of a dimension that some class requires."""
-        return self._dimensions[name]
-
-    def resource_at(self, name: str) -> int:
-        """The column of a resource that some class requires."""
-        return self._resources[name]
-
-    def label_at(self, label: tuple[str, str]) -> int:
-        """The bit of a label that some class requires."""
-        return self._labels[label]
-
-    def tenant_at(self, tenant: str) -> int:
-        """The bit of a tenant that some class has."""
-        return self._labels[_TENANT, tenant]
+    def live_agents(self) -> NDArray[np.int64]:
+        """Returns the rows of the agents that accept tasks or still hold some."""
+        return np.flatnonzero((self._declared_placeable | (self.agents.tasks >= 0))[: self.agent_count])
 
     def agent_at(self, agent_id: str) -> int | None:
-        """The row of an agent, None for an unknown one."""
+        """Returns the row of an agent, or None if the agent is unknown."""
         return self._agent_at.get(agent_id)
 
     def shares(self) -> tuple[NDArray[np.int64], NDArray[np.float64]]:
-        """Total resources of all placeable agents, i64[resources], and the dominant share of each class, f64[classes]: the
-        largest of its shares over the resources it requires."""
+        """Returns the total resources of all agents that accept tasks (i64[resources]), and each task class's share of them
+        (f64[classes]).
+
+        A class's share is the largest fraction of any resource's total that one of its tasks needs.
+        """
         total: NDArray[np.int64] = (self.agents.total * (self.agents.placeable != 0)[:, None]).sum(axis=0)
-        known = np.minimum(self.classes.demand[: self.class_count] / np.maximum(total, 1), 1.0)
-        return total, np.where(total > 0, known, 0.0).max(axis=1, initial=0.0)
+        share = np.zeros(self.class_count)
+        demand, step = self.classes.demand[: self.class_count], max(1, _SHARE_CELLS // total.size)
+        for first in range(0, self.class_count, step):
+            known = np.minimum(demand[first : first + step] / np.maximum(total, 1), 1.0)
+            share[first : first + step] = np.where(total > 0, known, 0.0).max(axis=1, initial=0.0)
+        return total, share
+
+    def apply(self, batch: Batch) -> tuple[bool, bool]:
+        """Adds the task classes and agents of a batch of updates.
+
+        Returns whether any class changed, and whether the agents that can run an existing class may have changed.
+
+        Raises:
+            TablesOutgrownError: The arrays have exceeded their memory budget and must be rebuilt from scratch.
+        """
+        classes = _CLASSES.decode(batch.objects("classes") or b"[]")
+        agents = _AGENTS.decode(batch.objects("agents") or b"[]")
+        if not classes and not agents:
+            return False, False
+        class_count = max((spec.klass + 1 for spec in classes), default=0)
+        agent_count = max((spec.agent + 1 for spec in agents), default=0)
+        self.names.set_rows(doubled(self.class_kind.size, class_count), doubled(self.agents.epoch.size, agent_count))
+        self.ensure_classes(class_count)
+        self.ensure_agents(agent_count)
+        waiting = self.names.offer(agents)
+        for spec in classes:
+            self._add_class(spec)
+        new = {spec.klass for spec in classes}
+        changed = set(new)
+        for klass in self._with_tasks_first({*waiting, *new}, batch):
+            changed.update(self.names.add_columns(self._class_specs[klass]))
+        has_new_columns = self._filled_width != self.names.width
+        if has_new_columns:
+            self._widen()
+        for klass in changed:
+            self._write_class(self._class_specs[klass], is_new=klass in new)
+        self._apply_agents(agents)
+        if has_new_columns:
+            self._fill_agents()
+        return bool(changed), bool(agents) or len(changed) > len(new)
+
+    def _with_tasks_first(self, classes: set[int], batch: Batch) -> list[int]:
+        """Sorts requirement classes so that those with ready or running tasks come first.
+
+        Array columns for requirement names are limited, so these classes get theirs before classes that a graph only needs later.
+        """
+        with_tasks = set(column(batch, "klass")[np.isin(column(batch, "op"), (OP_READY, OP_TAKEN))].tolist()) if classes else ()
+        return sorted(classes, key=lambda klass: (klass not in with_tasks, klass))
 
     # ---- classes --------------------------------------------------------------------------------------------------
 
-    def apply_classes(self, encoded: bytes) -> bool:
-        """Adds new classes; whether there were any."""
-        items = _CLASSES.decode(encoded) if encoded else ()
-        for item in items:
-            self.ensure_classes(item.klass + 1)
-            self._ensure_needs(len(item.capabilities))
-            c = self.classes
-            c.kind[item.klass] = self._kind(item.task_type)
-            c.need_from[item.klass] = self._needs
-            c.need_count[item.klass] = len(item.capabilities)
-            for dimension, least, weight in sorted((self._dimension(name), *need) for name, *need in item.capabilities):
-                c.need_dimension[self._needs] = dimension
-                c.need_min[self._needs] = least
-                c.need_weight[self._needs] = weight
-                self._needs += 1
-            for name, amount in item.resources:
-                at = self._resource(name)
-                self.classes.demand[item.klass, at] = amount
-            labels = [*item.labels, (_TENANT, item.tenant)] if item.tenant else item.labels
-            for label in labels:
-                bit = self._label(label)
-                self.classes.labels[item.klass, bit // 64] |= np.uint64(1 << (bit % 64))
-            self.classes.match_row[item.klass] = -1
-            self.classes.seen[item.klass] = item.seen
-            needs = frozenset(item.capabilities), frozenset(item.resources), frozenset(labels)
-            self._class_of[item.task_type, *needs] = item.klass
-            hard = frozenset((name, least) for name, least, _ in item.capabilities if least > 0)
-            self.classes.form[item.klass] = self._forms.setdefault((item.task_type, hard, *needs[1:]), len(self._forms) + 1)
-            self._class_specs[item.klass] = item
-        if self._columns_changed:
-            self._fill_agents()
-        return bool(items)
+    def _add_class(self, spec: ClassSpec) -> None:
+        """Registers a new requirement class. `_write_class` fills in its requirements later, once they have array columns."""
+        self._ensure_needs(len(spec.capabilities))
+        c, klass = self.classes, spec.klass
+        if spec.task_type not in self._kinds:
+            self._kinds[spec.task_type] = len(self.kind_names)
+            self.kind_names.append(spec.task_type)
+        self.class_kind[klass] = self._kinds[spec.task_type]
+        c.need_from[klass], c.need_count[klass] = self._needs, len(spec.capabilities)
+        self._needs += len(spec.capabilities)
+        c.match_row[klass] = -1
+        c.seen[klass] = spec.seen
+        resources, labels = _sorted(spec.resources), _sorted(spec.labels)
+        self._class_of[spec.task_type, spec.tenant, _sorted(spec.capabilities), resources, labels] = klass
+        hard = _sorted((name, least, 0) for name, least, _ in spec.capabilities if least > 0)
+        c.form[klass] = self._forms.setdefault((spec.task_type, spec.tenant, hard, resources, labels), len(self._forms) + 1)
+        self._class_specs[klass] = spec
+        self.names.require(spec)
+
+    def _write_class(self, spec: ClassSpec, is_new: bool) -> None:
+        """Writes a class's required task type, capabilities, resources and labels into the class arrays.
+
+        A resource or label that has no array column yet is recorded as a requirement that no agent meets.
+        """
+        c, names, klass = self.classes, self.names, spec.klass
+        c.kind[klass] = names.types.at.get(spec.task_type, ANY_TYPE)
+        needs = sorted((names.capabilities.at.get(name, NOBODY), least, weight) for name, least, weight in spec.capabilities)
+        for at, need in enumerate(needs, int(c.need_from[klass])):
+            c.need_dimension[at], c.need_min[at], c.need_weight[at] = need
+        bits = [names.labels.at.get(label, NOBODY) for label in spec.labels]
+        if spec.tenant:
+            bits.append(names.labels.at.get((TENANT, spec.tenant), SHARED))
+        for name, amount in spec.resources:
+            if (resource := names.resources.at.get(name)) is None:
+                bits += [NOBODY] if amount > 0 else []
+            elif c.demand[klass, resource] != amount:
+                c.demand[klass, resource] = amount
+                self.demand_added += [] if is_new else [(klass, resource)]
+        c.labels[klass] = 0
+        for bit in bits:
+            c.labels[klass, bit // 64] |= np.uint64(1 << (bit % 64))
 
     def ensure_classes(self, count: int) -> None:
         """Grows the arrays to `count` classes."""
@@ -187,7 +242,9 @@ class Fleet:
                 demand=grown(c.demand, (count, 0), 0), labels=grown(c.labels, (count, 0), 0), kind=grown(c.kind, (count,), 0),
                 form=grown(c.form, (count,), 0), match_row=grown(c.match_row, (count,), -1), seen=grown(c.seen, (count,), 0),
             )  # fmt: skip
-            # Never more forms than classes, and one for unknown classes.
+            self.class_kind = grown(self.class_kind, (count,), 0)
+            # `peer` has one entry per form (a set of classes with the same mandatory requirements). Each class adds at most one
+            # form, and entry 0 is for classes whose requirements are not known yet.
             self.match = self.match._replace(peer=grown(self.match.peer, (self.classes.form.size + 1,), -1))
         self.class_count = max(self.class_count, count)
 
@@ -200,74 +257,32 @@ class Fleet:
                 need_weight=grown(c.need_weight, (count,), 0),
             )  # fmt: skip
 
-    # ---- columns that some class requires ----------------------------------------------------------------------------
-
-    def _dimension(self, name: str) -> int:
-        known = name in self._dimensions
-        at = self._dimensions.setdefault(name, len(self._dimensions))
-        if not known:
-            a, columns = self.agents, (0, at + 1)
-            self.agents = a._replace(
-                capability=grown(a.capability, columns, -1), learned=grown(a.learned, columns, -1),
-                outcomes=grown(a.outcomes, columns, 0), worth=grown(a.worth, columns, 0),
-            )  # fmt: skip
-            m, pairs = self.match, (at // 2 + 1,)
-            self.match = m._replace(
-                level=aligned(grown(m.level, (*pairs, 0), 0)), level_at=grown(m.level_at, pairs, -1),
-                pair=grown(m.pair, pairs, 0), weight=grown(m.weight, pairs, 0),
-            )  # fmt: skip
-            self._columns_changed = True
-        return at
-
-    def _resource(self, name: str) -> int:
-        known = name in self._resources
-        at = self._resources.setdefault(name, len(self._resources))
-        if not known:
-            a = self.agents
-            self.agents = a._replace(
-                total=grown(a.total, (0, at + 1), 0),
-                leased=grown(a.leased, (0, at + 1), 0),
-                device_size=grown(a.device_size, (0, at + 1), 0),
-                device_from=grown(a.device_from, (0, at + 1), 0),
-                most=grown(a.most, (at + 1,), 0),
-                measured=grown(a.measured, (at + 1,), -1),
-            )
-            width = self.agents.total.shape[1]
-            self.classes = self.classes._replace(demand=grown(self.classes.demand, (0, width), 0))
-            self.agents.measured[at] = _MEASURED.get(name, -1)
-            self._columns_changed = True
-        return at
-
-    def _label(self, label: tuple[str, str]) -> int:
-        known = label in self._labels
-        bit = self._labels.setdefault(label, len(self._labels))
-        if not known:
-            name, value = label
-            # An agent that works for all tenants answers as one of the tenant "".
-            for answer in {value, ""} if name == _TENANT else {value, *value.split(_ALTERNATIVES)}:
-                self._answered.setdefault((name, answer), []).append(bit)
-            words = bit // 64 + 1
-            self.agents = self.agents._replace(labels=grown(self.agents.labels, (0, words), 0))
-            self.classes = self.classes._replace(labels=grown(self.classes.labels, (0, words), 0))
-            self._columns_changed = True
-        return bit
-
-    def _kind(self, task_type: str) -> int:
-        known = task_type in self._kinds
-        bit = self._kinds.setdefault(task_type, len(self._kinds))
-        if not known:
-            self.kind_names.append(task_type)
-            self.agents = self.agents._replace(kinds=grown(self.agents.kinds, (0, bit // 64 + 1), 0))
-            self._columns_changed = True
-        return bit
+    def _widen(self) -> None:
+        """Widens the arrays so that they have a column for every tracked resource, capability, label and task type."""
+        names, a, c, m = self.names, self.agents, self.classes, self.match
+        levels, resources = (0, names.capabilities.width), (0, names.resources.width)
+        words, pairs = (0, -(-names.labels.width // 64)), (-(-names.capabilities.width // 2),)
+        self.agents = a._replace(
+            capability=grown(a.capability, levels, -1), learned=grown(a.learned, levels, -1),
+            outcomes=grown(a.outcomes, levels, 0), worth=grown(a.worth, levels, 0),
+            total=grown(a.total, resources, 0), leased=grown(a.leased, resources, 0),
+            device_size=grown(a.device_size, resources, 0), device_from=grown(a.device_from, resources, 0),
+            most=grown(a.most, resources[1:], 0), measured=grown(a.measured, resources[1:], -1),
+            labels=grown(a.labels, words, 0), kinds=grown(a.kinds, (0, -(-names.types.width // 64)), 0),
+        )  # fmt: skip
+        self.classes = c._replace(demand=grown(c.demand, resources, 0), labels=grown(c.labels, words, 0))
+        self.match = m._replace(
+            level=aligned(grown(m.level, (*pairs, 0), 0)), level_at=grown(m.level_at, pairs, -1),
+            pair=grown(m.pair, pairs, 0), weight=grown(m.weight, pairs, 0),
+        )  # fmt: skip
+        for name, load in _MEASURED.items():
+            if (at := names.resources.at.get(name)) is not None:
+                self.agents.measured[at] = load
 
     # ---- agents ---------------------------------------------------------------------------------------------------
 
-    def apply_agents(self, encoded: bytes) -> bool:
-        """Adds or updates agents; whether there were any."""
-        items = _AGENTS.decode(encoded) if encoded else ()
+    def _apply_agents(self, items: list[AgentUpdate]) -> None:
         for item in items:
-            self.ensure_agents(item.agent + 1)
             self._agent_specs[item.agent] = item
             self._agent_at[item.agent_id] = item.agent
             a = self.agents
@@ -280,12 +295,12 @@ class Fleet:
             self._move_to_node(item.agent, item.node_id)
             self._fill(item.agent, item)
         if items:
+            self._placeable_us = _NO_PERIOD
             for rank, agent_id in enumerate(sorted(self._agent_at)):
                 self.agents.rank[self._agent_at[agent_id]] = rank
             self._count_nodes()
             self.agents.most[:] = self.agents.total.max(axis=0)
             self.agents.version[0] += 1
-        return bool(items)
 
     def ensure_agents(self, count: int) -> None:
         """Grows the arrays to `count` agents."""
@@ -322,35 +337,41 @@ class Fleet:
         self.agent_count = max(self.agent_count, count)
 
     def _fill(self, row: int, spec: AgentUpdate) -> None:
-        """Writes what an agent declared into the columns that exist now."""
+        """Writes an agent's capabilities, resources, labels and task types into its row. Names that the scheduler does not track
+        are skipped.
+        """
         a = self.agents
         a.capability[row] = -1
         a.total[row] = 0
         a.labels[row] = 0
         a.kinds[row] = 0 if spec.task_types else np.iinfo(np.uint64).max
         for name, level in spec.capabilities:
-            if (at := self._dimensions.get(name)) is not None:
+            if (at := self.names.capabilities.at.get(name)) is not None:
                 a.capability[row, at] = level
         for name, amount in spec.resources:
-            if (at := self._resources.get(name)) is not None:
+            if (at := self.names.resources.at.get(name)) is not None:
                 a.total[row, at] = amount
         self._fill_devices(row, spec)
-        for label in (*spec.labels, (_TENANT, spec.tenant)):
-            for answered in self._answered.get(label, ()):
+        for label in (*spec.labels, (TENANT, spec.tenant)):
+            for answered in self.names.bits_of.get(label, ()):
                 a.labels[row, answered // 64] |= np.uint64(1 << (answered % 64))
         for task_type in spec.task_types:
-            if (bit := self._kinds.get(task_type)) is not None:
+            if (bit := self.names.types.at.get(task_type)) is not None:
                 a.kinds[row, bit // 64] |= np.uint64(1 << (bit % 64))
 
     def _fill_devices(self, row: int, spec: AgentUpdate) -> None:
-        """Lays out the devices of an agent, in the order of the columns: a new column leaves the others where they are."""
+        """Numbers the devices, such as GPUs, that make up an agent's resources.
+
+        Resources are visited in column order, so existing devices keep their numbers when a new resource gets a column.
+        """
         sizes = {name.removesuffix(_DEVICE): amount for name, amount in spec.resources if name.endswith(_DEVICE)}
         if not sizes and not self.agents.device_size[row].any():
             return
         layout = np.zeros_like(self.agents.device_size[row])
         first = np.zeros_like(self.agents.device_from[row])
         devices = 0
-        for name, at in self._resources.items():
+        columns = self.names.resources.at
+        for at, name in sorted((columns[name], name) for name in sizes if name in columns):
             count = int(self.agents.total[row, at]) // sizes[name] if sizes.get(name) else 0
             if 0 < count <= k.DEVICES_MAX - devices:
                 layout[at], first[at] = sizes[name], devices
@@ -373,18 +394,18 @@ class Fleet:
                 fit=grown(self.match.fit, (0, agents), 0), fit_at=np.full((k.MATCH_ROWS, agents), -1, np.int64)
             )
 
-    def record_class_mix(self, klasses: NDArray[np.int64]) -> None:
-        """Counts tasks that became ready, where agents have devices: future tasks are assumed to be like them."""
+    def record_class_mix(self, op: NDArray[np.uint8], klass: NDArray[np.int64]) -> None:
+        """Counts newly ready tasks by class, to estimate the future workload. Does nothing unless some agent has devices."""
         if self.agents.device_leased.shape[1] == 0:
             return
         seen = self.classes.seen
-        np.add.at(seen, klasses, 1)
+        np.add.at(seen, klass[op == OP_READY], 1)
         total = int(seen.sum())
         if total < self._mix_at and self._mix_version == self.agents.version[0]:
             return
         self._mix_at = total + min(total, k.MIX_RENEWED)
         self._mix_version = int(self.agents.version[0])
-        wanted = (self.classes.demand[:, self.agents.device_size.any(axis=0)] > 0).any(axis=1) & (seen > 0)
+        wanted = self.classes.demand.any(axis=1, where=self.agents.device_size.any(axis=0)) & (seen > 0)
         frequent = np.argsort(-seen, kind="stable")
         mix = frequent[wanted[frequent]][: k.MIX_CLASSES]
         able = np.zeros((self.agents.epoch.size, mix.size), np.uint8)
@@ -393,7 +414,7 @@ class Fleet:
         self.agents.changed[:] += 1
 
     def _fill_agents(self) -> None:
-        self._columns_changed = False
+        self._filled_width = self.names.width
         for row, spec in enumerate(self._agent_specs):
             if spec is not None:
                 self._fill(row, spec)
@@ -418,10 +439,13 @@ class Fleet:
         np.add.at(a.node_total, a.node[: self.agent_count], np.where(a.placeable != 0, a.total[:, 0], 0)[: self.agent_count])
 
     def apply_loads(self, batch: Batch, now_us: int) -> bool:
-        """Records reported loads; whether some resource is measured by them, so that capacity may have changed."""
-        agent = column(batch, "load_agent").astype(np.int64)
-        if agent.size == 0:
+        """Records the load reports in a batch, and returns whether free capacity may have changed.
+
+        Load only affects capacity if some task requires CPU or memory as a resource.
+        """
+        if not has_rows(batch, "load_agent"):
             return False
+        agent = column(batch, "load_agent").astype(np.int64)
         self.ensure_agents(int(agent.max()) + 1)
         load = self.reported
         reported_bp = column(batch, "load_bp").reshape(-1, 3).astype(np.int64)
@@ -429,11 +453,12 @@ class Fleet:
         self.newest_load[agent] = reported_bp.max(axis=1)
         at = now_us - column(batch, "load_age_ms").astype(np.int64) * 1000
         self.failure_detector.record_heartbeats(agent, at, batch.heartbeat_ms * 1000)
+        self._placeable_us = _NO_PERIOD
         self._update_loads()
         return bool((self.agents.measured >= 0).any())
 
     def record_slowdown(self, slow: NDArray[np.float64]) -> None:
-        """Records the share of its usual speed that each agent has left, f64[agents]; the rest counts as load of its cpu."""
+        """Records each agent's current fraction of its usual speed (f64[agents]). The lost speed is treated as CPU load."""
         self._slowdown[: slow.size] = ((1.0 - slow) * k.SCALE).astype(np.int32)
         self._update_loads()
 
@@ -444,15 +469,31 @@ class Fleet:
         self.agents.load[:] = load
 
     def next_uncordon_us(self, now_us: int) -> int:
-        """When the next agent is cordoned no more, 0 for never."""
+        """Returns the time at which the next cordon ends, or 0 if no agent is cordoned."""
+        if not np.count_nonzero(self.cordoned_until):
+            return 0
         until = self.cordoned_until[self.cordoned_until > now_us]
         return int(until.min()) if until.size else 0
 
     def refresh_placeable(self, now_us: int) -> bool:
-        """Closes agents that are cordoned, and those that have reported loads and are suspected by now. Whether another agent is
-        open again."""
-        placeable = self._declared_placeable & (self.cordoned_until <= now_us) & ~self.failure_detector.suspected(now_us)
+        """Stops new placements on agents that are cordoned or whose heartbeats are late. Returns whether any agent has become
+        available again.
+        """
+        if self._placeable_us[0] <= now_us < self._placeable_us[1]:
+            return False
+        trusted_until = self.failure_detector.trusted_until()
+        is_trusted = trusted_until >= now_us
+        next_suspicion_us = float(trusted_until[is_trusted].min(initial=np.inf))
+        self._placeable_us = now_us, min(next_suspicion_us, self.next_uncordon_us(now_us) or np.inf)
+        placeable = self._declared_placeable & (self.cordoned_until <= now_us) & is_trusted
+        changed = placeable != self.agents.placeable
+        if not np.count_nonzero(changed):
+            return False
         opened = bool((placeable > self.agents.placeable).any())
-        self.scores.seen[placeable != self.agents.placeable] = -1
+        self.scores.seen[changed] = -1
         self.agents.placeable[:] = placeable
         return opened
+
+
+def _sorted(items: Iterable[_Item]) -> tuple[_Item, ...]:
+    return tuple(sorted(items))

@@ -1,4 +1,4 @@
-"""The arrays of a fleet without agents and classes; `columns` documents them, `fleet` fills them."""
+"""Allocates the empty arrays of a fleet. `columns` documents them, and `fleet` fills them."""
 
 from typing import Any
 
@@ -11,17 +11,15 @@ from taskquorum_server.scheduling.kernels.pair_kernels import BLOCK
 
 
 def zeros(kind: DTypeLike, *shape: int) -> NDArray[Any]:
-    """An array of zeros."""
     return np.zeros(shape, kind)
 
 
 def filled(kind: DTypeLike, fill: int, *shape: int) -> NDArray[Any]:
-    """An array of one value."""
     return np.full(shape, fill, kind)
 
 
 def no_classes(classes: int) -> Classes:
-    """No classes, with room for `classes`."""
+    """Returns empty class arrays with room for `classes` rows."""
     i64, u64 = np.int64, np.uint64
     return Classes(
         need_from=zeros(i64, classes), need_count=zeros(i64, classes), need_dimension=zeros(i64, 64),
@@ -32,7 +30,7 @@ def no_classes(classes: int) -> Classes:
 
 
 def no_agents(agents: int) -> Agents:
-    """No agents, with room for `agents`."""
+    """Returns empty agent arrays with room for `agents` rows."""
     i64, u64, u8 = np.int64, np.uint64, np.uint8
     return Agents(
         capability=filled(np.int32, -1, agents, 4), learned=filled(np.int32, -1, agents, 4), outcomes=np.zeros((agents, 4)),
@@ -48,7 +46,7 @@ def no_agents(agents: int) -> Agents:
 
 
 def no_match(classes: int, agents: int) -> Match:
-    """No match yet, with room for `classes` and `agents`."""
+    """Returns an empty match cache with room for `classes` classes and `agents` agents."""
     i64, u8 = np.int64, np.uint8
     return Match(
         value=filled(np.int16, -1, k.MATCH_ROWS, agents), at=filled(i64, -1, k.MATCH_ROWS),
@@ -60,7 +58,7 @@ def no_match(classes: int, agents: int) -> Match:
 
 
 def no_scores(agents: int) -> Scores:
-    """No scores, with room for `agents`."""
+    """Returns an empty score cache with room for `agents` agents."""
     i64, i32, rows = np.int64, np.int32, k.SCORED_FORMS
     blocks = -(-agents // BLOCK)
     return Scores(
@@ -72,7 +70,7 @@ def no_scores(agents: int) -> Scores:
 
 
 def aligned(array: NDArray[np.int32]) -> NDArray[np.int32]:
-    """A copy that is aligned to cache lines: vectors across two of them take half as long again."""
+    """Returns a copy that is aligned to 64 bytes, because a vector load that spans two cache lines is 50% slower."""
     room = np.zeros(array.size + 16, np.int32)
     first = -room.ctypes.data % 64 // 4
     copy = room[first : first + array.size].reshape(array.shape)

@@ -1,4 +1,4 @@
-"""Batches of unequal sizes: the generalised assignment problem within a time, always feasible where a way is found."""
+"""Solves the generalised assignment problem within a time limit, for batches of tasks with unequal sizes."""
 
 import time
 
@@ -10,20 +10,23 @@ from taskquorum_server.scheduling.kernels import generalized_assignment_kernels,
 
 
 def solve(cost: I32, size: I64, capacity: I64, budget_ms: float, slices_max: int = k.GAP_SLICES_MAX) -> I32:
-    """The agent of each task, i32[n], at a total cost that is as low as the time allows; −1 for all when no feasible answer
-    was found.
+    """Returns the cheapest feasible assignment found in time, as an agent per task (i32[n]), or all −1 if none was found.
 
-    `cost` is i32[n, m], `size` i64[n, m, R] and not negative, `capacity` i64[m, R]. Takes at most about `budget_ms`, but never
-    less than the relaxation (n·m·GAP_STEPS comparisons) and one slice of the search need. The answer depends on how far the
-    search came: it is the same again only when `slices_max` slices of it (GAP_SLICE_WORK pairs each) end before the time does.
-    Raises ValueError for shapes that do not fit together and for sizes or capacities below 0.
+    `cost` is i32[n, m], `size` is i64[n, m, R] and `capacity` is i64[m, R], for n tasks, m agents and R resources. The call takes
+    about `budget_ms` at most, but always computes its initial solution and runs one search round. The result is only
+    deterministic if all `slices_max` search rounds finish within the time limit.
+
+    Raises ValueError if the shapes do not match, or if a size or capacity is negative.
     """
     until = time.perf_counter() + budget_ms / 1000.0
     n, m = cost.shape
     if size.shape[:2] != (n, m) or capacity.shape != (m, size.shape[2]):
-        raise ValueError(f"cost {cost.shape}, size {size.shape} and capacity {capacity.shape} do not fit together")
+        raise ValueError(
+            f"cost, size and capacity must have shapes (n, m), (n, m, R) and (m, R), got {cost.shape}, {size.shape} and "
+            f"{capacity.shape}"
+        )
     if size.size and (size.min() < 0 or capacity.min() < 0):
-        raise ValueError("sizes and capacities are not negative")
+        raise ValueError("sizes and capacities must not be negative")
     if n == 0 or m == 0:
         return np.full(n, -1, np.int32)
     width = capacity.shape[1]
@@ -32,7 +35,7 @@ def solve(cost: I32, size: I64, capacity: I64, budget_ms: float, slices_max: int
     generalized_assignment_kernels.relax(cost, size, capacity, multiplier, best, k.GAP_STEPS)
     reduced = np.empty((n, m))
     generalized_assignment_kernels.reduced_costs(cost, size, best, reduced)
-    # The relaxation's own answer overloads some agents a little; the search brings that down.
+    # Start from the solution of the Lagrangian relaxation. It overloads some agents slightly, which the search then repairs.
     agent = reduced.argmin(axis=1).astype(np.int32)
     load = np.zeros((m, width), np.int64)
     np.add.at(load, agent, size[np.arange(n), agent])
@@ -50,7 +53,7 @@ def solve(cost: I32, size: I64, capacity: I64, budget_ms: float, slices_max: int
     kept = np.full(n, -1, np.int32)
     cell = np.zeros(generalized_assignment_search.CELLS, np.int64)
     cell[generalized_assignment_search.LOOK] = n
-    # What a large batch falls back on when the time ends before the search has found an answer.
+    # The greedy solution is the fallback if time runs out before the search finds a feasible one.
     if generalized_assignment_kernels.greedy(reduced, size, capacity, kept):
         cell[generalized_assignment_search.FOUND] = 1
         cell[generalized_assignment_search.BEST] = int(cost[np.arange(n), kept].sum(dtype=np.int64))

@@ -1,9 +1,12 @@
-"""Preemption, rebalancing and clones: attempts that are revoked because their tasks end sooner elsewhere or more urgent ones need
-their slots, and second attempts beside stragglers.
+"""Handles running attempts through preemption, rebalancing, draining and cloning.
 
-What always holds: only changed conditions are corrected, never the choice of an agent as such, so nothing moves under a steady
-load; a task moves at most once in MOVE_PAUSE_US (which the log enforces too), and of all running ones at most MOVED_SHARE within
-MOVED_WINDOW_US, but one always may; the slot for which a task moves is reserved until the task arrives.
+An attempt is revoked if a more urgent task needs its slot, or if it would finish sooner on another agent. A straggler gets a
+clone, which is a second attempt on another agent.
+
+* Tasks only move in response to changed conditions, so nothing moves under a steady load.
+* A task moves at most once per MOVE_PAUSE_US, which the state machine also enforces.
+* At most the fraction MOVED_SHARE of the running tasks is rebalanced within MOVED_WINDOW_US, but one task always may be.
+* The destination slot is reserved until the task arrives.
 """
 
 from collections import deque
@@ -18,7 +21,7 @@ from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.array_growth import grown
 from taskquorum_server.scheduling.columns import F64, I64
-from taskquorum_server.scheduling.feed import Batch, column
+from taskquorum_server.scheduling.feed import Batch, column, has_rows
 from taskquorum_server.scheduling.kernels import match_kernels, pace_kernels, queue_kernels
 from taskquorum_server.scheduling.kernels.group_kernels import lane_of
 from taskquorum_server.scheduling.kernels.pace_kernels import Paces
@@ -27,16 +30,16 @@ from taskquorum_server.scheduling.view import View
 PREEMPTED: Final = 0
 REBALANCED: Final = 1
 DRAINED: Final = 2
-"""Reasons of a revocation, as on the log."""
+"""PREEMPTED, REBALANCED and DRAINED are the reason codes that the log stores for a revocation."""
 _FULL_SPEED: Final = 0.99
-"""Share of its usual speed from which on an agent counts as not slowed."""
+"""An agent that reaches this fraction of its usual speed is not considered slowed down."""
 
 _LANE_OF: Final = np.array([lane_of(priority) for priority in range(-10, 11)])
 
 
 @dataclass(frozen=True, slots=True)
 class Revocations:
-    """Attempts to revoke, one column per field, as `policy_revoke` takes them."""
+    """Attempts to take away from their agents, with one array per field as `policy_revoke` expects."""
 
     task_ids: bytes
     epochs: bytes
@@ -49,7 +52,7 @@ class Revocations:
 
 @dataclass(frozen=True, slots=True)
 class Clones:
-    """Second attempts beside stragglers, one column per field, as `policy_clone` takes them."""
+    """Speculative second attempts (clones) to start for slow tasks, as the column arrays that `policy_clone` expects."""
 
     task_ids: bytes
     epochs: bytes
@@ -68,32 +71,38 @@ class _Reservation:
     agent: int
     until_us: int
     klass: int = -1
-    """Class whose demand is leased there meanwhile; −1 while another task still has the slot."""
+    """Requirement class of the task, whose resources are counted as used on the agent to keep the slot free. It is −1 if the slot
+    is still occupied by a task that is being preempted.
+    """
 
 
 class Movement:
-    """Progress of attempts as the policy knows it, and which of them to revoke. One owner: the policy."""
+    """Tracks the progress of attempts and chooses the ones to revoke or clone. Only the policy thread uses it."""
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._paces = Paces(np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0), np.zeros(0))
         self._slow: F64 = np.ones(0)
-        """Share of its usual speed that each agent shows now."""
+        """Each agent's current speed as a fraction of its usual speed."""
         self._idle: I64 = np.zeros(0, np.int64)
-        """Checks in a row at which each agent held nothing."""
+        """Number of consecutive checks at which each agent had no tasks."""
         self._ratio: F64 = np.zeros((0, 2))
-        """Per agent: sum of log(p50 of the class / duration) of what ended there, and how many that were."""
+        """Two values per agent for estimating its speed: the sum of log(typical duration / actual duration) over its finished
+        attempts, and the number of those attempts.
+        """
         self._moved: dict[bytes, int] = {}
         self._recent: deque[int] = deque()
         self._reservations: dict[bytes, _Reservation] = {}
         self._imbalanced = 0
         self._cloned: dict[bytes, int] = {}
-        """Epochs of the attempts that have a clone."""
+        """Epoch of each attempt that has a clone, by task id."""
         self.next_check_us = 0
-        """When `find_revocations` is due next."""
+        """Time at which `find_revocations` is next due."""
 
     def warm_up(self) -> None:
-        """Calls every kernel once on a view with a queued task, so that none compiles while a cluster waits."""
+        """Calls this module's kernels once, so that they are compiled before they are needed. The view must
+        have a queued task.
+        """
         row = int(np.flatnonzero(self._view.tasks.state == col.QUEUED)[0])
         self._agents_with_room(int(self._view.tasks.klass[row]))
         self._reserve(row, 0, 0)
@@ -102,7 +111,7 @@ class Movement:
     # ---- progress of attempts -------------------------------------------------------------------------------------
 
     def apply(self, batch: Batch, now_us: int) -> None:
-        """Records progress and durations, after the view has followed the same batch."""
+        """Records the progress reports and durations in a batch. The view must have applied the batch first."""
         view = self._view
         rows, agents = view.tasks.state.size, view.fleet.agents.epoch.size
         if self._paces.at.size < rows:
@@ -112,8 +121,9 @@ class Movement:
             self._idle = grown(self._idle, (agents,), 0)
             self._ratio = grown(self._ratio, (agents, 2), 0)
         for klass, agent, run_us in view.ended:
-            np.add.at(self._ratio, agent, np.stack([np.log(view.shares.median[klass] / run_us), np.ones(agent.size)], axis=1))
-        if column(batch, "progress_bp").size:
+            np.add.at(self._ratio[:, 0], agent, np.log(view.shares.median[klass] / run_us))
+            np.add.at(self._ratio[:, 1], agent, 1.0)
+        if has_rows(batch, "progress_bp"):
             ids = column(batch, "progress_task").reshape(-1, 2)
             bp = column(batch, "progress_bp").astype(np.int64)
             flags = column(batch, "progress_flags")
@@ -122,21 +132,25 @@ class Movement:
 
     @property
     def slowed(self) -> bool:
-        """Whether other work slows some agent, as of the last check; only the next one detects that it no longer does."""
+        """Whether any agent was running slower than usual at the last check. If so, the periodic checks continue even when no
+        task is running, so that the agent's recovery is noticed.
+        """
         return bool((self._slow < _FULL_SPEED).any())
 
     @property
     def has_reservations(self) -> bool:
-        """Whether slots are reserved."""
         return bool(self._reservations)
 
     def _update_idle_speed(self) -> None:
-        """The load that an idle agent reports is caused by other work and slows it; for one that reports none, the slowdown
-        seen in its attempts decays."""
+        """Updates the speed estimates of idle agents.
+
+        Any load that an idle agent reports comes from other processes and will slow it down. If the agent does not report load,
+        its last observed slowdown decays over time.
+        """
         fleet = self._view.fleet
         empty = fleet.agents.leased[: fleet.agent_count, 0] == 0
         self._idle[: empty.size] = np.where(empty, self._idle[: empty.size] + 1, 0)
-        # The load of the last heartbeat may still be that of an attempt that has ended.
+        # Wait a few checks, because the last heartbeat may still include the load of an attempt that has finished.
         idle = np.flatnonzero(self._idle > k.IDLE_BEATS)
         reports_load = fleet.failure_detector.last_heartbeat[idle] >= 0
         load = np.maximum(fleet.newest_load[idle] - k.LOAD_FORGIVEN, 0) / k.SCALE
@@ -145,12 +159,12 @@ class Movement:
         self._slow[idle] = np.where(reports_load, np.maximum(1.0 - load, k.SLOW_LEAST), forgotten)
         fleet.record_slowdown(self._slow)
         if ((self._slow[idle] > before) & (before < _FULL_SPEED)).any():
-            self._view.queue.cell[col.CAPACITY] += 1  # Tasks without a free slot may find one now.
+            self._view.queue.cell[col.CAPACITY] += 1  # An agent has recovered, so blocked tasks may fit now.
 
     # ---- reserved slots -------------------------------------------------------------------------------------------
 
     def place_reserved(self, now_us: int) -> tuple[list[int], list[int], list[NDArray[np.int16]]]:
-        """Places queued tasks on their reserved slots: rows, agents and score terms."""
+        """Places queued tasks on the slots reserved for them. Returns their rows, agents and score terms."""
         view = self._view
         rows: list[int] = []
         agents: list[int] = []
@@ -204,10 +218,10 @@ class Movement:
     def _id(self, row: int) -> bytes:
         return self._view.task_id(np.array([row], np.int64))
 
-    # ---- what to revoke -------------------------------------------------------------------------------------------
+    # ---- choosing attempts to revoke or clone ---------------------------------------------------------------------
 
     def find_revocations(self, now_us: int) -> Revocations | None:
-        """Selects attempts to revoke; None for none. To be called when `next_check_us` has come and nothing can be placed."""
+        """Returns the attempts to revoke, or None. Call it when `next_check_us` has passed and no task can be placed."""
         self.next_check_us = now_us + k.MOVE_BEAT_US
         self._update_idle_speed()
         tasks = self._view.tasks
@@ -236,8 +250,10 @@ class Movement:
         )
 
     def find_clones(self, now_us: int) -> Clones | None:
-        """Idle agents for idempotent tasks that run far longer than predicted and will for long; None for nothing. To be
-        called with every `find_revocations`."""
+        """Chooses agents on which to start a second copy of tasks that are running much too slowly, or returns None.
+
+        Only idempotent tasks that are far overdue and far from done are copied. Call this after every call of `find_revocations`.
+        """
         view = self._view
         t, s, a, count = view.tasks, view.shares, view.fleet.agents, view.fleet.agent_count
         self._cloned = {task: epoch for task, epoch in self._cloned.items() if self._runs(task, epoch)}
@@ -277,12 +293,12 @@ class Movement:
         return row >= 0 and bool(self._view.tasks.state[row] == col.HELD) and int(self._view.tasks.epoch[row]) == epoch
 
     def _speed(self, count: int) -> F64:
-        """How fast each agent is of itself, by what ended there: 1 for one that nothing is known of."""
+        """Returns each agent's relative speed, measured from its finished attempts. An agent without data has speed 1."""
         found: F64 = np.exp(self._ratio[:count, 0] / (self._ratio[:count, 1] + k.SPEED_SAMPLES))
         return found
 
     def _agents_with_room(self, klass: int, freed: I64 | None = None) -> NDArray[np.bool_]:
-        """Which agents have room for a class now, or with `freed` i64[agents, resources] added to it."""
+        """Returns which agents have room for a class, optionally counting `freed` (i64[agents, resources]) as free."""
         fleet = self._view.fleet
         a, count = fleet.agents, fleet.agent_count
         row = match_kernels.match_row(fleet.classes, a, fleet.match, self._view.queue.cell, count, klass)
@@ -295,7 +311,9 @@ class Movement:
         return fits
 
     def _preempt(self, held: I64, now_us: int) -> Iterable[int]:
-        """Rows to preempt for tasks two or more classes up that find no free slot."""
+        """Yields the rows of running attempts to preempt. Each makes room for a waiting task whose service class is at least two
+        levels higher.
+        """
         view = self._view
         t, s = view.tasks, view.shares
         waits = (t.state == col.QUEUED) & (t.priority >= 5) & (t.gang == 0) & (now_us - t.ready >= k.MOVE_BEAT_US)
@@ -306,7 +324,8 @@ class Movement:
         ran_us = now_us - t.since[held]
         begun = ran_us < k.PREEMPT_DONE * np.maximum(t.ends[held] - t.since[held], 1)
         may_preempt = (t.flags[held] & (col.PREEMPTIBLE | col.CHECKPOINTED) != 0) | begun
-        # Cheapest first: the lowest class, then what ran least.
+        # Preempt the attempts that cost least to lose first: those in the lowest service class, and then those that have run the
+        # shortest.
         order = np.lexsort((ran_us, -lane))
         critical = int(s.lane_slots[col.CRITICAL])
         taken: set[int] = set()
@@ -328,7 +347,7 @@ class Movement:
                 break
 
     def _makes_room(self, victim: int, klass: int) -> bool:
-        """Whether a class fits on an agent without the task in `victim`."""
+        """Returns whether a task of class `klass` would fit on the agent that runs task `victim` if that task were preempted."""
         view = self._view
         agent = int(view.tasks.agent[victim])
         freed = np.zeros((view.fleet.agent_count, view.fleet.agents.total.shape[1]), np.int64)
@@ -336,7 +355,7 @@ class Movement:
         return bool(self._agents_with_room(klass, freed)[agent])
 
     def _drain(self, held: I64, now_us: int) -> Iterable[int]:
-        """Rows on agents whose node is drained before they are predicted to end, if other agents could take them."""
+        """Yields the rows of attempts that will not finish before their node's drain deadline and could run elsewhere."""
         view = self._view
         until = view.fleet.drain_until[view.tasks.agent[held]]
         held, until = held[until > 0], until[until > 0]
@@ -350,11 +369,11 @@ class Movement:
                 yield row
 
     def _rebalance(self, held: I64, now_us: int) -> Iterable[int]:
-        """Rows that end sooner on an idle agent, although they lose by moving, from agents that have become slow."""
+        """Yields the rows of attempts on slowed agents that would finish sooner on a free agent, despite the cost of moving."""
         view = self._view
         t, a, count = view.tasks, view.fleet.agents, view.fleet.agent_count
         slow = self._slow[:count]
-        # What is taken of each agent as a share of what it has left.
+        # The utilisation of each agent is the fraction of its slots in use, divided by its current relative speed.
         used = (a.leased[:count, 0] / np.maximum(a.total[:count, 0], 1) / slow)[a.placeable[:count] != 0]
         self._imbalanced = self._imbalanced + 1 if used.size and used.max() - used.mean() > k.IMBALANCE else 0
         if self._imbalanced < k.IMBALANCE_BEATS:
@@ -385,15 +404,19 @@ class Movement:
                 return
 
     def _remaining(self, rows: I64, now_us: int) -> tuple[F64, F64, F64]:
-        """µs that attempts still take where they are, and, at their agent's usual speed, what is left of them and what they
-        would repeat after a move, f64[n] each."""
+        """Returns three estimates for each attempt, in µs (f64[n] each).
+
+        They are the remaining time on its current agent, the remaining time at that agent's usual speed, and the work that a move
+        would repeat.
+        """
         t, p = self._view.tasks, self._paces
         slow = self._slow[t.agent[rows]]
         known = (p.at[rows] >= t.since[rows]) & (p.usual[rows] > 0)
         usual = np.where(known, p.usual[rows], 1.0)
         pace = np.where(known, np.maximum(p.pace[rows], usual * k.SLOW_LEAST), 1.0)
         left, done = (k.SCALE - p.done[rows]).astype(np.float64), (p.done[rows] - p.saved[rows]).astype(np.float64)
-        # Without reports: by the prediction; an overdue attempt is taken to run on for a share of what it ran.
+        # Without progress reports, use the predicted finish time. Assume that an overdue attempt still needs a fixed fraction of
+        # the time that it has already run.
         ran_us = (now_us - t.since[rows]).astype(np.float64)
         rest_us = np.maximum(t.ends[rows] - now_us, k.OVERDUE * ran_us)
         remaining_us = np.where(known, np.maximum(left / pace - (now_us - p.at[rows]), 0.0), rest_us / slow)

@@ -1,9 +1,8 @@
-"""Latency of assignments, from when they are possible until they are committed: only the policy knows both ends.
+"""Measures assignment latency, from when an assignment becomes possible until it is committed.
 
-A task can be assigned once it is ready and a fitting agent has a free slot. The policy places all that it can, so the slots for
-its current decisions became free with the batches since it was last idle. A change of leader is not counted: what waited for it
-is possible from the new leader's first batch on. Direct assignments by the log have no latency: one command makes them possible
-and does them.
+An assignment is possible once the task is ready and a suitable agent has a free slot. The policy always places every task it can,
+so the slots that it uses now must have become free since it was last idle. Time spent electing a leader is not counted, because
+the clock restarts with the new leader's first batch. Direct assignments by the state machine count as zero latency.
 """
 
 from __future__ import annotations
@@ -20,8 +19,11 @@ from taskquorum_server.scheduling.feed import Batch, column
 BOUNDS_US: Final = (
     200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 2_000_000, 5_000_000, 60_000_000,
 )  # fmt: skip
+_BOUNDS_US: Final = np.array(BOUNDS_US)
 IMMEDIATE_US: Final = 1_000
-"""A wait that ended so soon found a batch there, which may have arrived at any time since the previous one."""
+"""If the scheduler's wait for changes returns within this time, the changes were already pending. Latency is then measured from
+the previous batch, because they may have arrived at any time since.
+"""
 
 
 def _now_us() -> int:
@@ -29,22 +31,23 @@ def _now_us() -> int:
 
 
 class PlacementLatency:
-    """Written by the policy thread alone; `counters` is for any thread."""
+    """Histogram of assignment latency. Only the policy thread updates it, but any thread may call `counters`."""
 
     def __init__(self) -> None:
         self._possible: dict[int, int] = {}
-        """Decided and not yet answered: the id's lower half → since when (monotonic µs) it was possible."""
+        """Time (monotonic µs) at which each unconfirmed assignment became possible. The key is the lower 64 bits of the task id.
+        """
         self._possible_at = self._batch_at = self._waiting_at = _now_us()
         self._idle = True
         self._counts = np.zeros(len(BOUNDS_US) + 1, np.int64)
         self._sum_us = self._max_us = self._refused = 0
 
     def on_wait(self) -> None:
-        """The policy waits for a batch from now on."""
+        """Records that the policy has started to wait for a batch."""
         self._waiting_at = _now_us()
 
     def on_batch(self, batch: Batch | None) -> None:
-        """The wait is over: with a batch, or because a task can start by time alone."""
+        """Records that the scheduler's wait for changes has ended. `batch` is None if the wait timed out."""
         now = _now_us()
         if self._idle:
             self._possible_at = self._batch_at if batch is not None and now - self._waiting_at < IMMEDIATE_US else now
@@ -61,30 +64,35 @@ class PlacementLatency:
             self._record_answers(column(batch, "op"), column(batch, "task")[1::2], now)
 
     def _record_answers(self, op: NDArray[np.uint8], ids: NDArray[np.uint64], now: int) -> None:
-        """Any delta of a task ends its decision: it was confirmed, or refused."""
+        """Records the latency of the assignments that a batch confirms, and counts the ones that it rejects.
+
+        OP_TAKEN confirms an assignment. Any other change to its task means that it was rejected.
+        """
         possible = self._possible
         durations_us = [now - since for task in ids[op == OP_TAKEN].tolist() if (since := possible.pop(task, None)) is not None]
         if durations_us:
-            np.add.at(self._counts, np.searchsorted(BOUNDS_US, durations_us), 1)
+            self._counts += np.bincount(_BOUNDS_US.searchsorted(durations_us), minlength=self._counts.size)
             self._sum_us += sum(durations_us)
             self._max_us = max(self._max_us, *durations_us)
         if possible:
-            self._refused += sum(possible.pop(task, None) is not None for task in ids.tolist())
+            for task in possible.keys() & ids[op != OP_TAKEN].tolist():
+                del possible[task]
+                self._refused += 1
 
     def on_proposed(self, task_ids: bytes, ready_us: NDArray[np.int64], cluster_us: int) -> None:
-        """Assignments are proposed at cluster time `cluster_us`, of tasks that have been ready since `ready_us`."""
+        """Records assignments proposed at cluster time `cluster_us`, for tasks that became ready at `ready_us`."""
         ahead = cluster_us - _now_us()
         since = np.maximum(ready_us - ahead, self._possible_at).tolist()
         for task, at in zip(np.frombuffer(task_ids, np.uint64)[1::2].tolist(), since, strict=True):
-            # One that was never answered is decided again: it has been possible since the first time.
+            # If an assignment expired and is proposed again, keep the time at which it first became possible.
             self._possible.setdefault(task, at)
 
     def on_idle(self) -> None:
-        """Nothing that waits can be placed."""
+        """Records that none of the waiting tasks can be placed."""
         self._idle = True
 
     def counters(self) -> dict[str, Any]:
-        """By the names of the metrics."""
+        """Returns the latency metrics, keyed by metric name."""
         counts = self._counts.cumsum().tolist()
         oldest = min(list(self._possible.values()), default=None)
         return {

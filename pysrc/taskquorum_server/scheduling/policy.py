@@ -1,4 +1,7 @@
-"""From a view to decisions: no clock, thread or node in here, so that a replay with the same batches decides the same."""
+"""Makes placement decisions from the scheduler's copy of the queue and the agents (`View`).
+
+It uses no clock, thread or node, so replaying the same updates gives the same decisions.
+"""
 
 from dataclasses import dataclass, replace
 
@@ -16,27 +19,29 @@ from taskquorum_server.scheduling.kernels import (
     queue_kernels,
     slack_kernels,
 )
+from taskquorum_server.scheduling.last_agents import LastAgents
 from taskquorum_server.scheduling.movement import Clones, Movement, Revocations
 from taskquorum_server.scheduling.prefetch import Prefetch
 from taskquorum_server.scheduling.slice_optimizer import optimize_slice
+from taskquorum_server.scheduling.unmatched_classes import UnmatchedClasses
 from taskquorum_server.scheduling.view import View
 
 
 @dataclass(frozen=True, slots=True)
 class Decisions:
-    """The decisions of one slice, one column per field, in the order in which the tasks are served."""
+    """The assignments made in one scheduling pass, with one array per field, in the order in which the tasks were placed."""
 
     rows: NDArray[np.int64]
-    """Task rows of the view, valid until the next `apply`."""
+    """The tasks' rows in the view. They are valid until the next `apply`."""
     task_ids: bytes
     epochs: bytes
     agents: bytes
     agent_epochs: bytes
     terms: bytes
     devices: NDArray[np.int64]
-    """Per decision the bit set of the devices it takes on its agent, 0 for none."""
+    """Bit set of the devices that each task uses on its agent, or 0."""
     others: bytes = b""
-    """The runner-up of each agent, 2³² − 1 for none, and its terms; empty when that was not computed."""
+    """Index of the second-best agent for each task, or 2³² − 1 if there is none. Empty if these were not computed."""
     other_terms: bytes = b""
 
     def __len__(self) -> int:
@@ -44,22 +49,31 @@ class Decisions:
 
 
 class Policy:
-    """The placement policy of one leadership. One owner: the policy thread. The arguments are for baselines: another `order`
-    than BY_AREA, graphs by their ranks alone (`plans` false), attempts that stay where they are (`moves` false), and each task of
-    a slice on its own (`matches` false)."""
+    """The scheduler's state and logic for one term as leader. Only the scheduler's own thread (the policy thread) uses it.
+
+    The arguments exist so that benchmarks can compare it with simpler strategies.
+
+    Args:
+        order: The rule for ordering the queue.
+        plans: Whether to search for the best order of a small graph's tasks, instead of running the critical path first.
+        moves: Whether running attempts may be moved or cloned.
+        matches: Whether to optimise the placement of a batch of tasks together, instead of one task at a time.
+    """
 
     def __init__(self, order: int = col.BY_AREA, plans: bool = True, moves: bool = True, matches: bool = True) -> None:
         self.view = View(order, plans)
         self._movement = Movement(self.view) if moves else None
         self._prefetcher = Prefetch(self.view)
+        self._last_agents = LastAgents(self.view)
         self._deadlines = DeadlineForecast(self.view)
+        self._unmatched = UnmatchedClasses(self.view)
         self.direct = DirectAssignment(self.view)
         self.order = order
         self._matches = matches
         self._slice = self._allocate_slice()
 
     def _allocate_slice(self) -> col.Slice:
-        """Room to work in for every group, flow, node and resource there can be."""
+        """Allocates the scratch arrays for one scheduling pass, sized for the current queue, tenants, nodes and resources."""
         groups, i64 = self.view.groups.root.size, np.int64
         tasks, agents = k.DECISION_TASKS, self.view.fleet.agents
         return col.Slice(
@@ -72,14 +86,17 @@ class Policy:
         )  # fmt: skip
 
     def apply(self, batch: Batch, now_us: int) -> None:
-        """Brings the view up to a batch at cluster time `now_us`; see `View.apply`."""
+        """Applies a batch of changes at cluster time `now_us` (see `View.apply`)."""
         self.view.apply(batch, now_us)
         if self._movement is not None:
             if batch.reset:
                 self._movement = Movement(self.view)
             self._movement.apply(batch, now_us)
         self._prefetcher.apply(batch)
+        self._last_agents.apply(batch)
         self._deadlines.apply(batch, now_us)
+        if batch.reset or self.view.have_matches_changed:
+            self._unmatched.forget()
         if batch.reset:
             self.direct.clear()
         self._resize_slice()
@@ -95,9 +112,9 @@ class Policy:
             self._slice = self._allocate_slice()
 
     def decide(self, now_us: int) -> Decisions | None:
-        """Places up to DECISION_TASKS on free capacity and counts them as leased; None when nothing can be placed.
+        """Chooses agents for up to DECISION_TASKS tasks and reserves capacity on them. Returns None if no task can be placed.
 
-        `now_us` is cluster time in microseconds, from which waiting times and unconfirmed decisions (`expire`) are counted.
+        `now_us` is the cluster time in microseconds. It is used for waiting times and to expire unconfirmed decisions.
         """
         view = self.view
         if view.fleet.refresh_placeable(now_us):
@@ -124,32 +141,54 @@ class Policy:
             return None
         if self._matches and view.queue.cell[col.SETTLED] == 0:
             self._rematch(found, (count - 1) // k.SLICE_TASKS * k.SLICE_TASKS, count)
+        self._last_agents.prefer(found, count)
         decisions = self._decisions(found.task[:count].copy(), found.agent[:count], found.terms[:count])
         others = found.other[:count].astype(np.uint32).tobytes()
         return replace(decisions, others=others, other_terms=found.other_terms[:count].tobytes())
 
     def _rematch(self, found: col.Slice, first: int, end: int) -> None:
-        """Optimizes the last slice as a whole; in those before no task competed with another one."""
+        """Reassigns the placed tasks from index `first` to `end` among the agents, if that improves their total score.
+
+        Only this last batch is optimised, because the tasks in earlier batches did not compete for agents.
+        """
         agents, terms = found.agent[first:end], found.terms[first:end]
         alone, alone_terms = agents.copy(), terms.copy()
         if optimize_slice(self.view, found.task[first:end], agents, terms):
-            # The runner-up of a task whose agent changed is the one that it would have got alone.
+            # If the optimiser moved a task, report the agent originally chosen for it as the second-best agent.
             changed = first + np.flatnonzero(alone != agents)
             found.other[changed], found.other_terms[changed] = alone[changed - first], alone_terms[changed - first]
 
     def _place(self, now_us: int) -> int:
-        """Fills the columns of one decision; how many tasks it places."""
+        """Runs the placement kernel and returns the number of tasks placed.
+
+        One call of the kernel can reach its work limit while looking only at tasks that do not fit. It is then called again right
+        away, for as long as it gets further into the queue. Waiting would lose that progress, because any change in capacity
+        makes the kernel start from the front again.
+        """
+        view, flow_sizes = self.view, self._slice.flows[:, 3]
+        cell, passed_before = view.queue.cell, -1
+        while True:
+            flow_sizes[:] = 0
+            count = self._place_once(now_us)
+            if count or not flow_sizes.any():
+                return count
+            passed = int(np.count_nonzero(view.queue.blocked == cell[col.CAPACITY]) + cell[col.STALLED_COUNT])
+            if not self._unmatched.find() and passed <= passed_before:
+                return 0
+            passed_before = passed
+
+    def _place_once(self, now_us: int) -> int:
         view = self.view
         fleet, found = view.fleet, self._slice
         found.other[:] = -1
-        return int(decide_kernels.decide(
-            view.tasks, view.queue, view.groups, fleet.classes, fleet.agents, fleet.match, view.shares, view.units,
-            fleet.scores, found, view.weights, fleet.agent_count, now_us, self.order,
-        ))  # fmt: skip
+        with self._unmatched.skipped():
+            return int(decide_kernels.decide(
+                view.tasks, view.queue, view.groups, fleet.classes, fleet.agents, fleet.match, view.shares, view.units,
+                fleet.scores, found, view.weights, fleet.agent_count, now_us, self.order,
+            ))  # fmt: skip
 
     def prefetch(self, now_us: int) -> Decisions | None:
-        """Tasks to prefetch for agents without a free slot, each to begin when an attempt ends there; None for none. To be
-        called when nothing can be placed."""
+        """Returns tasks for busy agents to prefetch, or None. Call it when no task can be placed."""
         view = self.view
         if self._movement is not None and self._movement.has_reservations:
             return None
@@ -184,7 +223,7 @@ class Policy:
         )
 
     def warm_up(self) -> None:
-        """Compiles kernels that a first decision does not need; see `warmup.warm`."""
+        """Calls the kernels that placing a simple task does not use, so that they are compiled in advance (see `warmup.warm`)."""
         view, none = self.view, np.zeros(0, np.int64)
         group_kernels.reorder(view.tasks, view.queue, view.groups, none, none)
         self._prefetcher.warm_up()
@@ -193,28 +232,31 @@ class Policy:
             self._resize_slice()
 
     def revoke(self, now_us: int) -> Revocations | None:
-        """Attempts to revoke, when the next check is due; to be called when nothing can be placed."""
+        """Returns the attempts to revoke if a check is due, or None. Call it when no task can be placed."""
         movement = self._movement
         if movement is None or now_us < movement.next_check_us or (self.view.held == 0 and not movement.slowed):
             return None
         return movement.find_revocations(now_us)
 
     def clone(self, now_us: int) -> Clones | None:
-        """Second attempts for stragglers; to be called after `revoke`, in the same check."""
+        """Returns the speculative second attempts to start for slow tasks, or None.
+
+        Call it after `revoke`, with the same `now_us`.
+        """
         if self._movement is None or self.view.held == 0 or self._movement.next_check_us != now_us + k.MOVE_BEAT_US:
             return None
         return self._movement.find_clones(now_us)
 
     def forecast_deadlines(self, now_us: int) -> Forecasts | None:
-        """Tasks that are predicted to miss their deadlines, each once; to be confirmed by `mark_reported`."""
+        """Returns unreported tasks that are predicted to miss their deadline. Call `mark_reported` after proposing them."""
         return self._deadlines.find_late(now_us)
 
     def mark_reported(self, forecasts: Forecasts) -> None:
-        """The forecasts were proposed; call it before the next `apply`."""
+        """Records that these predicted deadline misses were proposed to the log. Call it before the next `apply`."""
         self._deadlines.mark_reported(forecasts)
 
     def idle_ms(self, now_us: int) -> int:
-        """How long nothing can be decided without a new batch: until a task can start by time alone."""
+        """Returns how many milliseconds the policy can wait for a batch before its next timed action is due."""
         cell = self.view.queue.cell
         movement_at = self._movement.next_check_us if self._movement is not None and self.view.held else 0
         opens_at, late_at = self.view.fleet.next_uncordon_us(now_us), self._deadlines.next_check_us
@@ -223,14 +265,14 @@ class Policy:
         return min(k.IDLE_WAIT_MS, (min(times_left_us, default=k.IDLE_WAIT_MS * 1000) + 999) // 1000)
 
     def requeue(self, decisions: Decisions) -> None:
-        """The slice was not proposed: its tasks go back into the queue."""
+        """Puts tasks back in the queue after their assignments could not be proposed to the log."""
         view = self.view
         queue_kernels.requeue(
             view.tasks, view.queue, view.groups, view.fleet.classes, view.fleet.agents, view.shares, decisions.rows
         )
 
     def expire(self, now_us: int) -> int:
-        """Requeues decisions that were neither confirmed nor refused for PENDING_US; how many."""
+        """Requeues the assignments that have been neither confirmed nor rejected for PENDING_US, and returns their number."""
         view = self.view
         if view.pending == 0:
             return 0

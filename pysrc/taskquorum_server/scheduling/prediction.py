@@ -1,17 +1,19 @@
-"""How long a task will run, learned from what finished and from what still runs.
+"""Predicts how long tasks will run, based on both finished and running attempts.
 
-A duration is taken as lognormal around its class: ln t = μ + β (ln size − mean ln size) + σ·noise. Per class the moments of ln t
-and ln size are kept with a fading memory.
+Durations within a class are modelled as log-normal: ln t = μ + β (ln size − mean ln size) + σ · noise. Each class keeps
+exponentially decayed moments of ln t and ln size.
 
-Of a burst the short ones end first. So of the tasks that run, as many as are more than usual count as longer than what they have
-run (a Tobit model fitted by a few rounds of EM). No more than that: under a steady load what ends is a fair sample, while those
-that run at a moment are mostly the long ones. And the long ones of a burst end last, so the memory grows with the number that run
-at once.
+In a burst, the short tasks finish first and would bias the estimate. Running attempts beyond the usual number are therefore
+included as censored samples (a Tobit model, fitted by a few rounds of expectation-maximisation). The others are not, because
+under a steady load the finished attempts are a fair sample, while the running ones are mostly long. The memory of the estimate
+grows with the number of concurrent attempts, since the long tasks of a burst finish last.
 
-`bound` = p50 · e^(q·σ) is to cover 90 %: q moves up with each miss and down with each hit (adaptive conformal inference; Gibbs
-and Candès, NeurIPS 2021), judged by what was predicted at the start. Attempts shorter than JUDGED_US are not judged, so of a
-class of short ones it covers 90 % of those that are longer. A class without an end is predicted by its task type, and that by
-everything. Floats stay here and never reach the log.
+The upper bound, p50 · e^(q·σ), should cover 90% of attempts. The factor q rises after each attempt that exceeds the bound
+predicted at its start, and falls otherwise (adaptive conformal inference; Gibbs and Candès, NeurIPS 2021). Attempts shorter than
+JUDGED_US are ignored for this, so the bound covers 90% of the attempts that are longer.
+
+A class without finished attempts uses the statistics of its task type, or else of all tasks. Floating-point values never reach
+the log.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.array_growth import grown
+from taskquorum_server.scheduling.array_growth import grown, rows_for
 from taskquorum_server.scheduling.columns import F64, I64, Times
 from taskquorum_server.scheduling.kernels.prediction_kernels import (
     ASKED,
@@ -45,7 +47,7 @@ from taskquorum_server.scheduling.kernels.prediction_kernels import (
 
 
 class Predictor:
-    """Durations by class, task type and in all. One owner: the policy thread."""
+    """Keeps duration statistics per class, per task type and overall. Only the policy thread uses it."""
 
     def __init__(self) -> None:
         self._classes = trackers(16)
@@ -54,18 +56,18 @@ class Predictor:
         self._seen = np.zeros(SEEN)
 
     def learn(self, kind: I64, times: Times, klass: I64, run_us: I64, size: F64, expected: I64, bound: I64, held: I64) -> None:
-        """Learns attempts that ended, one a row; see `learn`. `kind` is the task type of each class."""
+        """Adds finished attempts (see `prediction_kernels.learn`). `kind` holds the task type index of each class."""
         self._ensure_trackers(kind)
         learn(self._classes, self._types, self._overall, self._seen, kind, times, klass, run_us, size, expected, bound, held)
 
     def settle(self, kind: I64, count: int, median: F64, late: F64, times: Times, now_us: int) -> None:
-        """Writes the predictions of `count` classes into `median` and `late` (p50 and p90, µs) and `times`."""
+        """Writes the predictions of `count` classes to `median` (p50 in µs), `late` (p90 in µs) and `times`."""
         self._ensure_trackers(kind)
         settle(self._classes, self._types, self._overall, self._seen, kind, count, median, late, times, now_us)
 
     def _ensure_trackers(self, kind: I64) -> None:
-        """Trackers for every class and type there is."""
-        for name, rows in (("_classes", kind.size), ("_types", int(kind.max(initial=0)) + 1)):
+        """Grows the arrays of duration statistics so that they have a row for every requirement class and task type."""
+        for name, rows in (("_classes", kind.size), ("_types", rows_for(kind))):
             known = getattr(self, name)
             if rows > len(known):
                 grown_trackers = grown(known, (rows, CELLS), 0)
@@ -73,7 +75,10 @@ class Predictor:
                 setattr(self, name, grown_trackers)
 
     def transfers(self, kind: I64) -> F64:
-        """What the transfer of a task takes, per class, in µs: as the class has shown, else its type, else all."""
+        """Returns the mean time, in µs, to send a task to an agent and get its result back, for each requirement class.
+
+        A class without samples uses the mean of its task type, or else the overall mean.
+        """
         self._ensure_trackers(kind)
         types = np.where(self._types[:, SAMPLES] > 0, self._types[:, TRANSFER], self._overall[TRANSFER])
         known = self._classes[: kind.size]
@@ -81,20 +86,23 @@ class Predictor:
         return found
 
     def without_samples(self, klass: I64) -> NDArray[np.bool_]:
-        """Which of these classes have seen no end."""
+        """Returns which of the given classes have no finished attempts."""
         known = klass < len(self._classes)
         return ~known | (self._classes[np.where(known, klass, 0), SAMPLES] == 0)
 
     def known(self, count: int) -> NDArray[np.bool_]:
-        """Of which of the classes 0..`count` enough attempts have ended to predict them by their own."""
+        """Returns which of the first `count` classes have enough finished attempts for a prediction of their own."""
         found = np.zeros(count, np.bool_)
         known_count = min(count, len(self._classes))
         found[:known_count] = self._classes[:known_count, SAMPLES] >= k.SAMPLES_MIN
         return found
 
     def forecast(self, klass: int | None, kind: int | None, size: int = 0) -> tuple[float | None, float | None, int, str | None]:
-        """(p50 ms, p90 ms, samples, level) of a task on any agent; the level says what those samples have in common. None is
-        an unknown class or type, `size` 0 an unknown size."""
+        """Returns (p50 in ms, p90 in ms, number of samples, level) for a task on any agent.
+
+        The level is "class", "type" or "all", depending on which samples were used. Pass None for an unknown class or type, and 0
+        for an unknown size.
+        """
         levels = [("all", self._overall)]
         if kind is not None and kind < len(self._types):
             levels.insert(0, ("type", self._types[kind]))
@@ -111,20 +119,20 @@ class Predictor:
 
     @property
     def cache_counts(self) -> tuple[int, int]:
-        """(lookups, misses) of the cache of class predictions."""
+        """The numbers of lookups and misses in the cache of class predictions."""
         return int(self._seen[ASKED]), int(self._seen[MADE])
 
     @property
     def judged(self) -> int:
-        """Attempts whose end was compared with what was predicted at their start."""
+        """Number of attempts whose duration was compared with the prediction made at their start."""
         return int(self._seen[JUDGED])
 
     @property
     def covered(self) -> int:
-        """How many of them ended within their bound of 90 %."""
+        """Number of attempts, out of those counted in `judged`, that finished within their predicted p90 duration."""
         return int(self._seen[COVERED])
 
     @property
     def error(self) -> float:
-        """Sum of |ln(actual / predicted p50)| over them."""
+        """Total prediction error: the sum of |ln(actual duration / predicted median)| over the attempts counted in `judged`."""
         return float(self._seen[ERROR])

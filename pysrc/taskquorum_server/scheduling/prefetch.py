@@ -1,12 +1,12 @@
-"""Prefetch: agents without a free slot get their next task in advance, so that its transfer costs no slot time.
+"""Sends busy agents their next task in advance, so that no slot sits idle while the task is transferred.
 
-It pays only where a slot becomes free soon and a task waits for it, and it must never delay anything. So nothing is prefetched
-while a slot is reserved for a task, or a gang waits for several; a task is prefetched only if it would be next at the very slot
-that becomes free, may run twice, and needs nothing but an agent. It keeps its place in the queue: the first agent with a free
-slot gets the task that has waited longest, whichever agent has prefetched it.
+Prefetching only helps if a slot is about to become free and a task is waiting for it, and it must never delay another task.
+Nothing is prefetched while a slot is reserved or a gang is waiting. A task is only prefetched if it would be next in line for
+that slot, is idempotent, and has no constraints beyond its agent requirements. It keeps its queue position, so the first agent
+with a free slot gets the longest-waiting task, even if another agent has prefetched it.
 
-An agent starts a prefetched task without a handshake, which would cost the time that prefetching saves. So a recalled task may
-run twice for a moment; its late result is refused.
+An agent starts a prefetched task without a handshake, which would cost the time that prefetching saves. A recalled task can
+therefore briefly run twice, and its late result is rejected.
 """
 
 from collections.abc import Iterator
@@ -19,26 +19,32 @@ from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.array_growth import grown
 from taskquorum_server.scheduling.columns import I64
-from taskquorum_server.scheduling.feed import Batch, column
+from taskquorum_server.scheduling.feed import Batch, column, has_flags
 from taskquorum_server.scheduling.kernels import group_kernels, prefetch_kernels, queue_kernels
 from taskquorum_server.scheduling.view import View
 
 
 class Prefetch:
-    """Which agent has prefetched which task. One owner: the policy."""
+    """Tracks which agent has prefetched which task. Only the policy thread uses it."""
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._prefetched: I64 = np.zeros(0, np.int64)
-        """Per agent the row of its prefetched task, −1 for none; valid only if the row says so too."""
+        """Row of each agent's prefetched task, or −1. An entry is only valid if that row still points back to the agent."""
         self._chances = np.zeros(0)
         self._ending: I64 = np.zeros(0, np.int64)
         self._has_prefetched = False
+        self._has_candidates = False
+        """Whether any task since the last reset was idempotent or prefetched. Until then, a search for tasks would find none."""
         self._ended, self._rates = np.zeros((1, k.AHEAD_BINS)), np.zeros((1, k.AHEAD_BINS))
-        """Of each class and of all together: how long attempts ran, and at which rate they end; see `prefetch_kernels.learn`."""
+        """Histograms of attempt durations, and the rate at which attempts finish at each age. There is one row per requirement
+        class, plus a last row for all classes together (see `prefetch_kernels.learn`).
+        """
 
     def warm_up(self) -> None:
-        """Calls the kernels that a first decision does not need; see `warmup.warm`."""
+        """Calls the prefetch kernels that placing a simple task does not use, so that they are compiled in advance (see
+        `warmup.warm`).
+        """
         view = self._view
         fleet, none = view.fleet, np.zeros(0, np.int64)
         prefetch_kernels.learn(self._ended, self._rates, none, none)
@@ -49,19 +55,22 @@ class Prefetch:
         )
 
     def apply(self, batch: Batch) -> None:
-        """Follows the view: tasks that the log reports as prefetched leave the queue."""
+        """Applies a batch, removing from the queue the tasks that the log reports as prefetched."""
         view = self._view
         agents = view.fleet.agents.epoch.size
         if batch.reset:
             self._prefetched[:] = -1
-            self._has_prefetched = False
+            self._has_prefetched = self._has_candidates = False
             self._ended, self._rates = np.zeros((1, k.AHEAD_BINS)), np.zeros((1, k.AHEAD_BINS))
-        if not view.fleet.prefetch.any():
+        self._has_candidates = self._has_candidates or has_flags(batch, col.IDEMPOTENT | col.AHEAD)
+        if not np.count_nonzero(view.fleet.prefetch):
             return
         if self._prefetched.size < agents:
             self._prefetched = grown(self._prefetched, (agents,), -1)
             self._chances, self._ending = np.zeros(self._prefetched.size), np.zeros(self._prefetched.size, np.int64)
         self._learn()
+        if not has_flags(batch, col.AHEAD):
+            return
         at_agent = column(batch, "flags") & col.AHEAD != 0
         for at in np.flatnonzero(at_agent & (column(batch, "op") == col.OP_READY)).tolist():
             hi, lo = column(batch, "task").reshape(-1, 2)[at]
@@ -71,7 +80,7 @@ class Prefetch:
 
     def _learn(self) -> None:
         view = self._view
-        classes = view.fleet.classes.kind.size
+        classes = view.fleet.class_kind.size
         if len(self._ended) <= classes:
             more = np.zeros((classes + 1 - len(self._ended), k.AHEAD_BINS))
             self._ended = np.vstack((self._ended[:-1], more, self._ended[-1:]))
@@ -80,8 +89,10 @@ class Prefetch:
             prefetch_kernels.learn(self._ended, self._rates, klass, run_us)
 
     def requeue_first(self) -> tuple[int, int] | None:
-        """Before a slice: if some agent has a free slot, the first prefetched task for it returns to the queue. Its row and
-        the agent that has prefetched it."""
+        """Finds the longest-waiting prefetched task that could start on a free agent now, and puts it back in the queue.
+
+        Returns the task's row and the agent that had prefetched it, or None. Call it before each scheduling pass.
+        """
         if not self._has_prefetched:
             return None
         view = self._view
@@ -104,7 +115,7 @@ class Prefetch:
         return row, agent
 
     def dequeue(self, row: int, agent: int) -> None:
-        """Takes a queued row out of the queue, as an agent has prefetched it."""
+        """Removes a task from the queue because `agent` has prefetched it."""
         view = self._view
         if view.tasks.state[row] == col.QUEUED:
             view.ensure_tasks(1)
@@ -112,11 +123,13 @@ class Prefetch:
             self._has_prefetched = True
 
     def find_ending(self, now_us: int) -> I64 | None:
-        """The running tasks that are likeliest to end soon, on agents that can prefetch, at most as many as tasks wait for a
-        slot; None when nothing may be prefetched now."""
+        """Returns the running tasks that are most likely to finish soon, on agents that can prefetch.
+
+        It returns no more tasks than are waiting, and None if nothing may be prefetched now.
+        """
         view = self._view
         cell, fleet = view.queue.cell, view.fleet
-        if view.queued == 0 and not self._has_prefetched:
+        if not self._has_candidates or (view.queued == 0 and not self._has_prefetched):
             return None
         if not fleet.prefetch.any() or cell[col.KEPT] >= 0 or cell[col.HARD_ROW] >= 0 or view.queue.gangs.waiting.any():
             return None
@@ -135,8 +148,12 @@ class Prefetch:
         return self._ending[likely]
 
     def reassign(self, ending: I64, terms: NDArray[np.int16]) -> tuple[int, int] | None:
-        """When no other task waits: the prefetched task that is least likely to begin soon moves to the agent of `ending[0]`,
-        if that is much likelier to begin it. The task's row and that agent; `terms` i16[1, TERMS] get its score there."""
+        """Moves a prefetched task to an agent that is much more likely to have a free slot soon.
+
+        The task that is least likely to start soon moves to the agent that is running `ending[0]`. This is only used when no
+        other task is waiting. Returns the task's row and its new agent, or None. `terms` (i16[1, TERMS]) receives the components
+        of the task's score on the new agent.
+        """
         view = self._view
         fleet = view.fleet
         count = fleet.agent_count
@@ -154,7 +171,9 @@ class Prefetch:
 
     @contextmanager
     def tentatively_freed(self, ending: I64) -> Iterator[None]:
-        """Decisions inside are made as if these tasks had ended. They change no rate, and reserve no slot."""
+        """Treats the running tasks in `ending` as finished inside the `with` block, so that their capacity can be assigned.
+        Placements made in the block do not count against rate limits.
+        """
         view = self._view
         cell, limits = view.queue.cell, view.shares.limits
         next_at = limits.next_at.copy()
@@ -168,11 +187,15 @@ class Prefetch:
             limits.next_at[:] = next_at
 
     def assign(self, rows: I64, agents: I64, now_us: int) -> NDArray[np.bool_]:
-        """Of the decisions made as if slots were free: which tasks are prefetched, bool[n]. The others wait as before."""
+        """Makes busy agents prefetch the tasks that were tentatively placed on them, and requeues any that are not eligible.
+
+        Returns a mask of the tasks that were prefetched.
+        """
         view = self._view
         fleet, cell = view.fleet, view.queue.cell
         accepted = np.zeros(rows.size, np.uint8)
-        # A task that needs a reserved slot would find it among those that become free.
+        # Prefetch nothing if an agent is reserved for a waiting task, because that task needs the slots that are about to become
+        # free.
         if cell[col.KEPT] < 0:
             prefetch_kernels.lend(
                 view.tasks, view.queue, fleet.classes, fleet.agents, view.shares, rows, agents, self._prefetched, now_us, accepted

@@ -1,8 +1,8 @@
-"""The policy thread: waits for deltas, decides in slices, proposes.
+"""The scheduler thread's main loop, which waits for changes, chooses assignments and proposes them to the log.
 
-What always holds: it wakes for an event or, while a decision is unanswered, a few times a second; it never holds the GIL
-through a slice (the kernels release it); a follower does nothing but wait. A refusal needs no code here: it comes back as a
-delta.
+The thread wakes up for events, and a few times a second while an assignment is unconfirmed. Compiled kernels release the GIL, so
+a long scheduling pass does not block the event loop. On a follower the thread only waits. Rejected assignments need no special
+handling, because the node reports their tasks again as ordinary changes.
 """
 
 from __future__ import annotations
@@ -11,19 +11,26 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.feed import Feed
 from taskquorum_server.scheduling.kernel_loading import KernelLoader
 from taskquorum_server.scheduling.kernels import jit
+from taskquorum_server.scheduling.name_columns import TablesOutgrownError
 from taskquorum_server.scheduling.placement_latency import PlacementLatency
 from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.query_queue import PolicyQueryQueue
 
+COLUMN_CHECK_US: Final = 1_000_000
+COLUMN_CHECK_CLASS_US: Final = 200
+"""The scheduler periodically checks whether rebuilding its arrays would unblock tasks (see `name_columns`). The interval is
+COLUMN_CHECK_US plus this many microseconds for each requirement class.
+"""
+
 
 class _ClusterClock:
-    """Cluster time between batches: that of the newest batch, plus the time since."""
+    """Estimates the cluster time between batches as the time of the latest batch plus the time elapsed since."""
 
     def __init__(self) -> None:
         self._ahead_us = 0
@@ -39,7 +46,7 @@ class _ClusterClock:
 
 
 class Stats:
-    """What the policy did since the start; read by other threads, written by the policy thread alone."""
+    """Counters of the policy since the process started. Only the policy thread writes them, and other threads read them."""
 
     def __init__(self) -> None:
         self.machine_code = False
@@ -54,17 +61,17 @@ class Stats:
         self.pending = 0
         self.held = 0
         self.caches: dict[str, tuple[int, int]] = {}
-        """See `View.caches`."""
+        """Lookups and misses of each cache (see `View.caches`)."""
         self.judged = 0
-        """Attempts whose duration was compared with what was predicted at their start."""
+        """Number of attempts whose duration was compared with the prediction made at their start."""
         self.covered = 0
-        """How many of them stayed within the bound of 90 %."""
+        """Number of attempts, out of those counted in `judged`, that finished within their predicted p90 duration."""
         self.error = 0.0
-        """Sum of |ln(actual / predicted)| over them."""
+        """Total prediction error: the sum of |ln(actual duration / predicted median)| over the attempts counted in `judged`."""
         self.placements = PlacementLatency()
 
     def counters(self) -> dict[str, Any]:
-        """All that is counted, by its name among the metrics."""
+        """Returns the counters, keyed by metric name."""
         caches: dict[str, float] = {}
         for name, (lookups, misses) in self.caches.items():
             caches |= {f"{name}_cache_hits": lookups - misses, f"{name}_cache_misses": misses}
@@ -90,12 +97,20 @@ def run_policy(
     busy: type[Exception] | None = None,
     queries: PolicyQueryQueue | None = None,
     kernels: KernelLoader | None = None,
+    after_turn: Callable[[bool], bool] = lambda has_view: True,
 ) -> None:
-    """Runs until `stop` is set; meant to be a thread's target. `busy` is the node's exception for a full queue
-    (default: the one of `_native`); questions at `queries` are answered between slices,
-    and `kernels` may replace the interpreted kernels then.
+    """Runs the policy until `stop` is set, the view must be rebuilt, or `after_turn` returns False.
 
-    Raises what the feed raises when a batch is malformed: a bug, and the caller should end the process.
+    After a return or an exception, the caller restarts the feed and calls this function again.
+
+    Args:
+        node: The source of changes, which also receives the proposals.
+        stop: Ends the loop when it is set.
+        stats: The counters to update.
+        busy: The exception that the node raises for a full queue. Defaults to `_native.Busy`.
+        queries: Queries to run between decisions.
+        kernels: Switches to compiled kernels between decisions.
+        after_turn: Called once per iteration with whether the policy is active as the leader.
     """
     if busy is None:
         from taskquorum_server._native import Busy
@@ -107,9 +122,9 @@ def run_policy(
     leading = False
     decide_again = False
     clock = _ClusterClock()
-    checked_us = clock.read()
+    checked_us = columns_checked_us = clock.read()
     cpu_s = time.thread_time()
-    while not stop.is_set():
+    while not stop.is_set() and after_turn(leading):
         if kernels is not None:
             before_s, cpu_s = cpu_s, time.thread_time()
             kernels.after_turn(cpu_s - before_s)
@@ -117,9 +132,11 @@ def run_policy(
         if leading:
             wait_ms = min(wait_ms, policy.idle_ms(clock.read()))
         stats.placements.on_wait()
-        batch = node.policy_wait(0 if decide_again else wait_ms)
+        # A query must see every change that was applied before it was submitted, so it only runs after a later batch was taken.
+        asked = 0 if queries is None else queries.waiting
+        batch = node.policy_wait(0 if decide_again or asked else wait_ms)
         if kernels is not None:
-            kernels.before_turn(0 if batch is None else len(batch))
+            kernels.before_turn()
             stats.machine_code = not jit.is_interpreted()
         stats.placements.on_batch(batch)
         decide_again = False
@@ -132,17 +149,24 @@ def run_policy(
                 term = batch.term
                 if batch.reset:
                     clock.reset(batch.cluster_us)
-                    checked_us = clock.read()
+                    checked_us = columns_checked_us = clock.read()
                 clock.advance(batch.cluster_us)
-                policy.apply(batch, clock.read())
+                try:
+                    policy.apply(batch, clock.read())
+                except TablesOutgrownError:
+                    return
         if queries is not None:
-            queries.answer_waiting(policy if leading else None, clock.read())
+            queries.answer_waiting(policy if leading else None, clock.read(), asked)
         if not leading:
             continue
         now_us = clock.read()
         if now_us - checked_us > k.PENDING_US // 4:
             checked_us = now_us
             stats.expired += policy.expire(now_us)
+        if now_us - columns_checked_us > COLUMN_CHECK_US + COLUMN_CHECK_CLASS_US * policy.view.fleet.class_count:
+            columns_checked_us = now_us
+            if policy.view.would_gain_from_reset():
+                return
         decide_again = _propose_slice(policy, node, term, now_us, busy, stats, stop.wait)
         if not decide_again:
             stats.placements.on_idle()
@@ -159,7 +183,7 @@ def run_policy(
 def _propose_slice(
     policy: Policy, node: Feed, term: int, now_us: int, busy: type[Exception], stats: Stats, pause: Callable[[float], bool]
 ) -> bool:
-    """Decides and proposes one slice; whether another may follow at once."""
+    """Runs one scheduling pass and proposes its assignments to the log. Returns whether another pass should run immediately."""
     decisions = policy.decide(now_us)
     if decisions is None:
         return False
@@ -180,7 +204,10 @@ def _propose_slice(
 
 
 def _propose_direct_agents(policy: Policy, node: Feed, term: int, now_us: int, busy: type[Exception]) -> None:
-    """Updates the agents to which the log may assign directly. What is not proposed is sent with the next decision."""
+    """Proposes changes to the lists of agents that may receive tasks without going through the scheduler.
+
+    If the node is too busy to accept the proposal, the lists are sent with the next assignments instead.
+    """
     changed = policy.direct.updates(now_us)
     if changed:
         try:
@@ -190,7 +217,10 @@ def _propose_direct_agents(policy: Policy, node: Feed, term: int, now_us: int, b
 
 
 def _propose_revocations(policy: Policy, node: Feed, term: int, now_us: int, busy: type[Exception], stats: Stats) -> None:
-    """Proposes revocations and clones. What is not proposed, or refused, is found again: its reservation expires."""
+    """Proposes taking attempts away from their agents, and starting second copies of slow ones.
+
+    If a proposal is dropped or rejected, the slot reserved for it expires and a later check tries again.
+    """
     with contextlib.suppress(busy):
         if (revocations := policy.revoke(now_us)) is not None:
             node.policy_revoke(term, revocations.task_ids, revocations.epochs, revocations.agents, revocations.reasons)
@@ -201,7 +231,7 @@ def _propose_revocations(policy: Policy, node: Feed, term: int, now_us: int, bus
 
 
 def _propose_prefetches(policy: Policy, node: Feed, term: int, now_us: int, busy: type[Exception], stats: Stats) -> None:
-    """Proposes tasks to prefetch. What is not proposed waits as before: the first agent with a free slot gets it."""
+    """Proposes tasks to prefetch. If the proposal is dropped, the tasks still go to the first agent with a free slot."""
     prefetches = policy.prefetch(now_us)
     if prefetches is not None:
         with contextlib.suppress(busy):
@@ -212,7 +242,7 @@ def _propose_prefetches(policy: Policy, node: Feed, term: int, now_us: int, busy
 
 
 def _report_late_deadlines(policy: Policy, node: Feed, term: int, now_us: int, busy: type[Exception]) -> None:
-    """Reports deadlines that will be missed. What is not proposed is found again by the next check."""
+    """Reports deadlines that will be missed. If the proposal is dropped, the next check finds them again."""
     forecasts = policy.forecast_deadlines(now_us)
     if forecasts is not None:
         with contextlib.suppress(busy):

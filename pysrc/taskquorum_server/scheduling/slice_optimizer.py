@@ -1,8 +1,10 @@
-"""Chooses the algorithm by the shape of a slice: the greedy answer where it is the best, else one that places all tasks together.
+"""Improves the placement of a batch of tasks (a slice) that were first placed greedily, one at a time.
 
-Equal tasks, or room for all: greedy. Different tasks for which all agents have room as if they were equal (one slot each, for
-example): a min-cost flow. Unequal tasks in little room: generalised assignment on the agents that score best. All are bounded by
-counted work, not by a clock, so that a replay decides the same.
+* If the tasks are identical or all have room, the greedy placement is kept.
+* If they differ but would fit even at the size of the largest, for example one slot each, a min-cost flow is used.
+* If they have unequal sizes and little room, a generalised assignment over the best-scoring agents is used.
+
+Each algorithm is limited by counted work instead of time, so that a replay makes the same decisions.
 """
 
 import numpy as np
@@ -20,8 +22,10 @@ from taskquorum_server.scheduling.view import View
 
 
 def optimize_slice(view: View, rows: I64, agents: I64, terms: I16) -> int:
-    """Reassigns the agents of a slice that was just decided (`agents` i64[n] and `terms` i16[n, TERMS] in place) if that
-    raises the total score; by how much, in basis points times SCALE."""
+    """Reassigns a batch of just-placed tasks among the agents if that raises their total score.
+
+    Returns the gain in basis points times SCALE. `agents` (i64[n]) and `terms` (i16[n, TERMS]) are updated in place.
+    """
     fleet, cell = view.fleet, view.queue.cell
     if rows.size < 2 or fleet.agent_count < 2:
         return 0
@@ -37,13 +41,16 @@ def optimize_slice(view: View, rows: I64, agents: I64, terms: I16) -> int:
     if gained < 0 and shape == slice_kernels.UNEQUAL:
         gained = by_sizes(view, kept, rows, picks, count, agents, terms)
     if gained > 0:
-        # Tasks without room before may have some now.
+        # The moves may have made room for tasks that were blocked.
         cell[CAPACITY] += 1
     return max(0, int(gained))
 
 
 def by_sizes(view: View, kept: int, rows: I64, picks: I64, count: int, agents: I64, terms: I16) -> int:
-    """Generalised assignment of `picks`, positions in the slice, to the agents that score best for them and those they have."""
+    """Reassigns the tasks at positions `picks` by solving a generalised assignment problem, and returns the gain in score.
+
+    Only the tasks' current agents and their best-scoring agents are considered.
+    """
     t, c, a, m = view.tasks, view.fleet.classes, view.fleet.agents, view.fleet.match
     kind, old = np.empty(count, np.int64), np.empty(count, np.int64)
     klasses = slice_kernels.classes_of(t, rows, picks, count, kind)

@@ -1,4 +1,4 @@
-"""Limits by key and gangs as arrays, filled from the feed."""
+"""Fills the arrays of concurrency limits, rate limits and gangs from the feed."""
 
 import msgspec
 import numpy as np
@@ -14,7 +14,7 @@ _GANGS = msgspec.json.Decoder(list[GangSpec])
 
 
 def no_limits() -> Limits:
-    """Row 0 alone: no limit."""
+    """Returns limit arrays with only row 0, which means "no limit"."""
     i64 = np.int64
     return Limits(
         key=zeros(i64, 1), most=zeros(i64, 1), rate=zeros(i64, 1), interval=zeros(i64, 1), running=zeros(i64, 1),
@@ -23,18 +23,26 @@ def no_limits() -> Limits:
 
 
 def no_gangs() -> Gangs:
-    """Row 0 alone: no gang."""
+    """Returns gang arrays with only row 0, which means "no gang"."""
     i64 = np.int64
     return Gangs(size=zeros(i64, 1), waiting=zeros(i64, 1), first=filled(i64, -1, 1), leader=filled(i64, -1, 1))
 
 
-def with_new_limits(limits: Limits, batch: Batch, now_us: int) -> Limits:
-    """The limits with the new ones of a batch.
+def limit_specs(batch: Batch) -> list[LimitSpec]:
+    """Returns the concurrency and rate limits in a batch.
 
-    A new leader does not know when tasks that have ended were started: keys of its first batch wait one interval, so that after a
-    change of leaders two starts never come too close.
+    A limit is included if it is new, or if the number of suspended tasks that count toward it has changed.
     """
-    for spec in _LIMITS.decode(batch.objects("limits")):
+    return _LIMITS.decode(batch.objects("limits"))
+
+
+def with_new_limits(limits: Limits, batch: Batch, now_us: int) -> Limits:
+    """Returns `limits` updated with the new and changed limits of a batch.
+
+    A new leader does not know when the last task under each rate limit was started. It therefore waits one full interval before
+    it starts another, so that a leader change cannot violate the rate limit.
+    """
+    for spec in limit_specs(batch):
         limit_rows, key_rows, rate_rows = (spec.limit + 1,), (spec.key + 1,), (spec.rate + 1,)
         limits = Limits(
             key=grown(limits.key, limit_rows, 0), most=grown(limits.most, limit_rows, 0), rate=grown(limits.rate, limit_rows, 0),
@@ -52,7 +60,7 @@ def with_new_limits(limits: Limits, batch: Batch, now_us: int) -> Limits:
 
 
 def with_new_gangs(gangs: Gangs, batch: Batch) -> Gangs:
-    """The gangs with the new ones of a batch."""
+    """Returns `gangs` extended with the new gangs of a batch."""
     for spec in _GANGS.decode(batch.objects("gangs")):
         gang_rows = (spec.gang + 1,)
         gangs = Gangs(

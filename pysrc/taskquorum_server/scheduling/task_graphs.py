@@ -1,7 +1,7 @@
-"""The graphs on the leader: the order of their tasks, and the work that is left.
+"""Tracks the task graphs on the leader, including the order of their tasks and their remaining work.
 
-What always holds: a graph is sent whole, and again when it has grown; its tasks are named by their position in it; an order is a
-pair of numbers (`first`, `second`), lower first, that the queue compares inside the graph. Nothing is done per task in Python.
+The feed sends each graph in full, and sends it again when it grows. Tasks are identified by their position in the graph. Each
+task gets the sort keys (`first`, `second`), and the queue serves lower keys first. No Python code runs per task.
 """
 
 import itertools
@@ -19,12 +19,12 @@ _DEGREE_MAX = (1 << 20) - 1
 
 
 def position_of(second: I64) -> I64:
-    """The positions behind `second` of tasks of graphs."""
+    """Extracts the tasks' positions in their graphs from their `second` sort keys."""
     return second & 0xFFFFFFFF
 
 
 def by_number(numbers: I64, rows: I64) -> list[tuple[int, I64]]:
-    """`rows` apart by the number that stands beside each, in order of the numbers: O(n log n), however many there are."""
+    """Groups `rows` by the corresponding value in `numbers`, in ascending order of that value. Takes O(n log n)."""
     if numbers.size == 0:
         return []
     order = np.argsort(numbers, kind="stable")
@@ -34,24 +34,24 @@ def by_number(numbers: I64, rows: I64) -> list[tuple[int, I64]]:
 
 @dataclass
 class _Graph:
-    """One graph; arrays by node, in order of position."""
+    """One task graph. Its arrays are indexed by node, in order of position."""
 
     position: I64
     klass: I64
     expected: I64
-    """Given at the submit, µs; −1 for unknown."""
+    """Duration given at submit time, in µs, or −1 if none was given."""
     children_from: I32
     children: I32
     parents_from: I32
     parents: I32
     order: I32
-    """Topological, of nodes."""
+    """The nodes in topological order."""
     duration: I64
-    """Predicted, µs."""
+    """Predicted run time of each node, in µs."""
     length: I64
-    """With the transfer: what the ranks were computed from, µs."""
+    """Predicted run time of each task plus the time to send it to an agent and back, in µs. `rank` is computed from it."""
     rank: I64
-    """Longest way from the node's start to the graph's end, µs."""
+    """Length of the longest path from the start of each node to the end of the graph, in µs."""
     first: I64
     second: I64
     done: NDArray[np.bool_]
@@ -59,27 +59,32 @@ class _Graph:
 
 
 class TaskGraphs:
-    """The graphs of which some task is known. One owner: the view. Without `plans` every graph is ordered by rank."""
+    """Holds the task graphs that the scheduler knows about, and orders their tasks. The view owns this object.
+
+    If `plans` is false, tasks are always ordered by the longest path from the task to the end of its graph.
+    """
 
     def __init__(self, plans: bool = True) -> None:
         self._plans = plans
         self._of_class: dict[int, set[int]] = {}
-        """Graphs that wait for a prediction, by the classes of their tasks."""
+        """Maps each requirement class to the graphs whose task order depends on the predicted duration of that class."""
         self._ranked_at: F64 = np.zeros(0)
-        """Per class: the prediction when graphs were last ranked for it."""
+        """Predicted duration of each requirement class when the task order of the graphs that use it was last computed."""
         self._graphs: dict[int, _Graph] = {}
         self._to_rank: dict[int, None] = {}
-        """Graphs that are to be ranked anew, in order."""
+        """Numbers of the graphs whose task order must be recomputed. The dict is used as an ordered set."""
 
     def __len__(self) -> int:
         return len(self._graphs)
 
     def replace(self, update: GraphUpdate, median: F64, transfer: F64, share: F64, slots: int) -> None:
-        """Adds a graph, or replaces its previous version. `median` f64[classes] is the predicted p50 in µs, `transfer` what
-        the transfer to the agent and back adds to it, `share` the dominant share of each class, `slots` how many tasks run at
-        once at most. An edge that names an unknown position is left out, and of a cycle nothing is ordered: the log admits
-        neither."""
-        if not update.tasks:  # All that was added has ended; one that is retried is a task without a graph.
+        """Adds a graph or replaces its previous version.
+
+        For each task class, `median` holds the predicted duration (µs), `transfer` the time to send a task to an agent and back
+        (µs), and `share` the fraction of the cluster that a task needs. `slots` is the maximum number of concurrent tasks. The
+        state machine allows neither cycles nor edges to unknown tasks, but both are tolerated here.
+        """
+        if not update.tasks:  # All of the graph's tasks have finished. If one is retried, it counts as a standalone task.
             self.remove(update.unit)
             return
         rows = np.array(update.tasks, np.int64).reshape(-1, 2)
@@ -112,8 +117,11 @@ class TaskGraphs:
             self._of_class.setdefault(klass, set()).add(update.unit)
 
     def _rank(self, graph: _Graph, median: F64, transfer: F64, share: F64, slots: int) -> None:
-        """Orders a graph by the current predictions: a small one whose durations were all given at the submit by a plan, any
-        other by rank."""
+        """Computes the order in which a graph's tasks should run.
+
+        For a small graph whose tasks all have an expected duration, a search finds a good schedule. In any other graph, the task
+        with the longest path to the end of the graph comes first.
+        """
         predicted = np.maximum(1, median[graph.klass]).astype(np.int64)
         graph.duration = np.where(graph.expected >= 0, graph.expected, predicted)
         graph.length = graph.duration + transfer[graph.klass].astype(np.int64)
@@ -129,8 +137,10 @@ class TaskGraphs:
             graph.first[:] = -rank
 
     def keys(self, unit: int, position: I64, longer: I64) -> tuple[I64, I64]:
-        """(`first`, `second`) of tasks of a graph, by position; the last place for a task that is not in the graph's update.
-        `longer` is how many µs each is predicted to take beyond its class's p50, now that the size of its input is known."""
+        """Returns the sort keys (`first`, `second`) for the given positions in a graph. Unknown positions sort last.
+
+        `longer` is how many µs each task is predicted to exceed its class's median, now that its input size is known.
+        """
         graph = self._graphs.get(unit)
         if graph is None:
             return np.zeros(position.size, np.int64), position
@@ -140,7 +150,7 @@ class TaskGraphs:
         return np.where(known, first, 0), np.where(known, graph.second[node], _DEGREE_MAX << 32 | position)
 
     def path(self, unit: int, position: I64) -> I64:
-        """How long what follows tasks of a graph is predicted to take, µs; 0 where it is not known."""
+        """Returns the predicted duration (µs) of the longest path after each of the given tasks, or 0 where it is unknown."""
         graph = self._graphs.get(unit)
         if graph is None:
             return np.zeros(position.size, np.int64)
@@ -148,7 +158,11 @@ class TaskGraphs:
         return np.where(graph.position[node] == position, np.maximum(graph.rank[node] - graph.length[node], 0), 0)
 
     def has_unknown_durations(self, unit: int, known: NDArray[np.bool_]) -> bool:
-        """Whether the duration of any task that is left in a graph was neither given nor learned; `known` bool[classes]."""
+        """Returns whether a graph has an unfinished task whose duration cannot be predicted.
+
+        That is a task that was submitted without an expected duration and whose requirement class has too few samples. `known`
+        (bool[classes]) marks the classes that have enough.
+        """
         graph = self._graphs.get(unit)
         if graph is None:
             return True
@@ -156,12 +170,15 @@ class TaskGraphs:
         return not bool(known[graph.klass[left]].all())
 
     def area(self, unit: int) -> float:
-        """Predicted share-microseconds of what has not finished."""
+        """Returns the predicted work left in a graph.
+
+        This is the sum, over its unfinished tasks, of the fraction of the cluster that a task needs times its duration in µs.
+        """
         graph = self._graphs.get(unit)
         return 0.0 if graph is None else max(graph.area, 0.0)
 
     def mark_done(self, unit: int, position: I64, share: F64) -> None:
-        """Tasks of a graph ended. One that ended before, or that is not in the graph's update, changes nothing."""
+        """Marks tasks of a graph as finished. Tasks that are unknown or already finished are ignored."""
         graph = self._graphs.get(unit)
         if graph is None:
             return
@@ -172,7 +189,7 @@ class TaskGraphs:
         graph.area -= float((share[graph.klass[node]] * graph.duration[node]).sum())
 
     def remove(self, unit: int) -> None:
-        """The graph ended."""
+        """Deletes a graph that has finished."""
         graph = self._graphs.pop(unit, None)
         if graph is None:
             return
@@ -181,8 +198,11 @@ class TaskGraphs:
             self._of_class[klass].discard(unit)
 
     def rerank(self, median: F64, transfer: F64, share: F64) -> list[int]:
-        """Ranks graphs anew whose classes are predicted to take more than RANK_MOVED longer or shorter than when graphs were
-        last ranked for it, transfer included; which. At most RANKED_AT_ONCE of them a call, the rest with the next."""
+        """Recomputes the ranks of graphs whose predictions have changed, and returns the numbers of those graphs.
+
+        A prediction has changed if a class's duration, including transfer time, differs by more than the fraction RANK_MOVED from
+        the one last used. At most RANKED_AT_ONCE graphs are ranked per call, and later calls handle the rest.
+        """
         known, length = self._ranked_at.size, median + transfer
         if known < length.size:
             self._ranked_at = np.append(self._ranked_at, length[known:])

@@ -1,6 +1,7 @@
-"""The leader's view of queue and agents as arrays, kept up to date from the deltas of a node.
+"""Keeps the scheduler's copy of the queue and the agents in arrays, and updates it with the changes that the node reports.
 
-What always holds: nothing is done per task in Python (a batch costs a few array calls, whatever its size).
+No Python code runs per task. A batch of changes of any size takes only a few array operations. Each of them has
+a fixed cost that exceeds its work on a typical batch, so operations on columns that are empty or all zero are skipped.
 """
 
 import msgspec
@@ -9,7 +10,7 @@ from numpy.typing import DTypeLike, NDArray
 
 from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.array_growth import grown
+from taskquorum_server.scheduling.array_growth import grown, rows_for
 from taskquorum_server.scheduling.columns import (
     Deltas,
     Groups,
@@ -24,6 +25,9 @@ from taskquorum_server.scheduling.feed import (
     GraphUpdate,
     column,
     expected_us,
+    has_objects,
+    has_rows,
+    is_zero,
     sizes,
 )
 from taskquorum_server.scheduling.feedback import Feedback
@@ -32,6 +36,7 @@ from taskquorum_server.scheduling.fleet_arrays import filled, zeros
 from taskquorum_server.scheduling.kernels import group_kernels, queue_kernels
 from taskquorum_server.scheduling.prediction import Predictor
 from taskquorum_server.scheduling.start_limits import (
+    limit_specs,
     no_gangs,
     no_limits,
     with_new_gangs,
@@ -53,11 +58,11 @@ _TASK_COLUMNS: dict[str, tuple[DTypeLike, int]] = {
     "ends": (np.int64, 0), "charge": (np.float64, 0), "excluded": (np.int64, -1), "child": (np.int64, -1),
     "sibling": (np.int64, -1), "after": (np.int64, -1), "previous": (np.int64, -1),
 }  # fmt: skip
-"""Type and fill value of each column of `Tasks`."""
+"""NumPy type and fill value of each column of `Tasks`."""
 
 
 def _groups(rows: int) -> Groups:
-    """No groups, with room for `rows`."""
+    """Returns empty group arrays with room for `rows` groups."""
     i64 = np.int64
     return Groups(
         table=filled(i64, -1, 2 * rows), unit=zeros(i64, rows), tenant=zeros(i64, rows), klass=zeros(i64, rows),
@@ -67,11 +72,11 @@ def _groups(rows: int) -> Groups:
 
 
 class View:
-    """Everything the policy decides on. One owner: the policy thread.
+    """Holds all state on which the policy bases its decisions. Only the policy thread uses it.
 
-    `tasks`, `queue`, `groups`, `classes`, `agents`, `match`, `shares` and `units` are those of `columns`; they are replaced
-    when they grow. `weights`, i64[TERMS], are what the score terms weigh, together one SCALE; the owner may write them.
-    `order` and `plans` (whether small graphs are planned) are for baselines.
+    The array groups, such as `tasks`, `queue`, `groups`, `shares` and `units`, are defined in `columns` and are replaced when
+    they grow. `weights` (i64[TERMS]) holds the weights of the score terms, which add up to SCALE and may be modified. `order` and
+    `plans` select baselines for benchmarks (see `Policy`).
     """
 
     def __init__(self, order: int = col.BY_AREA, plans: bool = True) -> None:
@@ -83,8 +88,10 @@ class View:
         self.clear()
 
     def clear(self) -> None:
-        """Drops queue, classes and agents (a new leadership sends them all again), and the learned durations too, as class and
-        agent numbers start anew."""
+        """Discards the queue, classes and agents, which the feed sends again after a reset.
+
+        The learned durations are discarded too, because classes and agents are renumbered.
+        """
         rows, classes = 256, 16
         i64 = np.int64
         self.tasks = Tasks(**{name: filled(kind, fill, rows) for name, (kind, fill) in _TASK_COLUMNS.items()})
@@ -112,10 +119,14 @@ class View:
         self.graphs = TaskGraphs(self.plans)
         self.units = UnitCosts(area=np.zeros(4), since=zeros(i64, 4))
         self.ended: list[tuple[col.I64, col.I64, col.I64]] = []
-        """Class, agent and duration (µs) of the attempts that ended in the newest batch."""
+        """Classes, agents and durations (µs) of the attempts that finished in the latest batch."""
+        self.have_matches_changed = False
+        """Whether the latest batch may have changed which agents can run an existing class."""
+        self.kept_places: dict[int, tuple[int, tuple[str, ...]]] = {}
+        """For each limit, the number of concurrency slots that suspended tasks hold, and the ids of some of those tasks."""
         self._pool = 0
         self._sizes = np.zeros((classes, 2))
-        """Per class: sum and number of the known sizes (ln) while no task of it had ended."""
+        """Sum and count of ln(input size) for each class, collected until its first task finishes."""
         self.predictor = Predictor()
         self.feedback = Feedback()
 
@@ -135,8 +146,7 @@ class View:
 
     @property
     def caches(self) -> dict[str, tuple[int, int]]:
-        """By cache: lookups and misses since the last reset. `match` and `score` are of a class with all agents, `prediction`
-        is of a class."""
+        """The numbers of lookups and misses in the match, score and prediction caches since the last reset."""
         queue, scores = self.queue.cell, self.fleet.scores.cell
         return {
             "match": (int(queue[col.MATCH_ASKED]), int(queue[col.MATCH_MADE])),
@@ -145,8 +155,11 @@ class View:
         }
 
     def apply(self, batch: Batch, now_us: int) -> None:
-        """Brings the view up to a batch of deltas at cluster time `now_us`. Raises msgspec.DecodeError or ValueError when the
-        batch is not one."""
+        """Applies a batch of changes to tasks and agents at cluster time `now_us`.
+
+        Raises msgspec.DecodeError or ValueError for a malformed batch, and TablesOutgrownError if the arrays must be rebuilt from
+        scratch.
+        """
         if batch.reset:
             self.clear()
         self.ended.clear()
@@ -159,20 +172,21 @@ class View:
         run_us = column(batch, "run_us")
         tenant = column(batch, "tenant")
         unit = column(batch, "unit").astype(np.int64)
-        taken_or_freed = op >= col.OP_TAKEN
-        if taken_or_freed.any():
-            self.fleet.ensure_agents(int(agent[taken_or_freed].max()) + 1)
-        self.fleet.ensure_classes(int(klass.max()) + 1)
+        if rows_for(agent) > self.fleet.agent_count:
+            self.fleet.ensure_agents(rows_for(agent[op >= col.OP_TAKEN]))
+        self.fleet.ensure_classes(rows_for(klass))
         self._ensure_classes()
         self.ensure_tasks(op.size)
-        self._ensure_tenants(int(tenant.max()) + 1)
-        self._ensure_units(int(unit.max()) + 1)
+        self._ensure_tenants(rows_for(tenant))
+        self._ensure_units(rows_for(unit))
         size = sizes(batch)
-        self._mean_sizes(op, klass, size)
-        first, second, path = self._order_keys(unit, self.size_adjustment_us(klass, size), batch)
+        if not is_zero(batch, "size_hint"):
+            self._mean_sizes(op, klass, size)
+        first, second, path = self._order_keys(unit, klass, size, batch)
         deadline = column(batch, "deadline_us").astype(np.int64)
-        # Deadlines are wall time; everything here counts in cluster time.
-        deadline = np.where(deadline > 0, np.maximum(deadline - (batch.wall_us - batch.cluster_us), 1), 0)
+        if not is_zero(batch, "deadline_us"):
+            # Convert the deadlines from wall time to cluster time, which the policy uses throughout.
+            deadline = np.where(deadline > 0, np.maximum(deadline - (batch.wall_us - batch.cluster_us), 1), 0)
         unit -= 1
         deltas = Deltas(
             op=op, ids=column(batch, "task").reshape(-1, 2), epoch=column(batch, "epoch"), klass=klass,
@@ -183,65 +197,115 @@ class View:
             success=column(batch, "success"), run_us=run_us, size=size, bound=np.zeros(op.size, np.int64),
             since=np.full(op.size, now_us),
         )  # fmt: skip
-        self.fleet.record_class_mix(klass[op == col.OP_READY])
+        self.fleet.record_class_mix(op, klass)
         queue_kernels.apply_deltas(
             self.tasks, self.queue, self.groups, self.fleet.classes, self.fleet.agents, self.shares, self.units, deltas, now_us
         )
-        ended = np.flatnonzero((run_us > 0) & (klass >= 0))
+        ended = ((run_us > 0) & (klass >= 0)).nonzero()[0]
         if ended.size:
-            self.ended.append((klass[ended], agent[ended].astype(np.int64), run_us[ended].astype(np.int64)))
-            self.predictor.learn(
-                self.fleet.classes.kind, self.shares.times, klass[ended], run_us[ended].astype(np.int64), size[ended],
-                deltas.expected[ended], deltas.bound[ended], now_us - deltas.since[ended],
-            )  # fmt: skip
-            self.feedback.observe(
-                self.fleet, klass[ended], agent[ended].astype(np.int64), deltas.success[ended],
-                column(batch, "quality_bp")[ended], run_us[ended].astype(np.int64), deltas.expected[ended], now_us,
-            )  # fmt: skip
-            self._predict(now_us)
+            self._learn(deltas, ended, column(batch, "quality_bp")[ended], now_us)
         if self.graphs:
             self._update_graphs(deltas)
         self._apply_excluded(batch.objects("excluded"))
 
+    def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
+        """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`."""
+        klass, agent, run_us = deltas.klass[ended], deltas.agent[ended].astype(np.int64), deltas.run_us[ended].astype(np.int64)
+        expected = deltas.expected[ended]
+        self.ended.append((klass, agent, run_us))
+        self.predictor.learn(
+            self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended],
+            now_us - deltas.since[ended],
+        )  # fmt: skip
+        self.feedback.observe(self.fleet, klass, agent, deltas.success[ended], quality_bp, run_us, expected, now_us)
+        self._predict(now_us)
+
     def _apply_settings(self, batch: Batch, now_us: int) -> None:
-        """Applies all of a batch but its deltas of tasks: classes, agents, limits, gangs, weights, and graphs that ended."""
-        if self.fleet.apply_classes(batch.objects("classes")):
+        """Applies the classes, agents, limits, gangs, weights and finished graphs of a batch, but not its task changes."""
+        classes_changed, self.have_matches_changed = self.fleet.apply(batch)
+        if classes_changed:
             self._ensure_classes()
+            self._lease_added_demands()
             self.feedback.fold(self.fleet)
             self._update_shares()
+        # A class also changes when an agent is the first to offer a name that it requires, but that does not affect its duration.
+        if has_objects(batch, "classes"):
             self._predict(now_us)
-        if batch.objects("limits"):
+        if has_objects(batch, "limits"):
             self.shares = self.shares._replace(limits=with_new_limits(self.shares.limits, batch, now_us))
-        if batch.objects("gangs"):
+            self._apply_kept_places(batch)
+        if has_objects(batch, "gangs"):
             self.queue = self.queue._replace(gangs=with_new_gangs(self.queue.gangs, batch))
-        if self.fleet.apply_agents(batch.objects("agents")):
+        if self.have_matches_changed:
             self.feedback.apply_resets(self.fleet)
             self._update_shares()
             self.queue.cell[col.CAPACITY] += 1
         if self.fleet.apply_loads(batch, now_us):
             self.queue.cell[col.CAPACITY] += 1
-        for number in column(batch, "graphs_ended").tolist():
-            self.graphs.remove(number)
-        if (weights := column(batch, "weights")).size:
-            self.weights[:] = weights
-        if (tenants_changed := column(batch, "share_tenant")).size:
-            self._ensure_tenants(int(tenants_changed.max()) + 1)
+        if has_rows(batch, "graphs_ended"):
+            for number in column(batch, "graphs_ended").tolist():
+                self.graphs.remove(number)
+        if has_rows(batch, "weights"):
+            self.weights[:] = column(batch, "weights")
+        if has_rows(batch, "share_tenant"):
+            tenants_changed = column(batch, "share_tenant")
+            self._ensure_tenants(rows_for(tenants_changed))
             self.shares.weight[tenants_changed] = column(batch, "share_weight")
 
-    def _order_keys(self, unit: col.I64, longer: col.I64, batch: Batch) -> tuple[col.I64, col.I64, col.I64]:
-        """The order of each delta's task inside its group: by submit, in a graph by the graph; and what follows it there."""
+    def _lease_added_demands(self) -> None:
+        """Adds the demand of already assigned tasks to their agents' usage when the scheduler starts tracking a resource.
+
+        Otherwise the usage would become negative when those tasks finish and release the resource.
+        """
+        fleet, t = self.fleet, self.tasks
+        added, fleet.demand_added = fleet.demand_added, []
+        if added:
+            leasing = np.flatnonzero(np.isin(t.state, (col.PENDING, col.HELD)))
+            rows_of = dict(by_number(t.klass[leasing], leasing))
+            for klass, at in added:
+                if klass in rows_of:
+                    np.add.at(fleet.agents.leased[:, at], t.agent[rows_of[klass]], fleet.classes.demand[klass, at])
+
+    def would_gain_from_reset(self) -> bool:
+        """Returns whether rebuilding the view would make room for requirement names that tasks are waiting for.
+
+        The arrays can hold only a limited number of distinct names (see `name_columns`).
+        """
+        fleet, t = self.fleet, self.tasks
+        if not fleet.names.has_refused:
+            return False
+        live = np.unique(t.klass[(t.state != col.FREE) & (t.state != col.DEAD)])
+        return fleet.names.would_gain_from_reset(map(fleet.class_spec, live.tolist()))
+
+    def _apply_kept_places(self, batch: Batch) -> None:
+        """Records the concurrency slots that suspended tasks hold, and rechecks blocked tasks in case a slot was released."""
+        for spec in limit_specs(batch):
+            if self.kept_places.pop(spec.limit, None) is not None:
+                self.queue.cell[col.LIMIT_OPENED] = 1
+                self.queue.cell[col.CAPACITY] += 1
+            if spec.kept is not None:
+                self.kept_places[spec.limit] = spec.kept
+
+    def _order_keys(self, unit: col.I64, klass: col.I64, size: col.F64, batch: Batch) -> tuple[col.I64, col.I64, col.I64]:
+        """Returns the queue sort keys (`first`, `second`) of each task in a batch, and the time that its graph needs after it.
+
+        That time is the predicted duration of the longest path of tasks that depend on it.
+        """
         first = column(batch, "order").astype(np.int64)
         second = column(batch, "position").astype(np.int64)
         path = np.zeros(second.size, np.int64)
         if self.order == col.BY_CHANCE:
             ids = column(batch, "task").reshape(-1, 2)
             return group_kernels.shuffled(ids), second, path
-        if self.order != col.BY_AREA:
+        if self.order != col.BY_AREA or (is_zero(batch, "unit") and not has_objects(batch, "graphs")):
             return first, second, path
-        for spec in _GRAPHS.decode(batch.objects("graphs")) if batch.objects("graphs") else ():
+        longer = self.size_adjustment_us(klass, size)
+        for spec in _GRAPHS.decode(batch.objects("graphs")) if has_objects(batch, "graphs") else ():
             self._ensure_units(spec.unit)
             self.graphs.replace(spec, self.shares.median, self._transfers(), self.shares.share, int(self.shares.total[0]))
             self.units.area[spec.unit - 1] = self.graphs.area(spec.unit)
+        if is_zero(batch, "unit"):
+            return first, second, path
         entering = np.flatnonzero(unit)
         for number, rows in by_number(unit[entering], entering):
             path[rows] = self.graphs.path(number, second[rows])
@@ -249,9 +313,10 @@ class View:
         return first, second, path
 
     def _mean_sizes(self, op: col.I8, klass: col.I64, size: col.F64) -> None:
-        """Of classes without an end, the p50 is taken to hold for the mean size of what waits."""
-        if not size.any():
-            return
+        """Tracks the mean input size of each requirement class until its first task finishes.
+
+        Until then, the class's predicted median duration is assumed to apply to a task of that mean size.
+        """
         sized = np.flatnonzero((op == col.OP_READY) & (size > 0))
         sized = sized[self.predictor.without_samples(klass[sized])]
         if sized.size == 0:
@@ -262,7 +327,7 @@ class View:
         self.shares.times.size[classes] = self._sizes[classes, 0] / self._sizes[classes, 1]
 
     def size_adjustment_us(self, klass: col.I64, size: col.F64) -> col.I64:
-        """How many µs tasks are predicted to take beyond the p50 of their classes because of their size; see `duration_of`."""
+        """Returns how many µs each task's input size adds to the median duration of its class (see `duration_of`)."""
         if not size.any():
             return np.zeros(size.size, np.int64)
         median, times = self.shares.median[klass], self.shares.times
@@ -272,7 +337,7 @@ class View:
         return longer
 
     def _update_graphs(self, deltas: Deltas) -> None:
-        """Updates the graphs with what ended, and reorders those whose predictions moved."""
+        """Marks finished tasks in their graphs, and reorders the graphs whose predictions have changed."""
         ended = np.flatnonzero(
             (deltas.unit >= 0) & ((deltas.op == col.OP_GONE) | ((deltas.op == col.OP_FREED) & (deltas.success != 0)))
         )
@@ -293,21 +358,21 @@ class View:
         group_kernels.reorder(self.tasks, self.queue, self.groups, rows, first)
 
     def _transfers(self) -> col.F64:
-        return self.predictor.transfers(self.fleet.classes.kind)
+        return self.predictor.transfers(self.fleet.class_kind)
 
     def _predict(self, now_us: int) -> None:
-        """Writes what each class is predicted to take now."""
+        """Updates the predicted duration of each class."""
         s = self.shares
-        self.predictor.settle(self.fleet.classes.kind, self.fleet.class_count, s.median, s.late, s.times, now_us)
+        self.predictor.settle(self.fleet.class_kind, self.fleet.class_count, s.median, s.late, s.times, now_us)
 
     def _update_shares(self) -> None:
-        """Writes what there is in all, and what each class takes of it."""
+        """Recomputes the cluster's total resources, and the largest fraction of any resource that each class of task needs."""
         total, share = self.fleet.shares()
         self.shares = self.shares._replace(total=total)
         self.shares.share[: share.size] = share
 
     def task_id(self, rows: NDArray[np.int64]) -> bytes:
-        """The ids of rows, 16 bytes each."""
+        """Returns the concatenated 16-byte task ids of the given rows."""
         both = np.empty((rows.size, 2), np.uint64)
         both[:, 0] = self.tasks.hi[rows]
         both[:, 1] = self.tasks.lo[rows]
@@ -319,7 +384,7 @@ class View:
         t, q = self.tasks, self.queue
         if q.cell[col.DEAD_COUNT] > q.cell[col.QUEUED_COUNT] + 1024:
             queue_kernels.rebuild(t, q, self.groups)
-        # A delta takes at most one row more than it frees.
+        # Each of the `more` task changes that are about to be applied needs at most one additional row.
         count = int(q.cell[col.USED]) + more
         if count <= t.state.size:
             return
@@ -327,12 +392,12 @@ class View:
         self.tasks = Tasks(**larger)
         rows = self.tasks.state.size
         self.queue = q._replace(table=np.full(2 * rows, -1, np.int64), stalled=grown(q.stalled, (rows,), 0))
-        # Never more groups than queued tasks.
+        # A group of similar queued tasks has at least one task, so there are never more groups than task rows.
         self.groups = _groups(rows)
         queue_kernels.rebuild(self.tasks, self.queue, self.groups)
 
     def _ensure_classes(self) -> None:
-        classes = self.fleet.classes.kind.size
+        classes = self.fleet.class_kind.size
         if classes > self.queue.blocked.size:
             self.queue = self.queue._replace(blocked=grown(self.queue.blocked, (classes,), -1))
             s = self.shares
@@ -372,7 +437,7 @@ class View:
             self._pool += len(agents) + 1
 
     def _compact_pool(self, more: int) -> None:
-        """Keeps the lists that live rows still name, and makes room for `more` cells."""
+        """Rebuilds the array of excluded agents without the lists of finished tasks, leaving room for `more` entries."""
         t, old = self.tasks, self.queue.pool
         live = np.flatnonzero((t.excluded >= 0) & (t.state != col.FREE) & (t.state != col.DEAD))
         kept: list[int] = []

@@ -1,12 +1,13 @@
-"""Compiles or loads every placement kernel by a run on sample batches: `python -m taskquorum_server.scheduling.warmup`."""
+"""Compiles the placement kernels unless they are already compiled: `python -m taskquorum_server.scheduling.warmup`.
+
+The sample batches in this file must reach every kernel that Python code calls, because only those get a compiled entry point.
+"""
 
 from __future__ import annotations
 
 import os
 import sys
 import time
-from pathlib import Path
-from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -14,20 +15,20 @@ from numpy.typing import NDArray
 from taskquorum.common.process import end_with_parent
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.explain import explain
-from taskquorum_server.scheduling.feed import ArrayBatch
-from taskquorum_server.scheduling.kernels import group_kernels, match_kernels, prebuilt
+from taskquorum_server.scheduling.feed import ArrayBatch, column
+from taskquorum_server.scheduling.kernels import flow_kernels, group_kernels, library, limit_kernels, prebuilt
 from taskquorum_server.scheduling.kernels.jit import use_machine_code
 from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.slice_optimizer import by_sizes
 
 
 def _ids(*numbers: int) -> NDArray[np.uint64]:
-    """Task ids, two words each."""
+    """Returns sample task ids, each as two 64-bit words."""
     return np.repeat(np.array(numbers, np.uint8), 16).view(np.uint64)
 
 
 class _WarmupBatch(ArrayBatch):
-    """A batch that makes every kernel compile: two tasks, one of them with an excluded agent, one agent, one finish."""
+    """Sample batch with one agent, one finished attempt and two ready tasks, one of which excludes the agent."""
 
     reset = True
     op = np.array([1, 1, 3, 4], np.uint8)
@@ -69,8 +70,10 @@ class _WarmupBatch(ArrayBatch):
 
 
 class _SliceBatch(_WarmupBatch):
-    """Three tasks of three classes and two agents with devices: a decision for several tasks together, as one of them fills
-    its agent. The fourth row removes an unknown task."""
+    """Sample batch that exercises `slice_optimizer`, with three tasks of different classes and two agents with devices.
+
+    One task fills its agent, so that the tasks compete for capacity. The batch's fourth change removes an unknown task.
+    """
 
     op = np.array([1, 1, 1, 2], np.uint8)
     klass = np.array([0, 1, 2, 0], np.uint32)
@@ -94,7 +97,7 @@ class _SliceBatch(_WarmupBatch):
 
 
 class _FullAgentsBatch(_WarmupBatch):
-    """Two agents without a free slot, a task that one of them has prefetched, and one for the other."""
+    """Sample batch with two full agents, one task that is already prefetched, and one task for the other agent to prefetch."""
 
     op = np.array([3, 3, 1, 1], np.uint8)
     task = _ids(1, 2, 3, 4)
@@ -114,7 +117,7 @@ class _FullAgentsBatch(_WarmupBatch):
 
 
 class _FreedAgentBatch(_FullAgentsBatch):
-    """One of the two agents has a free slot."""
+    """Sample batch that follows `_FullAgentsBatch` and frees a slot on one of the agents."""
 
     reset = False
     op = np.array([4], np.uint8)
@@ -128,9 +131,9 @@ class _FreedAgentBatch(_FullAgentsBatch):
 
 
 def warm() -> float:
-    """Uses machine code from now on: compiles every kernel, or loads it from numba's cache; the seconds it took.
+    """Switches to the compiled kernels, calls each of them, and returns the elapsed seconds.
 
-    The first time on a machine takes minutes, and holds the GIL; later ones take about a second.
+    It takes minutes if the kernels have not been compiled yet.
     """
     started = time.monotonic()
     use_machine_code()
@@ -139,15 +142,15 @@ def warm() -> float:
 
 
 def call_all_kernels() -> None:
-    """Decides on sample batches, with policies of its own."""
+    """Calls every kernel by running the sample batches through temporary policies."""
     policy = Policy()
     policy.apply(_WarmupBatch(), 0)
     decisions = policy.decide(0)
-    assert decisions is not None and len(decisions) == 1, "the rehearsal places the task without exclusions"
+    assert decisions is not None and len(decisions) == 1, "kernel warm-up should place exactly one task; please report this bug"
     policy.requeue(decisions)
     explain(decisions.task_ids, "t", {}, 1)(policy, 0)
     policy.warm_up()
-    group_kernels.stepped(np.ones(1, np.int64), k.ESTIMATE_STEPS)
+    _call_remaining_kernels(policy)
     policy.decide(k.SLACK_PAUSE_US)
     policy.expire(k.PENDING_US + 1)
     policy.view.ensure_tasks(10_000)
@@ -155,29 +158,44 @@ def call_all_kernels() -> None:
     policy = Policy()
     policy.apply(_SliceBatch(), 0)
     decisions = policy.decide(0)
-    assert decisions is not None and len(decisions) == 3, "the rehearsal places all tasks in one slice"
+    assert decisions is not None and len(decisions) == 3, "kernel warm-up should place three tasks; please report this bug"
     agents, picks = np.frombuffer(decisions.agents, np.uint32).astype(np.int64), np.arange(3)
     by_sizes(policy.view, -1, decisions.rows, picks, 3, agents, np.zeros((3, k.TERMS), np.int16))
     policy.view.predictor.forecast(0, 0)
     policy = Policy()
     policy.apply(_FullAgentsBatch(), 0)
     found = None if policy.decide(k.DURATION_US) is not None else policy.prefetch(k.DURATION_US)
-    assert found is not None and len(found) == 1, "the rehearsal fetches a task ahead"
+    assert found is not None and len(found) == 1, "kernel warm-up should prefetch one task; please report this bug"
     policy.apply(_FreedAgentBatch(), k.DURATION_US)
     decisions = policy.decide(k.DURATION_US)
-    assert decisions is not None and len(decisions) == 1, "the rehearsal recalls a task"
+    assert decisions is not None and len(decisions) == 1, "kernel warm-up should recall one task; please report this bug"
+
+
+def _call_remaining_kernels(policy: Policy) -> None:
+    """Calls the kernels that the sample batches do not reach, including two that only the benchmarks call from Python."""
+
+    def ones(*shape: int) -> NDArray[np.int64]:
+        return np.ones(shape, np.int64)
+
+    group_kernels.stepped(ones(1), k.ESTIMATE_STEPS)
+    limit_kernels.opens_at(policy.view.shares.limits, 0, 0)
+    group_kernels.shuffled(column(_WarmupBatch(), "task").reshape(-1, 2))
+    flow_kernels.assign(ones(1, 1), ones(1), ones(1), ones(1), k.FLOW_WORK, 0 * ones(1, 1), 0 * ones(1, 1), 0 * ones(1))
 
 
 def main() -> None:
-    """Nodes of one machine take turns, so that only the first compiles."""
+    """Compiles the kernels under a file lock, so that only the first of several nodes on a machine does the work."""
     if "--background" in sys.argv:
         end_with_parent()
         os.nice(10)
-    import numba
+    started = time.monotonic()
+    if library.load() is None:
+        with prebuilt.compiling() as directory:
+            if library.load() is None:
+                from taskquorum_server.scheduling.kernels.compilation import compile_into
 
-    use_machine_code()
-    with prebuilt.compiling(Path(cast(Any, match_kernels.match_row).stats.cache_path), numba.__version__):
-        print(f"kernels ready after {warm():.1f} s")
+                compile_into(directory, call_all_kernels)
+    print(f"kernels ready after {time.monotonic() - started:.1f} s")
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""Tools for operators and developers: backups, certificates, a local cluster, the demo."""
+"""Tools for operators and developers: backups, certificates, a local cluster and the demo."""

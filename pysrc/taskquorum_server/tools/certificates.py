@@ -1,6 +1,6 @@
-"""An authority of one's own, and a certificate for each node: `taskquorum certs init`.
+"""Creates a private CA and a certificate for each node, for `taskquorum certs init`.
 
-What always holds: keys are readable by their owner alone, and nothing that exists is written over.
+Private keys are readable only by their owner, and existing files are never overwritten.
 """
 
 from __future__ import annotations
@@ -19,24 +19,31 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from taskquorum.common.tls import plain
 from taskquorum.errors import ConfigError
+from taskquorum_server.node_ids import tls_problem
 
 CA_DAYS: Final = 3_650
 NODE_DAYS: Final = 730
 LOOPBACK_NAMES: Final = ("localhost", "127.0.0.1", "::1")
-"""Every node's certificate holds for these too: probes and clients on the same machine use them."""
+"""Names that every node's certificate includes, because health probes and local clients connect through them."""
 _Pair = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
 
 
 def init(directory: Path, nodes: Sequence[str], hosts: Sequence[str] = ()) -> list[Path]:
-    """Writes `ca.pem` and `ca.key` unless they are there, and `NODE.pem` and `NODE.key` for each node; returns the new files.
+    """Writes `NODE.pem` and `NODE.key` for each node, and `ca.pem` and `ca.key` if they do not exist. Returns the new files.
 
-    A node's certificate names its id and `hosts` (names or addresses by which clients reach nodes). Raises ConfigError.
+    Each certificate is valid for the node's id and for `hosts`, the names and addresses that clients use. Raises ConfigError.
     """
     if not nodes:
-        raise ConfigError("--node: at least one node")
+        raise ConfigError("--node must list at least one node id, such as --node node-1,node-2,node-3")
+    if problem := next(filter(None, map(tls_problem, nodes)), None):
+        raise ConfigError(f"--node: {problem}")
     present = [name for name in nodes if (directory / f"{name}.pem").exists()]
     if present or "ca" in nodes:
-        raise ConfigError(f"--node: {', '.join(present) or 'ca'}: the file is there already, delete it first to renew it")
+        raise ConfigError(
+            f"--node: a certificate for {', '.join(present)} already exists. To renew it, delete its files first"
+            if present
+            else "--node: the name 'ca' is reserved for the CA's files. Choose another node id"
+        )
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     written: list[Path] = []
     if (directory / "ca.pem").exists():
@@ -61,7 +68,7 @@ def _authority() -> _Pair:
 
 
 def _of_node(node_id: str, hosts: Sequence[str], authority: _Pair) -> _Pair:
-    """For serving and for calling other nodes."""
+    """Creates a node's certificate, which is valid both for serving and for connecting to other nodes."""
     ca, ca_key = authority
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node_id[:64])])
@@ -80,7 +87,7 @@ def _of_node(node_id: str, hosts: Sequence[str], authority: _Pair) -> _Pair:
 
 
 def _builder(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: int) -> x509.CertificateBuilder:
-    # An hour back: another machine's clock may be behind.
+    # The certificate is backdated by an hour, because another machine's clock may be behind.
     start = datetime.now(UTC) - timedelta(hours=1)
     return (
         x509.CertificateBuilder()
@@ -120,9 +127,15 @@ def _load(directory: Path) -> _Pair:
         cert = x509.load_pem_x509_certificate(plain((directory / "ca.pem").read_bytes()))
         key = serialization.load_pem_private_key(plain((directory / "ca.key").read_bytes()), None)
     except (OSError, ValueError) as error:
-        raise ConfigError(f"{directory}: ca.pem and ca.key are no authority: {error}") from error
+        raise ConfigError(
+            f"cannot load the CA from ca.pem and ca.key in {directory}: {error}. Restore both files, or use an empty "
+            "directory to create a new CA"
+        ) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise ConfigError(f"{directory}/ca.key: not a key that `certs init` made")
+        raise ConfigError(
+            f"{directory}/ca.key is not an elliptic-curve key from `certs init`. Use an empty directory, or issue the "
+            "certificates with your own CA's tools"
+        )
     return cert, key
 
 

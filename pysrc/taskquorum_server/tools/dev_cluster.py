@@ -1,9 +1,7 @@
-"""A cluster of real processes on this machine: `Fleet` starts, watches and ends them.
+"""Runs a cluster of real processes on the local machine. `Fleet` starts, supervises and stops them.
 
-`taskquorum dev` supervises one until Ctrl-C; the demo drives one and kills parts of it.
-
-What always holds: children are ended by their own process ids, and die with this process however
-it ends (process.py); every child writes to a log file of its own in the fleet's directory.
+`taskquorum dev` supervises a fleet until Ctrl-C, and the demo kills parts of one on purpose. Child processes are stopped by their
+process ids, and exit when this process does (process.py). Each child writes to its own log file in the fleet's directory.
 """
 
 from __future__ import annotations
@@ -32,18 +30,16 @@ from taskquorum.errors import ConfigError, ServerUnreachableError, TaskquorumErr
 from taskquorum_server.tools.plural import counted
 
 READY_S = 60.0
-"""Longest time for a cluster to come up."""
+"""Timeout for a node to become ready."""
 READY_POLL_S = 0.05
 AGENT_S = 5.0
-"""Longest wait for the first agent once the nodes are ready."""
+"""How long to wait for the first agent after the nodes are ready."""
 STOP_S = 10.0
-"""After SIGTERM, how long a child may take before it is killed."""
+"""How long a child process has to exit after SIGTERM before it is killed."""
 RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0
-"""Pause before a dead child is started again; doubles with each death in a row."""
+"""The pause before restarting a child that exited. It doubles with each consecutive exit, up to the maximum."""
 STEADY_S = 30.0
-"""A child that lived so long starts again with the first pause."""
-ENVIRONMENT = {"OPENBLAS_NUM_THREADS": "1"}
-"""Defaults for children. Importing numpy otherwise starts a thread per core, which spins while the others need to start."""
+"""A child that ran for this long is considered healthy, so its restart pause is reset."""
 
 
 _READY = re.compile(rb"^taskquorum \S+ ready .*\braft=127\.0\.0\.1:(\d+)", re.MULTILINE)
@@ -52,7 +48,7 @@ _READY = re.compile(rb"^taskquorum \S+ ready .*\braft=127\.0\.0\.1:(\d+)", re.MU
 
 @dataclass(slots=True)
 class Child:
-    """One supervised process: what it is and whether it runs."""
+    """One supervised child process."""
 
     name: str
     command: Sequence[str]
@@ -61,30 +57,30 @@ class Child:
     started_at: float = 0.0
     deaths: int = 0
     stopped_on_purpose: bool = False
-    """Killed on purpose: stays down until it is started again."""
+    """True if the process was stopped deliberately, in which case it is not restarted automatically."""
 
     @property
     def running(self) -> bool:
         return self.process is not None and self.process.returncode is None
 
     async def start(self) -> None:
-        """Starts it, or restarts it; its output is appended to the same log file."""
+        """Starts or restarts the process, and appends its output to its log file."""
         self.stopped_on_purpose = False
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
-                *self.command, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, env=ENVIRONMENT | child_environment()
+                *self.command, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, env=child_environment()
             )
         self.started_at = time.monotonic()
 
     def kill(self, number: int = signal.SIGKILL) -> float:
-        """Kills it for good and returns the time (monotonic seconds) at which that was done."""
+        """Kills the process without restarting it, and returns the monotonic time at which the signal was sent."""
         assert self.process is not None
         self.stopped_on_purpose = True
         os.kill(self.process.pid, number)
         return time.monotonic()
 
     async def stop(self) -> None:
-        """SIGTERM, then SIGKILL when it takes too long."""
+        """Sends SIGTERM, followed by SIGKILL if the process does not exit in time."""
         self.stopped_on_purpose = True
         if self.process is None or self.process.returncode is not None:
             return
@@ -98,7 +94,7 @@ class Child:
             await self.process.wait()
 
     def log_tail(self, lines: int = 12) -> str:
-        """The end of its log, for a message about its failure."""
+        """Returns the last lines of the process's log, for an error message."""
         with contextlib.suppress(OSError):
             return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
         return ""
@@ -106,21 +102,21 @@ class Child:
 
 @dataclass(frozen=True, slots=True)
 class AgentSpec:
-    """An agent process: what it runs and what it can do."""
+    """The configuration of an agent process."""
 
     name: str
     target: str
     capabilities: dict[str, float] = field(default_factory=dict)
     slots: int = 2
     niceness: int = 0
-    """How far it steps back for others (nice(1)): agents that only compute must not starve the nodes beside them."""
+    """The process's nice value. Raising it keeps CPU-bound agents from starving the nodes on the same machine."""
 
 
 class Fleet:
-    """Nodes and agents as child processes of this one."""
+    """A set of nodes and agents that run as child processes."""
 
     def __init__(self, directory: Path, *, nodes: int, http_port: int | None = None) -> None:
-        """Plans `nodes` nodes with data and logs under `directory`; starts nothing yet."""
+        """Configures `nodes` nodes with their data and logs under `directory`, without starting them."""
         self.directory = directory
         self._ports = contextlib.ExitStack()
         http_ports = self._ports.enter_context(held_ports(nodes, http_port))
@@ -139,27 +135,31 @@ class Fleet:
             self.nodes[name] = Child(name, command, logs / f"{name}.log")
 
     def _raft_ports(self, nodes: int) -> list[int]:
-        """The ports of the existing cluster in the directory, whose members are configured with them; new ones for a new
-        cluster."""
+        """Returns the Raft ports. An existing cluster must reuse its ports, because its members' addresses are stored."""
         ports_file = self.directory / "raft-ports.json"
         ports = json.loads(ports_file.read_text()) if ports_file.exists() else _ports_from_logs(self.directory)
         if not ports:
             ports = self._ports.enter_context(held_ports(nodes))
         elif len(ports) != nodes:
-            raise ConfigError(f"--nodes: {self.directory} holds a cluster of {len(ports)}")
+            raise ConfigError(
+                f"--nodes: {self.directory} holds a cluster of {len(ports)}. Pass --nodes {len(ports)}, or use another --data-dir"
+            )
         elif taken := [port for port in ports if self._ports.enter_context(held_ports(1, port)) != [port]]:
-            raise ConfigError(f"{self.directory}: its nodes know each other by ports that others use now: {taken}")
+            raise ConfigError(
+                f"the cluster in {self.directory} needs the Raft ports {taken}, which are in use. Stop the process that "
+                "uses them, or use another --data-dir"
+            )
         self.directory.mkdir(parents=True, exist_ok=True)
         ports_file.write_text(json.dumps(ports))
         return [int(port) for port in ports]
 
     @property
     def servers(self) -> str:
-        """All nodes, as `--server` takes them."""
+        """The URLs of all nodes, in the format of `--server`."""
         return ",".join(self.urls.values())
 
     def add_agent(self, spec: AgentSpec) -> Child:
-        """Plans an agent; each begins at another node."""
+        """Configures an agent without starting it. Agents are spread over the nodes for their first connection."""
         urls = list(self.urls.values())
         first = len(self.agents) % len(urls)
         command = ["nice", "-n", str(spec.niceness)] if spec.niceness and shutil.which("nice") else []
@@ -172,12 +172,13 @@ class Fleet:
         return child
 
     async def start_nodes(self, with_agents: bool = False) -> None:
-        """Starts the nodes and waits until each is ready. Raises ServerUnreachableError with what went wrong."""
+        """Starts the nodes and waits until all are ready. Raises ServerUnreachableError if one exits or times out."""
         for child in self.nodes.values():
             await child.start()
         if with_agents:
             if len(self.nodes) > 1:
-                # Agents load during the first election timeout, when the processors are idle; earlier they would delay it.
+                # Wait until the node processes are up before starting the agents. The nodes then sit idle until the first
+                # election, so the agents can start without competing with them for the CPU.
                 await asyncio.gather(*(self._poll(name, "healthz", READY_S) for name in self.nodes))
             await self.start_agents()
         await asyncio.gather(*(self.ready(name) for name in self.nodes))
@@ -185,7 +186,7 @@ class Fleet:
             await self._wait_for_an_agent()
 
     async def _wait_for_an_agent(self) -> None:
-        """Spares the first task the warning that no agent can do it. Never fails: the cluster is of use without agents too."""
+        """Waits briefly for an agent, so that the first task gets no "no agent" warning. A timeout is not an error."""
         with contextlib.suppress(TimeoutError, TaskquorumError):
             async with AsyncClient(self.servers) as client, asyncio.timeout(AGENT_S):
                 while True:
@@ -198,7 +199,7 @@ class Fleet:
             await child.start()
 
     async def ready(self, name: str, timeout_s: float = READY_S) -> None:
-        """Waits for a node's /readyz. Raises ServerUnreachableError when it died or the time ran out."""
+        """Waits for a node's /readyz. Raises ServerUnreachableError if the node exits or the timeout passes."""
         await self._poll(name, "readyz", timeout_s)
 
     async def _poll(self, name: str, endpoint: str, timeout_s: float) -> None:
@@ -218,7 +219,7 @@ class Fleet:
                 await asyncio.sleep(READY_POLL_S)
 
     async def supervise(self) -> None:
-        """Restarts children that exit by themselves, until cancelled."""
+        """Restarts every child that exits unexpectedly, until this coroutine is cancelled."""
         await asyncio.gather(*(self._restart_on_exit(child) for child in [*self.nodes.values(), *self.agents.values()]))
 
     async def _restart_on_exit(self, child: Child) -> None:
@@ -228,8 +229,13 @@ class Fleet:
             if child.stopped_on_purpose:
                 return
             child.deaths = 1 if time.monotonic() - child.started_at > STEADY_S else child.deaths + 1
-            await asyncio.sleep(min(RESTART_MAX_S, RESTART_FIRST_S * 2 ** min(child.deaths - 1, 10)))
+            pause_s = min(RESTART_MAX_S, RESTART_FIRST_S * 2 ** min(child.deaths - 1, 10))
+            code = child.process.returncode or 0
+            cause = f"was killed by signal {-code}" if code < 0 else f"exited with code {code} (see {child.log})"
+            say(f"{child.name} {cause}; restarting it in {pause_s:g} s")
+            await asyncio.sleep(pause_s)
             await child.start()
+            say(f"{child.name} restarted with process id {child.process.pid}")
 
     async def stop(self) -> None:
         """Stops agents first, so that they can deregister, then the nodes."""
@@ -239,21 +245,27 @@ class Fleet:
 
 
 def _ports_from_logs(directory: Path) -> list[int]:
-    """The Raft ports of a cluster that an earlier release has created in a directory, which logged them only. Empty where
-    there is no cluster. Raises ConfigError when a log does not contain them."""
+    """Reads the Raft ports from the logs of a cluster that an older release created, which did not store them elsewhere.
+
+    Returns an empty list if the directory has no cluster. Raises ConfigError if a log does not contain the port.
+    """
     ports = []
     for number in range(1, len(list(directory.glob("node-*"))) + 1):
         log = directory / "logs" / f"node-{number}.log"
-        # Only the first start was ever ready: each later one had other ports.
+        # Use the first ready line in the log. The older release chose new ports on each restart, but the cluster only works with
+        # the original ones.
         match = _READY.search(log.read_bytes()) if log.exists() else None
         if match is None:
-            raise ConfigError(f"--data-dir: {directory} has nodes that know each other by ports which are lost: take another one")
+            raise ConfigError(
+                f"--data-dir: the Raft ports of the cluster in {directory} were not saved, so it cannot be restarted. Use "
+                "another directory"
+            )
         ports.append(int(match[1]))
     return ports
 
 
 def run_dev(*, nodes: int, agents: int, data_dir: Path | None, http_port: int, json: bool) -> int:
-    """Runs a cluster until SIGINT or SIGTERM; returns the exit code."""
+    """Runs a cluster until SIGINT or SIGTERM, and returns the exit code."""
     directory = data_dir or Path(tempfile.mkdtemp(prefix="taskquorum-dev-"))
     directory.mkdir(parents=True, exist_ok=True)
     try:
@@ -271,6 +283,7 @@ async def _dev(directory: Path, nodes: int, agents: int, http_port: int, json: b
     fleet = Fleet(directory, nodes=nodes, http_port=http_port)
     for number in range(agents):
         fleet.add_agent(AgentSpec(f"agent-{number + 1}", "taskquorum.demo.basic:agent", {"basic": 1.0}, slots=4))
+    _warn_of_taken_ports(fleet, http_port)
     stopping = asyncio.create_task(stop.wait())
     if not json:
         say(f"starting {counted(nodes, 'node')} and {counted(agents, 'agent')}; data and logs in {directory}")
@@ -291,8 +304,20 @@ async def _dev(directory: Path, nodes: int, agents: int, http_port: int, json: b
         await fleet.stop()
 
 
+def _warn_of_taken_ports(fleet: Fleet, http_port: int) -> None:
+    """Explains why a node does not listen on the requested port. Port 0 requests any free port."""
+    if http_port == 0:
+        return
+    for wanted, (name, url) in enumerate(fleet.urls.items(), http_port):
+        if not url.endswith(f":{wanted}"):
+            say(f"warning: port {wanted} is in use, so {name} listens on {url} instead")
+    if not fleet.urls["node-1"].endswith(f":{http_port}"):
+        say(f"Clients that use port {http_port} will not reach this cluster. Is another `taskquorum dev` running?")
+        say(f"Stop it, choose another --http-port, or run: export TASKQUORUM_SERVER={fleet.servers}")
+
+
 def _announce(fleet: Fleet, directory: Path, json: bool) -> None:
-    """At most six lines: where the cluster is, and what to try."""
+    """Prints the cluster's addresses and a command to try."""
     first = Link(fleet.servers).server
     if json:
         print_json({"servers": fleet.urls, "agents": list(fleet.agents), "data_dir": str(directory)})
@@ -300,7 +325,7 @@ def _announce(fleet: Fleet, directory: Path, json: bool) -> None:
     lines = [
         f"{counted(len(fleet.nodes), 'node')}: {' '.join(fleet.urls.values())}",
         f"{counted(len(fleet.agents), 'agent')} (task types echo, sleep, sum, fan, plan, fail); data and logs in {directory}",
-        f"live page: {first}/ui/",
+        f"dashboard: {first}/ui/",
         f"API and documentation: {first}/docs",
         f"""try: echo '{{"task_type":"echo","task_data":{{"hello":1}}}}' | taskquorum submit - --wait --server {first}""",
         "Ctrl-C stops everything",

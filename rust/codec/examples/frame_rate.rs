@@ -1,4 +1,4 @@
-//! Entries a second that one thread frames and reads back: 64 submits of 100 bytes an entry.
+//! Measures how fast one thread encodes and decodes log entries. Each entry holds 64 submits with 100 bytes of task data each.
 //!
 //! `cargo run --release -p codec --example frame_rate [ENTRIES]`
 

@@ -1,10 +1,10 @@
-//! Commands: what clients, agents and the leader ask the replicated machine to do.
+//! The commands that clients, agents and the leader send to the replicated state machine.
 //!
-//! One Raft entry carries an [`EntryPayload`]: the leader's stamp and many commands. Times are
-//! microseconds; `*_wall_us` is wall time since 1970, `cluster_us` the cluster's own clock
-//! (invariants.md: monotonic-cluster-time). Levels, scores and progress are basis points (0..=10_000).
+//! Each Raft entry carries an [`EntryPayload`], which holds the leader's timestamps and a list of commands. Times are in
+//! microseconds. `*_wall_us` is wall time since 1970, and `cluster_us` is the cluster's own clock
+//! (invariants.md: monotonic-cluster-time). Capability levels, scores and progress are in basis points (0..=10_000).
 //!
-//! This file holds what every command travels in; the commands lie in one file for each who asks.
+//! This file defines the envelope around commands. The commands themselves are in the submodules, grouped by topic.
 
 use prost::{Message, Oneof};
 use serde::Deserialize;
@@ -18,6 +18,7 @@ mod budget;
 mod conflict;
 mod document;
 mod graph;
+mod journal;
 mod key;
 mod leader;
 mod lease;
@@ -36,17 +37,18 @@ pub use agent::{
     Complete, DrainAgent, DrainNode, Fail, KeyRead, LeaveAgent, LogLine, Progress, RegisterAgent, ResetAgent, Start,
 };
 pub use audit::Audit;
-pub use blob::{BeginBlob, BlobCopy, BlobId, ReportBlob};
+pub use blob::{BeginBlob, BlobCopy, BlobId, DeleteBlob, ReportBlob};
 pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, Spend};
 pub use conflict::ResolveConflict;
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
 pub use graph::{Expand, Plan};
+pub use journal::{Ask, Entry, Fork, SignalTask, StepKind, Warning};
 pub use key::{DeleteKey, KeyCondition, PutKey};
 pub use leader::{Assign, Assignment, ClockAdvance, DirectAgent, DirectType};
 pub use leader::{Expire, ExpireReason, ExpiredAgent, ExpiredShared, ExpiredTask};
 pub use leader::{Forecast, HashCheck, LateTask, RaiseVersion, Retention, Revocation, Revoke, RevokeReason};
 pub use lease::{GrantLease, RenewLease, RevokeLease};
-pub use lock::{AcquireLock, LeaveLock, LockOrder, LockOwner, LockPolicy, ReleaseLock, RenewLock};
+pub use lock::{AcquireLock, LeaveLock, LockKeep, LockOrder, LockOwner, LockPolicy, ReleaseLock, RenewLock};
 pub use member::{AddMember, AdmitMember, FenceMember, RemoveMember, ReplaceMember, SettleMember, SwapVoter};
 pub use need::{Amount, CapabilityNeed, Label, Requirements};
 pub use negotiation::{Bid, Matter, Negotiate, OfferDeadline, PlaceBids, Unwanted};
@@ -57,40 +59,41 @@ pub use step::{AwaitSteps, BeginStep, CallTasks, ForgetSteps, RecordSteps, StepI
 pub use task::{Cancel, DependencyFailure, Join, JoinPolicy, Reschedule, Retry, RetryPolicy, Submit, TaskSpec};
 pub use txn::{Comparison, GetKey, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject};
 
-/// What one normal Raft entry holds.
+/// The content of a normal Raft entry: the leader's timestamps, a random seed and the commands.
 #[derive(Clone, PartialEq, Message)]
 pub struct EntryPayload {
-    /// Cluster time at which the leader packed the entry.
+    /// Cluster time at which the leader built the entry.
     #[prost(uint64, tag = "1")]
     pub cluster_us: u64,
-    /// The leader's wall clock at that moment.
+    /// The leader's wall clock time when it built the entry.
     #[prost(uint64, tag = "2")]
     pub wall_us: u64,
-    /// The only source of randomness for apply (retry jitter).
+    /// The state machine's only source of randomness, used for retry jitter.
     #[prost(fixed64, tag = "3")]
     pub seed: u64,
     #[prost(message, repeated, tag = "4")]
     pub commands: Vec<Command>,
 }
 
-/// One command with the identity that makes it apply once.
+/// A command together with the session and sequence number that ensure it is applied only once.
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
-    /// The proposing node's session; 0 for the leader's own commands.
+    /// The id of the session through which a node proposed this command, or 0 if the leader created the command itself.
     #[prost(fixed64, tag = "1")]
     pub session: u64,
-    /// Position in the session, from 1 without gaps.
+    /// The command's sequence number within its session. Numbers start at 1 and have no gaps.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// Every sequence below is resolved at the proposer: its outcome may be forgotten.
+    /// The node that proposed this command has received the results of all its commands with a sequence number below this value.
+    /// Those stored results can therefore be deleted.
     #[prost(uint64, tag = "3")]
     pub resolved_below: u64,
-    /// Leader-only commands: the proposer's term; refused in an entry of another term.
+    /// For leader-only commands, the proposer's term. The command is rejected if its entry has a different term.
     #[prost(uint64, tag = "4")]
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111"
     )]
     pub body: Option<Body>,
 }
@@ -137,7 +140,7 @@ pub enum Body {
     ResetAgent(ResetAgent),
     #[prost(message, tag = "29")]
     Audit(Audit),
-    // From 40: leader-only. They carry a term and no session, and are made by the node itself.
+    // Tags from 40 are leader-only commands. The node creates them itself, and they carry a term instead of a session.
     #[prost(message, tag = "40")]
     #[serde(skip_deserializing)]
     Assign(Assign),
@@ -162,7 +165,7 @@ pub enum Body {
     #[prost(message, tag = "47")]
     #[serde(skip_deserializing)]
     Forecast(Forecast),
-    // 50 to 59: membership. The first three are anybody's, the others the leader's own.
+    // Tags 50 to 59 are membership commands. Any node may propose the first three, and only the leader the others.
     #[prost(message, tag = "50")]
     AddMember(AddMember),
     #[prost(message, tag = "51")]
@@ -181,14 +184,14 @@ pub enum Body {
     #[prost(message, tag = "56")]
     #[serde(skip_deserializing)]
     FenceMember(FenceMember),
-    // From 60: the operator's documents.
+    // Tags from 60 are commands on configuration documents.
     #[prost(message, tag = "60")]
     PutDocument(PutDocument),
     #[prost(message, tag = "61")]
     DeleteDocument(DeleteDocument),
     #[prost(message, tag = "62")]
     FireSchedule(FireSchedule),
-    // From 70: what clients and tasks share.
+    // Tags from 70 are commands on state that clients and tasks share.
     #[prost(message, tag = "70")]
     GrantLease(GrantLease),
     #[prost(message, tag = "71")]
@@ -227,7 +230,7 @@ pub enum Body {
     OfferDeadline(OfferDeadline),
     #[prost(message, tag = "73")]
     Txn(Txn),
-    // From 100: machine version 6.
+    // Tags from 100 were added in machine version 6.
     #[prost(message, tag = "100")]
     RecordSteps(RecordSteps),
     #[prost(message, tag = "101")]
@@ -246,10 +249,17 @@ pub enum Body {
     BeginBlob(BeginBlob),
     #[prost(message, tag = "108")]
     ReportBlob(ReportBlob),
+    // Tags from 109 were added in machine version 7.
+    #[prost(message, tag = "109")]
+    SignalTask(SignalTask),
+    #[prost(message, tag = "110")]
+    Fork(Fork),
+    #[prost(message, tag = "111")]
+    DeleteBlob(DeleteBlob),
 }
 
 impl Body {
-    /// Whether only the leader of the entry's own term may propose it.
+    /// Returns whether the command is valid only if it was proposed by the leader of its entry's term.
     pub fn leader_only(&self) -> bool {
         let deciding = matches!(self, Self::Assign(_) | Self::Expire(_) | Self::Retention(_) | Self::HashCheck(_));
         let membership = matches!(self, Self::AdmitMember(_) | Self::SettleMember(_) | Self::SwapVoter(_));
@@ -257,8 +267,8 @@ impl Body {
         deciding || membership || own || matches!(self, Self::FenceMember(_))
     }
 
-    /// The machine version from which on every member knows the command and all that stands in it. Before, an older
-    /// release would stop at it, or pass over what it does not know.
+    /// Returns the lowest machine version that supports this command and all fields set in it. An older release would stop at an
+    /// unknown command or ignore unknown fields.
     pub fn machine_version(&self) -> u32 {
         let shares = |tasks: &[TaskSpec]| tasks.iter().any(|task| task.sharing.is_some());
         let of_version_2 = match self {
@@ -278,9 +288,53 @@ impl Body {
             _ => false,
         };
         match () {
+            () if self.has_task(|task| task.sharing.as_ref().is_some_and(|sharing| !sharing.max_cost.is_empty())) => 9,
+            () if matches!(self, Self::ReportBlob(report) if report.copy() == BlobCopy::NotInBucket) => 8,
+            () if self.is_of_version_7() || self.has_fields_of_holds() => 7,
             () if self.is_of_version_6() => 6,
             () if self.has_fields_of_version_5() => 5,
             () => 1 + u32::from(of_version_2),
+        }
+    }
+
+    fn is_of_version_7(&self) -> bool {
+        match self {
+            Self::SignalTask(_) | Self::Fork(_) | Self::DeleteBlob(_) => true,
+            Self::RecordSteps(record) => {
+                let has_fields = !record.notes.is_empty() || !record.warnings.is_empty() || record.sequence > 0;
+                has_fields || record.steps.iter().any(StepRecord::needs_journal)
+            }
+            Self::CallTasks(call) => !call.entries.is_empty(),
+            Self::AwaitSteps(wait) => wait.seen_number.is_some() || !wait.notes.is_empty(),
+            Self::GiveInput(input) => input.question > 0,
+            Self::Retry(retry) => retry.from_step > 0,
+            _ => false,
+        }
+    }
+
+    /// Returns whether the command creates a task for which `test` is true.
+    fn has_task(&self, test: fn(&TaskSpec) -> bool) -> bool {
+        let any = |tasks: &[TaskSpec]| tasks.iter().any(test);
+        match self {
+            Self::Submit(Submit { tasks, .. }) | Self::Expand(Expand { tasks, .. }) => any(tasks),
+            Self::Plan(Plan { tasks, .. }) | Self::CallTasks(CallTasks { tasks, .. }) => any(tasks),
+            Self::FireSchedule(fire) => fire.submit.as_ref().is_some_and(|submit| any(&submit.tasks)),
+            Self::Txn(txn) => {
+                let mut steps = txn.then.iter().chain(&txn.otherwise).filter_map(|operation| operation.step.as_ref());
+                steps.any(|step| matches!(step, TxnStep::Submit(submit) if any(&submit.tasks)))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the command uses one of these features of machine version 7: releasing a task's resources while it is
+    /// suspended, keeping or waiting for a lock between attempts, or running a nested step within its outer step's quota.
+    fn has_fields_of_holds(&self) -> bool {
+        match self {
+            Self::AcquireLock(acquire) => acquire.keep() != LockKeep::Attempt || acquire.yields,
+            Self::ReleaseLock(release) => release.keep,
+            Self::BeginStep(begin) => begin.borrows,
+            _ => self.has_task(|task| task.releases_while_waiting),
         }
     }
 
@@ -304,9 +358,22 @@ impl Body {
         }
     }
 
-    /// Leaves out what members at this machine version do not know and the command can do without, so that agents and the
-    /// policy of a newer release go on working while the cluster is upgraded.
+    /// Removes optional fields that the given machine version does not support, so that newer agents and schedulers keep working
+    /// during a rolling upgrade.
     pub fn adapt_to(&mut self, machine_version: u32) {
+        match self {
+            Self::AcquireLock(acquire) if machine_version < 7 => {
+                (acquire.keep, acquire.yields) = (LockKeep::Attempt as i32, false)
+            }
+            Self::ReleaseLock(release) if machine_version < 7 => release.keep = false,
+            Self::BeginStep(begin) if machine_version < 7 => begin.borrows = false,
+            // Older versions do not know `NotInBucket`, so send a harmless report instead. It says that a node's copy is missing,
+            // which changes nothing, because no node copies are recorded for a blob that is in the bucket.
+            Self::ReportBlob(report) if machine_version < 8 && report.copy() == BlobCopy::NotInBucket => {
+                (report.copy, report.raft_id) = (BlobCopy::Missing as i32, 0);
+            }
+            _ => {}
+        }
         if machine_version >= 5 {
             return;
         }
@@ -321,7 +388,7 @@ impl Body {
         }
     }
 
-    /// The command's name in logs, metrics and `/cluster/raft-log`.
+    /// Returns the command's name as used in logs, metrics and `/cluster/raft-log`.
     pub fn name(&self) -> &'static str {
         match self {
             Self::OpenSession(_) => "open_session",
@@ -389,18 +456,22 @@ impl Body {
             Self::SkipTime(_) => "skip_time",
             Self::BeginBlob(_) => "begin_blob",
             Self::ReportBlob(_) => "report_blob",
+            Self::SignalTask(_) => "signal_task",
+            Self::Fork(_) => "fork",
+            Self::DeleteBlob(_) => "delete_blob",
         }
     }
 }
 
-/// Opens the session `Command::session` for a node and retires its older ones.
+/// Opens a session for a node and closes the node's earlier sessions. A session numbers the node's commands so that each is
+/// applied only once. The session's id is `Command::session`.
 #[derive(Clone, PartialEq, Message)]
 pub struct OpenSession {
     #[prost(string, tag = "1")]
     pub node_id: String,
 }
 
-/// Moves cluster time forward, for tests of what sleeps or waits. Wall time stays.
+/// Advances cluster time without changing wall time. Used to test tasks that sleep or wait.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SkipTime {

@@ -1,8 +1,8 @@
-//! The operator's documents: JSON objects that every node holds and that change by command.
+//! Configuration documents, which are JSON objects that are stored on every node and changed by commands.
 //!
-//! The edge checks a document against its schema and stores it as text. Typed here are those on which apply or the
-//! leader acts. What always holds: a member that is left out has its default, and the defaults stand here alone; a
-//! member that this release does not know is passed over, so that two releases can run side by side.
+//! The HTTP layer validates a document against its schema and stores it as text. This module has types for the documents that the
+//! state machine or the leader uses. An omitted field gets its default, and the defaults are defined only here. Unknown fields
+//! are ignored, so that two releases can run side by side.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,24 @@ use crate::rule::Rule;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum DocumentKind {
-    /// [`Settings`]; one in a cluster.
+    /// The cluster's single [`Settings`] document.
     Settings = 0,
-    /// [`Tenant`], by the tenant's name.
+    /// A [`Tenant`] document, named after its tenant.
     Tenant = 1,
-    /// [`Pause`].
+    /// A [`Pause`], which stops matching tasks from being assigned.
     Pause = 2,
-    /// A graph with parameters, known to the edge alone.
+    /// A graph with parameters. Only the HTTP layer interprets it.
     Template = 3,
-    /// A calendar's task, known to the edge alone but for when it fires.
+    /// A task that is submitted repeatedly at scheduled times. The state machine tracks only the time at which it is next due.
     Schedule = 4,
-    /// Who may do what, with the hash of a secret; known to the edge alone.
+    /// An access token's permissions and the hash of its secret. Only the HTTP layer interprets it.
     Token = 5,
 }
 
 impl DocumentKind {
     pub const ALL: [DocumentKind; 6] = [Self::Settings, Self::Tenant, Self::Pause, Self::Template, Self::Schedule, Self::Token];
 
-    /// The name in commands and messages.
+    /// Returns the name used in commands and error messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Settings => "settings",
@@ -55,39 +55,60 @@ pub struct Settings {
     pub weights: Weights,
     pub retention: Retention,
     pub limits: Limits,
+    pub shares: Shares<u64>,
     pub conflicts: Conflicts,
+    pub currency: Currency,
 }
 
-/// How conflicts are settled where the task itself says nothing. What neither names has the default of its kind.
+/// The code of the currency in which the cluster counts money. Amounts are never converted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Currency(pub String);
+
+impl Default for Currency {
+    fn default() -> Self {
+        Self("USD".into())
+    }
+}
+
+impl Settings {
+    /// Returns whether `json` is a settings document whose size limit for ended tasks is lower than the default.
+    pub fn lowers_size_bound(json: &[u8]) -> bool {
+        serde_json::from_slice::<Self>(json).is_ok_and(|new| new.retention.tasks_bytes_max < Retention::default().tasks_bytes_max)
+    }
+}
+
+/// The conflict rules for tasks that do not set their own. If none matches, the default for the kind of conflict applies.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Conflicts {
-    /// By pattern over the names of resources, as tasks write them; the longest that meets the resource counts.
+    /// Rules by resource pattern. The longest pattern that matches the resource is used.
     pub keys: BTreeMap<String, Rule>,
     pub task_types: BTreeMap<String, Rule>,
 }
 
-/// What each term of a score counts (docs/scheduling.md), in basis points; together 10,000.
+/// The weight of each term in an agent's score, in basis points that add up to 10,000 (docs/concepts/scheduling.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Weights {
-    /// How well the agent's capabilities match.
+    /// Weight of how well the agent's capabilities match the task.
     #[serde(rename = "match")]
     pub matching: u16,
     pub success: u16,
     pub load: u16,
-    /// How little capacity the task would make useless.
+    /// Weight of how well the task fits the agent's free resources. A good fit leaves little capacity that no other task could
+    /// use.
     pub fit: u16,
-    /// Data that is where the agent is.
+    /// Weight of the task's data being local to the agent.
     pub data: u16,
-    /// Spread over nodes.
+    /// Weight of spreading tasks across nodes.
     pub spread: u16,
 }
 
 impl Weights {
     pub const SUM: u32 = 10_000;
 
-    /// In the order in which terms are proposed.
+    /// Returns the weights in a fixed order, which is also the order in which an assignment lists the components of an agent's
+    /// score.
     pub fn in_order(&self) -> [u16; 6] {
         [self.matching, self.success, self.load, self.fit, self.data, self.spread]
     }
@@ -99,27 +120,27 @@ impl Default for Weights {
     }
 }
 
-/// What may be kept. Whichever bound comes first deletes.
+/// Retention limits. Data is deleted as soon as any one of its limits is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Retention {
-    /// Age of ended tasks since their end, in wall time.
+    /// How long a task is kept after it ends, in wall time.
     pub tasks_ms: u64,
     pub tasks_max: u64,
-    /// Payload and result bytes of ended tasks.
+    /// Maximum total size of the data, results and steps of ended tasks, and of the blobs that only ended tasks refer to.
     pub tasks_bytes_max: u64,
-    /// Age of idempotency keys, in cluster time.
+    /// How long idempotency keys are kept, in cluster time.
     pub keys_ms: u64,
     pub keys_max: u64,
-    /// Age of what watch can replay, in wall time.
+    /// How long events are kept for watches to replay, in wall time.
     pub events_ms: u64,
-    /// Revisions that watch can replay.
+    /// Maximum number of revisions that a watch can replay.
     pub events_max: u64,
-    /// Age of lost agents and of those that left, in wall time.
+    /// How long an agent is kept after it is lost or leaves, in wall time.
     pub agents_ms: u64,
-    /// Age of records of what operators did, in wall time.
+    /// How long audit records are kept, in wall time.
     pub audits_ms: u64,
-    /// A record has at most 1.3 kB.
+    /// Maximum number of audit records. Each takes at most 1.3 kB.
     pub audits_max: u64,
 }
 
@@ -141,13 +162,13 @@ impl Default for Retention {
     }
 }
 
-/// Beyond these, submits and registrations are refused.
+/// Cluster-wide limits, above which task submissions and agent registrations are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Tasks that have not ended.
+    /// Maximum number of tasks that have not ended.
     pub live_tasks: u64,
-    /// Agents, those lost or left included until retention forgets them.
+    /// Maximum number of agents, including those that were lost or have left until retention deletes them.
     pub agents: u64,
 }
 
@@ -157,38 +178,105 @@ impl Default for Limits {
     }
 }
 
+/// Per-tenant limits on shared resources. The settings define the defaults, and a tenant's own document can override them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, bound(deserialize = "T: Deserialize<'de>, Shares<T>: Default"))]
+pub struct Shares<T> {
+    pub schedules: T,
+    pub templates: T,
+    pub quotas: T,
+    pub budgets: T,
+    pub leases: T,
+    /// Maximum number of locks held at once.
+    pub locks: T,
+    /// Maximum number of distinct signal names sent to the tenant within the last day.
+    pub signals: T,
+    /// Maximum number of tasks that agents can be bidding for at once. Further tasks skip the bidding and are queued normally.
+    pub negotiations: T,
+    pub blobs: T,
+    /// Maximum number of agents dedicated to this tenant, including lost ones until retention deletes them.
+    pub agents: T,
+    /// Maximum number of tasks that have not ended.
+    pub live_tasks: T,
+    /// Maximum total size of the labels of tasks that have not ended. Every node keeps these labels in memory.
+    pub label_bytes: T,
+}
+
+/// The state machine depends on these defaults, so changing one requires a new machine version.
+impl Default for Shares<u64> {
+    fn default() -> Self {
+        Self {
+            schedules: 10_000,
+            templates: 10_000,
+            quotas: 10_000,
+            budgets: 100_000,
+            leases: 100_000,
+            locks: 100_000,
+            signals: 100_000,
+            negotiations: 10_000,
+            blobs: 200_000,
+            agents: 100_000,
+            live_tasks: 2_000_000,
+            label_bytes: 64 << 30,
+        }
+    }
+}
+
+impl Default for Shares<Option<u64>> {
+    fn default() -> Self {
+        Self {
+            schedules: None,
+            templates: None,
+            quotas: None,
+            budgets: None,
+            leases: None,
+            locks: None,
+            signals: None,
+            negotiations: None,
+            blobs: None,
+            agents: None,
+            live_tasks: None,
+            label_bytes: None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tenant {
-    /// Share of the agents under contention, against the other tenants' weights.
+    /// The tenant's share of the agents when they are contended, relative to the other tenants' weights.
     pub weight: u32,
-    /// Tasks that have not ended; `None` for no limit.
+    /// Maximum number of tasks that have not ended, or `None` for no limit.
     pub max_live: Option<u64>,
-    /// Payload bytes of tasks that have not ended; `None` for no limit.
+    /// Maximum total payload size of the tasks that have not ended, or `None` for no limit.
     pub max_bytes: Option<u64>,
-    /// Bytes of blobs; `None` for no limit.
+    /// Maximum total size of the tenant's blobs, or `None` for no limit.
     pub max_blob_bytes: Option<u64>,
+    /// This tenant's own limits on schedules, locks, agents and other resources. A limit that is `None` uses the default from the
+    /// cluster's settings.
+    pub shares: Shares<Option<u64>>,
 }
 
 impl Default for Tenant {
     fn default() -> Self {
-        Self { weight: 1, max_live: None, max_bytes: None, max_blob_bytes: None }
+        Self { weight: 1, max_live: None, max_bytes: None, max_blob_bytes: None, shares: Shares::default() }
     }
 }
 
-/// Tasks that are accepted and given to no agent: those of a type, of a tenant or with a label, or all.
+/// A pause, which stops tasks from being assigned while still accepting them. It selects a task type, a tenant, a label or all
+/// tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pause {
     pub all: bool,
     pub task_type: Option<String>,
     pub tenant: Option<String>,
-    /// `key=value`.
+    /// Selects the tasks that have this label, written as `key=value`.
     pub label: Option<String>,
 }
 
 impl Pause {
-    /// Whether a task that is ready stays where it is.
+    /// Returns whether this pause prevents the task from being assigned.
     pub fn holds(&self, task: &TaskRow) -> bool {
         let label = self.label.as_deref().and_then(|label| label.split_once('='));
         self.all
@@ -204,7 +292,7 @@ mod tests {
     use crate::command::Label;
 
     #[test]
-    fn what_is_left_out_has_its_default_and_what_is_unknown_is_passed_over() {
+    fn missing_fields_get_defaults_and_unknown_fields_are_ignored() {
         let read: Settings =
             serde_json::from_str(r#"{"weights": {"match": 1}, "retention": {"tasks_max": 5}, "new": {}}"#).expect("read");
         assert_eq!(read.weights, Weights { matching: 1, ..Weights::default() });
@@ -214,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_holds_what_it_names() {
+    fn pause_matches_by_type_tenant_label_or_all() {
         let label = |key: &str, value: &str| Label { key: key.into(), value: value.into() };
         let labels = vec![label("a", "b=c")];
         let task = TaskRow { task_type: "t".into(), tenant: "x".into(), labels, ..TaskRow::default() };

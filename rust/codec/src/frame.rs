@@ -1,4 +1,4 @@
-//! The one frame of the project: on the log, between peers and in snapshots.
+//! The checksummed frame format that is used in the log, between peers and in snapshots.
 //!
 //! ```text
 //! offset  size  field
@@ -12,15 +12,15 @@
 
 use thiserror::Error;
 
-/// Bytes before the payload.
+/// Size of the frame header, in bytes.
 pub const HEADER_BYTES: usize = 12;
-/// A larger length is corruption, not a message: the largest entry (1 MiB of commands plus one
-/// batch body of 8 MiB) and the largest snapshot chunk stay far below.
+/// Maximum payload size. A larger length indicates corruption, because the largest log entry (1 MiB of commands plus one 8 MiB
+/// batch body) and the largest snapshot chunk are far smaller.
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
-/// Version of every payload that this release writes.
+/// The encoding version of every payload that this release writes.
 pub const VERSION: u8 = 1;
 
-/// What a frame holds. Numbers are for ever.
+/// The type of a frame's payload. These numbers are stored and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum FrameKind {
@@ -28,9 +28,9 @@ pub enum FrameKind {
     LogRecord = 1,
     /// The saved Raft state ([`crate::log::HardState`]).
     HardState = 2,
-    /// The log's base and the name of the state directory ([`crate::log::LogBase`]).
+    /// The position at which the log starts, and the name of the state directory ([`crate::log::LogBase`]).
     LogBase = 3,
-    /// Who this data directory is ([`crate::log::Identity`]).
+    /// The identity of the node that owns this data directory ([`crate::log::Identity`]).
     Identity = 4,
     /// Last synced position of the log ([`crate::log::Witness`]).
     Witness = 5,
@@ -40,9 +40,9 @@ pub enum FrameKind {
     Peer = 7,
     /// One chunk of a snapshot file ([`crate::peer::SnapshotChunk`]).
     SnapshotChunk = 8,
-    /// A row of the state store ([`crate::row`]).
+    /// A row of the state store. See [`crate::row`].
     Row = 9,
-    /// A captured poll or command kept for study after an invariant failed.
+    /// A command that would have violated an invariant and was saved for debugging.
     Quarantine = 10,
 }
 
@@ -55,23 +55,23 @@ impl FrameKind {
     }
 }
 
-/// Why bytes were refused.
+/// The reason that bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// More bytes are needed: a torn tail on disk, or a read that is still under way.
-    #[error("{needed} more bytes are needed")]
+    /// The input ends in the middle of a frame, because a write to disk was torn or a read is still in progress.
+    #[error("the data is truncated: at least {needed} bytes are missing from the end of a record")]
     Incomplete { needed: usize },
-    #[error("a frame of {0} bytes is over the limit of {PAYLOAD_BYTES_MAX}")]
+    #[error("the data is damaged: a record's header gives its size as {0} bytes, but the limit is {PAYLOAD_BYTES_MAX}")]
     TooLarge(usize),
-    #[error("unknown frame kind {0}")]
+    #[error("a record has the unknown type {0}. If a newer release wrote it, upgrade this node")]
     UnknownKind(u8),
-    #[error("frame version {found} is newer than this release's {VERSION}: upgrade this node")]
+    #[error("a record has format version {found}, but this release reads only versions up to {VERSION}: upgrade this node")]
     UnknownVersion { found: u8 },
-    #[error("checksum mismatch: stored {stored:08x}, computed {computed:08x}")]
+    #[error("a record is damaged: its stored checksum is {stored:08x}, but its content has the checksum {computed:08x}")]
     Checksum { stored: u32, computed: u32 },
-    #[error("expected a {expected:?} frame, found {found:?}")]
+    #[error("expected a record of type {expected:?}, found one of type {found:?}")]
     WrongKind { expected: FrameKind, found: FrameKind },
-    #[error("malformed message: {0}")]
+    #[error("the content of a record is malformed: {0}")]
     Message(String),
     #[error("{0}")]
     Invalid(&'static str),
@@ -83,7 +83,7 @@ impl From<prost::DecodeError> for DecodeError {
     }
 }
 
-/// A frame whose checksum has been verified; the payload borrows from the input.
+/// A frame whose checksum has been verified. The payload borrows from the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     pub kind: FrameKind,
@@ -95,10 +95,10 @@ fn checksum(head: &[u8], payload: &[u8]) -> u32 {
 }
 
 impl<'a> Frame<'a> {
-    /// Appends one frame around `payload`.
+    /// Appends a frame containing `payload` to `out`.
     ///
     /// # Panics
-    /// If the payload is larger than [`PAYLOAD_BYTES_MAX`]: every caller has a smaller bound.
+    /// Panics if the payload is larger than [`PAYLOAD_BYTES_MAX`]. Every caller enforces a smaller limit.
     pub fn encode(kind: FrameKind, payload: &[u8], out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
@@ -106,7 +106,7 @@ impl<'a> Frame<'a> {
         seal(kind, out, start);
     }
 
-    /// Appends one frame around a message, encoding it in place.
+    /// Appends a frame containing `message` to `out`, encoding the message in place.
     pub fn encode_message(kind: FrameKind, message: &impl prost::Message, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
@@ -114,7 +114,7 @@ impl<'a> Frame<'a> {
         seal(kind, out, start);
     }
 
-    /// Reads the first frame of `input` and returns it with the number of bytes it took.
+    /// Decodes the first frame in `input`, and returns it together with the number of bytes consumed.
     pub fn decode(input: &'a [u8]) -> Result<(Self, usize), DecodeError> {
         let Some(head) = input.get(..HEADER_BYTES) else {
             return Err(DecodeError::Incomplete { needed: HEADER_BYTES - input.len() });
@@ -139,20 +139,22 @@ impl<'a> Frame<'a> {
         Ok((Self { kind, payload }, total))
     }
 
-    /// Decodes a buffer that holds exactly one frame of `kind` around one message.
+    /// Decodes a message from a buffer that must contain exactly one frame of the given kind.
     pub fn decode_message<M: prost::Message + Default>(kind: FrameKind, input: &'a [u8]) -> Result<M, DecodeError> {
         let (frame, used) = Self::decode(input)?;
         if frame.kind != kind {
             return Err(DecodeError::WrongKind { expected: kind, found: frame.kind });
         }
         if used != input.len() {
-            return Err(DecodeError::Invalid("bytes after the frame"));
+            return Err(DecodeError::Invalid("the data is damaged: there are extra bytes after the end of a record"));
         }
-        Ok(M::decode(frame.payload)?)
+        // When prost reads a binary field from a plain slice, it first copies the field into a temporary allocation. One copy of the
+        // whole payload is cheaper.
+        Ok(M::decode(bytes::Bytes::copy_from_slice(frame.payload))?)
     }
 }
 
-/// Frames one message into a buffer of its own.
+/// Encodes a message as a frame in a new buffer.
 pub fn to_frame(kind: FrameKind, message: &impl prost::Message) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + message.encoded_len());
     Frame::encode_message(kind, message, &mut out);
@@ -161,7 +163,7 @@ pub fn to_frame(kind: FrameKind, message: &impl prost::Message) -> Vec<u8> {
 
 fn seal(kind: FrameKind, out: &mut [u8], start: usize) {
     let length = out.len() - start - HEADER_BYTES;
-    assert!(length <= PAYLOAD_BYTES_MAX, "a payload of {length} bytes is over the frame limit");
+    assert!(length <= PAYLOAD_BYTES_MAX, "bug: a payload of {length} bytes exceeds the frame limit");
     let (head, payload) = out[start..].split_at_mut(HEADER_BYTES);
     head[..4].copy_from_slice(&(length as u32).to_le_bytes());
     head[4] = kind as u8;

@@ -1,38 +1,40 @@
-//! Identifiers that are cheaper as bytes than as text.
+//! Task ids, which are stored as bytes because that is cheaper than text.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 use crate::frame::DecodeError;
 
-/// A task's identifier: the 16 bytes of a UUID (version 7 when made by this project, so that
-/// byte order is creation order).
+/// A task's id, as the 16 bytes of a UUID. Ids that taskquorum generates are version 7, so they sort by creation time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct TaskId(pub [u8; 16]);
 
-/// The order of the bytes, as one comparison of numbers: every map of tasks asks for it many times a command.
+/// Compares ids in byte order with a single integer comparison, because task maps compare ids many times per command.
 impl Ord for TaskId {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
     }
 }
 
 impl PartialOrd for TaskId {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl TaskId {
-    /// The identifier in its wire form.
+    /// Reads an id from its binary form.
     ///
     /// # Errors
-    /// `DecodeError::Invalid` unless `bytes` is 16 bytes long.
+    /// Returns `DecodeError::Invalid` unless `bytes` is 16 bytes long.
+    #[inline]
     pub fn from_slice(bytes: &[u8]) -> Result<Self, DecodeError> {
-        <[u8; 16]>::try_from(bytes).map(Self).map_err(|_| DecodeError::Invalid("task id is not 16 bytes"))
+        <[u8; 16]>::try_from(bytes).map(Self).map_err(|_| DecodeError::Invalid("a task id must be 16 bytes long"))
     }
 
-    /// Reads the 36-character text form, in either case.
+    /// Parses the 36-character text form of a UUID, in upper or lower case.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.as_bytes();
         if text.len() != 36 {
@@ -95,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn the_order_is_that_of_the_bytes() {
+    fn ids_sort_in_byte_order() {
         let mut ids: Vec<TaskId> = (0..=255u8).map(|n| TaskId(std::array::from_fn(|at| n.rotate_left(at as u32)))).collect();
         ids.sort_unstable();
         assert!(ids.is_sorted_by(|a, b| a.0 <= b.0));
     }
 
     #[test]
-    fn other_text_is_refused() {
+    fn malformed_text_is_rejected() {
         for text in [
             "",
             "0192f3a4b5c67d8e9fa0b1c2d3e4f506",

@@ -1,52 +1,52 @@
-//! Messages by which members check each other's state and logs (peer tags 40–49; invariants.md: equal-state-hash).
+//! Messages with which members check each other's state and logs (peer tags 40–49; invariants.md: equal-state-hash).
 
 use prost::Message;
 
-/// A member's state hash at one applied index. Sent to every other member at each check: at multiples of
-/// 4,096 entries, and at the index of every `HashCheck` command.
+/// A member's state hash at one applied index. It is sent to every other member at each multiple of 4,096 entries and at every
+/// `HashCheck` command.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StateHash {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// 16 bytes, big-endian.
+    /// The state hash, as 16 big-endian bytes.
     #[prost(bytes = "vec", tag = "2")]
     pub hash: Vec<u8>,
 }
 
-/// Asks the leader to have every member recompute its hash over all rows. Sent again until a
-/// `HashCheck` with this number is applied, so nothing answers.
+/// Asks the leader to make every member recompute its state hash from all stored rows. There is no response. The sender retries
+/// until it applies a `HashCheck` command with the same `verify` id.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VerifyRequest {
-    /// Drawn by the asker; not 0.
+    /// A non-zero random number, chosen by the sender, that identifies this verification.
     #[prost(fixed64, tag = "1")]
     pub verify: u64,
 }
 
-/// What a member found in its rows. Sent to every other member.
+/// The result of a member's verification of its rows. It is sent to every other member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VerifyResult {
     #[prost(fixed64, tag = "1")]
     pub verify: u64,
-    /// Applied index at which the rows were read: that of the `HashCheck` entry.
+    /// The applied index at which the rows were read, which is the index of the `HashCheck` entry.
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// The hash that apply had kept, 16 bytes.
+    /// The 16-byte hash that the state machine maintained incrementally.
     #[prost(bytes = "vec", tag = "3")]
     pub kept: Vec<u8>,
-    /// The hash over all rows as they are stored, 16 bytes; empty with `error`.
+    /// The 16-byte hash recomputed from the stored rows. Empty if `error` is set.
     #[prost(bytes = "vec", tag = "4")]
     pub computed: Vec<u8>,
     #[prost(uint64, tag = "5")]
     pub rows: u64,
     #[prost(uint64, tag = "6")]
     pub bytes: u64,
-    /// Why the rows could not be read: file, place, expected and found checksum.
+    /// The reason that the rows could not be read, including the file, the position, and the expected and actual checksums.
     #[prost(string, tag = "7")]
     pub error: String,
 }
 
-/// From a leader to a member that it has just (re)connected to: what that member has acknowledged in
-/// this term. One whose log is shorter has lost what it had promised to keep
+/// The last log position that a member has acknowledged in this term. The leader sends it to that member when they connect. If
+/// the member's log ends before this position, the member has lost entries that it had confirmed as stored
 /// (invariants.md: damaged-log-never-votes).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Acknowledged {

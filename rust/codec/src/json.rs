@@ -1,12 +1,12 @@
-//! Commands as JSON: how a program in another language hands them over.
+//! Decodes commands from JSON, the form in which code in other languages submits them.
 //!
-//! A command is an object with one member, named like it ([`Body::name`]); its value has the fields of the message, with the
-//! same names. A field that is left out has the message's default, an unknown one is refused. The functions here are for what
-//! JSON says in another way than the message:
-//! * 16-byte ids are UUID text, "" for none; hashes and random numbers are hexadecimal digits;
-//! * a user's own JSON (`payload`, `result`, `checkpoint`, `value` …) is stored byte for byte as it stands;
-//! * amounts and labels are objects, enumerations are names;
-//! * an agent and a task have one slot unless they say otherwise.
+//! A command is an object with a single field named after the command (see [`Body::name`]). Its value has the same fields as the
+//! protobuf message. Omitted fields get their defaults, and unknown fields are rejected. The functions here handle the cases in
+//! which the JSON differs from the message:
+//! * 16-byte ids are UUID strings, with "" for none. Hashes and random numbers are hexadecimal strings.
+//! * The user's own JSON (`payload`, `result`, `checkpoint`, `value` and so on) is stored byte for byte.
+//! * Amounts and labels are objects, and enumerations are names.
+//! * Agents and tasks have one slot by default.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,23 +20,24 @@ use crate::command::{Amount, Body, CapabilityNeed, ConflictRule, KeyRead, Label,
 use crate::document::DocumentKind;
 use crate::rule::Rule;
 
-/// Decodes an array of commands.
+/// Decodes a JSON array of commands.
 ///
 /// # Errors
-/// The text of serde_json's error, with line and column.
+/// Returns serde_json's error, which includes the position.
 pub fn commands(json: &[u8]) -> Result<Vec<Body>, serde_json::Error> {
-    serde_json::from_slice(json)
+    // Checking the encoding once is faster than serde_json's check of every string.
+    serde_json::from_str(std::str::from_utf8(json).map_err(Error::custom)?)
 }
 
-/// Decodes `[[task type, requirements]…]`, the requirements as in a submit.
+/// Decodes a JSON array of `[task_type, requirements]` pairs. The requirements have the same form as in a submission.
 ///
 /// # Errors
-/// The text of serde_json's error, with line and column.
+/// Returns serde_json's error, which includes the line and column.
 pub fn kinds(json: &[u8]) -> Result<Vec<(String, Requirements)>, serde_json::Error> {
     serde_json::from_slice(json)
 }
 
-/// Bytes from a text that is not copied first, and what is said of one that holds none.
+/// A visitor that parses a borrowed string into bytes. The second field is the error message for invalid input.
 struct Parse<F>(F, &'static str);
 
 impl<F: Fn(&str) -> Option<Vec<u8>>> Visitor<'_> for Parse<F> {
@@ -51,10 +52,10 @@ impl<F: Fn(&str) -> Option<Vec<u8>>> Visitor<'_> for Parse<F> {
     }
 }
 
-/// UUID text → 16 bytes, "" → no bytes.
+/// Deserializes a UUID string to 16 bytes, or an empty string to no bytes.
 pub(crate) fn id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     let parse = |text: &str| if text.is_empty() { Some(Vec::new()) } else { TaskId::parse(text).map(TaskId::to_vec) };
-    deserializer.deserialize_str(Parse(parse, "a task id is UUID text"))
+    deserializer.deserialize_str(Parse(parse, "a task id must be a UUID such as 0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"))
 }
 
 #[derive(Deserialize)]
@@ -65,15 +66,21 @@ pub(crate) fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<
     Ok(ids.into_iter().map(|Id(id)| id).collect())
 }
 
-/// Hexadecimal text → bytes.
+/// Deserializes a hexadecimal string to bytes.
 pub(crate) fn hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     let digit = |c: u8| (c as char).to_digit(16).map(|d| d as u8);
     let pair = |p: &[u8]| Some((digit(p[0])? << 4) | digit(*p.get(1)?)?);
-    let parse = |text: &str| text.as_bytes().chunks(2).map(pair).collect::<Option<Vec<u8>>>();
+    let parse = |text: &str| {
+        let mut bytes = Vec::with_capacity(text.len() / 2);
+        for digits in text.as_bytes().chunks(2) {
+            bytes.push(pair(digits)?);
+        }
+        Some(bytes)
+    };
     deserializer.deserialize_str(Parse(parse, "expected pairs of hexadecimal digits"))
 }
 
-/// Any JSON, as it stands.
+/// Captures any JSON value as raw bytes.
 pub(crate) fn raw<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(|value| value.get().as_bytes().to_vec())
 }
@@ -82,18 +89,18 @@ pub(crate) fn null() -> Vec<u8> {
     b"null".to_vec()
 }
 
-/// Any JSON but `null`, which is none.
+/// Captures any JSON value as raw bytes, but maps `null` to `None`.
 pub(crate) fn optional_raw<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u8>>, D::Error> {
     let value = Option::<&RawValue>::deserialize(deserializer)?;
     Ok(value.map(|value| value.get().as_bytes().to_vec()))
 }
 
-/// Any JSON; `null` is a value like any other.
+/// Captures any JSON value, including `null`, as `Some` raw bytes.
 pub(crate) fn present_raw<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u8>>, D::Error> {
     raw(deserializer).map(Some)
 }
 
-/// The name of an enumeration's variant → its number.
+/// Deserializes the name of an enum variant to its number.
 pub(crate) fn named<'de, E: Deserialize<'de> + Into<i32>, D: Deserializer<'de>>(deserializer: D) -> Result<i32, D::Error> {
     E::deserialize(deserializer).map(Into::into)
 }
@@ -101,14 +108,16 @@ pub(crate) fn named<'de, E: Deserialize<'de> + Into<i32>, D: Deserializer<'de>>(
 pub(crate) fn document_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i32, D::Error> {
     let name = String::deserialize(deserializer)?;
     let kind = DocumentKind::from_name(&name).map(|kind| kind as i32);
-    kind.ok_or_else(|| D::Error::custom(format!("unknown kind of document {name:?}")))
+    kind.ok_or_else(|| {
+        D::Error::custom(format!("the document kind must be settings, tenant, pause, template, schedule or token, got {name:?}"))
+    })
 }
 
 pub(crate) fn rule<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<ConflictRule>, D::Error> {
     Rule::deserialize(deserializer).map(|rule| Some(rule.0))
 }
 
-/// Members of an object in the order of their names, each as an item.
+/// Deserializes an object to a list sorted by field name, using `item` to build each element.
 fn members<'de, V: Deserialize<'de>, T, D: Deserializer<'de>>(
     deserializer: D,
     item: impl Fn(String, V) -> T,
@@ -127,7 +136,7 @@ pub(crate) fn one_slot() -> Vec<Amount> {
     vec![Amount { name: SLOTS.to_owned(), amount: 1 }]
 }
 
-/// Resources of an agent or a task.
+/// Deserializes the resources of an agent or task, adding one slot if `slots` is not given.
 pub(crate) fn resources<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Amount>, D::Error> {
     let mut found = amounts(deserializer)?;
     if let Err(place) = found.binary_search_by(|amount| amount.name.as_str().cmp(SLOTS)) {
@@ -144,7 +153,7 @@ pub(crate) fn key_reads<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ve
     members(deserializer, |key, revision| KeyRead { key, revision })
 }
 
-/// What a task needs of which nothing is said: a slot.
+/// Returns the default requirements of a task, which are a single slot.
 pub(crate) fn any_agent() -> Option<Requirements> {
     Some(Requirements { resources: one_slot(), ..Requirements::default() })
 }

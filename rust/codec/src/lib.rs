@@ -1,11 +1,11 @@
-//! Bytes of taskquorum: everything that is written to a disk or a socket has its type here.
+//! The types and encodings of everything that taskquorum writes to disk or sends between nodes.
 //!
-//! What always holds:
-//! * an encoding grows by adding fields; a tag is never reused and never changes its meaning;
-//! * decoding never panics, whatever the bytes: every failure is a [`DecodeError`];
-//! * golden files in `testdata/` hold what earlier releases wrote, and every release reads them.
+//! Invariants:
+//! * An encoding changes only by adding fields. A tag is never reused and never changes its meaning.
+//! * Decoding never panics, whatever the input. Every failure is a [`DecodeError`].
+//! * The golden files in `testdata/` hold data written by earlier releases, and every release must be able to read them.
 //!
-//! The crate knows no clock, thread, file or socket.
+//! The crate uses no clocks, threads, files or sockets.
 
 pub mod blob;
 pub mod command;
@@ -25,5 +25,5 @@ pub mod tail;
 pub use command::{Command, EntryPayload};
 pub use frame::{DecodeError, Frame, FrameKind};
 pub use id::TaskId;
-pub use outcome::{LockLink, LockOutcome, Outcome, Refusal, StepOutcome};
+pub use outcome::{KeptEffect, LockLink, LockOutcome, Outcome, Refusal, StepOutcome};
 pub use prost::Message;

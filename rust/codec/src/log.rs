@@ -1,4 +1,4 @@
-//! Records of the Raft log database, and the hash chain that lets the log prove itself.
+//! The records of the Raft log database, and the hash chain that is used to verify the log's integrity.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -10,12 +10,12 @@ use crate::frame::{DecodeError, Frame, FrameKind};
 #[repr(i32)]
 pub enum EntryKind {
     Normal = 0,
-    /// `data` is an encoded `eraftpb::ConfChangeV2`.
+    /// A Raft configuration change. The entry's `data` is an encoded `eraftpb::ConfChangeV2`.
     ConfChange = 1,
 }
 
-/// An entry as consensus and the log store pass it on. An empty `data` of a normal entry is the
-/// no-op of a new term.
+/// A log entry as passed between the consensus layer and the log store. A normal entry with empty `data` is the no-op that starts
+/// a new term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     pub index: u64,
@@ -24,7 +24,7 @@ pub struct LogEntry {
     pub data: Bytes,
 }
 
-/// One record of the log database: the entry and the hash of the chain up to and with it.
+/// A stored log record, which holds an entry and the chain hash up to and including that entry.
 #[derive(Clone, PartialEq, Message)]
 pub struct LogRecord {
     #[prost(uint64, tag = "1")]
@@ -49,18 +49,20 @@ impl LogRecord {
         Frame::encode_message(FrameKind::LogRecord, self, out);
     }
 
-    /// Decodes a stored record; the caller checks the chain.
+    /// Decodes a stored record. The caller must verify the chain hash.
     pub fn decode_frame(bytes: &[u8]) -> Result<Self, DecodeError> {
         Frame::decode_message(FrameKind::LogRecord, bytes)
     }
 
     pub fn into_entry(self) -> Result<LogEntry, DecodeError> {
-        let kind = EntryKind::try_from(self.kind).map_err(|_| DecodeError::Invalid("unknown entry kind"))?;
+        let kind = EntryKind::try_from(self.kind).map_err(|_| {
+            DecodeError::Invalid("the log entry has an unknown kind, probably written by a newer release: upgrade this node")
+        })?;
         Ok(LogEntry { index: self.index, term: self.term, kind, data: self.data })
     }
 }
 
-/// Hash of the chain that ends with `entry`; the chain before the first entry is 0.
+/// Returns the chain hash after appending `entry` to a chain with the hash `before`. An empty chain has the hash 0.
 pub fn chain_hash(before: u64, entry: &LogEntry) -> u64 {
     let mut hasher = Xxh3::with_seed(before);
     hasher.update(&entry.index.to_be_bytes());
@@ -74,7 +76,7 @@ pub fn chain_hash(before: u64, entry: &LogEntry) -> u64 {
 pub struct HardState {
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Raft id voted for in `term`; 0 for none.
+    /// The Raft id of the node voted for in `term`, or 0 for none.
     #[prost(fixed64, tag = "2")]
     pub vote: u64,
     #[prost(uint64, tag = "3")]
@@ -95,15 +97,15 @@ pub struct ConfState {
     pub auto_leave: bool,
 }
 
-/// What stands before the first entry of the log, and which state directory belongs to it.
+/// The position just before the log's first entry, and the state directory that belongs to the log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct LogBase {
-    /// Index of the last entry that is no longer in the log.
+    /// Index of the last entry that has been removed from the log.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Chain hash at `index`.
+    /// The chain hash at `index`.
     #[prost(fixed64, tag = "3")]
     pub chain: u64,
     /// Name of the current state directory inside the data directory.
@@ -111,32 +113,34 @@ pub struct LogBase {
     pub state_dir: String,
 }
 
-/// Made once with the data directory.
+/// The identity of a node, created together with its data directory.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Identity {
     #[prost(fixed64, tag = "1")]
     pub raft_id: u64,
     #[prost(string, tag = "2")]
     pub node_id: String,
-    /// 0 until the node belongs to a cluster.
+    /// The id of the node's cluster, or 0 until it joins one.
     #[prost(fixed64, tag = "3")]
     pub cluster_id: u64,
-    /// The first configuration, kept for a restart between bootstrap and the first apply.
+    /// The cluster's initial configuration, kept in case the node restarts between bootstrapping and applying its first entry.
     #[prost(message, optional, tag = "4")]
     pub bootstrap: Option<Bootstrap>,
-    /// Raft ids that this directory had before, newest last, each moved aside as damaged and never to come
-    /// back; 0 for one that could not be read. At most the newest 16.
+    /// The Raft ids that this node used earlier and gave up because its data was damaged, newest last. They are never reused. 0
+    /// stands for an id that could not be read. At most the newest 16 are kept.
     #[prost(fixed64, repeated, tag = "5")]
     pub retired: Vec<u64>,
-    /// What was damaged when the newest of them was retired, and where its files are.
+    /// A description of the data damage that last made this node give up its Raft id, including where the damaged files were
+    /// moved.
     #[prost(string, tag = "6")]
     pub damaged: String,
-    /// The cluster of the newest of them; 0 if unknown. With `retired`, never a part of a new cluster.
+    /// The id of the cluster that this node belonged to when it last gave up its Raft id because of damaged data, or 0 if
+    /// unknown. Such a node never takes part in forming a new cluster.
     #[prost(fixed64, tag = "7")]
     pub former_cluster_id: u64,
 }
 
-/// The first configuration, fixed by the lowest name among nodes that all were empty.
+/// A new cluster's initial configuration. It is chosen by the node with the lowest name when all nodes are empty.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Bootstrap {
     #[prost(fixed64, tag = "1")]
@@ -145,18 +149,18 @@ pub struct Bootstrap {
     pub members: Vec<BootstrapMember>,
     #[prost(uint64, tag = "3")]
     pub wall_us: u64,
-    /// The state that the cluster begins with, restored by each member beforehand; none: empty.
+    /// The backup that every member restored before forming the cluster, or `None` if the cluster starts empty.
     #[prost(message, optional, tag = "4")]
     pub seed: Option<Seed>,
 }
 
-/// A restored state: what its nodes must agree on before they make a cluster of it.
+/// Identifies a restored backup. All nodes must agree on it before they form a cluster from that backup.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Seed {
-    /// Checksum of the whole backup, 16 bytes.
+    /// A 16-byte checksum of the whole backup.
     #[prost(bytes = "vec", tag = "1")]
     pub digest: Vec<u8>,
-    /// Revision, cluster time and state hash (16 bytes) of the backup.
+    /// The backup's revision. The following fields hold its cluster time and its 16-byte state hash.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     #[prost(uint64, tag = "3")]
@@ -175,7 +179,7 @@ pub struct BootstrapMember {
     pub address: String,
 }
 
-/// Last synced position of the log, in a small file of its own (invariants.md: log-reaches-witness).
+/// The last synced position of the log, stored in a separate small file (invariants.md: log-reaches-witness).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Witness {
     #[prost(uint64, tag = "1")]
@@ -184,12 +188,13 @@ pub struct Witness {
     pub index: u64,
     #[prost(fixed64, tag = "3")]
     pub chain: u64,
-    /// Term and vote of the saved hard state: a vote that left this node is never forgotten.
+    /// The Raft term that this node last saved. A second copy of the term and of `vote` is kept here, so that the node cannot
+    /// lose a vote that it has already cast.
     #[prost(uint64, tag = "4")]
     pub saved_term: u64,
     #[prost(fixed64, tag = "5")]
     pub vote: u64,
-    /// Grows by one with every write: the newer of the file's two slots counts.
+    /// A counter that increases with every write. Of the file's two slots, the one with the higher value is current.
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
 }

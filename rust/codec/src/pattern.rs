@@ -1,6 +1,6 @@
-//! Patterns over names of resources: `*` stands for any part of a name, and none stands for itself.
+//! Glob patterns over resource names. `*` matches any sequence of characters, and there is no way to match a literal `*`.
 
-/// A pattern in two parts: what it begins with, and the rest from its first `*` on (empty for a plain name).
+/// A pattern, split into its literal prefix and the rest from the first `*` onwards. The rest is empty for a plain name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pattern {
     pub literal: Vec<u8>,
@@ -8,7 +8,7 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// `scope` comes before the literal part: patterns of two scopes never meet.
+    /// Parses a pattern. `scope` is prepended to the literal prefix, so patterns in different scopes never overlap.
     pub fn new(scope: &[u8], text: &str) -> Self {
         let (literal, rest) = text.split_at(text.find('*').unwrap_or(text.len()));
         Self { literal: [scope, literal.as_bytes()].concat(), rest: rest.as_bytes().to_vec() }
@@ -18,13 +18,14 @@ impl Pattern {
         self.rest.is_empty()
     }
 
-    /// Whether a name exists that both stand for.
+    /// Returns whether some name matches both this pattern and the given one.
     pub fn meets(&self, literal: &[u8], rest: &[u8]) -> bool {
         match (self.rest.is_empty(), rest.is_empty()) {
             (true, true) => self.literal == literal,
             (true, false) => covers(literal, rest, &self.literal),
             (false, true) => covers(&self.literal, &self.rest, literal),
-            // Whatever stands between the stars of one fits into a star of the other: only the ends can clash.
+            // Both patterns contain `*`, which can match whatever the other pattern has in the middle. They therefore overlap if
+            // their literal beginnings are compatible and their literal endings are too.
             (false, false) => {
                 let (long, short) =
                     if literal.len() > self.literal.len() { (literal, &*self.literal) } else { (&*self.literal, literal) };
@@ -39,7 +40,7 @@ fn after_last_star(rest: &[u8]) -> &[u8] {
     rest.iter().rposition(|byte| *byte == b'*').map_or(rest, |at| &rest[at + 1..])
 }
 
-/// Whether a pattern that begins with `literal` stands for the name.
+/// Returns whether `name` matches the pattern formed by `literal` and `rest`.
 fn covers(literal: &[u8], rest: &[u8], name: &[u8]) -> bool {
     let Some(mut left) = name.strip_prefix(literal) else { return false };
     let mut parts = rest.split(|byte| *byte == b'*').skip(1).peekable();
@@ -54,7 +55,7 @@ fn covers(literal: &[u8], rest: &[u8], name: &[u8]) -> bool {
     left.is_empty()
 }
 
-/// Whether a name exists that both patterns stand for.
+/// Returns whether some name matches both patterns.
 pub fn meet(one: &str, other: &str) -> bool {
     let other = Pattern::new(b"", other);
     Pattern::new(b"", one).meets(&other.literal, &other.rest)
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_meet_where_a_name_fits_both() {
+    fn patterns_overlap_if_a_name_matches_both() {
         for (one, other) in [
             ("a", "a"),
             ("doc:*", "doc:42"),
@@ -94,7 +95,7 @@ mod tests {
         }
     }
 
-    /// All short names, tried one by one.
+    /// A brute-force reference for `meet` that tries every short name.
     fn by_trial(one: &str, other: &str) -> bool {
         let stands_for = |pattern: &str, name: &str| {
             fn matches(pattern: &[u8], name: &[u8]) -> bool {
@@ -116,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn patterns_meet_exactly_where_a_trial_finds_a_name(one in "[ab*]{1,4}", other in "[ab*]{1,4}") {
+        fn overlap_agrees_with_brute_force(one in "[ab*]{1,4}", other in "[ab*]{1,4}") {
             prop_assert_eq!(meet(&one, &other), by_trial(&one, &other), "{} and {}", one, other);
         }
     }

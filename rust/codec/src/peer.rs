@@ -1,4 +1,4 @@
-//! Messages between nodes, and the lanes they travel on.
+//! The messages that nodes exchange, and the classes of traffic (lanes) that each get their own connection.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -8,15 +8,15 @@ use crate::integrity::{Acknowledged, StateHash, VerifyRequest, VerifyResult};
 use crate::log::{Bootstrap, BootstrapMember, ConfState};
 use crate::tail::{ObserverRegister, ObserverReports, Placement, TailAck, TailBatch, TailEnd, TailSubscribe};
 
-/// One TCP stream per peer and lane, so that a large transfer never delays a heartbeat.
+/// A class of traffic. Each peer has one TCP stream per lane, so that a large transfer never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Lane {
-    /// Votes, heartbeats, read index, beats, status: small and urgent.
+    /// Small, urgent messages: votes, Raft heartbeats, read index requests, agent heartbeats and status reports.
     Control = 0,
-    /// Appends and their answers.
+    /// Raft append requests and their responses.
     Append = 1,
-    /// Commands on their way to the leader.
+    /// Commands that are being forwarded to the leader.
     Forward = 2,
     /// Chunks of snapshots and blobs.
     Snapshot = 3,
@@ -30,51 +30,51 @@ impl Lane {
     }
 }
 
-/// First message on every stream, in both directions.
+/// The handshake message, which both sides send first on every stream.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Hello {
-    /// 0 from a node that belongs to no cluster yet.
+    /// The sender's cluster id, or 0 if it has not joined a cluster yet.
     #[prost(fixed64, tag = "1")]
     pub cluster_id: u64,
     #[prost(string, tag = "2")]
     pub node_id: String,
     #[prost(fixed64, tag = "3")]
     pub raft_id: u64,
-    /// Drawn at each process start.
+    /// A random number chosen each time the process starts.
     #[prost(fixed64, tag = "4")]
     pub incarnation: u64,
-    /// Of the frames and messages.
+    /// The version of the frame and message formats.
     #[prost(uint32, tag = "5")]
     pub protocol_version: u32,
-    /// [`Lane`] of this stream.
+    /// The [`Lane`] that this stream carries.
     #[prost(uint32, tag = "6")]
     pub lane: u32,
-    /// Highest machine version this release can apply.
+    /// The highest machine version that the sender supports.
     #[prost(uint32, tag = "7")]
     pub machine_version_max: u32,
-    /// The cluster's nodes as this node was told to expect them (empty nodes only): bootstrap
-    /// needs the same list everywhere.
+    /// The nodes that the sender is configured to expect, sent only by empty nodes. Bootstrapping requires the same list on every
+    /// node.
     #[prost(string, repeated, tag = "8")]
     pub expected_nodes: Vec<String>,
-    /// The raft address that others dial.
+    /// The Raft address at which other nodes can connect to the sender.
     #[prost(string, tag = "9")]
     pub address: String,
-    /// This stream carries messages both ways: the dialer is not dialed back (observers).
+    /// True if this stream carries messages in both directions, so that the receiver need not connect back. Used by observers.
     #[prost(bool, tag = "10")]
     pub duplex: bool,
-    /// An answer to the Hello of a raft id that was removed from the cluster: it must stop.
+    /// Set in a response to a node whose Raft id has been removed from the cluster. The receiver must stop.
     #[prost(bool, tag = "11")]
     pub you_were_removed: bool,
-    /// An answer to the Hello of a process whose raft id another process has too, which was there first: where that one
-    /// connects from. The one that reads this must stop. Empty otherwise.
+    /// Set in a response if another process with the same Raft id connected first. It holds that process's address, and the
+    /// receiver must stop. Empty otherwise.
     #[prost(string, tag = "12")]
     pub runs_already_at: String,
-    // From 40: integrity.
-    /// Raft ids whose directories this node found damaged and moved aside: they never come back. 0 among
-    /// them stands for one that could not be read any more.
+    // Tags from 40 concern data integrity.
+    /// Earlier Raft ids of this node, whose data was found damaged and set aside. They are never reused. 0 stands for an id that
+    /// could not be read.
     #[prost(fixed64, repeated, tag = "40")]
     pub retired: Vec<u64>,
-    /// Why the newest of them was retired; empty if none was.
+    /// The reason that this node last gave up a Raft id (see `retired`). Empty if it never has.
     #[prost(string, tag = "41")]
     pub damaged: String,
 }
@@ -92,7 +92,7 @@ pub struct PeerMessage {
 pub enum PeerBody {
     #[prost(message, tag = "1")]
     Hello(Hello),
-    /// An encoded `eraftpb::Message`.
+    /// A Raft message, as an encoded `eraftpb::Message`.
     #[prost(bytes = "bytes", tag = "2")]
     Raft(Bytes),
     #[prost(message, tag = "3")]
@@ -115,10 +115,10 @@ pub enum PeerBody {
     SnapshotChunk(SnapshotChunk),
     #[prost(message, tag = "12")]
     SnapshotAnswer(SnapshotAnswer),
-    // 13 to 19: membership.
+    // Tags 13 to 19 are membership messages.
     #[prost(message, tag = "13")]
     Welcome(Welcome),
-    // From 20: observers, see [`crate::tail`].
+    // Tags from 20 are observer messages. See [`crate::tail`].
     #[prost(message, tag = "20")]
     TailSubscribe(TailSubscribe),
     #[prost(message, tag = "21")]
@@ -133,10 +133,10 @@ pub enum PeerBody {
     ObserverRegister(ObserverRegister),
     #[prost(message, tag = "26")]
     ObserverReports(ObserverReports),
-    // From 30: snapshots.
+    // Tags from 30 are snapshot messages.
     #[prost(message, tag = "30")]
     SnapshotResume(SnapshotResume),
-    // From 40: integrity, see [`crate::integrity`].
+    // Tags from 40 are integrity checks. See [`crate::integrity`].
     #[prost(message, tag = "40")]
     StateHash(StateHash),
     #[prost(message, tag = "41")]
@@ -145,17 +145,17 @@ pub enum PeerBody {
     VerifyResult(VerifyResult),
     #[prost(message, tag = "43")]
     Acknowledged(Acknowledged),
-    // From 50: blobs, from machine version 6 on.
+    // Tags from 50 are blob transfers, added in machine version 6.
     #[prost(message, tag = "50")]
     BlobRead(BlobRead),
     #[prost(message, tag = "51")]
     BlobChunk(BlobChunk),
 }
 
-/// Asks for a part of a blob's file.
+/// Requests a range of bytes from a blob's file.
 #[derive(Clone, PartialEq, Message)]
 pub struct BlobRead {
-    /// Named by the answer.
+    /// An id for this request, which the response repeats.
     #[prost(fixed64, tag = "1")]
     pub request: u64,
     #[prost(message, optional, tag = "2")]
@@ -166,7 +166,7 @@ pub struct BlobRead {
     pub bytes: u32,
 }
 
-/// All the bytes that were asked for, or why none come.
+/// The response to a [`BlobRead`], containing either all of the requested bytes or an error.
 #[derive(Clone, PartialEq, Message)]
 pub struct BlobChunk {
     #[prost(fixed64, tag = "1")]
@@ -177,31 +177,31 @@ pub struct BlobChunk {
     pub error: String,
 }
 
-/// Commands for the leader. They are sent again until their outcome is known, so nothing answers.
+/// Commands forwarded to the leader. There is no response, because the sender retries until it sees their outcomes.
 #[derive(Clone, PartialEq, Message)]
 pub struct Forward {
     #[prost(message, repeated, tag = "1")]
     pub commands: Vec<Command>,
 }
 
-/// From the leader to a node that the cluster has taken in: who the cluster is, and whom to dial.
+/// Sent by the leader to a newly admitted node. It identifies the cluster and lists the members to connect to.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Welcome {
-    /// The raft id that was admitted: another directory of that name must not take it.
+    /// The Raft id that was admitted. A node with the same name but a different Raft id must ignore the message.
     #[prost(fixed64, tag = "1")]
     pub raft_id: u64,
-    /// The cluster's first configuration, whose rows are the state before index 1.
+    /// The cluster's initial configuration, from which the state before index 1 is built.
     #[prost(message, optional, tag = "2")]
     pub bootstrap: Option<Bootstrap>,
-    /// The members as they are now.
+    /// The cluster's current members.
     #[prost(message, repeated, tag = "3")]
     pub members: Vec<BootstrapMember>,
 }
 
-/// Asks the leader for an index that is safe to read at.
+/// Asks the leader for a log index at which a linearizable read is safe.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReadIndexRequest {
-    /// The asker's round; never used twice.
+    /// An id for the group of reads that share this request. The sender never reuses it.
     #[prost(uint64, tag = "1")]
     pub round: u64,
 }
@@ -210,12 +210,12 @@ pub struct ReadIndexRequest {
 pub struct ReadIndexAnswer {
     #[prost(uint64, tag = "1")]
     pub round: u64,
-    /// 0: this node is not a leader that can answer.
+    /// The index to read at, or 0 if the responding node cannot act as leader.
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
 
-/// Agents' beats on their way to the leader, which alone extends leases.
+/// Agent heartbeats that are being relayed to the leader, which is the only node that extends leases.
 #[derive(Clone, PartialEq, Message)]
 pub struct Beats {
     #[prost(message, repeated, tag = "1")]
@@ -224,14 +224,15 @@ pub struct Beats {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Beat {
-    /// The relaying node's token for the answer; 0: the agent did not beat, but its node vouches for it, and wants no answer.
+    /// An id that the node forwarding this heartbeat uses to match the leader's response. 0 means that the node sent the
+    /// heartbeat on the agent's behalf and expects no response.
     #[prost(uint64, tag = "1")]
     pub token: u64,
     #[prost(string, tag = "2")]
     pub agent_id: String,
     #[prost(uint64, tag = "3")]
     pub agent_epoch: u64,
-    /// Load of cpu, memory and network in basis points; empty when not reported.
+    /// The agent's CPU, memory and network load in basis points. Empty if not reported.
     #[prost(uint32, repeated, tag = "4")]
     pub load_bp: Vec<u32>,
 }
@@ -246,10 +247,10 @@ pub struct BeatAnswers {
 pub struct BeatAnswer {
     #[prost(uint64, tag = "1")]
     pub token: u64,
-    /// The lease granted, counted from when the agent sent the beat; 0: not extended.
+    /// The length of the granted lease, measured from when the agent sent the heartbeat. 0 if the lease was not extended.
     #[prost(uint64, tag = "2")]
     pub lease_ms: u64,
-    /// The agent is known under another epoch, or is lost: it must register again.
+    /// True if the agent is lost or is registered under a different epoch, so that it must register again.
     #[prost(bool, tag = "3")]
     pub stale: bool,
     #[prost(bool, tag = "4")]
@@ -258,19 +259,19 @@ pub struct BeatAnswer {
     pub heartbeat_ms: u64,
 }
 
-/// What each node tells the others about itself, once a second.
+/// The status report that each node sends to the others once per second.
 #[derive(Clone, PartialEq, Message)]
 pub struct NodeReport {
     #[prost(uint64, tag = "1")]
     pub applied_index: u64,
     #[prost(uint64, tag = "2")]
     pub flushed_index: u64,
-    /// State hash at `hash_index`, 16 bytes; compared at equal indexes.
+    /// The log index at which `hash`, the 16-byte state hash, was taken. Hashes are compared only at equal indexes.
     #[prost(uint64, tag = "3")]
     pub hash_index: u64,
     #[prost(bytes = "vec", tag = "4")]
     pub hash: Vec<u8>,
-    /// Basis points: cpu, memory, network.
+    /// The node's CPU, memory and network load in basis points.
     #[prost(uint32, repeated, tag = "5")]
     pub load_bp: Vec<u32>,
     #[prost(uint64, tag = "6")]
@@ -281,21 +282,21 @@ pub struct NodeReport {
     pub version: String,
     #[prost(uint32, tag = "9")]
     pub agents: u32,
-    /// `leader`, `follower`, `candidate` or `learner`.
+    /// The node's Raft role: `leader`, `follower`, `candidate` or `learner`.
     #[prost(string, tag = "10")]
     pub role: String,
-    /// Highest machine version that the sender can apply; 0 from releases that knew only 1.
+    /// The highest machine version that the sender supports. Releases that support only version 1 send 0.
     #[prost(uint32, tag = "11")]
     pub machine_version_max: u32,
-    /// Why the sender has fenced itself; empty if it has not.
+    /// The reason that the sender has fenced itself. Empty if it is not fenced.
     #[prost(string, tag = "40")]
     pub fenced: String,
 }
 
-/// Begins a snapshot transfer: what the files are, and the Raft message they belong to.
+/// Starts a snapshot transfer by listing the snapshot's files and the Raft message that they belong to.
 #[derive(Clone, PartialEq, Message)]
 pub struct SnapshotOffer {
-    /// Drawn by the sender; names the transfer.
+    /// A random id for the transfer, chosen by the sender.
     #[prost(fixed64, tag = "1")]
     pub transfer: u64,
     #[prost(uint64, tag = "2")]
@@ -306,33 +307,33 @@ pub struct SnapshotOffer {
     pub configuration: Option<ConfState>,
     #[prost(message, repeated, tag = "5")]
     pub files: Vec<SnapshotFile>,
-    /// The encoded `eraftpb::Message` (MsgSnapshot) to step once the files are durable.
+    /// The encoded `eraftpb::Message` (MsgSnapshot) to pass to Raft once the files are durable.
     #[prost(bytes = "bytes", tag = "6")]
     pub raft_message: Bytes,
-    /// The sender waits for [`SnapshotResume`] and begins there; otherwise it begins at the start.
+    /// If true, the sender waits for a [`SnapshotResume`] and starts from that position. If false, it starts at the beginning.
     #[prost(bool, tag = "7")]
     pub resumable: bool,
 }
 
-/// Where a resumable transfer begins: the receiver has, and has checked, every file before `file`
-/// and the first `offset` bytes of it.
+/// The position at which a snapshot transfer resumes. The receiver has already received and verified all files before `file`, and
+/// the first `offset` bytes of that file.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SnapshotResume {
     #[prost(fixed64, tag = "1")]
     pub transfer: u64,
-    /// Position in `SnapshotOffer::files`; their number when nothing is missing.
+    /// An index into `SnapshotOffer::files`. It equals the number of files if nothing is missing.
     #[prost(uint32, tag = "2")]
     pub file: u32,
     #[prost(uint64, tag = "3")]
     pub offset: u64,
-    /// CRC32C of those `offset` bytes: where the sender's differ, it begins the file again.
+    /// CRC32C of the file's first `offset` bytes. If the sender's checksum differs, it sends the file from the start.
     #[prost(fixed32, tag = "4")]
     pub crc32c: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SnapshotFile {
-    /// A plain file name: the receiver refuses separators and dots at the start.
+    /// A plain file name. The receiver rejects names that contain a path separator or start with a dot.
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(uint64, tag = "2")]
@@ -346,26 +347,26 @@ pub struct SnapshotFile {
 pub struct SnapshotChunk {
     #[prost(fixed64, tag = "1")]
     pub transfer: u64,
-    /// Position in `SnapshotOffer::files`.
+    /// An index into `SnapshotOffer::files`.
     #[prost(uint32, tag = "2")]
     pub file: u32,
     #[prost(uint64, tag = "3")]
     pub offset: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub data: Bytes,
-    /// CRC32C of `data` as it was read from the sender's disk; senders before 0.2 leave it out.
+    /// CRC32C of `data` as read from the sender's disk. Releases before 0.2 omit it.
     #[prost(fixed32, optional, tag = "5")]
     pub crc32c: Option<u32>,
 }
 
-/// The receiver's word on a transfer.
+/// The receiver's report on the result of a snapshot transfer.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SnapshotAnswer {
     #[prost(fixed64, tag = "1")]
     pub transfer: u64,
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// Installed and durable; false: failed, with the reason.
+    /// True if the snapshot is installed and durable. If false, `reason` explains the failure.
     #[prost(bool, tag = "3")]
     pub installed: bool,
     #[prost(string, tag = "4")]

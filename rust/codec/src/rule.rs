@@ -1,12 +1,15 @@
-//! Conflict rules as JSON: the form that clients send, settings hold and answers show.
+//! The JSON form of conflict rules, as used in requests, settings and responses.
 //!
-//! A policy's name, or an object: `rule` (`priority` or `timestamp`) or `prefer` says who wins, `loser` what becomes of the other.
+//! A rule is either a policy's name or an object. In the object, either `rule` (`priority` or `timestamp`) or `prefer` decides
+//! who wins, and `loser` decides what happens to the other task.
+//!
+//! The error messages here can become the stored rejection of an invalid settings document, so their wording must not change.
 
 use serde::{Deserialize, Serialize};
 
 use crate::command::{ConflictPolicy, ConflictRule, Loser, Prefer};
 
-/// A [`ConflictRule`] that is read from JSON and written to it.
+/// A wrapper that converts a [`ConflictRule`] to and from JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Form", into = "Form")]
 pub struct Rule(pub ConflictRule);
@@ -29,7 +32,7 @@ struct Parts {
     loser: Option<LoserName>,
 }
 
-/// Discriminants are those of [`ConflictPolicy`].
+/// The policies that can be given by name. The discriminants match those of [`ConflictPolicy`].
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum PolicyName {
@@ -114,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_reads_back_what_it_writes() {
+    fn rules_round_trip_through_json() {
         for json in [
             r#""wait""#,
             r#""rollback_retry""#,
@@ -128,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_says_too_much_or_too_little_is_refused() {
+    fn ambiguous_or_incomplete_rules_are_rejected() {
         let both = r#"{"rule":"priority","prefer":"newest"}"#;
         for json in [r#""custom""#, r#""first""#, "{}", r#"{"loser":"wait"}"#, both, r#"{"rule":"reject","loser":"cancel"}"#] {
             assert!(serde_json::from_str::<Rule>(json).is_err(), "{json}");

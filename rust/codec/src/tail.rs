@@ -1,8 +1,7 @@
-//! Messages between observers and those they follow.
+//! Messages between observers and the nodes that they follow.
 //!
-//! A child subscribes at its parent with where it stands; the parent answers with committed entries
-//! from there on, or says why it does not. What observers report climbs the same tree, one message a
-//! second and child.
+//! A child subscribes to its parent, stating its position in the log. The parent responds with the committed entries from there
+//! on, or with the reason that it cannot. Observers' status reports travel up the same tree, in one message per child per second.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -10,29 +9,30 @@ use prost::{Enumeration, Message};
 use crate::frame::DecodeError;
 use crate::log::{EntryKind, LogEntry};
 
-/// Asks for the committed entries behind `index`. A newer subscription replaces an older one.
+/// Subscribes to the committed entries after `index`. A newer subscription replaces an older one.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TailSubscribe {
-    /// Named by every batch that answers it; never used twice by a process.
+    /// An id that every batch in this subscription repeats. A process never reuses it.
     #[prost(uint64, tag = "1")]
     pub subscription: u64,
-    /// The last entry the child has applied, its term, and the state hash (16 bytes) after it. 0 for
-    /// a child without state: it needs a snapshot.
+    /// The last index that the child has applied, or 0 if it has no state and needs a snapshot. `term` and the 16-byte state
+    /// `hash` refer to the same entry.
     #[prost(uint64, tag = "2")]
     pub index: u64,
     #[prost(uint64, tag = "3")]
     pub term: u64,
     #[prost(bytes = "vec", tag = "4")]
     pub hash: Vec<u8>,
-    /// The child needs a snapshot whatever its position: its state is known to differ.
+    /// True if the child needs a snapshot regardless of its position, because its state is known to differ.
     #[prost(bool, tag = "5")]
     pub snapshot: bool,
-    /// Only until it has caught up: taken beside the children that are there for good.
+    /// True if the subscribing node needs entries only until it has caught up. Such a temporary subscription is accepted even if
+    /// the parent already has its maximum number of permanent subscribers.
     #[prost(bool, tag = "6")]
     pub catch_up: bool,
 }
 
-/// A committed entry as it stands in the log.
+/// A committed entry, exactly as it appears in the log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TailEntry {
     #[prost(uint64, tag = "1")]
@@ -52,46 +52,52 @@ impl From<&LogEntry> for TailEntry {
 }
 
 impl TailEntry {
+    /// Converts this message to a log entry.
+    ///
     /// # Errors
-    /// A kind that this release does not know.
+    /// Fails if the entry's kind is unknown to this release.
     pub fn into_entry(self) -> Result<LogEntry, DecodeError> {
-        let kind = EntryKind::try_from(self.kind).map_err(|_| DecodeError::Invalid("unknown entry kind"))?;
+        let kind = EntryKind::try_from(self.kind).map_err(|_| {
+            DecodeError::Invalid("the log entry has an unknown kind, probably written by a newer release: upgrade this node")
+        })?;
         Ok(LogEntry { index: self.index, term: self.term, kind, data: self.data })
     }
 }
 
-/// Committed entries without a gap, or none: then it says that the parent is there.
+/// A run of consecutive committed entries. An empty batch serves as a heartbeat from the parent.
 #[derive(Clone, PartialEq, Message)]
 pub struct TailBatch {
     #[prost(uint64, tag = "1")]
     pub subscription: u64,
     #[prost(message, repeated, tag = "2")]
     pub entries: Vec<TailEntry>,
-    /// The highest index the parent knows to be committed.
+    /// The highest index that the parent knows to be committed.
     #[prost(uint64, tag = "3")]
     pub commit_index: u64,
-    /// The leader as the root of this branch knows it, and its term.
+    /// The Raft id of the current leader, according to the voter from which this chain of observers receives the log. `term` is
+    /// that leader's term.
     #[prost(fixed64, tag = "4")]
     pub leader: u64,
     #[prost(uint64, tag = "5")]
     pub term: u64,
-    /// Names the process of the voter at the root of this branch; and its pulse: it grows while that
-    /// voter follows a leader, and observers only pass it on. A branch whose pulse stands still is dead.
+    /// Identifies the process of the voter from which this chain of observers receives the log. That voter keeps increasing
+    /// `pulse` while it is in contact with a leader, and observers forward the value unchanged. If `pulse` stops increasing, the
+    /// chain has lost contact with the cluster.
     #[prost(fixed64, tag = "6")]
     pub root: u64,
     #[prost(uint64, tag = "7")]
     pub pulse: u64,
-    /// Hops from the root's children on: 0 from a voter.
+    /// Number of observers that the batch has passed through on its way from a voter. It is 0 if a voter sent it directly.
     #[prost(uint32, tag = "8")]
     pub depth: u32,
-    /// A state the parent has applied, for the child to compare its own with; 0 for none.
+    /// An index that the parent has applied, at which the child can compare its state with `hash`. 0 for none.
     #[prost(uint64, tag = "9")]
     pub hash_index: u64,
     #[prost(bytes = "vec", tag = "10")]
     pub hash: Vec<u8>,
 }
 
-/// What the child has applied: room for more.
+/// Acknowledges the entries that the child has applied, which allows the parent to send more.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TailAck {
     #[prost(uint64, tag = "1")]
@@ -103,19 +109,19 @@ pub struct TailAck {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum TailReason {
-    /// The child has gone to another parent (said by the child).
+    /// The child has moved to another parent. This reason is sent by the child.
     Left = 0,
-    /// The parent has all the children it takes.
+    /// The parent already has its maximum number of children.
     Full = 1,
-    /// The child is behind what this parent keeps, and a voter can help.
+    /// The child needs entries that this parent no longer has, and should subscribe to a voter.
     Behind = 2,
-    /// The parent's state at the child's index has another term or hash.
+    /// The parent has a different term or state hash at the child's index.
     Diverged = 3,
-    /// The parent has no state yet, or does not hear from the cluster itself.
+    /// The parent has no state yet, or is itself disconnected from the cluster.
     NotReady = 4,
 }
 
-/// The subscription is over, or was not taken.
+/// Ends or rejects a subscription.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TailEnd {
     #[prost(uint64, tag = "1")]
@@ -124,7 +130,8 @@ pub struct TailEnd {
     pub reason: i32,
 }
 
-/// Who hangs below whom, published by the leader: a higher (term, version) replaces a lower one.
+/// The assignment of each observer to the node from which it receives the log, as published by the leader. The message with the
+/// highest (term, version) is the current one.
 #[derive(Clone, PartialEq, Message)]
 pub struct Placement {
     #[prost(uint64, tag = "1")]
@@ -135,10 +142,10 @@ pub struct Placement {
     pub leader: u64,
     #[prost(message, repeated, tag = "4")]
     pub observers: Vec<PlacedObserver>,
-    /// Voters that the leader hears from, itself among them.
+    /// Number of voters that the leader can reach, including itself.
     #[prost(uint32, tag = "5")]
     pub voters_healthy: u32,
-    /// The voters and learners: a new observer has no member rows yet.
+    /// The cluster's voters and learners. They are listed here because a new observer does not have the stored member list yet.
     #[prost(message, repeated, tag = "6")]
     pub voters: Vec<PlacedVoter>,
 }
@@ -147,10 +154,10 @@ pub struct Placement {
 pub struct PlacedObserver {
     #[prost(fixed64, tag = "1")]
     pub raft_id: u64,
-    /// Raft id of its parent; 0 while there is none.
+    /// The Raft id of the observer's parent, or 0 if it has none yet.
     #[prost(fixed64, tag = "2")]
     pub parent: u64,
-    /// What it last reported, as the leader heard it: so that every node can show it.
+    /// The observer's latest report to the leader, included so that every node can display it.
     #[prost(message, optional, tag = "3")]
     pub report: Option<ObserverReport>,
 }
@@ -163,29 +170,29 @@ pub struct PlacedVoter {
     pub node_id: String,
     #[prost(string, tag = "3")]
     pub address: String,
-    /// The leader hears it.
+    /// True if the leader can reach this node.
     #[prost(bool, tag = "4")]
     pub alive: bool,
-    /// As the leader knows it, for observers to show.
+    /// The highest index that the leader knows this node has replicated, included for observers to display.
     #[prost(uint64, tag = "5")]
     pub match_index: u64,
     #[prost(string, tag = "6")]
     pub http_address: String,
 }
 
-/// An observer asks to be made a member; a follower passes it to the leader.
+/// An observer's request to become a member. A follower forwards it to the leader.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ObserverRegister {
     #[prost(fixed64, tag = "1")]
     pub raft_id: u64,
     #[prost(string, tag = "2")]
     pub node_id: String,
-    /// `host:port` that its children dial.
+    /// The `host:port` that the observer's children connect to.
     #[prost(string, tag = "3")]
     pub address: String,
 }
 
-/// What an observer says of itself and what its children said, once a second to its parent.
+/// The status reports of an observer and its descendants, sent to its parent once per second.
 #[derive(Clone, PartialEq, Message)]
 pub struct ObserverReports {
     #[prost(message, repeated, tag = "1")]
@@ -196,22 +203,22 @@ pub struct ObserverReports {
 pub struct ObserverReport {
     #[prost(fixed64, tag = "1")]
     pub raft_id: u64,
-    /// Whom it follows now.
+    /// The Raft id of the node that the observer is currently following.
     #[prost(fixed64, tag = "2")]
     pub parent: u64,
     #[prost(uint64, tag = "3")]
     pub applied_index: u64,
-    /// µs since it was made, as far as the nodes on the way know.
+    /// The age of the report in microseconds, as accumulated by the nodes that forwarded it.
     #[prost(uint64, tag = "4")]
     pub age_us: u64,
-    /// Basis points: cpu, memory, network; empty when not measured.
+    /// The observer's CPU, memory and network load in basis points. Empty if not measured.
     #[prost(uint32, repeated, tag = "5")]
     pub load_bp: Vec<u32>,
     #[prost(string, tag = "6")]
     pub http_address: String,
     #[prost(string, tag = "7")]
     pub version: String,
-    /// Highest machine version that it can apply; 0 from releases that knew only 1.
+    /// The highest machine version that the observer supports. Releases that support only version 1 send 0.
     #[prost(uint32, tag = "8")]
     pub machine_version_max: u32,
 }

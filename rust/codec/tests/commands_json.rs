@@ -1,4 +1,5 @@
-//! Commands as Python writes them (`tests/test_commands.py` has one of each with every field set), and what they are here.
+//! Checks that commands in the JSON form that Python writes are converted to the right protobuf messages. The input comes from
+//! `tests/test_commands.py`, which builds one command of each kind with every field set.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -17,15 +18,16 @@ fn commands() -> Vec<Body> {
     json::commands(&std::fs::read(file("commands.json")).expect("the file")).expect("commands")
 }
 
-/// A field that is read into another place, or not at all, shows in the messages' bytes. `UPDATE=1` writes them anew.
+/// Compares the encoded messages with a golden file, which exposes any field that is dropped or copied to the wrong place. Set
+/// `UPDATE=1` to rewrite the file.
 #[test]
-fn every_field_comes_to_its_place() {
+fn every_json_field_reaches_its_protobuf_field() {
     let mut messages = String::new();
     for body in commands() {
         let name = body.name();
         let bytes = Command { body: Some(body), ..Command::default() }.encode_to_vec();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        writeln!(messages, "{name} {hex}").expect("a string takes it");
+        writeln!(messages, "{name} {hex}").expect("writing to a string cannot fail");
     }
     let golden = file("commands.txt");
     if std::env::var_os("UPDATE").is_some() {
@@ -35,7 +37,7 @@ fn every_field_comes_to_its_place() {
 }
 
 #[test]
-fn whatever_others_may_propose_is_there() {
+fn every_command_that_python_may_propose_has_a_json_sample() {
     let own = |body: &Body| body.leader_only() || matches!(body, Body::OpenSession(_));
     let bodies = common::commands::bodies();
     let proposed: BTreeSet<&str> = bodies.iter().filter(|body| !own(body)).map(Body::name).collect();
@@ -43,7 +45,7 @@ fn whatever_others_may_propose_is_there() {
 }
 
 #[test]
-fn what_only_the_leader_may_propose_is_refused() {
+fn internal_and_malformed_commands_are_rejected() {
     for json in [r#"[{"clock_advance":{}}]"#, r#"[{"open_session":{"node_id":"n"}}]"#, r#"[{"cancel":{"task":"x"}}]"#] {
         assert!(json::commands(json.as_bytes()).is_err(), "{json}");
     }

@@ -1,8 +1,8 @@
-//! Golden files: bytes that a release wrote. Every later release reads them and, as long as a type
-//! has not grown, still writes them.
+//! Checks the codec against golden files, which hold bytes that a release has written. Every later release must decode them, and
+//! must produce the same bytes unless the type has gained fields.
 //!
-//! A file is never written again. When a type grows, its file stays and is read by a test of its
-//! own, and the sample gets a new name. `UPDATE=1` creates files that are missing, nothing else.
+//! Never rewrite a golden file. When a type gains a field, keep its file and the test that reads it, and add a sample under a new
+//! name. `UPDATE=1` only creates missing files.
 
 mod common;
 
@@ -21,8 +21,8 @@ fn golden_files_are_read_and_written() {
             std::fs::write(&path, &sample.bytes).expect("the file can be written");
         }
         let golden = std::fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        assert!((sample.reads_back)(&golden), "{} is read as something else", sample.name);
-        assert_eq!(golden, sample.bytes, "{} is written differently", sample.name);
+        assert!((sample.reads_back)(&golden), "{} decodes to a different message", sample.name);
+        assert_eq!(golden, sample.bytes, "{} is encoded differently from its golden file", sample.name);
     }
 }
 
@@ -34,7 +34,7 @@ fn every_file_has_a_sample() {
     assert_eq!(samples, files);
 }
 
-/// A command without a sample would have no golden file: the oneof's tags are counted by decoding.
+/// A command without a sample would have no golden file. The test finds all commands by trying to decode each protobuf tag.
 #[test]
 fn every_command_has_a_sample() {
     use codec::{Command, Message};

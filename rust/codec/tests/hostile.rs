@@ -1,5 +1,5 @@
-//! Bytes from a broken disk or a broken peer: decoding gives an error, never a panic, and a frame
-//! that was cut or flipped is never taken for a whole one.
+//! Decodes corrupt bytes, such as a faulty disk or peer could produce. Decoding must never panic, and a truncated or corrupted
+//! frame must never be accepted.
 
 mod common;
 #[path = "common/decoders.rs"]
@@ -21,7 +21,7 @@ proptest! {
         decode_all(&bytes);
     }
 
-    /// Bytes that are nearly right reach deeper than noise does.
+    /// Slightly damaged messages exercise more of the decoders than random bytes do.
     #[test]
     fn damaged_messages_never_panic(
         pick in any::<prop::sample::Index>(),
@@ -42,7 +42,7 @@ proptest! {
     }
 
     #[test]
-    fn a_frame_survives_what_follows_it(payload in proptest::collection::vec(any::<u8>(), 0..100), tail in any::<[u8; 5]>()) {
+    fn a_frame_decodes_regardless_of_trailing_bytes(payload in proptest::collection::vec(any::<u8>(), 0..100), tail in any::<[u8; 5]>()) {
         let mut bytes = Vec::new();
         Frame::encode(FrameKind::Quarantine, &payload, &mut bytes);
         let length = bytes.len();
@@ -53,7 +53,7 @@ proptest! {
 }
 
 #[test]
-fn every_cut_frame_says_how_much_is_missing() {
+fn a_truncated_frame_reports_how_many_bytes_are_missing() {
     for sample in framed() {
         for length in 0..sample.bytes.len() {
             let missing = if length < HEADER_BYTES { HEADER_BYTES } else { sample.bytes.len() } - length;
@@ -64,7 +64,7 @@ fn every_cut_frame_says_how_much_is_missing() {
 }
 
 #[test]
-fn every_flipped_bit_of_a_frame_is_noticed() {
+fn every_flipped_bit_in_a_frame_is_detected() {
     for sample in framed() {
         for bit in 0..sample.bytes.len() * 8 {
             let mut bytes = sample.bytes.clone();
@@ -76,7 +76,7 @@ fn every_flipped_bit_of_a_frame_is_noticed() {
 }
 
 #[test]
-fn a_newer_version_asks_for_an_upgrade() {
+fn an_unknown_row_version_is_rejected() {
     let mut bytes = encode(&KeyRow::default());
     bytes[0] = codec::frame::VERSION + 1;
     assert_eq!(decode::<KeyRow>(&bytes), Err(DecodeError::UnknownVersion { found: codec::frame::VERSION + 1 }));

@@ -1,4 +1,4 @@
-//! Which machine version a command needs, and what it can do without.
+//! Tests the machine version that each command requires, and the fields that may be dropped for an older version.
 
 mod common;
 
@@ -11,9 +11,9 @@ fn bodies() -> [Body; 3] {
     [Body::RegisterAgent(register), Body::Progress(progress), Body::Assign(assign)]
 }
 
-/// A newer agent's command reaches a cluster that is being upgraded → the rest of it counts there.
+/// If a newer agent sends a command while the cluster is being upgraded, the new fields are dropped and the rest still applies.
 #[test]
-fn an_older_version_gets_the_command_without_what_it_does_not_know() {
+fn optional_fields_are_dropped_for_an_older_version() {
     for mut body in bodies() {
         assert_eq!(body.machine_version(), 5, "{}", body.name());
         let whole = body.clone();
@@ -27,9 +27,10 @@ fn an_older_version_gets_the_command_without_what_it_does_not_know() {
     assert!(matches!(progress, Body::Progress(Progress { epoch: 1, message, .. }) if message == "half"));
 }
 
-/// Left out, any of this would change what the command means: a cluster that is being upgraded refuses it whole.
+/// Dropping any of these fields would change the command's meaning, so a cluster on an older version must reject the whole
+/// command.
 #[test]
-fn steps_blobs_budget_questions_and_new_terms_need_version_6() {
+fn steps_blobs_budget_questions_and_retry_overrides_need_version_6() {
     let grown = common::steps::grown_bodies().map(|(_, body)| body);
     for mut body in common::steps::bodies().into_iter().chain(grown).chain(common::blobs::bodies()) {
         body.adapt_to(5);
@@ -37,4 +38,60 @@ fn steps_blobs_budget_questions_and_new_terms_need_version_6() {
     }
     assert_eq!(Body::Retry(Retry::default()).machine_version(), 1);
     assert!(Body::PutBudget(PutBudget::default()).machine_version() < 5);
+}
+
+/// A version 6 node would ignore these fields, and its state would then differ from that of the other nodes.
+#[test]
+fn every_part_of_the_journal_needs_version_7() {
+    use codec::command::{Ask, AwaitSteps, Entry, RecordSteps, StepRecord, StepState, Warning};
+    let plain = StepRecord::default;
+    let records = [
+        StepRecord { entry: Some(Entry::default()), ..plain() },
+        StepRecord { error_details: b"1".to_vec(), ..plain() },
+        StepRecord { advances: true, ..plain() },
+        StepRecord { until_wall_us: 1, ..plain() },
+        StepRecord { question: Some(Ask::default()), ..plain() },
+    ];
+    let states = [StepState::Open, StepState::Asked, StepState::Cancel, StepState::Reopen, StepState::ReopenAtRetry];
+    let records = records.into_iter().chain(states.map(|state| StepRecord { state: state as i32, ..plain() }));
+    let requests = records.map(|record| RecordSteps { steps: vec![plain(), record], ..RecordSteps::default() }).chain([
+        RecordSteps { notes: b"{}".to_vec(), ..RecordSteps::default() },
+        RecordSteps { warnings: vec![Warning::default()], ..RecordSteps::default() },
+        RecordSteps { sequence: 1, ..RecordSteps::default() },
+    ]);
+    let first_wait = Body::AwaitSteps(AwaitSteps { seen_number: Some(0), ..AwaitSteps::default() });
+    let grown = common::journal::grown_bodies().map(|(_, body)| body);
+    for mut body in requests.map(Body::RecordSteps).chain([first_wait]).chain(grown).chain(common::journal::bodies()) {
+        body.adapt_to(6);
+        assert_eq!(body.machine_version(), 7, "{body:?}");
+    }
+}
+
+/// During an upgrade, an agent can work without keeping locks or borrowing quota slots. A task that opted out of keeping its
+/// claims must not lose that setting.
+#[test]
+fn the_fields_of_holds_are_dropped_below_version_7_except_for_the_opt_out() {
+    for (name, mut body) in common::holds::optional_bodies() {
+        assert_eq!(body.machine_version(), 7, "{name}");
+        body.adapt_to(6);
+        assert!(body.machine_version() <= 6, "{name}");
+    }
+    let mut submit = Body::Submit(common::holds::opting_out());
+    submit.adapt_to(6);
+    assert_eq!(submit.machine_version(), 7);
+}
+
+/// An older node would ignore the limit and let the task spend without one.
+#[test]
+fn max_cost_needs_version_9() {
+    use codec::command::{CallTasks, Expand, Submit};
+    let tasks = common::cost_limits::limited_tasks;
+    for mut body in [
+        Body::Submit(Submit { tasks: tasks(), ..Submit::default() }),
+        Body::Expand(Expand { tasks: tasks(), ..Expand::default() }),
+        Body::CallTasks(CallTasks { tasks: tasks(), ..CallTasks::default() }),
+    ] {
+        body.adapt_to(8);
+        assert_eq!(body.machine_version(), 9, "{}", body.name());
+    }
 }

@@ -1,12 +1,14 @@
-//! Appends to one peer that follow each other become one message.
+//! Merges consecutive Raft append messages to the same peer into one message.
 //!
-//! In place of the crate's own `batch_append`, which puts entries into an empty append whatever index
-//! that one names (tests/append_shape.rs).
+//! This replaces the `batch_append` option of raft-rs, which has a bug. It adds entries to an earlier empty append message even
+//! if that message refers to a different log position (see tests/append_shape.rs).
 
 use raft::eraftpb::{Message, MessageType};
 
-/// Merges each append into the one before it to the same peer, if nothing else for that peer stands
-/// between them, the new one begins where the other ends, and its entries stay within `bytes_max`.
+/// Merges each append into the previous append to the same peer.
+///
+/// Two appends are merged only if no other message to that peer lies between them, the second starts where the first ends, and
+/// their entries together fit in `bytes_max`.
 pub(crate) fn coalesce(messages: Vec<Message>, bytes_max: u64) -> Vec<Message> {
     let mut out: Vec<Message> = Vec::with_capacity(messages.len());
     for mut message in messages {
@@ -52,19 +54,19 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_is_one_message() {
+    fn consecutive_appends_are_merged() {
         let sent = vec![append(2, 4, 5..7, 3), append(3, 4, 5..6, 3), append(2, 6, 7..8, 4), append(2, 7, 8..8, 5)];
         assert_eq!(shape(&coalesce(sent, 1_000)), [(2, 4, 3, 5), (3, 4, 1, 3)]);
     }
 
     #[test]
-    fn a_step_back_is_a_message_of_its_own() {
+    fn an_append_at_an_earlier_index_is_not_merged() {
         let sent = vec![append(2, 6, 7..7, 6), append(2, 1, 2..7, 6)];
         assert_eq!(shape(&coalesce(sent, 1_000)), [(2, 6, 0, 6), (2, 1, 5, 6)]);
     }
 
     #[test]
-    fn another_kind_between_and_too_many_bytes_part_them() {
+    fn appends_are_not_merged_across_a_heartbeat_or_over_the_size_limit() {
         let beat = Message { msg_type: MessageType::MsgHeartbeat, to: 2, ..Message::default() };
         let sent = vec![append(2, 4, 5..6, 0), beat, append(2, 5, 6..7, 0)];
         assert_eq!(coalesce(sent, 1_000).len(), 3);

@@ -1,26 +1,29 @@
-//! Raft's settings. The crate's own defaults are wrong under load: no bound on what is uncommitted or in one round, and neither
-//! pre-vote nor check-quorum (invariants.md: pre-vote-and-check-quorum).
+//! Settings for Raft.
+//!
+//! The defaults of raft-rs are unsuitable under load. They limit neither the total size of uncommitted entries nor the size of
+//! the committed entries returned at once. They also disable Raft's pre-vote and check-quorum features
+//! (invariants.md: pre-vote-and-check-quorum).
 
 use thiserror::Error;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsensusConfig {
-    /// Earliest election timeout in ticks; also the interval of check-quorum.
+    /// Minimum election timeout in ticks. This is also the check-quorum interval.
     pub election_ticks_min: usize,
-    /// Latest election timeout in ticks (excluded); drawn anew for each term.
+    /// Maximum election timeout in ticks (exclusive). A new random timeout is chosen for each term.
     pub election_ticks_max: usize,
     pub heartbeat_ticks: usize,
-    /// Bytes of entries in one append message.
+    /// Maximum total size of the entries in one append message.
     pub message_bytes_max: u64,
-    /// Append messages to one follower that are not acknowledged yet.
+    /// Maximum number of unacknowledged append messages per follower.
     pub inflight_max: usize,
-    /// Bytes of proposals that are not committed yet; more are pushed back.
+    /// Maximum total size of uncommitted proposals. Further proposals are rejected.
     pub uncommitted_bytes_max: u64,
-    /// Bytes of committed entries handed out in one round.
+    /// Maximum total size of the committed entries that one call to `Consensus::ready` returns.
     pub committed_bytes_per_round_max: u64,
-    /// Bytes of already applied entries kept in memory for followers that are a little behind.
+    /// Maximum total size of the applied entries that stay in memory for followers that lag slightly.
     pub tail_bytes_max: usize,
-    /// Election timeouts are drawn from it; another one for each member and process.
+    /// Seed for the random election timeouts. It should differ for each member and each process.
     pub seed: u64,
 }
 
@@ -34,7 +37,7 @@ impl Default for ConsensusConfig {
             inflight_max: 8,
             uncommitted_bytes_max: 64 << 20,
             committed_bytes_per_round_max: 4 << 20,
-            tail_bytes_max: 16 << 20,
+            tail_bytes_max: 8 << 20,
             seed: 0,
         }
     }
@@ -48,17 +51,20 @@ pub struct ConfigError {
 }
 
 impl ConsensusConfig {
-    /// Checks every limit against its neighbours.
+    /// Checks that every setting is in range and consistent with the related settings.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let fail = |field, problem: String| Err(ConfigError { field, problem });
         if self.heartbeat_ticks == 0 {
             return fail("heartbeat_ticks", "must be at least 1".into());
         }
         if self.election_ticks_min < 3 * self.heartbeat_ticks {
-            return fail("election_ticks_min", format!("must be at least three heartbeats ({})", 3 * self.heartbeat_ticks));
+            return fail(
+                "election_ticks_min",
+                format!("must be at least three times heartbeat_ticks, so {} or more", 3 * self.heartbeat_ticks),
+            );
         }
         if self.election_ticks_max <= self.election_ticks_min {
-            return fail("election_ticks_max", format!("must be above election_ticks_min ({})", self.election_ticks_min));
+            return fail("election_ticks_max", format!("must be greater than election_ticks_min ({})", self.election_ticks_min));
         }
         if !(1 << 10..=16 << 20).contains(&self.message_bytes_max) {
             return fail("message_bytes_max", "must be between 1 KiB and 16 MiB".into());
@@ -67,7 +73,7 @@ impl ConsensusConfig {
             return fail("inflight_max", "must be between 1 and 256".into());
         }
         if self.uncommitted_bytes_max < 2 * self.message_bytes_max {
-            return fail("uncommitted_bytes_max", "must hold at least two messages".into());
+            return fail("uncommitted_bytes_max", "must be at least twice message_bytes_max".into());
         }
         Ok(())
     }
@@ -90,8 +96,9 @@ impl ConsensusConfig {
             pre_vote: true,
             read_only_option,
             skip_bcast_commit: false,
-            // In 0.7.0 it puts entries into an earlier empty append that names another index, and the
-            // follower then acknowledges entries it does not have (tests/append_shape.rs). See `coalesce`.
+            // Keep `batch_append` off. In raft-rs 0.7.0, it adds entries to an earlier empty append message that refers to a
+            // different log position. The follower then acknowledges entries that it does not have (tests/append_shape.rs). Our
+            // `coalesce` function merges append messages instead.
             batch_append: mutant::active("append-joined-blindly"),
             priority: 0,
             max_uncommitted_size: self.uncommitted_bytes_max,

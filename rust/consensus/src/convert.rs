@@ -1,4 +1,4 @@
-//! Between the codec's log types and raft's protobuf types; payload bytes are shared, not copied.
+//! Converts between the codec's log types and the protobuf types of raft-rs. Payload bytes are shared, not copied.
 
 use codec::log::{ConfState, EntryKind, HardState, LogEntry};
 use raft::eraftpb;
@@ -43,7 +43,7 @@ pub(crate) fn to_raft_configuration(configuration: &ConfState) -> eraftpb::ConfS
     }
 }
 
-/// Sorted, so that equal configurations are equal bytes on every replica.
+/// Converts a configuration and sorts its ids, so that equal configurations encode to the same bytes on every replica.
 pub(crate) fn from_raft_configuration(configuration: &eraftpb::ConfState) -> ConfState {
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();

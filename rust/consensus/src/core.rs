@@ -1,6 +1,6 @@
-//! [`Consensus`]: one member of a Raft group as a state machine `input → Round`.
+//! [`Consensus`] is one member of a Raft group, written as a state machine that takes inputs and produces a `Round` of work.
 //!
-//! Its inputs and its rounds; what it knows of its group is in `view`.
+//! This file handles the inputs and builds the rounds. The read-only accessors are in `view`.
 
 mod view;
 
@@ -22,14 +22,14 @@ use crate::timeout::ElectionTimeout;
 
 pub use view::{PeerProgress, Role};
 
-/// What a member starts with: its durable log and the configuration of its applied state.
+/// The data that a member needs at startup: its durable log and the Raft configuration of its applied state.
 pub struct Start {
     pub raft_id: u64,
     pub hard_state: HardState,
     pub configuration: ConfState,
-    /// (index, term) before the first entry.
+    /// Index and term of the position just before the first log entry.
     pub base: (u64, u64),
-    /// The whole log behind the base.
+    /// All entries in the saved log, starting at the index after `base`.
     pub entries: Vec<LogEntry>,
     pub applied_index: u64,
 }
@@ -37,7 +37,7 @@ pub struct Start {
 struct Unpersisted {
     number: u64,
     must_sync: bool,
-    /// It changes the term or the vote.
+    /// Whether this batch of Raft output changes the member's term or vote.
     elects: bool,
     messages: Vec<Outgoing>,
 }
@@ -48,24 +48,25 @@ pub struct Consensus {
     tail_bytes_max: usize,
     message_bytes_max: u64,
     unpersisted: VecDeque<Unpersisted>,
-    /// Commit index of the newest hard state that was given out to be saved.
+    /// Commit index of the latest hard state that was passed to the caller for saving.
     saved_commit: u64,
-    /// Term and vote of the same.
+    /// Term and vote of the latest hard state that was passed to the caller for saving.
     saved_vote: (u64, u64),
-    /// Messages set free by `persisted`, for the next round.
+    /// Messages whose disk sync has finished. The next call to `ready` returns them for sending.
     released: Vec<Outgoing>,
     fetches: Vec<(u64, GetEntriesContext)>,
     next_fetch: u64,
     configuration: ConfState,
     timeout: ElectionTimeout,
-    /// Takes no part in elections: see [`Consensus::set_fenced`].
+    /// Whether this member is excluded from elections. See [`Consensus::set_fenced`].
     fenced: bool,
 }
 
 impl Consensus {
-    /// A member as it was when its log was last written.
+    /// Restores a Raft member from its saved log.
     ///
-    /// A saved commit index below the applied one (possible after a power loss) is raised first.
+    /// After a power loss, the saved commit index can be lower than the applied index. In that case the commit index is raised to
+    /// the applied index.
     pub fn new(config: &ConsensusConfig, start: Start) -> Result<Self, ConsensusError> {
         config.validate()?;
         let mut hard_state = start.hard_state;
@@ -95,17 +96,17 @@ impl Consensus {
         Ok(consensus)
     }
 
-    // ---- inputs ----------------------------------------------------------------------------
+    // ---- Inputs ----
 
     pub fn tick(&mut self) {
-        // A fenced member's election timeout never passes.
+        // A fenced member must not start elections. Skipping the tick keeps its election timeout from expiring.
         if !self.fenced && !self.awaits_snapshot() {
             self.raw.tick();
         }
         self.timeout.keep(&mut self.raw.raft);
     }
 
-    /// Takes a peer's message. Messages of unknown peers are dropped as Raft prescribes.
+    /// Processes a message from a peer. Messages from unknown peers are dropped, as Raft requires.
     pub fn step(&mut self, message: &[u8]) -> Result<(), ConsensusError> {
         let message = Message::parse_from_bytes(message).map_err(|e| ConsensusError::Malformed(e.to_string()))?;
         if message.to != self.raft_id || (self.fenced && is_about_elections(&message)) {
@@ -118,15 +119,28 @@ impl Consensus {
             let indexes = message.entries.iter().map(|e| e.index);
             let follow = indexes.eq((message.index + 1..).take(message.entries.len()));
             if !follow && !mutant::active("append-joined-blindly") {
-                return Err(ConsensusError::Malformed(format!("entries that do not follow index {}", message.index)));
+                return Err(ConsensusError::Malformed(format!(
+                    "the log entries in an append request do not directly follow index {}",
+                    message.index
+                )));
             }
         }
-        // A leader's heartbeat names what it saw this member acknowledge; raft panics where the log is shorter.
+        // The commit index in a heartbeat never exceeds the last entry that this member acknowledged. If the local log ends
+        // before that index, acknowledged entries have been lost. raft-rs would panic in that case, so return an error instead.
         let last_index = self.last_index();
         if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= self.term() && message.commit > last_index {
             return Err(ConsensusError::LostEntries { term: message.term, acknowledged: message.commit, last_index });
         }
+        let is_empty_append =
+            message.get_msg_type() == MessageType::MsgAppend && message.entries.is_empty() && message.log_term == message.term;
+        let commit_before = self.commit_index();
         let stepped = self.raw.step(message);
+        if is_empty_append && self.commit_index() > commit_before {
+            // The append only announced a commit. It follows an entry that this leader sent and this member has acknowledged, so
+            // the response would wake both nodes for nothing. If that acknowledgement was lost, the leader repeats the append
+            // after a heartbeat. The repeat commits nothing new, and so it gets a response.
+            self.raw.raft.msgs.pop_if(|response| response.get_msg_type() == MessageType::MsgAppendResponse && !response.reject);
+        }
         self.timeout.keep(&mut self.raw.raft);
         match stepped {
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
@@ -134,7 +148,7 @@ impl Consensus {
         }
     }
 
-    /// Appends one normal entry at the leader.
+    /// Appends a normal entry to the log. Only the leader can do this.
     pub fn propose(&mut self, data: Vec<u8>) -> Result<(), ConsensusError> {
         if self.role() != Role::Leader {
             return Err(ConsensusError::NotLeader);
@@ -142,8 +156,10 @@ impl Consensus {
         self.raw.propose(Vec::new(), data).map_err(|e| ConsensusError::ProposalDropped(e.to_string()))
     }
 
-    /// Begins a read index round. `round` must never have been used before.
-    /// False: this leader has not committed in its term yet, or is none.
+    /// Starts a linearizable read, in which a quorum confirms that this member is still the leader (Raft's ReadIndex). `round`
+    /// identifies the read and must never have been used before.
+    ///
+    /// Returns false if this member is not the leader, or has not yet committed an entry in its term.
     pub fn read_index(&mut self, round: u64) -> bool {
         let may_read = self.raw.raft.commit_to_current_term() || mutant::active("read-before-first-commit");
         if self.role() != Role::Leader || !may_read {
@@ -157,20 +173,23 @@ impl Consensus {
         self.raw.transfer_leader(to);
     }
 
-    /// Follows without a leader, in the same term.
+    /// Becomes a follower in the current term, with no known leader.
     pub fn step_down(&mut self) {
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, 0);
     }
 
-    /// A fenced member stores and acknowledges entries, and installs snapshots; it grants no vote and
-    /// never campaigns. One that has no configuration gets that of the next snapshot.
+    /// Fences or unfences this member. Fencing excludes it from elections.
+    ///
+    /// A fenced member still stores and acknowledges entries and installs snapshots, but it never votes or starts an election. If
+    /// it does not know the cluster's membership yet, it takes the membership from the next snapshot.
     pub fn set_fenced(&mut self, fenced: bool) {
         self.fenced = fenced;
     }
 
-    /// Asks the leader for a snapshot of everything up to this log's end, so that installing it cuts off nothing
-    /// that was acknowledged; false if it cannot be asked now, or was asked already.
+    /// Asks the leader for a snapshot that covers the whole local log, so that installing it discards no acknowledged entry.
+    ///
+    /// Returns false if a snapshot cannot be requested now or has already been requested.
     pub fn request_snapshot(&mut self) -> bool {
         self.raw.request_snapshot().is_ok()
     }
@@ -181,13 +200,14 @@ impl Consensus {
         campaigned
     }
 
-    /// The log has started over behind a snapshot whose state is not in use yet. Such a member cannot
-    /// campaign: the crate would look for entries to apply that are not there, and panic.
+    /// Returns whether the log was reset to a snapshot whose state has not been loaded yet.
+    ///
+    /// The member must not campaign during that time, because raft-rs would look for entries that no longer exist and panic.
     fn awaits_snapshot(&self) -> bool {
         self.raw.raft.raft_log.applied < self.raw.store().base().0
     }
 
-    /// Everything up to round `number` is durable.
+    /// Records that the writes of every `Round` up to and including `number` have been synced to disk.
     pub fn persisted(&mut self, number: u64) {
         let mut last = 0;
         while let Some(front) = self.unpersisted.front() {
@@ -203,7 +223,7 @@ impl Consensus {
         }
     }
 
-    /// The state machine has applied up to `index`.
+    /// Records that the state machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: u64) {
         if index > self.raw.raft.raft_log.applied {
             self.raw.advance_apply_to(index);
@@ -211,7 +231,8 @@ impl Consensus {
         self.raw.mut_store().evict(index, self.tail_bytes_max);
     }
 
-    /// A range that Raft needs from disk: (fetch, low, high, bytes_max); answer with `fetched`.
+    /// Returns the ranges of entries that Raft needs from disk, as `(fetch, low, high, bytes_max)`. Pass the entries to
+    /// `fetched`.
     pub fn wanted_entries(&mut self) -> Vec<(u64, u64, u64, u64)> {
         let wanted = self.raw.store().take_wanted();
         let mut out = Vec::with_capacity(wanted.len());
@@ -224,7 +245,7 @@ impl Consensus {
         out
     }
 
-    /// How often the newest entries, which are kept in memory, were enough.
+    /// Returns the hit and miss counts of the in-memory cache of recent entries.
     pub fn entry_reads(&self) -> EntryReads {
         self.raw.store().reads()
     }
@@ -237,7 +258,8 @@ impl Consensus {
         self.raw.store().drop_fetched();
     }
 
-    /// A peer needs a snapshot and none is new enough: make one and call `offer_snapshot`.
+    /// Returns whether a peer needs a newer snapshot than the last one passed to `offer_snapshot`. If so, create a snapshot and
+    /// pass it to that method.
     pub fn snapshot_wanted(&self) -> bool {
         self.raw.store().take_snapshot_wanted()
     }
@@ -250,12 +272,12 @@ impl Consensus {
         self.raw.mut_store().offer_snapshot(snapshot);
     }
 
-    /// The checkpoint of the snapshot at `index` is gone: it is not offered any more.
+    /// Stops Raft from sending the snapshot at `index` to peers. Call this when the snapshot's files have been deleted.
     pub fn withdraw_snapshot(&mut self, index: u64) {
         self.raw.mut_store().withdraw_snapshot(index);
     }
 
-    /// The transfer to `peer` has ended.
+    /// Reports the outcome of a snapshot transfer to `peer`.
     pub fn report_snapshot(&mut self, peer: u64, installed: bool) {
         self.raw.report_snapshot(peer, if installed { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
     }
@@ -264,14 +286,15 @@ impl Consensus {
         self.raw.report_unreachable(peer);
     }
 
-    /// The log has been cut: entries up to and with `index` are gone.
+    /// Records that the entries up to and including `index` were removed from the log.
     pub fn truncate_prefix(&mut self, index: u64) {
         self.raw.mut_store().truncate_prefix(index);
     }
 
-    // ---- output ----------------------------------------------------------------------------
+    // ---- Output ----
 
-    /// The next round of work, or `None` when there is nothing to do.
+    /// Returns the next batch of work for the caller (entries to save, messages to send and entries to apply), or `None` if there
+    /// is nothing to do.
     pub fn ready(&mut self) -> Option<Round> {
         if !self.raw.has_ready() {
             if self.released.is_empty() {
@@ -283,8 +306,10 @@ impl Consensus {
         let number = ready.number();
         let mut round = Round { role_changed: ready.ss().is_some(), ..Round::default() };
         round.messages = std::mem::take(&mut self.released);
-        // A leader's messages need not wait for its disk, for it had saved its vote before it asked for others. A sole voter asks
-        // nobody: what it says in its new term waits, or it could lead twice in one term after a power loss.
+        // A leader can normally send messages before its disk write finishes, because it saved its term and vote before it asked
+        // for votes. The only voter of a cluster becomes leader without asking, so its new term may not be saved yet. Its
+        // messages must wait for that write. Otherwise, after a power loss, it could become leader a second time in the same
+        // term.
         let vote = ready.hs().map_or(self.saved_vote, |state| (state.term, state.vote));
         let elects = vote != self.saved_vote;
         self.saved_vote = vote;
@@ -306,7 +331,8 @@ impl Consensus {
                 self.configuration = configuration;
             }
             round.snapshot = Some(meta);
-            // Saved with the new base, also when a snapshot at the commit index changes none of it.
+            // A snapshot changes where the log starts. Always save the hard state (term, vote and commit index) in the same
+            // write, even if the hard state is unchanged.
             round.hard_state = Some(from_raft_hard_state(&self.raw.raft.hard_state()));
         }
         let must_sync = ready.must_sync();
@@ -317,8 +343,9 @@ impl Consensus {
         round.entries = entries.into_iter().map(from_raft_entry).collect();
         round.hard_state = ready.hs().map(from_raft_hard_state).or(round.hard_state);
         if must_sync {
-            // A round that only moved the commit index was not saved: what is saved next takes it along. Else a
-            // restart would follow an old configuration long after the members it names were let go.
+            // A change of only the commit index is not written to disk, so include the latest commit index in this write.
+            // Otherwise the saved commit index could fall far behind, and a restarted node could use an outdated list of cluster
+            // members.
             let now = self.raw.raft.hard_state();
             if round.hard_state.is_none() && now.commit > self.saved_commit {
                 round.hard_state = Some(from_raft_hard_state(&now));
@@ -337,7 +364,8 @@ impl Consensus {
                 round.messages.append(&mut self.released);
             }
         } else if self.unpersisted.front().is_some_and(|u| !u.must_sync) {
-            // Nothing before it waits for the disk, and a moved commit index alone needs no sync.
+            // Only the commit index can have changed, which needs no disk sync. No earlier write is pending either, so the
+            // messages can be sent immediately.
             self.persisted(number);
             round.messages.append(&mut self.released);
         }
@@ -346,7 +374,7 @@ impl Consensus {
 
     fn take_committed(&mut self, committed: Vec<raft::eraftpb::Entry>, round: &mut Round) {
         for entry in committed {
-            // This project proposes configuration changes in their second form only.
+            // We only ever propose `ConfChangeV2` entries, so the older `ConfChange` type needs no handling.
             if entry.entry_type == EntryType::EntryConfChangeV2
                 && !self.configuration.voters.is_empty()
                 && let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data)

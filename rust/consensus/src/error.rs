@@ -1,4 +1,4 @@
-//! Why a member of a Raft group refuses an input, or cannot go on.
+//! Errors that make a Raft member reject an input or stop.
 
 use thiserror::Error;
 
@@ -8,16 +8,19 @@ use crate::config::ConfigError;
 pub enum ConsensusError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Too much is uncommitted, or leadership is being handed over: try again later.
-    #[error("the proposal was not taken: {0}")]
+    /// The uncommitted log is full, or a leadership transfer is in progress. Retry later.
+    #[error("Raft did not accept the proposal: {0}. Retry later.")]
     ProposalDropped(String),
-    #[error("this node is not the leader")]
+    #[error("this node is not the leader. Retry on the current leader.")]
     NotLeader,
-    #[error("malformed Raft message: {0}")]
+    #[error("received a malformed Raft message: {0}. Check that all nodes run compatible releases.")]
     Malformed(String),
-    /// The leader knows more of this log than it holds: what was acknowledged is gone. Raft cannot go on with it.
-    #[error("the log ends with entry {last_index}, but entry {acknowledged} had been acknowledged to the leader of term {term}")]
+    /// The local log has lost entries that this member had acknowledged to the leader. Raft cannot continue with this log.
+    #[error(
+        "the log ends with entry {last_index}, but entry {acknowledged} had been acknowledged to the leader of \
+         term {term}, so this node has lost data and must be restarted to rejoin the cluster"
+    )]
     LostEntries { term: u64, acknowledged: u64, last_index: u64 },
-    #[error("raft: {0}")]
+    #[error("the Raft library reported an unexpected error: {0}. Restart the node, and report a bug if it happens again.")]
     Raft(String),
 }

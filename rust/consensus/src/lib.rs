@@ -1,28 +1,29 @@
-//! Raft behind plain inputs and outputs: `raft`'s `RawNode` without threads, disks or sockets.
+//! A wrapper around the `RawNode` of raft-rs with plain inputs and outputs. It uses no threads, disks or sockets.
 //!
-//! What always holds:
-//! * a follower's messages leave only after the entries **and** the hard state of their round are
-//!   durable ([`Consensus::persisted`]); a leader's appends may leave earlier (Raft thesis §10.2.1),
-//!   and its own log counts toward the quorum only once it is durable;
-//! * every read index round has a context of its own, never used twice (raft-rs 0.7 returns stale
-//!   reads for a reused one), and `ReadOnlyOption::Safe` is the only mode;
-//! * the log tail in memory covers every index that is not yet applied.
+//! The caller feeds in inputs (such as [`Consensus::tick`], [`Consensus::step`] and [`Consensus::propose`]). It then calls
+//! [`Consensus::ready`] until that returns `None`. Each call returns a [`Round`], which lists the entries to save, the messages
+//! to send and the entries to apply.
 //!
-//! The caller's loop: feed inputs ([`Consensus::tick`], [`Consensus::step`], [`Consensus::propose`] …),
-//! then call [`Consensus::ready`] until it returns `None` and carry out each [`Round`].
+//! Invariants:
+//! * A follower sends the messages of a `Round` only after its entries and hard state are durable ([`Consensus::persisted`]). A
+//!   leader may send appends earlier (Raft thesis §10.2.1), but its own log counts toward the quorum only once it is durable.
+//! * Every ReadIndex request has a unique context value, because raft-rs 0.7 returns stale reads if a value is reused.
+//!   `ReadOnlyOption::Safe` is the only read mode.
+//! * Every entry that has not been applied yet is held in memory.
 //!
-//! Faults of raft-rs 0.7.0 that this crate works around. Check them when the crate is upgraded:
-//! * `batch_append` joins entries to an append that names another index, so a follower acknowledges entries that it never
-//!   had. It is off; `coalesce` joins appends instead (`tests/append_shape.rs`).
-//! * Election timeouts come from the thread's random generator: `timeout` draws them from a seed.
-//! * A member that waits for a snapshot panics when it campaigns: it neither ticks nor takes a transfer
-//!   (`tests/snapshot_wait.rs`).
-//! * A heartbeat that commits beyond the log panics: it is [`ConsensusError::LostEntries`] (`tests/lost_entries.rs`).
-//! * A commit index that moved alone is not reported as changed: the next write saves it (`tests/saved_commit.rs`).
-//! * A leader without a vote leads on: `membership` makes it step down.
-//! * A snapshot that does not name its receiver is dropped there: the caller makes a new one.
-//! * A member that a snapshot brought up to date stays in probe until the next entry: one that has the whole log counts as
-//!   caught up (`tests/after_snapshot.rs`).
+//! This crate works around the following problems in raft-rs 0.7.0. Check them again when upgrading raft-rs:
+//! * `batch_append` adds entries to an append message for a different log position, so a follower acknowledges entries that it
+//!   never had. The option is disabled, and `coalesce` merges appends instead (`tests/append_shape.rs`).
+//! * Election timeouts come from the thread's random generator. The `timeout` module derives them from a seed instead.
+//! * A member that is waiting for a snapshot panics if it campaigns. We do not tick such a member, and it ignores leadership
+//!   transfers (`tests/snapshot_wait.rs`).
+//! * A heartbeat with a commit index beyond the log causes a panic. We return [`ConsensusError::LostEntries`] instead
+//!   (`tests/lost_entries.rs`).
+//! * A change of only the commit index is not reported for saving. We save it with the next write (`tests/saved_commit.rs`).
+//! * A leader that is no longer a voter keeps leading. The `membership` module makes it step down.
+//! * A receiver drops a snapshot whose configuration does not include it. The caller creates a new snapshot in that case.
+//! * After a snapshot, a member stays in the probe state until the next entry. We count it as caught up if it has the whole log
+//!   (`tests/after_snapshot.rs`).
 
 mod coalesce;
 mod config;

@@ -1,9 +1,9 @@
-//! Changes of the configuration, one at a time (Raft thesis §4.1, and §4.3 for joint consensus;
+//! Changes the Raft configuration, one change at a time (Raft thesis §4.1, and §4.3 for joint consensus;
 //! invariants.md: one-configuration-change).
 //!
-//! A change of one member is a simple one. More than one goes through a joint configuration, which
-//! stays until [`Consensus::leave_joint`]: the next leader finishes it. raft-rs could leave it automatically, but proposes
-//! that inside its apply, where no test and no mutant can intervene.
+//! A change of a single member takes effect directly. A change of several members goes through a joint configuration, which lasts
+//! until this leader or a later one calls [`Consensus::leave_joint`]. raft-rs could leave the joint configuration automatically.
+//! We do not use that feature, because tests could not pause or inject bugs at that point.
 
 use codec::log::ConfState;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
@@ -13,9 +13,9 @@ use crate::error::ConsensusError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a voter, or makes a learner one.
+    /// Adds a voter, or promotes a learner to voter.
     AddVoter(u64),
-    /// Adds a learner, or makes a voter one.
+    /// Adds a learner, or demotes a voter to learner.
     AddLearner(u64),
     Remove(u64),
 }
@@ -31,20 +31,22 @@ impl MemberChange {
     }
 }
 
-/// Whether two majorities must agree.
+/// Returns whether the configuration is joint, meaning that decisions need a majority of both the old and the new voters.
 pub fn is_joint(configuration: &ConfState) -> bool {
     !configuration.voters_outgoing.is_empty()
 }
 
-/// Whether the id has any part in the configuration.
+/// Returns whether `raft_id` is in the configuration, in any role.
 pub fn has_member(configuration: &ConfState, raft_id: u64) -> bool {
     let ConfState { voters, learners, voters_outgoing, learners_next, .. } = configuration;
     [voters, learners, voters_outgoing, learners_next].into_iter().any(|ids| ids.contains(&raft_id))
 }
 
 impl Consensus {
-    /// Whether a change may be proposed: by a leader that has committed in its own term (the bug of
-    /// single-server changes, raft-dev 2015-07-10) and has applied the change before it.
+    /// Returns whether a configuration change may be proposed now.
+    ///
+    /// This member must be the leader, must have applied the previous change, and must have committed an entry in its own term.
+    /// The last condition avoids the known bug in single-server changes (raft-dev, 2015-07-10).
     pub fn may_change(&self) -> bool {
         let raft = &self.raw.raft;
         let settled = raft.commit_to_current_term() || mutant::active("conf-change-before-noop");
@@ -52,14 +54,17 @@ impl Consensus {
         self.role() == Role::Leader && settled && idle && !self.transferring()
     }
 
-    /// Proposes the changes as one step; more than one as a joint configuration. Nothing tells
-    /// whether it will be committed: the configuration does.
+    /// Proposes the membership changes in a single log entry, using a joint configuration if there are several.
+    ///
+    /// Success does not mean that the entry will be committed. Check [`Consensus::configuration`] later to find out.
     ///
     /// # Errors
-    /// Not now ([`Consensus::may_change`]), not in a joint configuration, or too much is uncommitted.
+    /// Fails if [`Consensus::may_change`] is false, the current configuration is joint, or the uncommitted log is full.
     pub fn change_members(&mut self, changes: &[MemberChange]) -> Result<(), ConsensusError> {
         if changes.is_empty() || is_joint(self.configuration()) {
-            return Err(ConsensusError::ProposalDropped("a joint configuration is left first".into()));
+            return Err(ConsensusError::ProposalDropped(
+                "the change is empty, or the previous membership change is still in its joint phase".into(),
+            ));
         }
         let transition = match changes.len() {
             1 => ConfChangeTransition::Auto,
@@ -72,10 +77,10 @@ impl Consensus {
     /// Proposes to leave the joint configuration.
     ///
     /// # Errors
-    /// As [`Consensus::change_members`].
+    /// Fails if [`Consensus::may_change`] is false, the current configuration is not joint, or the uncommitted log is full.
     pub fn leave_joint(&mut self) -> Result<(), ConsensusError> {
         if !is_joint(self.configuration()) {
-            return Err(ConsensusError::ProposalDropped("the configuration is not joint".into()));
+            return Err(ConsensusError::ProposalDropped("there is no joint configuration to leave".into()));
         }
         self.propose_change(ConfChangeV2::default())
     }
@@ -85,13 +90,13 @@ impl Consensus {
             return Err(ConsensusError::NotLeader);
         }
         if !self.may_change() {
-            return Err(ConsensusError::ProposalDropped("another change is under way".into()));
+            return Err(ConsensusError::ProposalDropped("another membership or leadership change is in progress".into()));
         }
         self.raw.propose_conf_change(Vec::new(), change).map_err(|e| ConsensusError::ProposalDropped(e.to_string()))
     }
 
-    /// A leader that the configuration has let go leads no longer: the crate leaves that to us. It
-    /// may lead through the joint configuration, in which its vote still counts.
+    /// Makes the leader step down if it is no longer a voter, which raft-rs does not do by itself. A leader that is being removed
+    /// keeps leading during the joint configuration, because its vote still counts there.
     pub(crate) fn step_down_if_removed(&mut self) {
         let ConfState { voters, voters_outgoing, .. } = self.configuration();
         let votes = voters.contains(&self.raft_id()) || voters_outgoing.contains(&self.raft_id());

@@ -1,4 +1,4 @@
-//! What a node needs of Raft that is no part of its configuration: observers tail the committed log.
+//! Raft helpers for observers, which follow the committed log without being in the Raft configuration.
 
 use bytes::Bytes;
 use codec::log::{ConfState, HardState};
@@ -11,18 +11,20 @@ use crate::convert::{from_raft_configuration, to_raft_configuration};
 use crate::round::SnapshotMeta;
 use crate::tail::Tail;
 
-/// The configuration after a committed configuration change, as Raft computes it; `None` if Raft
-/// refuses the change and so keeps what it has. `data` is that of the entry.
+/// Computes the configuration that results from a committed change, exactly as Raft does. `data` is the payload of the log entry.
+///
+/// Returns `None` if Raft rejects the change, in which case the configuration stays the same.
 pub fn configuration_after(configuration: &ConfState, data: &[u8]) -> Option<ConfState> {
     let change = ConfChangeV2::parse_from_bytes(data).ok()?;
-    // A voter's id that is no member's: the node below is thrown away and never speaks.
+    // Let a temporary raft-rs node compute the result. It uses an id that no real member has, and it never sends a message.
     let tail = Tail::new(HardState::default(), configuration.clone(), (0, 0), Vec::new());
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let mut raw = RawNode::new(&ConsensusConfig::default().raft(u64::MAX, 0), tail, &logger).ok()?;
     raw.apply_conf_change(&change).ok().map(|after| from_raft_configuration(&after))
 }
 
-/// The message that goes with the files of a checkpoint sent to an observer: what Raft would send.
+/// Builds the `MsgSnapshot` message that is sent to an observer together with the snapshot's files. Raft would send the same
+/// message to a member.
 pub fn snapshot_message(from: u64, to: u64, meta: &SnapshotMeta) -> Bytes {
     let mut metadata = SnapshotMetadata { index: meta.index, term: meta.term, ..Default::default() };
     metadata.set_conf_state(to_raft_configuration(&meta.configuration));
@@ -31,10 +33,10 @@ pub fn snapshot_message(from: u64, to: u64, meta: &SnapshotMeta) -> Bytes {
     let mut message = Message { from, to, term: meta.term, ..Default::default() };
     message.set_msg_type(MessageType::MsgSnapshot);
     message.set_snapshot(snapshot);
-    message.write_to_bytes().expect("a message in memory encodes").into()
+    message.write_to_bytes().expect("encoding a Raft message into memory should not fail").into()
 }
 
-/// What an encoded MsgSnapshot carries: (index, term); `None` for any other message.
+/// Returns the snapshot index and term in an encoded `MsgSnapshot`, or `None` for any other message.
 pub fn snapshot_position(message: &[u8]) -> Option<(u64, u64)> {
     let message = Message::parse_from_bytes(message).ok()?;
     let metadata = message.get_snapshot().get_metadata();
@@ -73,13 +75,13 @@ mod tests {
     }
 
     #[test]
-    fn what_raft_refuses_changes_nothing() {
+    fn a_rejected_change_returns_none() {
         assert_eq!(configuration_after(&voters(&[1, 2, 3]), &[]), None, "there is no joint configuration to leave");
         assert_eq!(configuration_after(&voters(&[1]), &change(ConfChangeType::RemoveNode, 1, ConfChangeTransition::Auto)), None);
     }
 
     #[test]
-    fn a_snapshot_message_is_read_back() {
+    fn a_snapshot_message_round_trips() {
         let meta = SnapshotMeta { index: 7, term: 3, configuration: voters(&[1]) };
         assert_eq!(snapshot_position(&snapshot_message(1, 9, &meta)), Some((7, 3)));
         assert_eq!(snapshot_position(b"nonsense"), None);

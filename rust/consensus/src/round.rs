@@ -1,4 +1,4 @@
-//! [`Round`]: what Raft wants done, in its order, and the messages and snapshots in it.
+//! [`Round`], the ordered work that Raft asks the caller to do, and the message and snapshot types that it contains.
 
 use bytes::Bytes;
 use codec::log::{ConfState, HardState, LogEntry};
@@ -10,34 +10,36 @@ pub struct SnapshotMeta {
     pub configuration: ConfState,
 }
 
-/// A Raft message for a peer.
+/// An encoded Raft message to send to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outgoing {
     pub to: u64,
-    /// Heartbeats, votes and their answers, which must not wait behind appends.
+    /// True for heartbeats, votes and their responses, which must not be queued behind appends.
     pub urgent: bool,
-    /// The files of a snapshot must go with it.
+    /// Whether the files of a snapshot must be sent with this message.
     pub snapshot: bool,
     pub bytes: Bytes,
 }
 
-/// One round of output, to be carried out in the order of its fields.
+/// One round of output from Raft. The caller must handle the fields in the order in which they are declared.
 #[derive(Debug, Default)]
 pub struct Round {
-    /// Not 0: save `entries` and `hard_state` with one sync, then call [`Consensus::persisted`](crate::Consensus::persisted).
+    /// Nonzero if `entries` and `hard_state` must be saved. Write them with a single disk sync, then pass this number to
+    /// [`Consensus::persisted`](crate::Consensus::persisted).
     pub persist: u64,
     pub entries: Vec<LogEntry>,
     pub hard_state: Option<HardState>,
-    /// Install this snapshot first (with the same sync).
+    /// A snapshot to install before `entries` are saved. Both writes must share one disk sync.
     pub snapshot: Option<SnapshotMeta>,
-    /// Free to go now.
+    /// Messages that can be sent immediately.
     pub messages: Vec<Outgoing>,
-    /// Committed entries to apply, in order; configuration changes have been taken into account.
+    /// Committed entries to apply, in order. Raft has already processed any configuration changes among them.
     pub committed: Vec<LogEntry>,
-    /// Configuration after each committed configuration change.
+    /// The log index and resulting configuration of each committed configuration change.
     pub configurations: Vec<(u64, ConfState)>,
-    /// Rounds of read index that a quorum has confirmed: (round, index).
+    /// Linearizable reads that a quorum has confirmed. Each pair holds the number passed to `read_index` and the log index that
+    /// must be applied before reading.
     pub readable: Vec<(u64, u64)>,
-    /// Leader or role have changed.
+    /// Whether the leader or this member's role has changed.
     pub role_changed: bool,
 }

@@ -1,8 +1,8 @@
-//! The log as Raft sees it: the newest entries in memory, older ones on disk.
+//! The log storage that raft-rs reads from. Recent entries are in memory, and older entries are on disk.
 //!
-//! Raft asks for entries synchronously. Whatever is not yet applied is always in memory; for a
-//! follower that is further behind, the answer is "temporarily unavailable", the wanted range is
-//! noted, and the caller reads it from disk and retries.
+//! raft-rs requests entries synchronously. Entries that have not been applied yet are always in memory. If a lagging follower
+//! needs older entries, the storage returns "temporarily unavailable" and records the range. The caller then reads that range
+//! from disk and retries.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use raft::{Error, GetEntriesContext, RaftState, Result, StorageError};
 use crate::convert::{from_raft_configuration, to_raft_configuration, to_raft_hard_state};
 use crate::membership::has_member;
 
-/// A range that must come from disk before Raft can send it.
+/// A range of entries that must be read from disk before Raft can send it.
 pub(crate) struct WantedEntries {
     pub low: u64,
     pub high: u64,
@@ -22,12 +22,12 @@ pub(crate) struct WantedEntries {
     pub context: GetEntriesContext,
 }
 
-/// How often Raft asked for entries.
+/// Counts how often Raft requested entries from the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryReads {
-    /// They were in memory.
+    /// Number of requests that were served from memory.
     pub hits: u64,
-    /// They had to come from disk.
+    /// Number of requests that needed a disk read.
     pub misses: u64,
 }
 
@@ -36,13 +36,15 @@ pub(crate) struct Tail {
     configuration: ConfState,
     base_index: u64,
     base_term: u64,
-    /// First index of each term's run, oldest first; covers base+1 ..= last.
+    /// The first log index of each term, as `(index, term)`, oldest first. Covers the whole log, including entries that are only
+    /// on disk.
     term_starts: Vec<(u64, u64)>,
-    /// Contiguous up to the last index.
+    /// The entries held in memory. They are contiguous and end at `last_index`.
     entries: VecDeque<Entry>,
     entries_bytes: usize,
     last_index: u64,
-    /// Read back from disk for the retry of one send: consumed by it.
+    /// Older entries that were read from disk because a lagging follower needs them. They are dropped once Raft has retried
+    /// sending them.
     fetched: RefCell<Vec<Entry>>,
     wanted: RefCell<Vec<WantedEntries>>,
     reads: Cell<EntryReads>,
@@ -71,12 +73,20 @@ impl Tail {
         tail
     }
 
-    /// Appends, replacing whatever stands from the first index on.
+    /// Appends entries, replacing any existing entries at or after the index of the first new one.
     pub fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
         let first_index = first.index;
-        assert!(first_index > self.base_index, "entry {first_index} is below the log's base {}", self.base_index);
-        assert!(first_index <= self.last_index + 1, "gap: entry {first_index} after {}", self.last_index);
+        assert!(
+            first_index > self.base_index,
+            "bug: cannot append entry {first_index}, which is not after the log's base {}",
+            self.base_index
+        );
+        assert!(
+            first_index <= self.last_index + 1,
+            "bug: appending entry {first_index} after entry {} would leave a gap",
+            self.last_index
+        );
         while self.entries.back().is_some_and(|e| e.index >= first_index) {
             if let Some(entry) = self.entries.pop_back() {
                 self.entries_bytes -= cost(&entry);
@@ -97,7 +107,7 @@ impl Tail {
         }
     }
 
-    /// Drops applied entries from memory beyond the byte bound.
+    /// Drops the oldest applied entries from memory until at most `bytes_max` bytes remain.
     pub fn evict(&mut self, applied: u64, bytes_max: usize) {
         while self.entries_bytes > bytes_max && self.entries.front().is_some_and(|e| e.index < applied) {
             if let Some(entry) = self.entries.pop_front() {
@@ -106,13 +116,17 @@ impl Tail {
         }
     }
 
-    /// Forgets everything up to and with `index` (already cut from the disk's log as well).
+    /// Removes all entries up to and including `index`. They have already been removed from the log on disk.
     pub fn truncate_prefix(&mut self, index: u64) {
         if index <= self.base_index {
             return;
         }
-        assert!(index <= self.last_index, "cannot cut the log at {index}, behind its end {}", self.last_index);
-        self.base_term = self.term_of(index).expect("the index is inside the log");
+        assert!(
+            index <= self.last_index,
+            "bug: cannot truncate the log up to entry {index}, because it ends at entry {}",
+            self.last_index
+        );
+        self.base_term = self.term_of(index).expect("the index should be inside the log");
         self.base_index = index;
         while self.entries.front().is_some_and(|e| e.index <= index) {
             if let Some(entry) = self.entries.pop_front() {
@@ -123,7 +137,7 @@ impl Tail {
         self.term_starts.drain(..keep_from);
     }
 
-    /// Starts over behind an installed snapshot.
+    /// Resets the log so that it starts after an installed snapshot.
     pub fn install(&mut self, index: u64, term: u64, configuration: ConfState) {
         self.base_index = index;
         self.base_term = term;
@@ -206,7 +220,11 @@ impl raft::Storage for Tail {
         if low <= self.base_index {
             return Err(Error::Store(StorageError::Compacted));
         }
-        assert!(high <= self.last_index + 1, "entries up to {high} asked, the log ends at {}", self.last_index);
+        assert!(
+            high <= self.last_index + 1,
+            "bug: Raft requested entries up to {high}, but the log ends at entry {}",
+            self.last_index
+        );
         if let Some(front) = self.entries.front().map(|e| e.index)
             && low >= front
         {
@@ -244,7 +262,8 @@ impl raft::Storage for Tail {
         Ok(self.last_index)
     }
 
-    /// A member that joined after the snapshot was made would refuse it: it must be in its configuration.
+    /// Returns the current snapshot if it is recent enough and its configuration includes `to`. A member that joined after the
+    /// snapshot was taken would reject it.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         if let Some(snapshot) = &self.snapshot {
             let index = snapshot.get_metadata().index;

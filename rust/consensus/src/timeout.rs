@@ -1,8 +1,8 @@
-//! Election timeouts, drawn from a seed.
+//! Derives election timeouts from a seed.
 //!
-//! The crate `raft` draws them from the thread's random generator, so that two runs of the same
-//! events differ. Here every draw follows from the seed, the member and how often it has drawn: a
-//! new one for each term and each change of role, so that members that collided once part.
+//! raft-rs takes them from the thread's random generator, so two runs with the same events would differ. Here each timeout
+//! depends only on the seed, the member and the number of earlier timeouts. A new timeout is chosen for each term and each role
+//! change, so that members whose elections collided do not collide again.
 
 use raft::{Raft, StateRole, Storage};
 
@@ -13,7 +13,7 @@ pub(crate) struct ElectionTimeout {
     draws: u64,
     ticks_min: usize,
     ticks_max: usize,
-    /// Ticks of the draw that counts, and what it was drawn for.
+    /// The current timeout in ticks. `drawn_for` holds the term and role for which it was chosen.
     ticks: usize,
     drawn_for: Option<(u64, StateRole)>,
 }
@@ -24,7 +24,7 @@ impl ElectionTimeout {
         Self { seed: config.seed ^ raft_id.rotate_left(23), draws: 0, ticks_min, ticks_max, ticks: ticks_min, drawn_for: None }
     }
 
-    /// Puts this draw in place of the crate's own, which it makes whenever it changes role.
+    /// Overwrites the random timeout that raft-rs picks on every role change with the seeded timeout.
     pub(crate) fn keep<S: Storage>(&mut self, raft: &mut Raft<S>) {
         let wanted = Some((raft.term, raft.state));
         let kept = mutant::active("election-timeout-once") && self.draws > 0;
@@ -40,8 +40,7 @@ impl ElectionTimeout {
     }
 }
 
-/// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014), twice: neighbouring counters of neighbouring seeds
-/// must not give neighbouring draws.
+/// Applies SplitMix64 (Steele, Lea, Flood, OOPSLA 2014) twice, so that similar seeds and counters give unrelated results.
 fn splitmix(seed: u64) -> u64 {
     let mut z = seed;
     for _ in 0..2 {

@@ -1,7 +1,7 @@
-//! A learner that was brought up by a snapshot has caught up, also where no entry follows.
+//! A learner that has installed a snapshot counts as caught up, even if no log entry follows the snapshot.
 //!
-//! raft-rs leaves it in probe until the next append; an idle log has none. (Found by `sim --seed 19004 --profile
-//! membership --voters 7`: a learner that stayed `joining` for ever.)
+//! raft-rs leaves the learner in the probe state until the next append, which never comes in an idle cluster. The learner would
+//! then stay `joining` forever. Regression test for `sim --seed 19004 --profile membership --voters 7`.
 
 use codec::log::{ConfState, HardState};
 use consensus::{Consensus, ConsensusConfig, Role, SnapshotMeta, Start};
@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 
 const LEARNER: u64 = 2;
 
-/// The only voter, leading, with a log that begins behind entry 5.
+/// Returns a leader that is the only voter, and whose log starts after entry 5.
 fn leader() -> (Consensus, ConfState) {
     let configuration = ConfState { voters: vec![1], learners: vec![LEARNER], ..ConfState::default() };
     let hard_state = HardState { term: 1, vote: 0, commit: 5 };
@@ -45,14 +45,14 @@ fn answer(member: &mut Consensus, msg_type: MessageType, index: u64, reject: boo
 }
 
 #[test]
-fn a_learner_with_all_there_is_keeps_up() {
+fn a_learner_is_caught_up_after_a_snapshot_of_the_whole_log() {
     let (mut leader, configuration) = leader();
     let learner = |leader: &Consensus| {
         let found = leader.progress().into_iter().find(|p| p.raft_id == LEARNER).expect("a learner");
         (found.snapshotting, found.replicating)
     };
     answer(&mut leader, MessageType::MsgAppendResponse, 5, true);
-    assert!(leader.snapshot_wanted(), "the entries that it lacks are gone");
+    assert!(leader.snapshot_wanted(), "the entries that the learner needs have been compacted");
     leader.offer_snapshot(&SnapshotMeta { index: 6, term: leader.term(), configuration });
     answer(&mut leader, MessageType::MsgHeartbeatResponse, 0, false);
     assert_eq!(learner(&leader), (true, false));

@@ -1,9 +1,9 @@
-//! What a leader sends and a follower takes: an append's entries follow the index that it names.
+//! The entries in an append message must directly follow the index that the message names. These tests check both the leader and
+//! the follower.
 //!
-//! raft-rs 0.7.0 with `batch_append` puts entries into an earlier message to the same follower that
-//! holds none, whatever index that one names. The follower finds that it has these entries already
-//! and acknowledges `index + count`, which it never had: the leader counts a quorum that is none.
-//! (Found by `sim --seed 5 --profile partition --voters 3`.)
+//! With `batch_append`, raft-rs 0.7.0 adds entries to an earlier empty message for the same follower, regardless of that
+//! message's index. The follower already has these entries, but acknowledges `index + count`, which is beyond its log. The leader
+//! then counts a quorum that does not exist. Regression test for `sim --seed 5 --profile partition --voters 3`.
 
 use codec::log::ConfState;
 use consensus::{Consensus, ConsensusConfig, EntryReads, Outgoing, Start};
@@ -26,7 +26,7 @@ fn member_of(raft_id: u64, config: &ConsensusConfig) -> Consensus {
     Consensus::new(config, start).expect("starts")
 }
 
-/// Everything that leaves, with a disk that syncs at once.
+/// Returns all outgoing messages, treating every disk write as synced immediately.
 fn drain(member: &mut Consensus) -> Vec<Message> {
     let mut sent: Vec<Outgoing> = Vec::new();
     while let Some(round) = member.ready() {
@@ -62,11 +62,11 @@ fn elected(mut leader: Consensus) -> Consensus {
     leader
 }
 
-/// Both followers hold entry 1, and 2 … 6 are on their way · in one turn 2 acknowledges all, so that 3
-/// is sent the new commit index without entries, and 3 rejects an append, so that it is sent entries
-/// from 2 on → each append's entries begin behind its index.
+/// Both followers have entry 1, and entries 2 to 6 are in flight. In a single round, node 2 acknowledges them all and node 3
+/// rejects an append. The leader now sends node 3 both an empty append with the new commit index and the entries from 2 onwards.
+/// In each message, the entries must directly follow its index.
 #[test]
-fn a_commit_and_a_step_back_in_one_turn_are_two_appends() {
+fn a_commit_update_and_a_resend_in_one_round_are_separate_appends() {
     let mut leader = leader();
     for follower in [2, 3] {
         step(&mut leader, &message(MessageType::MsgAppendResponse, follower, 1, 1));
@@ -82,18 +82,18 @@ fn a_commit_and_a_step_back_in_one_turn_are_two_appends() {
     step(&mut leader, &reject);
     let appends: Vec<Message> =
         drain(&mut leader).into_iter().filter(|m| m.msg_type == MessageType::MsgAppend && m.to == 3).collect();
-    assert!(appends.iter().any(|m| !m.entries.is_empty()), "it is sent what it lacks");
+    assert!(appends.iter().any(|m| !m.entries.is_empty()), "node 3 must be sent the entries that it is missing");
     for append in &appends {
         let indexes: Vec<u64> = append.entries.iter().map(|e| e.index).collect();
         let expected: Vec<u64> = (append.index + 1..).take(indexes.len()).collect();
-        assert_eq!(indexes, expected, "behind index {}", append.index);
+        assert_eq!(indexes, expected, "entries after index {}", append.index);
     }
 }
 
-/// A leader keeps as good as nothing in memory once it is applied · until then entries are read from there · a follower that
-/// has entry 1 alone needs the disk.
+/// The leader is configured to drop entries from memory once they are applied. Reads before that count as cache hits. Reads for a
+/// follower that only has entry 1 need the disk, and count as misses.
 #[test]
-fn reads_of_entries_are_counted_by_where_they_were() {
+fn entry_reads_are_counted_as_cache_hits_or_misses() {
     let config = ConsensusConfig { tail_bytes_max: 1, ..ConsensusConfig::default() };
     let mut leader = elected(member_of(1, &config));
     step(&mut leader, &message(MessageType::MsgAppendResponse, 2, 1, 1));
@@ -110,14 +110,14 @@ fn reads_of_entries_are_counted_by_where_they_were() {
     step(&mut leader, &message(MessageType::MsgAppendResponse, 3, 1, 1));
     drain(&mut leader);
     let wanted = leader.wanted_entries().len() as u64;
-    assert!(wanted > 0, "it keeps them no longer");
+    assert!(wanted > 0, "the leader must have dropped the entries from memory");
     assert_eq!(leader.entry_reads(), EntryReads { misses: wanted, ..before });
 }
 
-/// A follower holds entries 1 … 3 · an append names index 3 and carries 2 and 3 again → not taken, and
-/// above all not acknowledged as 5.
+/// A follower has entries 1 to 3 and receives an append that names index 3 but contains entries 2 and 3. It must reject the
+/// message, and must not acknowledge index 5.
 #[test]
-fn an_append_whose_entries_do_not_follow_its_index_is_not_taken() {
+fn an_append_whose_entries_do_not_follow_its_index_is_rejected() {
     let mut follower = member(2);
     let entry = |index| Entry { index, term: 1, ..Entry::default() };
     let mut append = message(MessageType::MsgAppend, 1, 2, 0);

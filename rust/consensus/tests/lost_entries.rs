@@ -1,5 +1,6 @@
-//! A member whose log is shorter than what its leader saw it acknowledge: raft-rs 0.7.0 panics at the leader's heartbeat.
-//! (Found by the suite `flips`, seed 2.) And the hard state that goes with a snapshot is always the current one (seed 9).
+//! Regression tests for two failures that the `flips` fault suite found (seeds 2 and 9). First, raft-rs 0.7.0 panics on a
+//! heartbeat if the node's log is shorter than what it had acknowledged. Second, the hard state that is saved with a snapshot
+//! must be the current one.
 
 use codec::log::{ConfState, EntryKind, HardState, LogEntry};
 use consensus::{Consensus, ConsensusConfig, ConsensusError, Start};
@@ -24,17 +25,17 @@ fn step(member: &mut Consensus, message: &Message) -> Result<(), ConsensusError>
 }
 
 #[test]
-fn a_heartbeat_that_commits_beyond_the_log_is_an_error_and_no_panic() {
+fn a_heartbeat_that_commits_beyond_the_log_returns_an_error() {
     let mut member = member(5);
     let heartbeat =
         |term, commit| Message { msg_type: MessageType::MsgHeartbeat, from: 1, to: 2, term, commit, ..Message::default() };
-    step(&mut member, &heartbeat(3, 9)).expect("a leader of the past says nothing of this log");
-    step(&mut member, &heartbeat(4, 5)).expect("what it holds");
-    let error = step(&mut member, &heartbeat(4, 6)).expect_err("what it has lost");
+    step(&mut member, &heartbeat(3, 9)).expect("a heartbeat from an earlier term is ignored");
+    step(&mut member, &heartbeat(4, 5)).expect("the log contains entry 5");
+    let error = step(&mut member, &heartbeat(4, 6)).expect_err("the log does not contain entry 6");
     assert!(matches!(error, ConsensusError::LostEntries { term: 4, acknowledged: 6, last_index: 5 }), "{error}");
 }
 
-/// A fenced member takes a snapshot at its own commit index, which changes neither term nor commit.
+/// A fenced node installs a snapshot at its own commit index, which changes neither its term nor its commit index.
 #[test]
 fn a_snapshot_at_the_commit_index_keeps_term_and_vote() {
     let mut member = member(5);

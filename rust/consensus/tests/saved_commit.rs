@@ -1,7 +1,8 @@
-//! The saved commit index follows the log: entries that are saved take along what was committed until then.
+//! Whenever log entries are saved, the current commit index is saved with them.
 //!
-//! raft-rs gives a hard state with the round in which it changed, and a commit index that moved alone needs no sync, so
-//! it is not saved by itself. (Found by `sim --seed 17567 --profile everything --voters 5`.)
+//! raft-rs returns a hard state only in the round in which it changed. A change to the commit index alone does not need a sync,
+//! so it is not saved in that round and must be saved later. Regression test for `sim --seed 17567 --profile everything --voters
+//! 5`.
 
 use codec::log::{ConfState, HardState};
 use consensus::{Consensus, ConsensusConfig, Round, Start};
@@ -15,7 +16,7 @@ fn follower() -> Consensus {
     Consensus::new(&ConsensusConfig::default(), start).expect("starts")
 }
 
-/// The leader's append of the entry after `previous` (or of none), with its commit index.
+/// Delivers an append with the given commit index. If `entry` is true, it contains the entry after `previous`.
 fn append(member: &mut Consensus, previous: u64, entry: bool, commit: u64) -> Round {
     let log_term = u64::from(previous > 0);
     let mut message = Message { msg_type: MessageType::MsgAppend, from: 2, to: 1, term: 1, ..Message::default() };
@@ -31,13 +32,23 @@ fn append(member: &mut Consensus, previous: u64, entry: bool, commit: u64) -> Ro
 }
 
 #[test]
-fn entries_take_along_a_commit_index_that_moved_alone() {
+fn the_announcement_of_a_commit_gets_a_response_only_when_it_is_repeated() {
+    let mut member = follower();
+    append(&mut member, 0, true, 0);
+    assert_eq!(member.ready().expect("the acknowledgement of the entry").messages.len(), 1);
+    let announced = append(&mut member, 1, false, 1);
+    assert_eq!((announced.committed.len(), announced.messages.len()), (1, 0));
+    assert_eq!(append(&mut member, 1, false, 1).messages.len(), 1);
+}
+
+#[test]
+fn an_unsaved_commit_index_is_saved_with_the_next_entries() {
     let mut member = follower();
     assert_ne!(append(&mut member, 0, true, 0).persist, 0);
     assert_eq!(append(&mut member, 1, false, 1).persist, 0, "a commit index alone needs no sync");
     let round = append(&mut member, 1, true, 1);
     assert_ne!(round.persist, 0);
     assert_eq!(round.hard_state, Some(HardState { term: 1, vote: 0, commit: 1 }));
-    // What is saved already is not saved again.
+    // An unchanged hard state is not saved again.
     assert_eq!(append(&mut member, 2, true, 1).hard_state, None);
 }

@@ -1,8 +1,8 @@
-//! Text scenarios: what a group of members says and does, step by step, compared with recorded output.
+//! Runs the scripts in `tests/scenarios`, and compares the messages and commits of a Raft group with the recorded output.
 //!
-//! A line that begins with `> ` is a command, the lines below it are its output. `UPDATE=1` records
-//! the output anew. Messages wait on the wire until they are delivered; a member whose disk is
-//! `held` persists only when told to. Time does not pass by itself: timeouts are `campaign`s.
+//! A line that starts with `> ` is a command, and the lines below it are its output. Set `UPDATE=1` to record the output again.
+//! Messages stay queued until a `deliver` command. After `hold`, a node's disk only persists data on `sync` or `release`. Time
+//! does not pass by itself, so scripts use `campaign` in place of an election timeout.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ struct Disk {
     log: Vec<LogEntry>,
 }
 
-/// Number of a round, and what it asked to persist.
+/// A round's number, and the entries and hard state that it asked to persist.
 type Unsynced = (u64, Vec<LogEntry>, Option<HardState>);
 
 #[derive(Default)]
@@ -31,13 +31,13 @@ struct Group {
     cut: BTreeSet<(u64, u64)>,
     wire: VecDeque<Message>,
     applied: BTreeMap<u64, Vec<String>>,
-    /// Voters of the first configuration.
+    /// Voters in the initial configuration.
     first: Vec<u64>,
     out: String,
 }
 
 fn id(word: &str) -> u64 {
-    word.parse().unwrap_or_else(|_| panic!("{word} is no member"))
+    word.parse().unwrap_or_else(|_| panic!("expected a node number, got {word}"))
 }
 
 fn show(message: &Message) -> String {
@@ -74,7 +74,7 @@ fn show(message: &Message) -> String {
 
 impl Group {
     fn start(&mut self, member: u64) {
-        // Also of one that joins later: it gets to know the others' changes from the log.
+        // A node that joins later also starts from the initial configuration, and learns of later changes from the log.
         let voters = self.first.clone();
         let disk = &self.disks[&member];
         let start = Start {
@@ -85,7 +85,7 @@ impl Group {
             entries: disk.log.clone(),
             applied_index: 0,
         };
-        // No timeout fires by itself: drawn below 2^40 ticks, none is ever reached.
+        // The election timeout is drawn from a range of 2^40 ticks, so in practice it never fires.
         let config = ConsensusConfig { election_ticks_max: 1 << 40, ..ConsensusConfig::default() };
         let consensus = Consensus::new(&config, start).expect("starts");
         self.members.insert(member, consensus);
@@ -174,12 +174,12 @@ impl Group {
                 self.disks = (1..=id(count)).map(|m| (m, Disk::default())).collect();
                 (1..=id(count)).for_each(|m| self.start(m));
             }
-            // A member with an empty log, which the configuration does not name yet.
+            // Starts a node with an empty log that is not yet part of the configuration.
             ["join", member] => {
                 self.disks.insert(id(member), Disk::default());
                 self.start(id(member));
             }
-            // change LEADER voter=N|learner=N|remove=N …
+            // Syntax: `change LEADER voter=N|learner=N|remove=N ...`
             ["change", member, changes @ ..] => {
                 let changes: Vec<_> = changes.iter().map(|c| change(c)).collect();
                 let taken = self.members.get_mut(&id(member)).expect("a member").change_members(&changes);
@@ -303,7 +303,7 @@ fn the_election_timeout_is_drawn_anew_for_each_term() {
     group.command("members 3");
     let mut drawn = BTreeSet::new();
     for member in [1, 2].into_iter().cycle().take(20) {
-        // Nobody heard of a leader for a whole timeout: the next candidate gets every vote.
+        // Let a full election timeout pass without a leader, so that every node votes for the next candidate.
         (1..=3).for_each(|m| group.command(&format!("tick {m} 50")));
         group.wire.clear();
         group.command(&format!("campaign {member}"));
@@ -311,22 +311,22 @@ fn the_election_timeout_is_drawn_anew_for_each_term() {
         drawn.insert(group.members[&3].election_timeout_ticks());
     }
     assert!(group.members[&3].term() > 10, "terms have passed");
-    assert!(drawn.len() > 1, "one timeout for all terms: {drawn:?}");
+    assert!(drawn.len() > 1, "every term had the same timeout: {drawn:?}");
 }
 
 #[test]
-fn scenarios_say_and_do_what_was_recorded() {
+fn scenarios_match_their_recorded_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let mut files: Vec<_> = std::fs::read_dir(&folder).expect("the folder").map(|f| f.expect("a file").path()).collect();
     files.sort();
-    assert!(files.len() >= 8, "the scenarios are there");
+    assert!(files.len() >= 8, "the scenario files are missing");
     for file in files {
         let expected = std::fs::read_to_string(&file).expect("a scenario");
         let record = run(&expected);
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&file, record).expect("recorded");
         } else {
-            assert_eq!(record, expected, "{}: run with UPDATE=1 to record it anew", file.display());
+            assert_eq!(record, expected, "{}: the output changed. If that is intended, run with UPDATE=1", file.display());
         }
     }
 }

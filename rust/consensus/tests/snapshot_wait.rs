@@ -1,7 +1,7 @@
-//! A member whose log has started over behind a snapshot does not campaign before that state is in use.
+//! A node that has received a snapshot must not campaign until the snapshot's state has been applied.
 //!
-//! raft-rs 0.7.0 looks at the entries from the applied index on before it campaigns, and panics when
-//! they are behind the snapshot. (Found by `make mutants`: its control run, partition with 5 voters, seed 138.)
+//! Before it campaigns, raft-rs 0.7.0 reads the entries from the applied index onwards, and panics if the snapshot has replaced
+//! them. Regression test for the simulator's partition profile with 5 voters and seed 138.
 
 use codec::log::{ConfState, HardState};
 use consensus::{Consensus, ConsensusConfig, Role, Start};
@@ -30,7 +30,7 @@ fn tick_past_the_timeout(member: &mut Consensus) {
 }
 
 #[test]
-fn no_campaign_before_the_snapshots_state_is_in_use() {
+fn a_node_does_not_campaign_until_its_snapshot_is_applied() {
     let mut member = member();
     member.step(&snapshot(40)).expect("steps");
     let round = member.ready().expect("a round");
@@ -39,7 +39,7 @@ fn no_campaign_before_the_snapshots_state_is_in_use() {
     tick_past_the_timeout(&mut member);
     let hand_over = Message { msg_type: MessageType::MsgTimeoutNow, from: 2, to: 1, term: 1, ..Message::default() };
     member.step(&hand_over.write_to_bytes().expect("encodes")).expect("steps");
-    assert_eq!(member.role(), Role::Follower, "it has no state to lead with");
+    assert_eq!(member.role(), Role::Follower, "the node must not campaign before it has applied the snapshot");
     member.applied(40);
     tick_past_the_timeout(&mut member);
     assert_eq!(member.role(), Role::Candidate);

@@ -1,9 +1,10 @@
-//! The control socket of a build with failpoints: one line a command, one line an answer.
+//! The control socket of a build with failpoints. Each command and each response is one line.
 //!
 //! ```text
-//! set NAME ACTIONS   ok | error …
-//! clear              all places do nothing: ok
-//! hits               ok name=count …
+//! Command            Response
+//! set NAME ACTIONS   ok, or error MESSAGE
+//! clear              ok (all failpoints are disabled)
+//! hits               ok NAME=COUNT ...
 //! ```
 
 use std::io::{self, BufRead, BufReader, Write};
@@ -12,10 +13,11 @@ use std::path::Path;
 
 use crate::{configure, hits};
 
-/// Serves the socket, which replaces what an earlier process left there, until the process ends.
+/// Serves the control socket on a background thread until the process exits. Replaces any socket file that an earlier process
+/// left at `path`.
 ///
 /// # Errors
-/// The socket cannot be bound, or the process is out of threads.
+/// Fails if the socket cannot be bound or the thread cannot be started.
 pub fn listen(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -47,7 +49,7 @@ fn obey(line: &str) -> Result<String, String> {
     let (command, rest) = line.split_once(' ').unwrap_or((line, ""));
     match command {
         "set" => {
-            let (name, actions) = rest.split_once(' ').ok_or("set NAME ACTIONS")?;
+            let (name, actions) = rest.split_once(' ').ok_or("missing argument. Usage: set NAME ACTIONS")?;
             configure(name, actions).map(|()| String::new())
         }
         "clear" => {
@@ -55,6 +57,6 @@ fn obey(line: &str) -> Result<String, String> {
             Ok(String::new())
         }
         "hits" => Ok(hits().into_iter().map(|(name, count)| format!("{name}={count}")).collect::<Vec<_>>().join(" ")),
-        other => Err(format!("{other:?} is no command: set, clear, hits")),
+        other => Err(format!("unknown command {other:?}. Use set, clear or hits")),
     }
 }

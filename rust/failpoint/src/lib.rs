@@ -1,18 +1,18 @@
-//! Places where a node can be made to crash, to panic, to wait, or to fail (docs/failpoints.md).
+//! Failpoints: named places in the code where a test can make a node crash, panic, sleep or fail (docs/internals/failpoints.md).
 //!
-//! A place is one line, `failpoint::point!("crate::file::place")`. Without the cargo feature `failpoints` it expands to
-//! nothing, so that neither branch nor name is left in a build. With it, the crate `fail` decides at run time, told by the
-//! environment variable `FAILPOINTS` at the start (`name=action;…`) and by lines on the Unix socket that
-//! `TASKQUORUM_FAILPOINTS` names (see [`control`]). Actions are those of `fail`:
+//! A failpoint is a single line, `failpoint::point!("crate::file::place")`. Without the cargo feature `failpoints` it expands to
+//! nothing, so neither the branch nor the name is in the binary. With the feature, the `fail` crate decides at run time. It is
+//! configured at startup through the environment variable `FAILPOINTS` (`name=action;...`), and later through the Unix socket at
+//! `TASKQUORUM_FAILPOINTS` (see [`control`]). The actions use the syntax of `fail`:
 //!
-//! * `return(crash)` ends the process on the spot, with [`CRASH_CODE`], as a power switch would;
-//! * `panic` panics on that thread, which must abort the process;
-//! * `sleep(ms)` waits;
-//! * `return(text)` makes the step fail with that text, where the place says that it can.
+//! * `return(crash)` exits the process immediately with [`CRASH_CODE`], without any cleanup.
+//! * `panic` panics on the current thread, which must abort the process.
+//! * `sleep(ms)` sleeps.
+//! * `return(text)` makes the operation fail with that text, if the failpoint supports failing.
 //!
-//! They combine as usual: `3*off->1*return(crash)` crashes the fourth time.
+//! Actions can be chained. For example, `3*off->1*return(crash)` crashes on the fourth hit.
 //!
-//! [`ALL`] names every place; a test compares it with the sources.
+//! [`ALL`] lists every failpoint, and a test checks that list against the source code.
 
 #[cfg(feature = "failpoints")]
 pub mod control;
@@ -32,18 +32,19 @@ pub const CRASH_CODE: i32 = 86;
 #[cfg(feature = "failpoints")]
 pub use names::ALL;
 
-/// Reads the environment and listens, in a build with failpoints.
+/// Does nothing, because this build has no failpoints.
 #[cfg(not(feature = "failpoints"))]
 #[inline(always)]
 pub const fn setup() {}
 
-/// A place to crash, panic or wait; with a second argument, `|reason: String| value`, the function can return that value.
+/// Declares a failpoint that can crash, panic or sleep. With a second argument, `|reason: String| value`, it can also make the
+/// enclosing function return that value.
 #[cfg(feature = "failpoints")]
 #[macro_export]
 macro_rules! point {
     ($name:literal) => {
         if let Some(reason) = $crate::reach($name) {
-            panic!("failpoint {}: nothing can be returned here ({reason})", $name);
+            panic!("failpoint {} cannot return an error ({reason}). Use return(crash), panic or sleep(ms) instead", $name);
         }
     };
     ($name:literal, $failure:expr) => {
@@ -53,14 +54,14 @@ macro_rules! point {
     };
 }
 
-/// Nothing, in this build.
+/// Expands to nothing, because this build has no failpoints.
 #[cfg(not(feature = "failpoints"))]
 #[macro_export]
 macro_rules! point {
     ($($arguments:tt)*) => {};
 }
 
-/// Whether a step is to be left out: `return(any)` at its place says so. False in a build without failpoints.
+/// Declares a failpoint that skips an operation. Evaluates to true if the failpoint is set to `return(...)`.
 #[cfg(feature = "failpoints")]
 #[macro_export]
 macro_rules! skip {
@@ -69,7 +70,7 @@ macro_rules! skip {
     };
 }
 
-/// False, in this build.
+/// Always false, because this build has no failpoints.
 #[cfg(not(feature = "failpoints"))]
 #[macro_export]
 macro_rules! skip {
@@ -86,14 +87,14 @@ mod tests {
 
     use super::names;
 
-    /// Names in `failpoint::point!("…")` and `failpoint::skip!("…")` below a directory.
+    /// Collects the names used in `failpoint::point!` and `failpoint::skip!` in the sources under a directory.
     fn placed(directory: &Path, found: &mut Vec<String>) {
         for entry in fs::read_dir(directory).expect("the sources are readable") {
             let path = entry.expect("the sources are readable").path();
             if path.is_dir() && !path.ends_with("failpoint") && !path.ends_with("target") {
                 placed(&path, found);
             } else if path.extension().is_some_and(|e| e == "rs") {
-                let text = fs::read_to_string(&path).expect("a source is text");
+                let text = fs::read_to_string(&path).expect("a source file should be UTF-8");
                 for form in ["failpoint::point!(", "failpoint::skip!("] {
                     let names = text.split(form).skip(1).filter_map(|rest| rest.trim_start().strip_prefix('"'));
                     found.extend(names.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
@@ -103,17 +104,20 @@ mod tests {
     }
 
     #[test]
-    fn the_list_the_sources_and_the_page_name_the_same_places() {
+    fn the_list_the_sources_and_the_manual_name_the_same_failpoints() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut found = Vec::new();
         placed(&root.join("rust"), &mut found);
         let known: BTreeSet<String> = names::ALL.iter().map(|(name, _)| (*name).to_owned()).collect();
         assert_eq!(found.iter().cloned().collect::<BTreeSet<_>>(), known);
-        assert_eq!((found.len(), names::ALL.len()), (known.len(), known.len()), "each place has a name of its own");
-        assert!(known.len() >= 40, "there should be 40 places or more: {}", known.len());
-        let page = fs::read_to_string(root.join("docs/failpoints.md")).expect("docs/failpoints.md");
+        assert_eq!((found.len(), names::ALL.len()), (known.len(), known.len()), "failpoint names must be unique");
+        assert!(known.len() >= 40, "expected at least 40 failpoints, found {}", known.len());
+        let page = fs::read_to_string(root.join("docs/internals/failpoints.md")).expect("docs/internals/failpoints.md");
         for (name, what) in names::ALL {
-            assert!(page.contains(&format!("| `{name}` | {what} |")), "docs/failpoints.md lacks the row of {name}");
+            assert!(
+                page.contains(&format!("| `{name}` | {what} |")),
+                "docs/internals/failpoints.md has no matching row for {name}. Copy it from names.rs"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What happens at a place: counted, then decided by the crate `fail`.
+//! Handles a failpoint hit by counting it and running the action configured in the `fail` crate.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, Once, PoisonError};
@@ -10,10 +10,10 @@ const CRASH: &str = "crash";
 static HITS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 static SETUP: Once = Once::new();
 
-/// Reads `FAILPOINTS`, and listens where `TASKQUORUM_FAILPOINTS` says; once.
+/// Reads `FAILPOINTS` and starts the control socket at `TASKQUORUM_FAILPOINTS`. Only the first call has an effect.
 ///
 /// # Panics
-/// If either cannot be used: a test that believes in failpoints must not run without.
+/// Panics if either variable is invalid, so that a test never runs without the failpoints it expects.
 pub fn setup() {
     SETUP.call_once(|| {
         for setting in std::env::var("FAILPOINTS").unwrap_or_default().split(';').filter(|s| !s.trim().is_empty()) {
@@ -28,30 +28,30 @@ pub fn setup() {
     });
 }
 
-/// Sets the actions of a place.
+/// Sets the actions of a failpoint.
 ///
 /// # Errors
-/// There is no such place, or `fail` does not understand the actions.
+/// Fails if the failpoint does not exist or the `fail` crate cannot parse the actions.
 pub fn configure(name: &str, actions: &str) -> Result<(), String> {
     if !names::ALL.iter().any(|(known, _)| *known == name) {
-        return Err(format!("there is no failpoint {name:?}"));
+        return Err(format!("there is no failpoint {name:?}. See docs/internals/failpoints.md for the valid names"));
     }
     fail::cfg(name, actions)
 }
 
-/// How often each place was reached.
+/// Returns the number of times that each failpoint has been reached.
 pub fn hits() -> BTreeMap<&'static str, u64> {
     HITS.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// Does what is set for a place; the reason if its step is to fail or to be left out.
+/// Runs the action configured for a failpoint. Returns a reason if the operation should fail or be skipped.
 pub fn reach(name: &'static str) -> Option<String> {
     *HITS.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default() += 1;
     let returned = fail::eval(name, |argument| argument.unwrap_or_default())?;
     if returned == CRASH {
-        // Raw and at once: no destructor, no buffer, no other thread does anything more.
+        // Exit immediately, without running destructors, flushing buffers or letting other threads continue.
         eprintln!("taskquorum: crashed at the failpoint {name}");
-        // SAFETY: ends the process and touches nothing.
+        // SAFETY: `_exit` terminates the process and accesses no memory.
         unsafe { libc::_exit(CRASH_CODE) }
     }
     Some(format!("failpoint {name}: {returned}"))

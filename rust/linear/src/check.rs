@@ -1,4 +1,5 @@
-//! A whole history: each object apart (P-composition: a history is linearizable if and only if each object's is).
+//! Checks a whole history of operations for linearizability. Each key, lock and task is checked separately, because a history is
+//! linearizable if and only if the operations on each object are.
 
 use std::fmt::Write;
 
@@ -10,31 +11,32 @@ use crate::search::{Budget, Verdict, search};
 use crate::task::Task;
 use crate::{Model, Timed};
 
-/// What was found about one object that is not known to be linearizable.
+/// The report for one key, lock or task whose operations are not linearizable, or for which the search reached its limits.
 #[derive(Clone, Debug)]
 pub struct Finding {
-    /// `key NAME`, `lock NAME` or `task NAME`.
+    /// The object, as `key NAME`, `lock NAME` or `task NAME`.
     pub object: String,
-    /// Lines of the file whose operations cannot be explained together; empty when only the search's budget ran out.
+    /// Line numbers of the operations that contradict each other. Empty if the search reached its step or cache limit.
     pub lines: Vec<usize>,
-    /// For people.
+    /// A human-readable explanation.
     pub text: String,
 }
 
-/// What was found about a history.
+/// The result of checking a history.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub operations: usize,
     pub objects: usize,
-    /// Operations of the object with the most.
+    /// The largest number of operations on any one object.
     pub longest: usize,
-    /// Not linearizable. The first is the one with the shortest prefix.
+    /// The objects whose operations are not linearizable. Those that go wrong after the fewest operations come first.
     pub violations: Vec<Finding>,
-    /// Not decided within the budget.
+    /// The objects for which the search reached its step or cache limit without a result.
     pub unknown: Vec<Finding>,
 }
 
-/// Checks every object. The budget is for each object afresh.
+/// Checks every key, lock and task in the history for linearizability. The search limits in `budget` apply to each one
+/// separately.
 pub fn check(history: &History, budget: Budget) -> Report {
     let mut report = Report { operations: history.operations, ..Report::default() };
     let mut found: Vec<(usize, Finding)> = Vec::new();
@@ -63,7 +65,10 @@ fn object<M: Model>(
     match search::<M>(operations, &mut budget) {
         Verdict::Linearizable(_) => None,
         Verdict::Exhausted => {
-            let text = format!("{object}: not decided within the budget ({} operations)\n", operations.len());
+            let text = format!(
+                "{object}: not decided within the budget ({} operations). Raise --steps-max or --cache-max\n",
+                operations.len()
+            );
             report.unknown.push(Finding { object, lines: Vec::new(), text });
             None
         }

@@ -1,33 +1,37 @@
-//! Reduces a history that is not linearizable to what shows it.
+//! Reduces a history that is not linearizable to a small set of operations that contradict each other.
 //!
-//! First the shortest prefix in time: whatever is not linearizable stays so when more happens, so that bisection finds
-//! the return that made it impossible. Then each operation of the prefix is forgotten in turn (a look at the object is
-//! left out, a change becomes one of unknown outcome); what stays impossible without an operation's answer was not shown
-//! by it. Forgetting only allows more, so what is left is impossible by itself.
+//! The first step finds the shortest prefix of the history that is not linearizable. Adding operations never makes such a prefix
+//! linearizable again, so a binary search can find it.
+//!
+//! The second step tries to ignore the response of each operation in that prefix. A read is removed, and a write is treated as
+//! having an unknown outcome. If the history is still not linearizable, that response is not part of the contradiction and stays
+//! ignored. Ignoring a response only allows more orderings, so the remaining responses are a real contradiction.
 
 use crate::search::{Budget, Verdict, search};
 use crate::{Model, Timed};
 
-/// Steps for one attempt to forget an operation; an attempt that needs more keeps it.
+/// Maximum number of search steps for testing whether an operation's response is irrelevant to a linearizability violation. If
+/// the test needs more steps, the operation stays in the report.
 const FORGET_STEPS_MAX: u64 = 200_000;
-/// A longer prefix is shown as it is.
+/// If the failing part of a history has more operations than this, all of them are reported, without trying to remove irrelevant
+/// ones.
 const FORGET_OPERATIONS_MAX: usize = 2_000;
 
-/// What shows that an object is not linearizable. Indices are those of the operations handed in, in the order of calls.
+/// The evidence that an object is not linearizable. Indexes refer to the input operations, in the order of their calls.
 #[derive(Clone, Debug)]
 pub struct Reason {
-    /// How many operations were called before the prefix ended.
+    /// Number of operations in the shortest prefix of the history that is not linearizable.
     pub prefix: usize,
-    /// The operation whose return ended the shortest prefix that is not linearizable.
+    /// Index of the operation whose response first made the history non-linearizable.
     pub last: usize,
-    /// What cannot be explained together.
+    /// The operations that contradict each other.
     pub offending: Vec<usize>,
-    /// Changes before the end of the prefix whose answers do not matter: they do not explain it either, whether they
-    /// happened or not.
+    /// Indexes of the writes that are irrelevant to the violation. The history is not linearizable whether or not they took
+    /// effect.
     pub others: Vec<usize>,
 }
 
-/// The history up to `end`: what returned later is under way, with an unknown outcome.
+/// Returns the history up to time `end`. Operations that returned later are treated as having an unknown outcome.
 fn prefix<M: Model>(operations: &[Timed<M::Operation>], end: u64) -> Vec<(usize, Timed<M::Operation>)> {
     let mut kept = Vec::new();
     for (index, operation) in operations.iter().enumerate().filter(|(_, operation)| operation.called <= end) {
@@ -45,12 +49,14 @@ fn verdict<M: Model>(kept: &[(usize, Timed<M::Operation>)], budget: &mut Budget)
     search::<M>(&operations, budget)
 }
 
-/// Explains why `operations`, which are known not to be linearizable, are not. `None` when the budget is used up before.
+/// Finds a small set of operations that contradict each other. The caller must already know that `operations` are not
+/// linearizable. Returns `None` if the search reaches the limits in `budget` first.
 pub fn explain<M: Model>(operations: &[Timed<M::Operation>], budget: &mut Budget) -> Option<Reason> {
     let mut ends: Vec<(u64, usize)> =
         operations.iter().enumerate().filter_map(|(index, operation)| Some((operation.returned?, index))).collect();
     ends.sort_unstable();
-    // The first return after which it is impossible lies in low..=high.
+    // Binary search for the first response that makes the history non-linearizable. Its position in `ends` is always in
+    // `low..=high`.
     let (mut low, mut high) = (0, ends.len().checked_sub(1)?);
     while low < high {
         let middle = low + (high - low) / 2;
@@ -71,7 +77,7 @@ pub fn explain<M: Model>(operations: &[Timed<M::Operation>], budget: &mut Budget
     Some(Reason { prefix, last, offending: indices(answered), others: indices(open) })
 }
 
-/// Forgets what can be forgotten, the oldest first.
+/// Discards the response of each operation, oldest first, if the history is still not linearizable without that response.
 fn forget<M: Model>(kept: &mut Vec<(usize, Timed<M::Operation>)>, budget: &mut Budget) {
     let mut at = 0;
     while at < kept.len() {

@@ -1,4 +1,4 @@
-//! The format of docs/history-format.md: one JSON object a line, one line an operation.
+//! Reads the format in docs/internals/history-format.md, which has one JSON object per line for each operation.
 
 use std::collections::BTreeMap;
 use std::io::BufRead;
@@ -10,21 +10,21 @@ use thiserror::Error;
 
 use crate::{Timed, key, lock, task};
 
-/// Operations of one file: more is refused rather than held.
+/// Maximum number of operations in one file. Larger files are rejected to limit memory use.
 pub const OPERATIONS_MAX: usize = 10_000_000;
 
-/// Why a file could not be read. Lines count from 1.
+/// The reason why a history file could not be read. Line numbers start at 1.
 #[derive(Debug, Error)]
 pub enum Malformed {
     #[error("line {line}: {what}")]
     Line { line: usize, what: String },
-    #[error("more than {OPERATIONS_MAX} operations")]
+    #[error("the history has more than {OPERATIONS_MAX} operations. Split it by object, or record a shorter run")]
     TooLong,
     #[error(transparent)]
     Read(#[from] std::io::Error),
 }
 
-/// All operations, by the object they are on.
+/// All recorded operations, grouped by the key, lock or task that they act on.
 #[derive(Debug, Default)]
 pub struct History {
     pub keys: BTreeMap<String, Vec<Timed<key::Operation>>>,
@@ -37,9 +37,9 @@ pub struct History {
 #[serde(rename_all = "snake_case")]
 enum Outcome {
     Answered,
-    /// It may have happened, or may yet happen.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
-    /// The answer says that nothing was done.
+    /// The response says that the operation had no effect.
     None,
 }
 
@@ -65,7 +65,7 @@ struct Line {
     outcome: Outcome,
     #[serde(default)]
     answer: Value,
-    /// For people: the node that was asked.
+    /// The node that received the request. The checker ignores this field.
     #[serde(default, rename = "node")]
     _node: Option<String>,
 }
@@ -76,7 +76,7 @@ impl Line {
             Value::Null => Value::String(self.operation.clone()),
             argument => serde_json::json!({ &self.operation: argument }),
         };
-        serde_json::from_value(call).map_err(|error| format!("operation or argument: {error}"))
+        serde_json::from_value(call).map_err(|error| format!("invalid operation or argument: {error}"))
     }
 
     fn answer<A: DeserializeOwned>(&self) -> Result<Option<A>, String> {
@@ -84,7 +84,7 @@ impl Line {
             return if self.answer.is_null() {
                 Ok(None)
             } else {
-                Err("answer: there is none where the outcome is unknown".into())
+                Err("answer: must be omitted or null when the outcome is unknown".into())
             };
         }
         serde_json::from_value(self.answer.clone()).map(Some).map_err(|error| format!("answer: {error}"))
@@ -96,11 +96,12 @@ impl Line {
     }
 }
 
-/// Reads a history. Empty lines and lines that begin with `#` are passed over, and so are operations that did nothing.
+/// Reads a history. Skips empty lines, lines that start with `#`, and operations that had no effect.
 ///
 /// # Errors
-/// [`Malformed`], naming the line and the field; also when one process has two operations under way at once (those of one
-/// request, with equal times, are one: a poll's answer can list several tasks).
+/// Returns [`Malformed`] with the line and field of an invalid operation. It is also an error for one process to have two
+/// overlapping operations. Operations with identical times are allowed, because they come from one request, such as a poll that
+/// returns several tasks.
 pub fn read(input: impl BufRead) -> Result<History, Malformed> {
     let mut history = History::default();
     let mut busy: BTreeMap<u64, Vec<(u64, u64, usize)>> = BTreeMap::new();
@@ -116,8 +117,10 @@ pub fn read(input: impl BufRead) -> Result<History, Malformed> {
         let bad = |what: String| Malformed::Line { line: number, what };
         let line: Line = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
         match (line.outcome, line.return_us) {
-            (Outcome::Answered, None) => return Err(bad("return_us: an answered operation has returned".into())),
-            (_, Some(returned)) if returned < line.call_us => return Err(bad("return_us: it lies before call_us".into())),
+            (Outcome::Answered, None) => return Err(bad("return_us: is required when the outcome is answered".into())),
+            (_, Some(returned)) if returned < line.call_us => {
+                return Err(bad("return_us: must not be earlier than call_us".into()));
+            }
             _ => {}
         }
         let end = line.return_us.filter(|_| line.outcome != Outcome::Unknown).unwrap_or(u64::MAX);
@@ -145,7 +148,11 @@ pub fn read(input: impl BufRead) -> Result<History, Malformed> {
         if let Some(pair) =
             spans.windows(2).find(|pair| pair[1].0 < pair[0].1 && (pair[0].0, pair[0].1) != (pair[1].0, pair[1].1))
         {
-            let what = format!("process {process} called while its operation of line {} was under way", pair[0].2);
+            let what = format!(
+                "process {process} started this operation while its operation on line {} was in progress. Give concurrent \
+                 operations different process numbers",
+                pair[0].2
+            );
             return Err(Malformed::Line { line: pair[1].2, what });
         }
     }

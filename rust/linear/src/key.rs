@@ -1,7 +1,7 @@
-//! A key of `/state`: a register with compare.
+//! The model of a key in `/state`, which is a register with compare-and-set.
 //!
-//! What always holds of one copy: each write gives the key a revision larger than any before it, and a version one larger
-//! than before it (1 if there was none). Answers carry both, so that they tell even equal values apart.
+//! Each write gives the key a revision higher than all earlier ones, and increments its version (which starts at 1). Responses
+//! include both numbers, so they can distinguish two writes of the same value.
 
 use std::collections::HashSet;
 
@@ -9,28 +9,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Model, Timed};
 
-/// What was asked of a key.
+/// A request on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
     Get,
-    /// Writes without a condition.
+    /// Writes the value unconditionally.
     Put {
         value: i64,
     },
-    /// Writes if the key's revision is this one (`If-Match`).
+    /// Writes the value if the key has this revision (`If-Match`).
     PutIf {
         value: i64,
         revision: u64,
     },
-    /// Writes if there is no such key (`If-None-Match: *`).
+    /// Writes the value if the key does not exist (`If-None-Match: *`).
     Create {
         value: i64,
     },
     Delete,
 }
 
-/// A key as an answer shows it. An answer about a condition that did not hold shows no value.
+/// A key as it appears in a response. The response to a failed condition has no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shown {
@@ -40,13 +40,13 @@ pub struct Shown {
     pub version: u64,
 }
 
-/// What came back.
+/// The response to a request on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Answer {
-    /// Whether it was done (a read is always done).
+    /// Whether the request succeeded. This is always true for a read.
     pub ok: bool,
-    /// The key as it was left by a write, or found by a read or a condition; none: there was no such key.
+    /// The key after a write, or as found by a read or a failed condition. `None` means that the key did not exist.
     #[serde(default)]
     pub key: Option<Shown>,
 }
@@ -54,20 +54,22 @@ pub struct Answer {
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     pub call: Call,
-    /// None: unknown.
+    /// The response, or `None` if the outcome is unknown.
     pub answer: Option<Answer>,
 }
 
-/// What is known of a revision.
+/// A revision that is known either exactly or only by a lower bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Revision {
     Is(u64),
-    /// Given by a write whose answer nobody saw.
+    /// The revision is only known to be greater than this value, because the response to the write that set it was never
+    /// received.
     Above(u64),
 }
 
 impl Revision {
-    /// It turned out to be `found`.
+    /// Returns the revision after a response has shown it to be `found`, or `None` if that contradicts the known revision or
+    /// lower bound.
     fn seen(self, found: u64) -> Option<Self> {
         let agrees = match self {
             Self::Is(known) => known == found,
@@ -90,7 +92,7 @@ struct Stored {
     revision: Revision,
 }
 
-/// The key, and a bound that every later revision is above.
+/// The modelled state of a key: its stored value, if any, and a lower bound for all later revisions (`floor`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     stored: Option<Stored>,
@@ -98,7 +100,7 @@ pub struct State {
 }
 
 impl State {
-    /// The state once an answer has shown the key, or `None` if it is not as shown.
+    /// Returns the state after a response has shown the key, or `None` if the response contradicts the state.
     fn seen(self, shown: Option<Shown>) -> Option<Self> {
         match (self.stored, shown) {
             (None, None) => Some(self),
@@ -126,7 +128,7 @@ impl State {
     }
 }
 
-/// The model.
+/// The [`Model`] implementation for keys.
 #[derive(Debug)]
 pub enum Key {}
 
@@ -141,7 +143,8 @@ impl Model for Key {
     fn step(state: &State, operation: &Operation) -> Option<State> {
         let Operation { call, answer } = *operation;
         let refused = answer.is_some_and(|answer| !answer.ok);
-        // A refused operation is a look at the key, and the condition must not have held.
+        // The response to a rejected write shows the current key, so treat it as a read. The write's condition must also be false
+        // for that key.
         let looked = || state.seen(answer.and_then(|answer| answer.key));
         match call {
             Call::Get => looked().filter(|_| !refused && answer.is_some()),
@@ -167,7 +170,8 @@ impl Model for Key {
         (operation.call != Call::Get && !refused).then_some(Operation { answer: None, ..*operation })
     }
 
-    /// Values of unknown writes that no read has seen are as good as one value.
+    /// Speeds up the search by making interchangeable writes equal. All writes whose outcome is unknown and whose value was never
+    /// read get the same value.
     fn simplify(operations: &[Timed<Operation>]) -> Vec<Timed<Operation>> {
         let shown = |timed: &Timed<Operation>| timed.operation.answer.and_then(|answer| answer.key).and_then(|key| key.value);
         let seen: HashSet<i64> = operations.iter().filter_map(shown).collect();

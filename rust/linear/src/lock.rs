@@ -1,16 +1,17 @@
-//! A lock of `/locks`, held for longer than a history lasts, so that it never ends by itself.
+//! The model of a lock in `/locks`. The lock's time to live is longer than the test run, so it never expires.
 //!
-//! What always holds of one copy: it has one holder, or only such that share it; each grant has a larger token than those
-//! before it (those that come in together may have the same); it is released and renewed with its holder's token alone.
+//! A lock has either one exclusive holder or any number of shared holders. Each grant has a larger fencing token than earlier
+//! grants, although shared grants made together may have the same token. Only a holder's token can renew or release the lock.
 //!
-//! Whoever got no answer may have the lock, or have had it: the server gives it back when it sees that the client has gone. So
-//! such a hold may end at any moment, and the model lets it end when an answer says that it has.
+//! A client whose acquire request got no response may still have been granted the lock. The server releases that lock when it
+//! notices that the client is gone, which can happen at any time. The model therefore keeps such a holder until a later response
+//! shows that it no longer has the lock.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Model;
 
-/// What was asked of a lock. Owners are numbers; each asks once before it releases.
+/// A request on a lock. Owners are identified by numbers. An owner never acquires the lock again before releasing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
@@ -28,15 +29,15 @@ pub struct Shown {
     pub shared: bool,
 }
 
-/// What came back.
+/// The response to a request on a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Answer {
     pub ok: bool,
-    /// Of a grant.
+    /// The fencing token, if the lock was granted.
     #[serde(default)]
     pub token: Option<u64>,
-    /// All holders for `get`; for a refusal one of them, or nobody if it shows none.
+    /// The lock holders listed in the response. A `get` lists all holders, and a rejected request lists at most one.
     #[serde(default)]
     pub holders: Vec<Shown>,
 }
@@ -44,7 +45,7 @@ pub struct Answer {
 #[derive(Clone, Debug)]
 pub struct Operation {
     pub call: Call,
-    /// None: unknown.
+    /// The response, or `None` if the outcome is unknown.
     pub answer: Option<Answer>,
 }
 
@@ -52,13 +53,13 @@ pub struct Operation {
 struct Hold {
     owner: u64,
     shared: bool,
-    /// None: nobody saw the answer. It is above the floor of the moment.
+    /// The fencing token of this holder, or `None` if no response has shown it.
     token: Option<u64>,
-    /// The owner got the answer: nothing but a release ends the hold.
+    /// Whether the owner received the response that granted the lock. If so, it holds the lock until it releases it.
     sure: bool,
 }
 
-/// The holders in the order of owners, and a bound that every later token is above.
+/// The modelled state of a lock: its holders, sorted by owner, and the highest fencing token seen so far (`floor`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     holds: Vec<Hold>,
@@ -66,7 +67,8 @@ pub struct State {
 }
 
 impl State {
-    /// The state in which the holds of which `ends` is true have ended; `None` if one of them cannot have.
+    /// Returns the state without the lock holders for which `ends` is true. Returns `None` if one of them received its grant,
+    /// because such a holder keeps the lock until it releases it.
     fn without(&self, ends: impl Fn(&Hold) -> bool) -> Option<Self> {
         if self.holds.iter().any(|hold| hold.sure && ends(hold)) {
             return None;
@@ -74,7 +76,7 @@ impl State {
         Some(Self { holds: self.holds.iter().filter(|hold| !ends(hold)).copied().collect(), floor: self.floor })
     }
 
-    /// The state once an answer has shown a holder.
+    /// Returns the state after a response has shown a holder, or `None` if the response contradicts the state.
     fn seen(&self, shown: &Shown) -> Option<Self> {
         let mut state = self.clone();
         let hold = state.holds.iter_mut().find(|hold| hold.owner == shown.owner && hold.shared == shown.shared)?;
@@ -113,7 +115,7 @@ impl State {
     }
 }
 
-/// The model.
+/// The [`Model`] implementation for locks.
 #[derive(Debug)]
 pub enum Lock {}
 
@@ -137,7 +139,7 @@ impl Model for Lock {
                 shown.iter().try_fold(all, |state, shown| state.seen(shown))
             }
             Call::Acquire { .. } if refused.is_some() => {
-                // Somebody has it, whether the answer says who or not.
+                // The acquire request was rejected, so someone must hold the lock, even if the response lists no holder.
                 let shown = refused?.holders.iter().try_fold(state.clone(), |state, shown| state.seen(shown))?;
                 (!shown.holds.is_empty()).then_some(shown)
             }

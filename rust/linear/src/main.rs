@@ -1,6 +1,7 @@
-//! `linear-check FILE…`: checks recorded histories (docs/history-format.md).
+//! `linear-check FILE...` checks recorded histories for linearizability (docs/internals/history-format.md).
 //!
-//! Exit code: 0 all linearizable, 1 one is not, 2 one is not decided within the budget, 3 one could not be read.
+//! The exit code is 0 if all are linearizable, 1 if one is not, 2 if one could not be decided within the budget, and 3 if one
+//! could not be read.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -12,11 +13,11 @@ use linear::search::Budget;
 
 const USAGE: &str = "usage: linear-check [--steps-max N] [--cache-max N] FILE…
 
-Checks whether each history is linearizable. --steps-max bounds the operations tried for one object (default 50,000,000),
---cache-max the states remembered for it (default 2,000,000, about 200 bytes each).
-Exit code: 0 all are, 1 one is not, 2 one is not decided within these bounds, 3 one could not be read.";
+Checks whether each history is linearizable. --steps-max limits the operations tried per object (default 50,000,000).
+--cache-max limits the states cached per object (default 2,000,000, about 200 bytes each).
+Exit code: 0 if all are linearizable, 1 if one is not, 2 if one is undecided within these limits, 3 if one is unreadable.";
 
-/// Findings shown for one file.
+/// Maximum number of findings to print for one file.
 const SHOWN_MAX: usize = 3;
 
 fn main() -> ExitCode {
@@ -27,7 +28,7 @@ fn main() -> ExitCode {
         let mut number = || arguments.next().and_then(|text| text.parse::<u64>().ok()).filter(|number| *number > 0);
         match argument.as_str() {
             "--steps-max" | "--cache-max" => {
-                let Some(value) = number() else { return usage(&format!("{argument} needs a number above 0")) };
+                let Some(value) = number() else { return usage(&format!("{argument} must be followed by a positive integer")) };
                 if argument == "--steps-max" {
                     budget.steps_max = value;
                 } else {
@@ -43,7 +44,7 @@ fn main() -> ExitCode {
         }
     }
     if files.is_empty() {
-        return usage("no file");
+        return usage("pass at least one history file");
     }
     ExitCode::from(
         files.iter().map(|file| one(file, budget)).max_by_key(|code| [0, 2, 1, 3].iter().position(|c| c == code)).unwrap_or(0),

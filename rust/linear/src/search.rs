@@ -1,25 +1,24 @@
-//! The search of Wing and Gong with the cache of Lowe, for one object.
+//! Searches for a valid sequential order of the operations on one object, using the algorithm of Wing and Gong with Lowe's cache.
 //!
-//! Calls and returns lie in a list in the order of time. The search walks it from the front: a call is linearized if the
-//! model takes it and no earlier branch linearized the same operations and came to the same state; its call and return
-//! then leave the list and the walk begins again. A return that is met means that its operation had to be linearized
-//! before: the last one linearized is taken back. An operation of unknown outcome has a call alone, so that it is never
-//! missed: the search is over when no return is left.
+//! The calls and returns of all operations are kept in a list in time order, which the search walks from the front. At a call, it
+//! tries that operation as the next one in the order. The model must accept the operation, and no earlier branch may have reached
+//! the same state with the same operations. The call and its return are then removed from the list, and the walk restarts.
+//! Reaching a return means that its operation should already be in the order, so the search backtracks by one operation. An
+//! operation with an unknown outcome has no return and so is optional. The search succeeds when no return is left.
 //!
-//! Of operations of unknown outcome that do the same only the one called first is tried: whatever order has a later one
-//! instead has the same answers with the two exchanged. Without this, twenty lost answers on one object are a million subsets.
+//! Among equivalent operations with unknown outcomes, only the earliest is tried, because swapping two of them changes no
+//! response. Without this rule, twenty lost responses on one object would give a million subsets to search.
 
 use std::collections::HashSet;
 
 use crate::{Model, Timed};
 
-/// What the search may cost. Both bounds end it with [`Verdict::Exhausted`].
+/// Limits on the cost of a search. Reaching either limit ends the search with [`Verdict::Exhausted`].
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// Operations tried on a state.
+    /// Maximum number of search steps. One step tries to apply one operation to the model.
     pub steps_max: u64,
-    /// Pairs of operations linearized and state that are remembered, all objects of a history together at their peak:
-    /// about 200 bytes each.
+    /// Maximum number of (linearized operations, state) pairs in the cache at any time. Each takes about 200 bytes.
     pub cache_max: usize,
 }
 
@@ -29,18 +28,18 @@ impl Default for Budget {
     }
 }
 
-/// What the search found. Indices are those of the operations handed in.
+/// The result of a search. Indexes refer to the input operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// In this order. Operations of unknown outcome that are not in it did not happen.
+    /// The history is linearizable in this order. Operations with unknown outcomes that are not listed never took effect.
     Linearizable(Vec<usize>),
-    /// In no order; the longest that was found.
+    /// The history is not linearizable. The value is the longest valid sequence of operations that the search found.
     Impossible(Vec<usize>),
-    /// The budget was used up first.
+    /// The search reached its step or cache limit without a result.
     Exhausted,
 }
 
-/// End of the list, and the mark of a call that never returned.
+/// Marks the end of the list, and the missing return of an operation with an unknown outcome.
 const NONE: usize = usize::MAX;
 
 #[derive(Clone, Copy)]
@@ -51,16 +50,17 @@ struct Entry {
     previous: usize,
 }
 
-/// Calls and returns, doubly linked. Entry 0 is the head and stands for nothing.
+/// A doubly linked list of calls and returns. Entry 0 is a sentinel head.
 struct List {
     entries: Vec<Entry>,
-    /// Call and return of each operation.
+    /// The positions of each operation's call and return in `entries`.
     places: Vec<(usize, usize)>,
 }
 
 impl List {
     fn new<O>(operations: &[Timed<O>]) -> Self {
-        // At the same moment calls come first: operations that only touch are taken as concurrent.
+        // At equal times, sort calls before returns. An operation that starts exactly when another returns then counts as
+        // concurrent with it.
         let mut moments: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
         for (index, operation) in operations.iter().enumerate() {
             moments.push((operation.called, false, index));
@@ -119,7 +119,7 @@ impl List {
     }
 }
 
-/// For each operation of unknown outcome: the latest one called before it that does the same, if any.
+/// For each operation with an unknown outcome, returns the latest equivalent operation that was called before it, if any.
 fn twins<M: Model>(operations: &[Timed<M::Operation>]) -> Vec<Option<usize>> {
     let mut open: Vec<usize> = (0..operations.len()).filter(|index| operations[*index].returned.is_none()).collect();
     open.sort_by_key(|index| (operations[*index].called, *index));
@@ -131,7 +131,7 @@ fn twins<M: Model>(operations: &[Timed<M::Operation>]) -> Vec<Option<usize>> {
     twins
 }
 
-/// Searches for an order of `operations` on one object. `budget.steps_max` is lowered by the steps taken.
+/// Searches for a valid order of the `operations` on one object. Subtracts the steps taken from `budget.steps_max`.
 pub fn search<M: Model>(operations: &[Timed<M::Operation>], budget: &mut Budget) -> Verdict {
     let operations = &M::simplify(operations)[..];
     let twins = twins::<M>(operations);

@@ -1,16 +1,17 @@
-//! A task of the queue, known by an idempotency key or an id: submitted once, handed over under growing epochs, ended once.
+//! The model of a task, identified by its idempotency key or id. A task is submitted once, handed over to agents, and finishes
+//! once. Its epoch is a counter that distinguishes successive assignments.
 //!
-//! Between operations the cluster moves a task by itself: it assigns it, sees it started, takes it back (epoch + 1), parks
-//! it. So an answer that shows the task need not show it as the last one did, only as it can have become since.
+//! Between requests, the cluster changes a task on its own. It assigns it, marks it as started, revokes it (which increments the
+//! epoch) or parks it. A response may therefore show any state that is reachable from the state in the previous response.
 //!
-//! What always holds of one copy:
-//! - The first submit fixes the id; every later one answers with it.
-//! - The epoch never falls, and at one epoch the status only goes from assigned to running, under one holder.
-//! - One epoch is handed over to one agent. A hand-over may be **late**: the node that answers the poll reads its own state,
-//!   so the task may have been taken back already; the epoch then fences the agent. So a hand-over is only checked against
-//!   who else held that epoch, and it never shows an epoch that is not yet.
-//! - It is completed once, by an agent that held it under the epoch at that moment; the same completion again is accepted.
-//!   Completed and cancelled never change again.
+//! Invariants:
+//! - The first submit sets the id, and every later submit returns the same id.
+//! - The epoch never decreases. Within one epoch the task has one holder, and its status only goes from assigned to running.
+//! - Each epoch is handed over to only one agent. The node that serves an agent's poll may be lagging, so it can hand over a task
+//!   that was already revoked. That is safe, because requests with an old epoch are rejected. The model therefore checks only
+//!   that no other agent held that epoch and that the task has reached it.
+//! - A task is completed once, by the agent that holds its current epoch. Retrying the same completion is accepted. A completed
+//!   or cancelled task never changes again.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::Model;
 
-/// What was asked.
+/// A request on a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
     Submit,
     Get,
-    /// A poll's answer listed the task.
+    /// The response to an agent's poll included the task.
     HandOver {
         agent: String,
         epoch: u32,
@@ -34,7 +35,7 @@ pub enum Call {
         epoch: u32,
         result: i64,
     },
-    /// `mode: kill`.
+    /// Cancels the task with `mode: kill`.
     Cancel,
 }
 
@@ -59,7 +60,7 @@ impl Status {
     }
 }
 
-/// A task as an answer shows it.
+/// A task as it appears in a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shown {
@@ -69,20 +70,20 @@ pub struct Shown {
     pub status: Option<Status>,
     #[serde(default)]
     pub epoch: Option<u32>,
-    /// Who holds it, or completed it.
+    /// The agent that holds the task or completed it.
     #[serde(default)]
     pub agent: Option<String>,
     #[serde(default)]
     pub result: Option<i64>,
 }
 
-/// What came back.
+/// The response to a request on a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Answer {
-    /// Whether it was accepted (a read always is).
+    /// Whether the request was accepted. This is always true for a read.
     pub ok: bool,
-    /// The task as it was found or left; none: there was no such task, or the answer did not show it.
+    /// The task as the request found or left it. `None` means that the task did not exist or the response did not include it.
     #[serde(default)]
     pub task: Option<Shown>,
 }
@@ -90,7 +91,7 @@ pub struct Answer {
 #[derive(Clone, Debug)]
 pub struct Operation {
     pub call: Call,
-    /// None: unknown.
+    /// The response, or `None` if the outcome is unknown.
     pub answer: Option<Answer>,
 }
 
@@ -99,7 +100,8 @@ type Agent = Option<String>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Stage {
     Absent,
-    /// As last shown, at the state's epoch; the cluster may have moved it on since.
+    /// The task has not finished. The fields hold the values from the latest response, and the cluster may have changed them
+    /// since.
     Live {
         status: Status,
         agent: Agent,
@@ -111,22 +113,22 @@ enum Stage {
     Cancelled,
 }
 
-/// What is known of the task.
+/// The known state of the task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// None before the first submit, and after one whose answer nobody saw.
+    /// The task's id, or `None` if no response has shown it yet.
     id: Option<String>,
     stage: Stage,
-    /// The epoch as last shown. Exact unless the task is live, or `epoch_open`.
+    /// The task's epoch in the latest response. The real epoch may be higher if the task is unfinished or `epoch_open` is set.
     epoch: u32,
-    /// A cancel whose answer nobody saw left an epoch that is not known, at or above `epoch`.
+    /// Whether `epoch` is only a lower bound, because the response to a cancellation was never received.
     epoch_open: bool,
-    /// Who held which epoch: nobody, or the one.
+    /// The agent that held the task in each epoch seen so far, or `None` if the task was unassigned in that epoch.
     holders: BTreeMap<u32, Agent>,
 }
 
 impl State {
-    /// With `agent` as the holder of `epoch`, unless another (or nobody) was.
+    /// Records `agent` as the holder of `epoch`. Returns `None` if a different holder is already known.
     fn holding(mut self, epoch: u32, agent: Agent) -> Option<Self> {
         let known = self.holders.entry(epoch).or_insert_with(|| agent.clone());
         (*known == agent).then_some(self)
@@ -138,7 +140,7 @@ impl State {
         (known == shown).then_some(self)
     }
 
-    /// The cluster has moved a live task to `status` at `epoch` by itself.
+    /// Returns the state after the cluster has moved a live task to `status` and `epoch`, or `None` if it cannot have done so.
     fn moved(self, status: Status, epoch: u32, agent: Agent) -> Option<Self> {
         let Stage::Live { status: before, agent: holder } = &self.stage else { return None };
         let reachable = if epoch == self.epoch {
@@ -153,14 +155,16 @@ impl State {
         now.holding(epoch, agent)
     }
 
-    /// A cancelled task shows `epoch`, which nobody holds.
+    /// Returns the state after a response has shown the task as cancelled at `epoch`, or `None` if that contradicts the state. No
+    /// agent may hold the task in that epoch.
     fn cancelled_at(self, epoch: u32) -> Option<Self> {
         let agrees = if self.epoch_open { epoch >= self.epoch } else { epoch == self.epoch };
         let now = Self { epoch, epoch_open: false, ..self };
         if agrees { now.holding(epoch, None) } else { None }
     }
 
-    /// An answer has shown the task (a status is shown together with the epoch, or not at all).
+    /// Returns the state after a response has shown the task, or `None` if the response contradicts the state. A response shows
+    /// the status and the epoch together or not at all.
     fn seen(self, shown: Option<&Shown>) -> Option<Self> {
         let Some(shown) = shown else { return (self.stage == Stage::Absent).then_some(self) };
         if self.stage == Stage::Absent {
@@ -247,7 +251,7 @@ impl State {
     }
 }
 
-/// The model.
+/// The [`Model`] implementation for tasks.
 #[derive(Debug)]
 pub enum Task {}
 

@@ -1,4 +1,5 @@
-//! The search against a checker that tries every order, on tiny histories; and histories of a real object, which must pass.
+//! Compares the linearizability search with a brute-force checker on small histories. Also checks that histories produced by a
+//! correct implementation are accepted.
 #![allow(clippy::unwrap_used)]
 
 use linear::key::{self, Key};
@@ -10,8 +11,8 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-/// Whether some order of `left` from `state` respects time: nothing is taken while something that had returned before it
-/// was called is still left.
+/// Returns whether the operations in `left` can be applied to `state` in an order that respects real time. An operation cannot
+/// come before one that had already returned when it was called.
 fn brute<M: Model>(state: &M::State, left: &[Timed<M::Operation>]) -> bool {
     let Some(first_return) = left.iter().filter_map(|operation| operation.returned).min() else { return true };
     (0..left.len()).filter(|at| left[*at].called <= first_return).any(|at| {
@@ -27,13 +28,13 @@ fn found<M: Model>(operations: &[Timed<M::Operation>]) -> bool {
     match search::<M>(operations, &mut Budget::default()) {
         Verdict::Linearizable(_) => true,
         Verdict::Impossible(_) => false,
-        Verdict::Exhausted => panic!("the budget is ample"),
+        Verdict::Exhausted => panic!("the default search budget must be enough"),
     }
 }
 
 type Span = (u64, u64, bool);
 
-/// Begin, length, whether the outcome is unknown.
+/// Generates an operation's start time, its duration and whether its outcome is unknown.
 fn span() -> impl Strategy<Value = Span> {
     (0u64..20, 0u64..12, prop::bool::weighted(0.2))
 }
@@ -134,7 +135,7 @@ fn lock_history() -> impl Strategy<Value = Vec<Timed<lock::Operation>>> {
     })
 }
 
-/// Compares on `cases` histories and returns how many were linearizable.
+/// Compares both checkers on `cases` random histories, and returns how many of them were linearizable.
 fn compare<M: Model>(history: impl Strategy<Value = Vec<Timed<M::Operation>>>, cases: usize) -> usize {
     let mut runner = TestRunner::deterministic();
     let mut linearizable = 0;
@@ -147,7 +148,7 @@ fn compare<M: Model>(history: impl Strategy<Value = Vec<Timed<M::Operation>>>, c
     linearizable
 }
 
-/// Both verdicts must be common, or the comparison shows nothing.
+/// Both verdicts must occur often, or the comparison would prove nothing.
 #[test]
 fn the_search_agrees_with_brute_force_on_keys() {
     let linearizable = compare::<Key>(key_history(), 30_000);
@@ -166,7 +167,8 @@ fn the_search_agrees_with_brute_force_on_tasks() {
     assert!((300..29_000).contains(&linearizable), "{linearizable}");
 }
 
-/// What one copy of a key answers, computed without the model: revisions by a counter that other keys also raise.
+/// Runs the calls on an unreplicated key, without using the model, and returns the history. Revisions come from a counter that
+/// writes to other keys also increase.
 fn execute(calls: &[(key::Call, Span, u64)]) -> Vec<Timed<key::Operation>> {
     let (mut stored, mut counter) = (None::<(i64, u64, u64)>, 0);
     let mut history = Vec::new();
@@ -176,7 +178,7 @@ fn execute(calls: &[(key::Call, Span, u64)]) -> Vec<Timed<key::Operation>> {
             stored.map(|(value, revision, version)| key::Shown { value: with.then_some(value), revision, version })
         };
         let call = match *call {
-            // A condition on what is there, mostly.
+            // Usually use the key's current revision as the condition, so that the write succeeds.
             key::Call::PutIf { value, revision } if revision % 4 != 0 => {
                 key::Call::PutIf { value, revision: stored.map_or(revision, |(_, revision, _)| revision) }
             }
@@ -201,7 +203,7 @@ fn execute(calls: &[(key::Call, Span, u64)]) -> Vec<Timed<key::Operation>> {
                 key::Answer { ok: true, key: shown(false, stored) }
             }
         };
-        // It takes effect at 10 · at, somewhere within its span.
+        // The operation takes effect at this moment, which lies between its call and its return.
         let moment = 1000 + 10 * at as u64;
         let operation = key::Operation { call, answer: Some(answer) };
         let open = Key::forget(&operation);
@@ -213,17 +215,17 @@ fn execute(calls: &[(key::Call, Span, u64)]) -> Vec<Timed<key::Operation>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// However long operations take and however many answers are lost, what one copy answered is linearizable.
+    /// The history of an unreplicated key is linearizable, however long operations take and however many responses are lost.
     #[test]
-    fn what_one_copy_answered_is_linearizable(
+    fn the_history_of_an_unreplicated_key_is_linearizable(
         calls in prop::collection::vec((key_operation().prop_map(|operation| operation.call), span(), 0u64..3), 1..60)
     ) {
         prop_assert!(found::<Key>(&execute(&calls)));
     }
 
-    /// One answer exchanged for that of another read is found out, unless brute force, too, finds an order for it.
+    /// After one response is replaced by that of another operation, the search and the brute-force checker must still agree.
     #[test]
-    fn an_exchanged_answer_is_judged_as_by_brute_force(
+    fn a_swapped_response_gets_the_same_verdict_as_from_brute_force(
         calls in prop::collection::vec((key_operation().prop_map(|operation| operation.call), span(), 0u64..3), 2..8),
         one in any::<prop::sample::Index>(),
         other in any::<prop::sample::Index>(),
@@ -241,10 +243,10 @@ proptest! {
     }
 }
 
-/// Forty writes get no answer; reads between them show that every third happened, always the newest one. Without the
-/// exchange of alike operations the budget runs out.
+/// Forty writes get no response, and every third one is seen by a read. The search only stays within its budget because it treats
+/// equivalent operations as interchangeable.
 #[test]
-fn many_lost_answers_on_one_key_are_decided() {
+fn many_lost_responses_on_one_key_stay_within_the_budget() {
     let mut history = Vec::new();
     for at in 0..40u64 {
         let call = key::Call::Put { value: at as i64 };
@@ -258,7 +260,7 @@ fn many_lost_answers_on_one_key_are_decided() {
     }
     let budget = || Budget { steps_max: 1_000_000, cache_max: 100_000 };
     assert!(matches!(search::<Key>(&history, &mut budget()), Verdict::Linearizable(_)));
-    // One version more than there were writes.
+    // Make the last read impossible by giving it a version that is higher than the number of writes.
     let last = history.iter_mut().rev().find(|timed| timed.returned.is_some()).unwrap();
     last.operation.answer.as_mut().unwrap().key.as_mut().unwrap().version = 41;
     assert!(matches!(search::<Key>(&history, &mut budget()), Verdict::Impossible(_)));

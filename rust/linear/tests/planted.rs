@@ -1,4 +1,5 @@
-//! Histories planted in testdata/: every bad one must be rejected, by the operations that make it bad, every good one taken.
+//! Checks the hand-written histories in `testdata`. Every good history must be accepted. Every bad one must be rejected, with a
+//! report that names the offending operations.
 #![allow(clippy::unwrap_used)]
 
 use std::fs::{self, File};
@@ -33,7 +34,7 @@ fn every_planted_bad_history_is_rejected() {
     }
 }
 
-/// The explanation names the two operations that contradict each other, and leaves out what lies after them.
+/// The report names the two operations that contradict each other, and omits all later operations.
 #[test]
 fn the_offending_operations_are_named() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/bad");
@@ -42,7 +43,7 @@ fn the_offending_operations_are_named() {
         ("key-lost-update", vec![3, 4]),
         ("key-unknown-seen-then-unseen", vec![4, 5]),
         ("task-double-hand-over", vec![3, 4]),
-        // The second completion of this file is not needed: the first was by an attempt that had lost the task.
+        // The report does not need the second completion, because the first one came from an attempt that had lost the task.
         ("task-completed-twice", vec![4, 5]),
     ];
     for (name, lines) in cases {
@@ -51,20 +52,20 @@ fn the_offending_operations_are_named() {
 }
 
 #[test]
-fn every_planted_good_history_is_taken() {
+fn every_planted_good_history_is_accepted() {
     for file in files("good") {
         let report = report(&file, Budget::default());
         assert!(report.violations.is_empty() && report.unknown.is_empty(), "{}: {:?}", file.display(), report.violations);
     }
 }
 
-/// A budget too small for the search makes it say so, not guess.
+/// If the search runs out of budget, the verdict is "unknown" instead of a guess.
 #[test]
 fn without_a_budget_the_verdict_is_unknown() {
     for file in files("bad").into_iter().chain(files("good")) {
         for budget in [Budget { steps_max: 1, ..Budget::default() }, Budget { cache_max: 0, ..Budget::default() }] {
             let report = report(&file, budget);
-            // An answer that no first operation could give is decided without a single state remembered.
+            // Some bad histories are still rejected, because an impossible first response needs no search.
             assert!(report.violations.len() + report.unknown.len() == 1, "{}", file.display());
             if file.to_string_lossy().contains("good") {
                 assert_eq!(report.unknown.len(), 1, "{}", file.display());
@@ -73,9 +74,9 @@ fn without_a_budget_the_verdict_is_unknown() {
     }
 }
 
-/// The binary's exit codes: 0 linearizable, 1 not, 2 not decided, 3 not readable.
+/// The exit code is 0 for a linearizable history, 1 for a violation, 2 if undecided and 3 for invalid input.
 #[test]
-fn the_exit_code_tells_the_verdict() {
+fn the_exit_code_reports_the_verdict() {
     let code = |arguments: &[&str]| {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
         Command::new(env!("CARGO_BIN_EXE_linear-check")).current_dir(directory).args(arguments).output().unwrap().status.code()
@@ -90,7 +91,7 @@ fn the_exit_code_tells_the_verdict() {
 }
 
 #[test]
-fn what_is_malformed_is_named() {
+fn errors_name_the_malformed_part_of_a_history() {
     let good = r#"{"process":1,"call_us":0,"return_us":9,"object":"key","name":"k","operation":"get","outcome":"answered","answer":{"ok":true}}"#;
     assert_eq!(history::read(good.as_bytes()).unwrap().operations, 1);
     let cases = [

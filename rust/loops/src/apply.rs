@@ -1,10 +1,11 @@
-//! Applies what is committed: drain to a bound, apply, one write, then tell everybody.
+//! The apply loop. It collects a bounded batch of committed entries, applies them, writes the rows in one write, and then
+//! notifies the other components.
 //!
-//! What always holds:
-//! * the rows of a batch are written together with its applied index (invariants.md: applied-index-with-rows), and nobody
-//!   hears of them before;
-//! * a state directory is used only after the log names it (invariants.md: snapshot-synced-before-install);
-//! * nothing is applied on top of damaged rows, until another state is installed.
+//! Invariants:
+//! * The rows of a batch are written together with its applied index (invariants.md: applied-index-with-rows). No notification is
+//!   sent before that write.
+//! * A state directory is used only after the log refers to it (invariants.md: snapshot-synced-before-install).
+//! * Once damaged rows are found, nothing is applied until a new state is installed.
 
 use codec::log::Bootstrap;
 use codec::row::{Change, StateRead};
@@ -12,109 +13,113 @@ use machine::Machine;
 use node::{AppliedBatch, ApplyDriver, ApplyInput, CheckApplied, Event, InstalledReport};
 use store::{StateStore, StoreError};
 
-/// What the raft loop wants applied.
+/// A request from the Raft loop to the apply loop.
 #[derive(Debug)]
 pub enum ApplyRequest {
     Input(ApplyInput),
-    /// Writes the first rows, flushed, and loads them; answered by [`ApplyHost::bootstrapped`].
+    /// Writes, flushes and loads the initial rows of a new cluster. Completion is reported through [`ApplyHost::bootstrapped`].
     Bootstrap(Box<Bootstrap>),
-    /// Uses another state directory. To be given to [`ApplyLoop::apply`] once the log names it.
+    /// Switches to another state directory. Pass this to [`ApplyLoop::apply`] only after the log refers to that directory.
     Install {
         state_dir: String,
         index: u64,
     },
 }
 
-/// The state store that is lent to the loop, and who hears of what was applied.
+/// Gives the apply loop access to the state store and receives its notifications.
 pub trait ApplyHost {
-    /// A state that was opened and is not in use yet.
+    /// A state store that has been opened but is not in use yet.
     type Opened: StateRead;
 
-    /// The state in use.
+    /// Returns the state store that is currently in use.
     fn state(&self) -> &dyn StateStore;
 
-    /// One write of the state in use; it may take the changes.
+    /// Writes the changes to the current state in one write. The implementation may take ownership of the changes.
     ///
     /// # Errors
-    /// Of the store.
+    /// Returns any error from the store.
     fn write(&mut self, changes: &mut Vec<Change>) -> Result<(), StoreError>;
 
+    /// Opens a state directory without switching to it.
+    ///
     /// # Errors
-    /// Of the store.
+    /// Returns any error from the store.
     fn open(&mut self, state_dir: &str) -> Result<Self::Opened, StoreError>;
 
-    /// Uses `opened` from now on, and deletes the directory before it once nobody reads it.
+    /// Switches to `opened`. The previous state directory is deleted once it has no more readers.
     ///
     /// # Errors
-    /// Of the store.
+    /// Returns any error from the store.
     fn replace(&mut self, opened: Self::Opened, state_dir: String) -> Result<(), StoreError>;
 
-    /// Makes a state directory of the backup that a new cluster begins with, and returns its name: the log must name it
-    /// next, then [`ApplyRequest::Install`] follows.
+    /// Creates a state directory from the backup that a new cluster starts with, and returns its name. The caller must record the
+    /// name in the log and then send [`ApplyRequest::Install`].
     ///
     /// # Errors
-    /// Why there is none.
+    /// Returns the reason why the backup could not be restored.
     fn restore_seed(&mut self, bootstrap: &Bootstrap) -> Result<String, String>;
 
-    /// An input is about to be applied.
+    /// Called just before an input is applied.
     fn begins(&mut self, input: &ApplyInput);
 
-    /// The rows are to be verified as they are now: nothing is written before this returns.
+    /// Starts verifying the stored rows as they are at this moment. The apply loop writes nothing until this method returns.
     fn verify(&mut self, checks: Vec<CheckApplied>);
 
-    /// The batch is written: whoever waits for its rows may look. `established`: with it begins this node's leadership of
-    /// that term.
+    /// Called after a batch has been written, so that waiting readers can see its rows. If the batch contains the first entry of
+    /// this node's term as leader, `established` holds that term.
     fn applied(&mut self, batch: &AppliedBatch, machine: &Machine, established: Option<u64>);
 
-    /// This node leads no longer, or its state cannot be used.
+    /// Called when this node stops being the leader, or when its state becomes unusable.
     fn deposed(&mut self, term: u64, machine: &Machine);
 
-    /// The first rows are there, or wait in the state directory that is named.
+    /// Called when the initial rows of a new cluster have been written. If the rows came from a backup, `seeded` names the state
+    /// directory that holds them.
     fn bootstrapped(&mut self, seeded: Option<String>);
 
-    /// Another state is in use: no signals led to it.
+    /// Called after the whole state has been replaced. No signals are sent for the individual rows that changed.
     fn installed(&mut self, report: InstalledReport);
 
-    /// For the raft loop.
+    /// Sends an event to the Raft loop.
     fn notify(&mut self, event: Event);
 }
 
-/// See the head of this file. It owns the machine.
+/// Applies committed entries to the state machine, which it owns. See the module documentation for the invariants.
 pub struct ApplyLoop {
     /// `None` while the node belongs to no cluster, and while its state is damaged.
     driver: Option<ApplyDriver>,
     session: u64,
     batch_bytes_max: usize,
-    /// Leadership that was told, and is established once an entry of its own term was applied.
+    /// The term in which this node was elected leader, until the first entry of that term has been applied.
     coming_term: Option<u64>,
-    /// The state cannot be used: what is committed is not applied until another one is installed.
+    /// Whether the state is unusable. Committed entries are not applied until a new state is installed.
     damaged: bool,
-    /// It came behind entries, and could not be merged with them.
+    /// A request that was dequeued while building a batch but could not be merged into it. It is handled next.
     next: Option<ApplyRequest>,
 }
 
 impl ApplyLoop {
-    /// A batch is begun with at most `batch_bytes_max` bytes of entries, and the request that goes beyond.
+    /// Creates the loop. Requests are added to a batch until it reaches `batch_bytes_max`, so the last request can exceed that
+    /// limit.
     pub fn new(driver: Option<ApplyDriver>, session: u64, damaged: bool, batch_bytes_max: usize) -> Self {
         Self { driver, session, batch_bytes_max, coming_term: None, damaged, next: None }
     }
 
-    /// `None` while there is no state.
+    /// Returns the state machine, or `None` if no state is loaded.
     pub fn machine(&self) -> Option<&Machine> {
         self.driver.as_ref().map(ApplyDriver::machine)
     }
 
-    /// Term of this node's established leadership, if it has one.
+    /// Returns the current term if this node is the leader and has applied an entry of that term.
     pub fn leader_term(&self) -> Option<u64> {
         self.driver.as_ref().and_then(ApplyDriver::leader_term)
     }
 
-    /// What [`ApplyLoop::take`] returns first, if it is known already.
+    /// Returns the request that [`ApplyLoop::take`] will return next, if it has already been dequeued.
     pub fn peek(&self) -> Option<&ApplyRequest> {
         self.next.as_ref()
     }
 
-    /// The next request, with all that wait and can be applied together with it.
+    /// Returns the next request, merged with the queued requests that can be applied in the same batch.
     pub fn take(&mut self, mut waiting: impl FnMut() -> Option<ApplyRequest>) -> Option<ApplyRequest> {
         let mut request = self.next.take().or_else(&mut waiting)?;
         if let ApplyRequest::Input(ApplyInput::Entries { entries, configurations }) = &mut request {
@@ -136,10 +141,10 @@ impl ApplyLoop {
         Some(request)
     }
 
-    /// Does what [`ApplyLoop::take`] gave, and tells everybody.
+    /// Carries out a request from [`ApplyLoop::take`] and notifies the host.
     ///
     /// # Errors
-    /// The state cannot be read or written: the node must stop.
+    /// Fails if the state cannot be read or written. The node must then stop.
     pub fn apply(&mut self, request: ApplyRequest, host: &mut impl ApplyHost) -> Result<(), String> {
         match request {
             ApplyRequest::Input(input) => {
@@ -154,7 +159,8 @@ impl ApplyLoop {
         }
     }
 
-    /// One step of the driver, written and told; returns what a check left for the next one.
+    /// Applies one input, writes the changes and notifies the host. If the batch had to end early, for example to verify the
+    /// state hash, returns the entries that are still to be applied.
     fn step(&mut self, input: ApplyInput, host: &mut impl ApplyHost) -> Result<Option<ApplyInput>, String> {
         if let ApplyInput::Session { session } = input {
             self.session = session;
@@ -162,7 +168,9 @@ impl ApplyLoop {
         let Some(driver) = &mut self.driver else {
             return match input {
                 ApplyInput::Entries { .. } if !self.damaged => {
-                    Err("entries were committed before the first rows were written".to_owned())
+                    Err("entries were committed before this node had written its initial state. This is a bug; please \
+                         report it."
+                        .to_owned())
                 }
                 _ => Ok(None),
             };
@@ -206,7 +214,8 @@ impl ApplyLoop {
         Ok(rest)
     }
 
-    /// Bytes that cannot be what was written: nothing is applied on top of them, and the raft loop fences the node.
+    /// Handles corrupted state. The loop stops applying entries and notifies the Raft loop, which then stops the node from
+    /// serving that state.
     fn state_damaged(&mut self, reason: String, host: &mut impl ApplyHost) -> Result<Option<ApplyInput>, String> {
         if let Some(driver) = self.driver.take() {
             let term = self.coming_term.take().or(driver.leader_term()).unwrap_or_default();
@@ -238,7 +247,10 @@ impl ApplyLoop {
         let driver = load(&opened, self.session)?;
         let found = driver.machine().applied_index();
         if found != index {
-            return Err(format!("{state_dir}: holds the state at {found}, but the log was cut at {index}"));
+            return Err(format!(
+                "{state_dir}: the state is at log index {found}, but the log expects index {index}. The data directory is \
+                 inconsistent; replace this node."
+            ));
         }
         failpoint::point!("runtime::apply_thread::install_loaded");
         let report = driver.loaded_report();
@@ -255,10 +267,10 @@ fn load(rows: &dyn StateRead, session: u64) -> Result<ApplyDriver, String> {
     ApplyDriver::load(rows, session).map_err(|e| format!("the state cannot be loaded: {e}"))
 }
 
-/// Writes and flushes the rows of a new cluster.
+/// Writes and flushes the initial rows of a new cluster.
 ///
 /// # Errors
-/// Of the store.
+/// Returns any error from the store.
 pub fn write_first_rows(state: &dyn StateStore, bootstrap: &Bootstrap) -> Result<(), StoreError> {
     state.write(&Machine::bootstrap_rows(bootstrap))?;
     state.flush()?;

@@ -1,4 +1,5 @@
-//! Slow disk work beside the log: flushing and copying the state, reading old entries, and looking at received snapshots.
+//! Slow disk work other than writing the log: flushing and copying the state, reading old entries, and verifying received
+//! snapshots.
 
 use std::path::Path;
 
@@ -9,48 +10,50 @@ use store::{LogReader, StoreError, meta_of};
 
 use crate::Input;
 
-/// What the raft loop wants done with the state.
+/// A request from the Raft loop for disk work on the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskRequest {
-    /// Answered by `Event::Flushed`.
+    /// Flushes the state. The response is `Event::Flushed`.
     Flush,
-    /// Answered by `Event::SnapshotMade` or `SnapshotFailed`.
+    /// Creates a checkpoint of the state. The response is `Event::SnapshotMade` or `Event::SnapshotFailed`.
     Checkpoint,
-    /// Deletes a state directory that nothing names; nothing answers.
+    /// Deletes a state directory that is no longer referenced. There is no response.
     Remove { state_dir: String },
 }
 
-/// The state in use, and the directories beside it.
+/// Gives the disk loop access to the current state and to the checkpoint directories.
 pub trait DiskHost {
-    /// A copy of the state that has no name yet.
+    /// A temporary copy of the state that has not been renamed to a checkpoint yet.
     type Copy: StateRead;
 
+    /// Flushes the state and returns the applied index that is now durable.
+    ///
     /// # Errors
-    /// Of the store.
+    /// Returns any error from the store.
     fn flush(&mut self) -> Result<u64, StoreError>;
 
-    /// Deletes the checkpoints that nobody needs, and what an earlier attempt has left.
+    /// Deletes unused checkpoints and the leftovers of an earlier attempt to create one.
     ///
     /// # Errors
-    /// Of the store.
+    /// Returns any error from the store.
     fn prune(&mut self) -> Result<(), StoreError>;
 
-    /// Copies the state, synced.
+    /// Copies the state and syncs the copy to disk.
     ///
     /// # Errors
-    /// Of the store.
+    /// Returns any error from the store.
     fn copy(&mut self) -> Result<Self::Copy, StoreError>;
 
-    /// Makes the copy the checkpoint at `index`, unless there is one.
+    /// Turns the copy into the checkpoint for `index`, unless that checkpoint already exists.
     ///
     /// # Errors
-    /// Of the store.
+    /// Returns any error from the store.
     fn name(&mut self, copy: Self::Copy, index: u64) -> Result<(), StoreError>;
 
     fn remove(&mut self, state_dir: &str);
 }
 
-/// Does what was asked for; returns the answer for the raft loop, if there is one.
+/// Carries out a request and returns the response for the Raft loop, if there is one.
 pub fn work_on_disk(request: DiskRequest, host: &mut impl DiskHost) -> Option<Input> {
     let damaged = |error: StoreError| Input::Event(Event::StateDamaged { reason: error.to_string() });
     Some(match request {
@@ -72,20 +75,23 @@ pub fn work_on_disk(request: DiskRequest, host: &mut impl DiskHost) -> Option<In
     })
 }
 
-/// Copies the state under a name of its own, reads from inside what it is, and only then gives it the name under which it is
-/// sent.
+/// Creates a checkpoint. The state is copied under a temporary name. The copy is then given its final name, which contains its
+/// applied index.
 fn checkpoint(host: &mut impl DiskHost) -> Result<Event, StoreError> {
     host.prune()?;
     let copy = host.copy()?;
     let meta = meta_of(&copy).map_err(|error| StoreError::unread(Path::new("the checkpoint"), &error))?;
-    let missing = || StoreError::Failed { what: "the checkpoint".to_owned(), cause: "it holds no meta row".to_owned() };
+    let missing = || StoreError::Failed {
+        what: "cannot create a checkpoint".to_owned(),
+        cause: "the copy of the state has no metadata row".to_owned(),
+    };
     let meta = meta.ok_or_else(missing)?;
     host.name(copy, meta.applied_index)?;
     let configuration = meta.configuration.unwrap_or_default();
     Ok(Event::SnapshotMade { index: meta.applied_index, term: meta.applied_term, configuration })
 }
 
-/// Entries asked for by `Effect::FetchEntries`.
+/// A range of log entries requested by `Effect::FetchEntries`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     pub fetch: u64,
@@ -94,27 +100,36 @@ pub struct Fetch {
     pub bytes_max: u64,
 }
 
-/// Reads entries for followers that are behind.
+/// Reads log entries from disk for a lagging follower.
 pub fn read_entries(reader: &dyn LogReader, Fetch { fetch, low, high, bytes_max }: Fetch) -> Input {
     match reader.entries(low, high, bytes_max) {
         Ok(entries) => Input::Event(Event::EntriesFetched { fetch, entries }),
-        // The log was cut meanwhile: without entries the follower is sent a snapshot.
+        // The log was truncated in the meantime. An empty result makes Raft send the follower a snapshot.
         Err(error) if !error.stops_node() => Input::Event(Event::EntriesFetched { fetch, entries: Vec::new() }),
         Err(error) => Input::Halt(error.to_string()),
     }
 }
 
-/// Reads every row of a received snapshot: one that does not add up to its own hash is not taken.
+/// Reads every row of a received snapshot and checks that the rows match the state hash stored in it.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns a description of the problem if the snapshot must be rejected.
 pub fn verify_snapshot(rows: &dyn StateRead, index: u64) -> Result<MetaRow, String> {
-    let meta = meta_of(rows).map_err(|e| e.to_string())?.ok_or("the snapshot holds no meta row")?;
+    let meta = meta_of(rows).map_err(|e| e.to_string())?.ok_or(
+        "the received snapshot is damaged: its metadata row is missing. If this repeats, check the disks of both nodes.",
+    )?;
     if meta.applied_index != index {
-        return Err(format!("the snapshot holds the state at {}, not at {index}", meta.applied_index));
+        return Err(format!(
+            "the received snapshot is at log index {}, but index {index} was expected. If this repeats, report a bug.",
+            meta.applied_index
+        ));
     }
     if meta.hash != Machine::hash_of_rows(rows).map_err(|e| e.to_string())? {
-        return Err("the snapshot's rows do not add up to its state hash".to_owned());
+        return Err(
+            "the received snapshot is damaged: its rows do not match its state hash. If this repeats, check the disks of \
+             both nodes."
+                .to_owned(),
+        );
     }
     Ok(meta)
 }

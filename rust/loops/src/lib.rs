@@ -1,19 +1,23 @@
-//! The loops of a node, without their threads: what each does with what has come in.
+//! The logic of a node's event loops, separated from the threads that run them.
 //!
-//! A loop has two halves. `take` makes one piece of work of what waits: take one, drain to a bound. The other half does
-//! that work at once and tells everybody. `runtime` wraps each loop in a thread with channels; `sim` calls the same loops,
-//! lets time pass between the halves, and puts in disks, networks and faults.
+//! Each loop has two halves. `take` combines a bounded number of queued requests into one piece of work. The second half does
+//! that work and sends the notifications. `runtime` runs each loop in a thread with channels. `sim` calls the same loops with
+//! simulated disks, networks and faults, and advances time between the two halves. [`agent_stream`], which decides which messages
+//! an agent receives, is shared in the same way.
 //!
-//! What always holds:
-//! * a loop has no thread, channel, clock or socket of its own, and never waits: what it needs is lent to it for the call;
-//! * nothing here links RocksDB.
+//! Invariants:
+//! * A loop owns no thread, channel, clock or socket, and never blocks by itself. The caller passes in everything that it needs.
+//! * This crate does not link RocksDB.
 
+mod agent_news;
+pub mod agent_stream;
 mod apply;
 mod disk;
 mod log_writer;
 mod raft;
 mod snapshot_queue;
 
+pub use agent_news::AgentNews;
 pub use apply::{ApplyHost, ApplyLoop, ApplyRequest, write_first_rows};
 pub use disk::{DiskHost, DiskRequest, Fetch, read_entries, verify_snapshot, work_on_disk};
 pub use log_writer::{LogAnswers, LogBatch, LogRequest, LogWriter};

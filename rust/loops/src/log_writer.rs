@@ -1,34 +1,35 @@
-//! Writes the log: take one request, drain to a bound, sync once, answer all.
+//! The log writer. It merges a bounded batch of queued requests, writes them with one sync, and acknowledges them all.
 //!
-//! What always holds:
-//! * requests take effect in the order in which they came, and each is answered after it was synced
-//!   (invariants.md: durable-before-ack);
-//! * after an error nothing may be written any more: what the disk holds is unknown (invariants.md: fail-stop-on-disk-error).
+//! Invariants:
+//! * Requests take effect in the order of arrival, and each is acknowledged only after it has been synced
+//!   (invariants.md: durable-before-ack).
+//! * Nothing may be written after an error, because the contents of the disk are then unknown
+//!   (invariants.md: fail-stop-on-disk-error).
 
 use codec::log::{HardState, Identity, LogBase, LogEntry};
 use store::{LogStore, StoreError};
 
-/// What the raft loop wants written.
+/// A request from the Raft loop to the log writer.
 #[derive(Debug)]
 pub enum LogRequest {
-    /// Answered by [`LogAnswers::persisted`].
+    /// Appends and syncs a batch. Completion is reported through [`LogAnswers::persisted`].
     Persist(LogBatch),
-    /// Not synced, and not answered.
+    /// Removes the log entries up to `base_index`. The removal is not synced to disk, and its completion is not reported.
     Truncate { base_index: u64 },
-    /// Answered by [`LogAnswers::identity_saved`].
+    /// Saves the node's identity. Completion is reported through [`LogAnswers::identity_saved`].
     SaveIdentity(Box<Identity>),
-    /// Answered by [`LogAnswers::persisted`], and then by [`LogAnswers::installed`].
+    /// Resets the log to a snapshot. Completion is reported through [`LogAnswers::persisted`] and then [`LogAnswers::installed`].
     Install { number: u64, base: LogBase, hard_state: HardState },
 }
 
-/// Entries and hard state that are synced by one append.
+/// Entries and hard state that are written and synced together.
 #[derive(Debug)]
 pub struct LogBatch {
-    /// Of the newest request in it: it stands for all before it.
+    /// Number of the latest request in the batch. Acknowledging it also acknowledges all earlier requests.
     pub number: u64,
     pub entries: Vec<LogEntry>,
     pub hard_state: Option<HardState>,
-    /// Of the entries' data; those that a later request replaced count, too.
+    /// Total size of the entries' payloads, including entries that a later request replaced.
     pub bytes: usize,
 }
 
@@ -38,7 +39,8 @@ impl LogBatch {
         Self { number, entries, hard_state, bytes }
     }
 
-    /// Adds a later request. Its entries replace what they conflict with, synced or not.
+    /// Merges a later request into this batch. Its entries replace any conflicting entries, whether or not those have been
+    /// synced.
     fn merge(&mut self, later: Self) {
         self.number = later.number;
         if let Some(first) = later.entries.first() {
@@ -51,32 +53,33 @@ impl LogBatch {
     }
 }
 
-/// Who hears of a write.
+/// Receives the log writer's notifications about completed writes.
 pub trait LogAnswers {
-    /// The batch is synced, and nobody knows yet.
+    /// Called after a batch has been synced and before it is acknowledged.
     fn synced(&mut self, batch: &LogBatch);
-    /// For the raft loop: `Event::Persisted`.
+    /// Sends `Event::Persisted` to the Raft loop.
     fn persisted(&mut self, number: u64);
-    /// For the raft loop, which waits for it.
+    /// Wakes the Raft loop, which is waiting for the identity to be saved.
     fn identity_saved(&mut self);
-    /// For the apply loop, which waits for it before it uses the state directory that the log names now.
+    /// Notifies the apply loop that the log now refers to the new state directory, so that the directory can be used.
     fn installed(&mut self);
 }
 
-/// See the head of this file.
+/// Batches requests and writes them to the log store. See the module documentation for the invariants.
 pub struct LogWriter {
     batch_bytes_max: usize,
-    /// It came behind a batch, and could not be merged with it.
+    /// A request that was dequeued while building a batch but could not be merged into it. It is handled next.
     next: Option<LogRequest>,
 }
 
 impl LogWriter {
-    /// An append is begun with at most `batch_bytes_max` bytes, and the request that goes beyond.
+    /// Creates the writer. Requests are added to a batch until it reaches `batch_bytes_max`, so the last request can exceed that
+    /// limit.
     pub fn new(batch_bytes_max: usize) -> Self {
         Self { batch_bytes_max, next: None }
     }
 
-    /// The next request, with all that wait and can be written together with it.
+    /// Returns the next request, merged with the queued requests that can be written in the same batch.
     pub fn take(&mut self, mut waiting: impl FnMut() -> Option<LogRequest>) -> Option<LogRequest> {
         let mut request = self.next.take().or_else(&mut waiting)?;
         if let LogRequest::Persist(batch) = &mut request {
@@ -93,10 +96,10 @@ impl LogWriter {
         Some(request)
     }
 
-    /// Writes what [`LogWriter::take`] gave, and answers.
+    /// Writes a request from [`LogWriter::take`] and reports its completion.
     ///
     /// # Errors
-    /// Of the store: the node must stop.
+    /// Returns any error from the store. The node must then stop.
     pub fn write(&self, log: &mut dyn LogStore, request: LogRequest, answers: &mut impl LogAnswers) -> Result<(), StoreError> {
         match request {
             LogRequest::Persist(batch) => {
@@ -116,7 +119,8 @@ impl LogWriter {
             }
             LogRequest::Install { number, base, hard_state } => {
                 log.install(base, &hard_state)?;
-                // Before the apply loop goes on: Raft must not hear of a state beyond what it knows to be on the disk.
+                // Notify Raft before the apply loop. Otherwise the apply loop could report the snapshot's index as applied before
+                // Raft knows that the log is durable up to that index.
                 answers.persisted(number);
                 answers.installed();
                 Ok(())
@@ -136,7 +140,7 @@ mod tests {
         range.map(|index| LogEntry { index, term, kind: EntryKind::Normal, data: vec![1; 10].into() }).collect()
     }
 
-    /// append 5..8 of term 1 · save a vote · append 7..9 of term 2, cutting 7 → one append without the old 7.
+    /// Entries 5 to 7 of term 1, a vote, and entries 7 and 8 of term 2 merge into one append without the old entry 7.
     #[test]
     fn merged_requests_equal_the_same_requests_in_order() {
         let mut batch = LogBatch::new(1, entries(5..8, 1), None);
@@ -147,9 +151,9 @@ mod tests {
         assert_eq!((batch.number, batch.hard_state.map(|h| h.vote)), (3, Some(3)));
     }
 
-    /// 10 bytes each, at most 20 begun: 1, 2 · 3, 4 | truncate | 5 → what cannot be merged comes next, and in order.
+    /// With 10-byte requests and a limit of 20 bytes, the batches are (1, 2), (3, 4), the truncation, and (5), in that order.
     #[test]
-    fn a_batch_ends_at_its_bound_and_before_another_request() {
+    fn a_batch_ends_at_the_size_limit_or_at_another_kind_of_request() {
         let persist = |n: u64| LogRequest::Persist(LogBatch::new(n, entries(n..n + 1, 1), None));
         let mut waiting: VecDeque<LogRequest> = (1..5).map(persist).collect();
         waiting.extend([LogRequest::Truncate { base_index: 1 }, persist(5)]);

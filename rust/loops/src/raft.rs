@@ -1,9 +1,10 @@
-//! Drives the node: step what waits, to a bound, then carry out the driver's effects in order.
+//! The Raft loop. It passes a bounded number of queued events to the node's driver and then carries out the resulting effects.
 //!
-//! What always holds:
-//! * effects are carried out in the order in which the driver gave them; only what must be durable or loaded before the next
-//!   one is waited for;
-//! * commands for a peer keep their order: one whose stream has no room holds back those behind it, and nothing else.
+//! Invariants:
+//! * Effects are carried out in the order in which the driver produced them. The loop waits for an effect only if its result must
+//!   be durable or loaded before the next effect.
+//! * Commands forwarded to a peer keep their order. If the peer's stream is full, only the later commands for that peer are
+//!   delayed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,88 +14,92 @@ use node::{Effect, Event, NodeDriver};
 
 use crate::{ApplyRequest, DiskRequest, Fetch, LogBatch, LogRequest};
 
-/// Events taken before effects are carried out.
+/// Maximum number of events that are processed before their effects are carried out.
 const DRAIN_MAX: usize = 1_024;
 
-/// What comes in.
-#[expect(clippy::large_enum_variant, reason = "nearly all are events, and none is kept")]
+/// An input to the Raft loop.
+#[expect(clippy::large_enum_variant, reason = "almost all inputs are events, and inputs are not stored")]
 #[derive(Debug)]
 pub enum Input {
     Event(Event),
-    /// This machine's load in basis points: cpu, memory, network.
+    /// This machine's CPU, memory and network load, in basis points.
     Load([u32; 3]),
-    /// The node cannot go on.
+    /// The node must stop for the given reason.
     Halt(String),
 }
 
-/// Whether the loop goes on.
+/// Indicates whether the Raft loop should continue after an effect.
 #[derive(Debug)]
 pub enum Next {
     Go,
-    /// Everything was handed over.
+    /// The node has handed over all its work and is ready to shut down.
     Ready,
     Halt(String),
 }
 
-/// Why a message was not taken.
+/// The reason why a message could not be queued for a peer.
 #[derive(Debug)]
 pub enum Unsent {
-    /// There is no room now.
+    /// The queue is full. The message is returned to the caller.
     Full(Box<PeerBody>),
-    /// The peer is not there.
+    /// The peer is not connected.
     Gone,
 }
 
-/// Where effects go. Only the calls that say so may wait.
+/// Carries out effects on behalf of the Raft loop. A method may block only if its documentation says so.
 pub trait RaftHost {
     fn log(&mut self, request: LogRequest);
     fn apply(&mut self, request: ApplyRequest);
     fn disk(&mut self, request: DiskRequest);
     fn fetch(&mut self, fetch: Fetch);
 
-    /// # Errors
-    /// The message was not taken.
-    fn send(&mut self, to: u64, lane: Lane, body: PeerBody) -> Result<(), Unsent>;
-
-    /// A message was dropped that is sent again or times out.
-    fn dropped(&mut self);
-
-    /// Waits until the log writer has answered [`LogRequest::SaveIdentity`].
+    /// Queues a message for a peer.
     ///
     /// # Errors
-    /// Why it will not.
+    /// Fails if the queue is full or the peer is not connected.
+    fn send(&mut self, to: u64, lane: Lane, body: PeerBody) -> Result<(), Unsent>;
+
+    /// Records that a message was dropped. Its sender will resend it or time out.
+    fn dropped(&mut self);
+
+    /// Blocks until the log writer has completed [`LogRequest::SaveIdentity`].
+    ///
+    /// # Errors
+    /// Returns the reason why the request will never complete.
     fn identity_saved(&mut self) -> Result<(), String>;
 
-    /// Waits until the apply loop has answered [`ApplyRequest::Bootstrap`]; the log's base if the cluster begins with a
+    /// Blocks until the apply loop has completed [`ApplyRequest::Bootstrap`]. Returns the log's base if the cluster starts from a
     /// backup.
     ///
     /// # Errors
-    /// Why it will not.
+    /// Returns the reason why the request will never complete.
     fn bootstrapped(&mut self) -> Result<Option<(LogBase, HardState)>, String>;
 
-    /// This node belongs to a cluster from now on.
+    /// Called when this node has become part of a cluster.
     fn entered(&mut self, cluster_id: u64);
 
-    /// Marks the state as not to be trusted; waits until that is durable.
+    /// Marks the state as untrusted, and blocks until the marker is durable.
     ///
     /// # Errors
-    /// Why it could not.
+    /// Returns the reason why the marker could not be written.
     fn fence(&mut self, reason: &str) -> Result<(), String>;
 
-    /// Notes that this identity must never vote again; waits until that is durable. Returns what to say of it.
+    /// Records that the node must never vote again under this identity, and blocks until the record is durable. Returns the
+    /// message for the operator.
     fn retire(&mut self, identity: &Identity, reason: String) -> String;
 
-    /// The cluster has removed this node.
+    /// Called when this node has been removed from the cluster.
     fn removed(&mut self);
 
-    /// An effect that is for callers, peers' addresses or the sender of snapshots.
+    /// Delivers an effect that concerns waiting callers, peer connections or the snapshot sender.
     fn notify(&mut self, effect: Effect);
 }
 
-/// See the head of this file. It owns the driver.
+/// Runs the node's driver, which it owns. See the module documentation for the invariants.
 pub struct RaftLoop {
     driver: NodeDriver,
-    /// Commands for peers whose forward lane was full, in order; `Config::proposals_max` bounds them.
+    /// Commands to forward to each peer that did not fit into its send queue, in order. `Config::proposals_max` limits their
+    /// number.
     deferred: BTreeMap<u64, VecDeque<PeerBody>>,
 }
 
@@ -107,10 +112,10 @@ impl RaftLoop {
         &self.driver
     }
 
-    /// Steps the time, and then what waits, to a bound.
+    /// Advances the driver's clock and then processes up to `DRAIN_MAX` queued inputs.
     ///
     /// # Errors
-    /// The node cannot go on.
+    /// Returns the reason why the node must stop.
     pub fn step(&mut self, now_us: u64, wall_us: u64, mut waiting: impl FnMut() -> Option<Input>) -> Result<(), String> {
         if now_us >= self.driver.next_wake_us() {
             self.driver.step(Event::Tick { now_us, wall_us });
@@ -123,7 +128,8 @@ impl RaftLoop {
                 Some(Input::Load(load_bp)) => self.driver.set_load(load_bp),
                 Some(Input::Halt(reason)) => return Err(reason),
                 Some(Input::Event(event)) => {
-                    // A snapshot has a round of its own: the log writer reports it synced before it writes what follows.
+                    // Stop collecting events after a received snapshot. The log writer then reports the snapshot as synced before
+                    // it writes any later entries.
                     let alone = matches!(event, Event::SnapshotReceived { .. });
                     self.event(event);
                     if alone {
@@ -137,7 +143,7 @@ impl RaftLoop {
 
     fn event(&mut self, event: Event) {
         if let Event::PeerDown { raft_id } = &event {
-            // The driver sends again what has no outcome once the peer is back.
+            // When the peer reconnects, the driver resends every command that has no outcome yet.
             self.deferred.remove(raft_id);
         }
         failpoint::point!("runtime::raft_thread::step");
@@ -151,7 +157,7 @@ impl RaftLoop {
         }
     }
 
-    /// What the driver wants done now: each effect is to be given to [`RaftLoop::execute`], in order.
+    /// Returns the driver's pending effects. Pass each of them to [`RaftLoop::execute`], in order.
     pub fn ready(&mut self, host: &mut impl RaftHost) -> Vec<Effect> {
         failpoint::point!("runtime::raft_thread::ready");
         self.send_deferred(host);
@@ -174,7 +180,11 @@ impl RaftLoop {
             Effect::Flush => host.disk(DiskRequest::Flush),
             Effect::DropSnapshot { state_dir } => host.disk(DiskRequest::Remove { state_dir }),
             Effect::InstallSnapshot { base, .. } if base.state_dir.is_empty() => {
-                return Next::Halt("a snapshot is to be installed that was never received".to_owned());
+                return Next::Halt(
+                    "Raft asked to install a snapshot that this node never received. This is a bug; restart the node and \
+                     report it."
+                        .to_owned(),
+                );
             }
             Effect::InstallSnapshot { number, base, hard_state } => install(number, base, hard_state, host),
             Effect::AnswerSnapshot { to, transfer, index, installed, reason } => {
@@ -203,17 +213,21 @@ impl RaftLoop {
         Next::Go
     }
 
-    /// Synced, written and loaded before the next effect: a vote may follow.
+    /// Saves the identity and loads the initial state. Both must finish before the next effect, because that effect may be a
+    /// vote.
     fn bootstrap(identity: Identity, host: &mut impl RaftHost) -> Result<(), String> {
         let cluster_id = identity.cluster_id;
-        let bootstrap = identity.bootstrap.clone().ok_or("a cluster without a first configuration")?;
+        let bootstrap = identity.bootstrap.clone().ok_or(
+            "cannot start a new cluster, because its initial configuration is missing. This is a bug; please report it.",
+        )?;
         failpoint::point!("runtime::raft_thread::bootstrap_before");
         host.log(LogRequest::SaveIdentity(Box::new(identity)));
         host.identity_saved()?;
         failpoint::point!("runtime::raft_thread::bootstrap_saved");
         host.apply(ApplyRequest::Bootstrap(Box::new(bootstrap)));
         if let Some((base, hard_state)) = host.bootstrapped()? {
-            // Entries follow behind it in both queues.
+            // Later log entries cannot overtake this installation, because both the log writer and the apply loop process their
+            // requests in order.
             install(0, base, hard_state, host);
         }
         failpoint::point!("runtime::raft_thread::bootstrap_after");
@@ -221,7 +235,7 @@ impl RaftLoop {
         Ok(())
     }
 
-    /// An observer has met its cluster.
+    /// Saves the identity of an observer that has just joined its cluster, and waits until it is durable.
     fn enter(identity: Identity, host: &mut impl RaftHost) -> Result<(), String> {
         let cluster_id = identity.cluster_id;
         host.log(LogRequest::SaveIdentity(Box::new(identity)));
@@ -261,7 +275,7 @@ impl RaftLoop {
     }
 }
 
-/// The apply loop begins once the log names the directory.
+/// Queues a snapshot installation. The apply loop switches to the new state directory only after the log refers to it.
 fn install(number: u64, base: LogBase, hard_state: HardState, host: &mut impl RaftHost) {
     let (state_dir, index) = (base.state_dir.clone(), base.index);
     host.log(LogRequest::Install { number, base, hard_state });
@@ -282,7 +296,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes messages while `room` lasts; nothing else is asked of it.
+    /// A test host that accepts `room` messages and ignores all other effects.
     #[derive(Default)]
     struct Streams {
         room: usize,
@@ -347,7 +361,7 @@ mod tests {
         RaftLoop::new(NodeDriver::Observer(ObserverDriver::new(Config::new("a".to_owned(), 1), start)))
     }
 
-    /// 2 has no room: commands 1 and 2 wait, a Raft message is dropped → room → 1, 2, and then 3.
+    /// While the peer's queue is full, commands are deferred and Raft messages are dropped. The commands are later sent in order.
     #[test]
     fn commands_wait_for_room_and_keep_their_order() {
         let (mut raft, mut streams) = (raft_loop(), Streams::default());
@@ -358,21 +372,21 @@ mod tests {
         streams.room = 1;
         raft.send_deferred(&mut streams);
         raft.execute(forward(2, 3), &mut streams);
-        assert_eq!(streams.taken, [(2, Lane::Forward, 1)], "3 does not overtake 2");
+        assert_eq!(streams.taken, [(2, Lane::Forward, 1)], "command 3 must not overtake command 2");
         streams.room = 9;
         raft.send_deferred(&mut streams);
         raft.execute(forward(2, 4), &mut streams);
         assert_eq!(streams.taken.iter().map(|taken| taken.2).collect::<Vec<_>>(), [1, 2, 3, 4]);
     }
 
-    /// 2 is gone: its commands are forgotten, the driver sends them again; those for 3 go on waiting.
+    /// When peer 2 disconnects, its deferred commands are dropped, because the driver resends them. The commands for peer 3 stay.
     #[test]
-    fn a_peer_that_is_gone_leaves_nothing_behind() {
+    fn deferred_commands_are_dropped_when_their_peer_disconnects() {
         let (mut raft, mut streams) = (raft_loop(), Streams::default());
         raft.execute(forward(2, 1), &mut streams);
         raft.execute(forward(3, 2), &mut streams);
         let mut events = vec![Input::Event(Event::PeerDown { raft_id: 2 })];
-        raft.step(2, 2, || events.pop()).expect("no halt was asked for");
+        raft.step(2, 2, || events.pop()).expect("no input requested a halt");
         streams.room = 9;
         raft.send_deferred(&mut streams);
         assert_eq!(streams.taken, [(3, Lane::Forward, 2)]);

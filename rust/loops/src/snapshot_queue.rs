@@ -1,11 +1,11 @@
-//! Whom a snapshot is sent to: one transfer at a time, and each peer waits once.
+//! Queues snapshot transfers. Only one transfer runs at a time, and each peer is in the queue at most once.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use codec::peer::{SnapshotAnswer, SnapshotResume};
 
-/// What the sender of snapshots is told.
+/// An input to the snapshot sender.
 #[derive(Debug)]
 pub enum SnapshotNews {
     Send {
@@ -20,49 +20,51 @@ pub enum SnapshotNews {
         from: u64,
         resume: SnapshotResume,
     },
-    /// The stream to a peer broke.
+    /// The connection to a peer was lost.
     Broken {
         to: u64,
     },
 }
 
-/// What news mean for the transfer under way.
+/// The effect that an input has on the current snapshot transfer.
 #[derive(Debug, PartialEq)]
 pub enum Progress {
     Installed,
-    /// The receiver has everything before this place.
+    /// The receiver already has all data before this position.
     Resume(SnapshotResume),
-    /// They are not about it.
+    /// The input does not concern the current transfer.
     None,
 }
 
-/// The transfer under way, and the peers that wait for its end.
+/// The current snapshot transfer and the peers that are waiting for their turn.
 #[derive(Debug, Default)]
 pub struct SnapshotQueue {
     waiting: VecDeque<(u64, Bytes)>,
-    /// Peer and number.
+    /// The peer's Raft id and the transfer number of the current transfer.
     current: Option<(u64, u64)>,
 }
 
 impl SnapshotQueue {
-    /// The next peer, with the Raft message that goes with its snapshot; what was under way has ended.
+    /// Ends the current transfer and returns the next peer, together with the Raft message for its snapshot.
     pub fn take_next(&mut self) -> Option<(u64, Bytes)> {
         self.current = None;
         self.waiting.pop_front()
     }
 
-    /// The transfer to a peer has this number.
+    /// Records the peer and the number of the transfer that is starting.
     pub fn begin(&mut self, to: u64, transfer: u64) {
         self.current = Some((to, transfer));
     }
 
-    /// Whether other peers wait.
+    /// Returns whether other peers are waiting for a snapshot.
     pub fn others_wait(&self) -> bool {
         !self.waiting.is_empty()
     }
 
+    /// Processes an input and returns its effect on the current transfer.
+    ///
     /// # Errors
-    /// Why the transfer under way has failed.
+    /// Returns the reason why the current transfer has failed.
     pub fn on_news(&mut self, news: SnapshotNews) -> Result<Progress, String> {
         match news {
             SnapshotNews::Send { to, raft_message } => {
@@ -76,7 +78,7 @@ impl SnapshotQueue {
                 return Ok(Progress::Resume(resume));
             }
             SnapshotNews::Broken { to } if self.current.is_some_and(|(current, _)| current == to) => {
-                return Err("the connection broke".to_owned());
+                return Err("the connection to the receiver was lost. The transfer will be retried.".to_owned());
             }
             SnapshotNews::Answer { .. } | SnapshotNews::Resume { .. } | SnapshotNews::Broken { .. } => {}
         }
@@ -97,9 +99,9 @@ mod tests {
         SnapshotNews::Answer { from, answer }
     }
 
-    /// 2, 3, and 2 again with a newer snapshot → 3 first, then 2 with the newer one.
+    /// When peer 2 is queued again with a newer snapshot, it moves behind peer 3 and keeps only the newer snapshot.
     #[test]
-    fn a_peer_waits_once_with_its_newest_snapshot() {
+    fn a_peer_is_queued_once_with_its_newest_snapshot() {
         let mut queue = SnapshotQueue::default();
         for news in [send(2, "old"), send(3, "x"), send(2, "new")] {
             assert_eq!(queue.on_news(news), Ok(Progress::None));
@@ -111,9 +113,9 @@ mod tests {
     }
 
     #[test]
-    fn only_news_of_the_transfer_under_way_count() {
+    fn inputs_about_other_transfers_are_ignored() {
         let mut queue = SnapshotQueue::default();
-        assert_eq!(queue.on_news(answer(2, 7, true)), Ok(Progress::None), "nothing is under way");
+        assert_eq!(queue.on_news(answer(2, 7, true)), Ok(Progress::None), "no transfer is in progress");
         queue.begin(2, 7);
         for other in [answer(3, 7, true), answer(2, 6, false), SnapshotNews::Broken { to: 3 }] {
             assert_eq!(queue.on_news(other), Ok(Progress::None));

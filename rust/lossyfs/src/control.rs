@@ -1,15 +1,15 @@
-//! The control socket: one line a command, one line an answer (`ok …` or `error …`).
+//! The control socket. Each command is one line, and each response is one line that starts with `ok` or `error`.
 //!
 //! ```text
-//! lose clear|torn_op|torn_sequence SEED   the power goes and comes back: what was lost
-//! rule OPERATION ACTION …                 see `rules`
-//! rules-clear
-//! freeze                                  no operation is answered from now on
-//! wait-frozen MS                          until a rule has frozen it
-//! wait-hits N MS                          until rules have acted N times since the mount
-//! kill                                    what was held, and all that follows, fails with EIO until `lose`
-//! stats                                   operations, syncs, unsynced, hits of rules
-//! save DIRECTORY                          writes the current content there
+//! lose clear|torn_op|torn_sequence SEED   simulate a power loss and report what was lost
+//! rule OPERATION ACTION ...               add a rule (see `rules`)
+//! rules-clear                             remove all rules
+//! freeze                                  block all further operations
+//! wait-frozen MS                          wait until a rule has frozen the disk
+//! wait-hits N MS                          wait until rules have fired N times since the mount
+//! kill                                    fail blocked and later operations with EIO until `lose`
+//! stats                                   count operations, syncs, unsynced operations and rule hits
+//! save DIRECTORY                          write the current contents to DIRECTORY
 //! ```
 
 use std::io::{BufRead, BufReader, Write};
@@ -22,7 +22,7 @@ use crate::disk::Disk;
 use crate::image;
 use crate::model::Loss;
 
-/// Serves connections, each on a thread of its own, until the process ends.
+/// Serves each connection on its own thread until the process exits.
 pub fn serve(listener: UnixListener, disk: Arc<Disk>) {
     for stream in listener.incoming().flatten() {
         let disk = disk.clone();
@@ -43,22 +43,22 @@ fn converse(stream: &UnixStream, disk: &Disk) {
     }
 }
 
-/// Carries out one command.
+/// Runs one command and returns the text of its response.
 ///
 /// # Errors
-/// What is wrong with it, in one line.
+/// Returns a one-line description if the command is invalid or fails.
 pub fn obey(disk: &Disk, line: &str) -> Result<String, String> {
     let (command, rest) = line.split_once(' ').unwrap_or((line, ""));
     match command {
         "lose" => {
-            let (loss, seed) = rest.split_once(' ').ok_or("lose clear|torn_op|torn_sequence SEED")?;
+            let (loss, seed) = rest.split_once(' ').ok_or("missing argument. Usage: lose clear|torn_op|torn_sequence SEED")?;
             let loss = match loss {
                 "clear" => Loss::Clear,
                 "torn_op" => Loss::TornOp,
                 "torn_sequence" => Loss::TornSequence,
-                other => return Err(format!("{other:?} is no loss: clear, torn_op, torn_sequence")),
+                other => return Err(format!("the kind of loss must be clear, torn_op or torn_sequence, got {other:?}")),
             };
-            let seed = seed.parse().map_err(|_| format!("{seed:?} is no seed"))?;
+            let seed = seed.parse().map_err(|_| format!("the seed must be a non-negative integer, got {seed:?}"))?;
             let lost = disk.lose(loss, seed);
             Ok(format!(
                 "lost={} kept={} torn={} bytes_lost={}",
@@ -79,12 +79,12 @@ pub fn obey(disk: &Disk, line: &str) -> Result<String, String> {
             Ok(String::new())
         }
         "wait-frozen" => {
-            let ms = rest.parse().map_err(|_| format!("{rest:?} is no number of milliseconds"))?;
+            let ms = rest.parse().map_err(|_| format!("the timeout must be a whole number of milliseconds, got {rest:?}"))?;
             Ok(format!("frozen={}", u8::from(disk.wait_frozen(Duration::from_millis(ms)))))
         }
         "wait-hits" => {
             let numbers = rest.split_once(' ').and_then(|(hits, ms)| hits.parse().ok().zip(ms.parse().ok()));
-            let (hits, ms) = numbers.ok_or("wait-hits N MS")?;
+            let (hits, ms) = numbers.ok_or("expected two non-negative integers. Usage: wait-hits N MS")?;
             Ok(format!("hits={}", disk.wait_hits(hits, Duration::from_millis(ms))))
         }
         "kill" => {
@@ -97,6 +97,8 @@ pub fn obey(disk: &Disk, line: &str) -> Result<String, String> {
             Ok(format!("operations={operations} syncs={syncs} unsynced={unsynced} hits={hits}"))
         }
         "save" => disk.with(|model, _| image::save(model, Path::new(rest))).map(|()| String::new()).map_err(|e| e.to_string()),
-        other => Err(format!("{other:?} is no command")),
+        other => Err(format!(
+            "unknown command {other:?}. Use lose, rule, rules-clear, freeze, wait-frozen, wait-hits, kill, stats or save"
+        )),
     }
 }

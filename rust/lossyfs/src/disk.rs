@@ -1,5 +1,5 @@
-//! The disk that the file system and its control share: every operation passes one gate, where rules and a frozen or dead disk
-//! act, and then reaches the model.
+//! The simulated disk, shared by the file system and the control socket. Every operation passes through `Disk::gate`, which may
+//! delay, block or fail it before it reaches the in-memory model.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -18,16 +18,16 @@ type Held = Box<dyn FnOnce(Errno) + Send>;
 struct State {
     model: Model,
     rules: Rules,
-    /// Nothing is answered: the power goes in a moment.
+    /// Whether all operations are blocked, in preparation for a power loss.
     frozen: bool,
-    /// Everything fails: the power is gone, and the loss has not been settled.
+    /// Whether all operations fail, because the power is off and `lose` has not been called yet.
     dead: bool,
     held: VecDeque<Held>,
     operations: u64,
     syncs: u64,
 }
 
-/// What the file system and its control share.
+/// The state shared by the file system and the control socket.
 #[derive(Default)]
 pub struct Disk {
     state: Mutex<State>,
@@ -39,33 +39,35 @@ impl Disk {
         Arc::new(Self { state: Mutex::new(State { model, ..State::default() }), changed: Condvar::new() })
     }
 
-    /// Runs `look` on rules and model while nothing else happens.
+    /// Runs `look` with exclusive access to the model and the rules.
     pub fn with<T>(&self, look: impl FnOnce(&mut Model, &mut Rules) -> T) -> T {
         let state = &mut *self.state.lock();
         look(&mut state.model, &mut state.rules)
     }
 
-    /// Nothing is answered from now on.
+    /// Blocks all further operations.
     pub fn freeze(&self) {
         self.state.lock().frozen = true;
         self.changed.notify_all();
     }
 
-    /// Waits until a rule has frozen the disk; false when the time ran out.
+    /// Waits until the disk is frozen. Returns false on timeout.
     pub fn wait_frozen(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         self.changed.wait_while_for(&mut state, |state| !state.frozen, timeout);
         state.frozen
     }
 
-    /// Waits until rules have acted so often since the mount; how often they have, which is less when the time ran out.
+    /// Waits until the fault injection rules have affected `hits` operations since the mount. Returns the actual count, which is
+    /// lower on timeout.
     pub fn wait_hits(&self, hits: u64, timeout: Duration) -> u64 {
         let mut state = self.state.lock();
         self.changed.wait_while_for(&mut state, |state| state.rules.hits < hits, timeout);
         state.rules.hits
     }
 
-    /// What was held gets EIO, so that killed processes can end, and so does all that follows until [`Disk::lose`].
+    /// Fails all blocked operations with EIO, so that killed processes can exit. Later operations also fail until [`Disk::lose`]
+    /// is called.
     pub fn kill(&self) {
         let held = {
             let mut state = self.state.lock();
@@ -77,7 +79,7 @@ impl Disk {
         }
     }
 
-    /// Settles the loss and works again, without rules.
+    /// Simulates a power loss, clears all rules and makes the disk usable again.
     pub fn lose(&self, loss: Loss, seed: u64) -> Lost {
         self.kill();
         let mut state = self.state.lock();
@@ -86,13 +88,14 @@ impl Disk {
         state.model.lose(loss, seed)
     }
 
-    /// Operations so far, syncs among them, and operations that are not durable.
+    /// Returns the number of operations so far, how many of them were syncs, and the number of operations that are not durable
+    /// yet.
     pub fn counts(&self) -> (u64, u64, u64) {
         let state = self.state.lock();
         (state.operations, state.syncs, state.model.unsynced())
     }
 
-    /// Decides what happens to an operation, then does it: now, later or never.
+    /// Applies the rules to an operation, and then runs it, delays it, fails it or blocks it.
     pub(crate) fn gate<R: Refuse>(self: &Arc<Self>, call: Call<R>) {
         let mut state = self.state.lock();
         state.operations += 1;
@@ -115,7 +118,7 @@ impl Disk {
             Some(Action::Short) => self.carry_out(&mut state, call, true),
             Some(Action::Error(errno)) => {
                 if call.operation == Operation::Sync {
-                    // An inode that is gone has nothing to forget.
+                    // Ignore the error, because a deleted inode has no pending writes to drop.
                     let _ = state.model.fail_sync(call.ino);
                 }
                 call.reply.refuse(Errno::from_i32(errno));
@@ -127,7 +130,7 @@ impl Disk {
             Some(Action::Delay(delay)) => {
                 drop(state);
                 let disk = self.clone();
-                // A slow operation must not stop the others: it waits on a thread of its own.
+                // Sleep on a separate thread, so that a delayed operation does not block the others.
                 std::thread::spawn(move || {
                     std::thread::sleep(delay);
                     let mut state = disk.state.lock();
@@ -151,7 +154,7 @@ impl Disk {
 
 type Work<R> = Box<dyn FnOnce(&mut Model, R, bool) + Send>;
 
-/// One operation on its way.
+/// A file system operation that is waiting to be run.
 pub(crate) struct Call<R> {
     pub(crate) operation: Operation,
     pub(crate) ino: Ino,
@@ -160,7 +163,7 @@ pub(crate) struct Call<R> {
     pub(crate) work: Work<R>,
 }
 
-/// A reply that can say no.
+/// A FUSE reply that can be completed with an error.
 pub(crate) trait Refuse: Send + 'static {
     fn refuse(self, errno: Errno);
 }

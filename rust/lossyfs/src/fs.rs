@@ -1,8 +1,9 @@
-//! The FUSE edge: each call becomes an operation on the model, which passes the disk's gate, and its outcome a reply.
+//! The FUSE interface. Each call is passed to the simulated disk, which may inject a fault before running it on the in-memory
+//! model.
 //!
-//! What always holds: the process sees the error of every write that is refused. The kernel may divide one `write` into several
-//! requests, and reports a failure of any but the first as a short write; the process then writes the rest again, and knows of no
-//! error. [`DIRECT`] and [`WRITE_BYTES_MAX`] make every request the first of its `write`.
+//! A process must see the error of every failed write. The kernel may split one `write` system call into several FUSE requests.
+//! If a request other than the first fails, the kernel reports a short write, and the process retries the rest without ever
+//! seeing the error. [`DIRECT`] and [`WRITE_BYTES_MAX`] prevent this by keeping each `write` to a single request.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -20,14 +21,16 @@ use crate::disk::{Call, Disk, Refuse};
 use crate::model::{Ino, Model};
 use crate::rules::Operation;
 
-/// The kernel asks again each time: after a power loss nothing it remembers is true.
+/// Disables the kernel's attribute and entry caches, because their contents would be wrong after a power loss.
 const TTL: Duration = Duration::ZERO;
-/// No page cache, which divides a write at the end of a page that it has not read.
+/// Opens files with direct I/O. With the page cache, the kernel would split a write into several FUSE requests at the end of any
+/// page that is not cached.
 const DIRECT: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
-/// A longer write is short. That ends its system call, which the kernel would go on with after a full request (about 1 MiB).
+/// Maximum number of bytes accepted per write. A longer write returns a short count, which ends the system call. Otherwise the
+/// kernel would split a write of more than about 1 MiB into several FUSE requests.
 const WRITE_BYTES_MAX: usize = 512 << 10;
 const BLOCK_BYTES: u32 = 4096;
-/// A disk of 64 GiB, half of it free.
+/// Number of blocks reported by `statfs`. The disk appears to have 64 GiB, half of it free.
 const BLOCKS: u64 = 16 << 20;
 
 macro_rules! refuse {
@@ -83,7 +86,7 @@ fn empty(reply: ReplyEmpty, result: Result<(), i32>) {
 
 type Listing = Vec<(OsString, Ino, FileType)>;
 
-/// Directories that are being read, by handle.
+/// The listings of the open directories, keyed by file handle.
 #[derive(Default)]
 struct Listings {
     open: BTreeMap<u64, Listing>,
@@ -297,7 +300,7 @@ impl Filesystem for LossyFs {
         });
     }
 
-    /// Closing a file makes nothing durable.
+    /// Does nothing, because closing a file does not make it durable.
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.ok();
     }
@@ -315,7 +318,7 @@ impl Filesystem for LossyFs {
         self.call(Operation::Sync, ino, None, reply, move |model, reply, _| empty(reply, model.sync(ino.0)));
     }
 
-    /// Lists the directory once: while it is read, names may come and go without another being passed over.
+    /// Takes a snapshot of the directory's listing, so that concurrent changes cannot make a reader skip entries.
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let listings = self.listings.clone();
         self.call(Operation::Look, ino, None, reply, move |model, reply, _| {
@@ -360,7 +363,8 @@ impl Filesystem for LossyFs {
         reply.statfs(BLOCKS, BLOCKS / 2, BLOCKS / 2, 1 << 20, 1 << 19, BLOCK_BYTES, 255, BLOCK_BYTES);
     }
 
-    /// Space is only reserved, which here is nothing; what would change the size is refused.
+    /// Accepts requests that only reserve space, which needs no work here. Rejects requests that would change the size or punch a
+    /// hole.
     fn fallocate(&self, _: &Request, _: INodeNo, _: FileHandle, _: u64, _: u64, mode: i32, reply: ReplyEmpty) {
         if mode & libc::FALLOC_FL_KEEP_SIZE != 0 && mode & libc::FALLOC_FL_PUNCH_HOLE == 0 {
             reply.ok();

@@ -1,4 +1,4 @@
-//! The backing directory: read into a new model, written from an old one.
+//! Loads the model from the backing directory and saves it back.
 
 use std::fs;
 use std::io;
@@ -7,10 +7,10 @@ use std::path::Path;
 
 use crate::model::{Body, Ino, Model, ROOT};
 
-/// A model that holds what the directory holds, all of it durable. Only files and directories are taken.
+/// Builds a model with the contents of a directory, all marked as durable. Anything other than files and directories is skipped.
 ///
 /// # Errors
-/// The directory cannot be read.
+/// Fails if the directory cannot be read.
 pub fn load(from: &Path) -> io::Result<Model> {
     let mut model = Model::default();
     load_into(&mut model, ROOT, from)?;
@@ -36,10 +36,10 @@ fn load_into(model: &mut Model, parent: Ino, from: &Path) -> io::Result<()> {
     model.sync(parent).map_err(refused)
 }
 
-/// Writes the current content into a directory, which is emptied first.
+/// Replaces the contents of a directory with the model's current contents.
 ///
 /// # Errors
-/// It cannot be written.
+/// Fails if the directory cannot be written.
 pub fn save(model: &Model, to: &Path) -> io::Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;

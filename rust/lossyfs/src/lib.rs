@@ -1,17 +1,18 @@
-//! A file system that forgets what was not synced: power loss for tests, with the semantics of LazyFS.
+//! A file system that simulates power loss for tests by discarding unsynced data, with the semantics of LazyFS.
 //!
-//! What always holds: a file's bytes are durable once `fsync` of that file has answered, a name (create, rename, unlink)
-//! once `fsync` of its directory has; everything else may be lost or torn by [`model::Model::lose`], and by nothing else.
-//! All content lies in memory: the backing directory is read at the start and written at a clean end, so that no test
-//! waits for a real disk.
+//! A file's contents are durable once `fsync` on that file has returned. A create, rename or unlink is durable once `fsync` on
+//! its directory has returned. Anything else may be lost or torn, but only by [`model::Model::lose`].
+//!
+//! All contents are kept in memory, so that no test waits for a real disk. The backing directory is read at startup and written
+//! at a clean shutdown.
 //!
 //! ```text
-//! model    inodes, what is current and what is durable, power loss (pure)
-//! rules    which operation fails, is short, slow, or freezes the file system (pure)
-//! disk     the gate that every operation passes: now, later or never
-//! fs       the FUSE edge
-//! control  one line a command over a Unix socket
-//! image    the backing directory
+//! model    inodes with their current and durable contents, and power loss (no I/O)
+//! rules    makes operations fail, write partially, run slowly or freeze the disk (no I/O)
+//! disk     the gate that runs, delays or blocks every operation
+//! fs       the FUSE interface
+//! control  a line-based protocol on a Unix socket
+//! image    loads and saves the backing directory
 //! ```
 
 pub mod control;

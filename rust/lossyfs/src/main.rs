@@ -1,5 +1,5 @@
-//! `lossyfs MOUNTPOINT --control SOCKET [--backing DIRECTORY]`: serves until it is unmounted (`umount`, SIGTERM, SIGINT or
-//! the death of the process that started it). Prints `ready` once it is mounted.
+//! `lossyfs MOUNTPOINT --control SOCKET [--backing DIRECTORY]` mounts the file system and prints `ready`. It runs until it is
+//! unmounted by `umount`, SIGTERM, SIGINT or the exit of its parent process.
 
 use std::ffi::CString;
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use lossyfs::fs::LossyFs;
 use lossyfs::model::Model;
 use lossyfs::{control, image};
 
-/// Enough that a held or slow operation leaves others to serve the rest.
+/// Number of FUSE threads. With two, one can keep serving while the other handles a blocked or slow operation.
 const THREADS: usize = 2;
 
 struct Arguments {
@@ -31,7 +31,11 @@ fn arguments() -> Result<Arguments, String> {
             Some("--control") => control = words.next().map(PathBuf::from),
             Some("--backing") => backing = words.next().map(PathBuf::from),
             _ if mountpoint.is_none() => mountpoint = Some(PathBuf::from(word)),
-            _ => return Err(format!("unknown argument {word:?}")),
+            _ => {
+                return Err(format!(
+                    "unknown argument {word:?}. Usage: lossyfs MOUNTPOINT --control SOCKET [--backing DIRECTORY]"
+                ));
+            }
         }
     }
     match (mountpoint, control) {
@@ -65,7 +69,7 @@ fn run(arguments: &Arguments) -> io::Result<()> {
     let (mountpoint, backing, at_the_end) = (arguments.mountpoint.clone(), arguments.backing.clone(), disk.clone());
     on_termination(move || {
         if unmounter.unmount().is_err() {
-            // Somebody has files open there: the mount goes all the same, and they get errors.
+            // Files are still open on the mount. Detach it anyway, so that their users get errors.
             detach(&mountpoint);
             let saved = save(backing.as_deref(), &at_the_end);
             std::process::exit(i32::from(saved.is_err()));
@@ -81,20 +85,22 @@ fn run(arguments: &Arguments) -> io::Result<()> {
 
 fn detach(mountpoint: &Path) {
     if let Ok(path) = CString::new(mountpoint.as_os_str().as_bytes()) {
-        // SAFETY: the path is a live C string. A mount that is gone already needs no unmounting.
+        // SAFETY: `path` is a valid C string for the duration of the call. The result is ignored, because the mount may already
+        // be gone.
         unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) };
     }
 }
 
-/// A clean end makes everything durable.
+/// Writes the current contents, synced or not, to the backing directory at a clean shutdown.
 fn save(backing: Option<&Path>, disk: &Disk) -> io::Result<()> {
     backing.map_or(Ok(()), |backing| disk.with(|model, _| image::save(model, backing)))
 }
 
-/// Calls `end` at the first SIGTERM or SIGINT, on a thread of its own; a dead parent sends SIGTERM.
+/// Calls `end` on a separate thread at the first SIGTERM or SIGINT. Also arranges for SIGTERM to be sent if the parent process
+/// exits.
 fn on_termination(mut end: impl FnMut() + Send + 'static) -> io::Result<()> {
-    // SAFETY: the set is initialised by sigemptyset before it is used; blocking signals in this first thread makes all later
-    // threads inherit the mask, so that sigwait alone takes them.
+    // SAFETY: `sigemptyset` initializes the set before it is used. All later threads inherit this thread's signal mask, so only
+    // `sigwait` receives these signals.
     let signals = unsafe {
         let mut signals: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut signals);
@@ -108,7 +114,7 @@ fn on_termination(mut end: impl FnMut() + Send + 'static) -> io::Result<()> {
     };
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let mut number = 0;
-        // SAFETY: both pointers are to live locals.
+        // SAFETY: both pointers refer to live local variables.
         if unsafe { libc::sigwait(&raw const signals, &raw mut number) } == 0 {
             end();
         }

@@ -1,5 +1,7 @@
-//! Inodes with two contents each: the current one, which every call sees, and the durable one, which a power loss leaves.
-//! Between them lie the pending operations, in order. Pure: no clock, no I/O; chance comes from a seed.
+//! The in-memory model of the file system. Each inode has its current contents, which every call sees, and its durable contents,
+//! which survive a power loss. An ordered list of pending operations leads from the durable contents to the current ones.
+//!
+//! The model uses no clock and does no I/O, and its randomness comes from a seed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsStr;
@@ -15,7 +17,7 @@ pub use loss::{Loss, Lost};
 
 pub const ROOT: Ino = 1;
 
-/// Why an operation is refused, as an errno.
+/// The errno with which an operation fails.
 pub type Refused = i32;
 pub type Result<T> = std::result::Result<T, Refused>;
 
@@ -74,7 +76,7 @@ impl Model {
         self.dir(parent)?.current.get(name).copied().ok_or(libc::ENOENT)
     }
 
-    /// The path below the root, as it was named last.
+    /// Returns the inode's most recent path, relative to the root.
     pub fn path(&self, mut ino: Ino) -> String {
         let mut parts = VecDeque::new();
         while ino != ROOT {
@@ -85,7 +87,7 @@ impl Model {
         parts.make_contiguous().join("/")
     }
 
-    /// Makes a file or directory. Errors: EEXIST, ENOTDIR, ENOENT.
+    /// Creates a file or directory. Fails with EEXIST, ENOTDIR or ENOENT.
     pub fn make(&mut self, parent: Ino, name: &OsStr, dir: bool, mode: u32, now_us: u64) -> Result<Ino> {
         if self.dir(parent)?.current.contains_key(name) {
             return Err(libc::EEXIST);
@@ -98,7 +100,7 @@ impl Model {
         Ok(ino)
     }
 
-    /// A second name of a file.
+    /// Creates a hard link to a file.
     pub fn link(&mut self, ino: Ino, parent: Ino, name: &OsStr) -> Result<()> {
         self.file(ino)?;
         if self.dir(parent)?.current.contains_key(name) {
@@ -109,7 +111,7 @@ impl Model {
         Ok(())
     }
 
-    /// Removes a name. A directory must be empty.
+    /// Removes a directory entry. A directory can be removed only if it is empty.
     pub fn unlink(&mut self, parent: Ino, name: &OsStr, dir: bool) -> Result<()> {
         let ino = self.lookup(parent, name)?;
         self.removable(ino, dir)?;
@@ -127,7 +129,7 @@ impl Model {
         }
     }
 
-    /// Renames, replacing what has the new name.
+    /// Renames an entry, replacing any existing entry with the new name.
     pub fn rename(&mut self, parent: Ino, name: &OsStr, new_parent: Ino, new_name: &OsStr) -> Result<()> {
         let ino = self.lookup(parent, name)?;
         if (parent, name) == (new_parent, new_name) {
@@ -178,7 +180,7 @@ impl Model {
         Ok(())
     }
 
-    /// Makes a file's bytes, or a directory's names, durable.
+    /// Makes a file's contents or a directory's entries durable.
     pub fn sync(&mut self, ino: Ino) -> Result<()> {
         match &mut self.inode_mut(ino)?.body {
             Body::File(file) => {
@@ -196,12 +198,12 @@ impl Model {
         Ok(())
     }
 
-    /// A sync that failed: what it should have written stays visible, but is never written. Later syncs answer well all the
-    /// same, as on Linux, where the pages are marked clean.
+    /// Simulates a failed sync. The pending writes stay visible but never become durable, even though later syncs succeed. Linux
+    /// behaves the same way, because it marks the pages as clean.
     pub fn fail_sync(&mut self, ino: Ino) -> Result<()> {
         match &mut self.inode_mut(ino)?.body {
             Body::File(file) => file.pending.clear(),
-            // Names are journaled: a later sync still writes them.
+            // Directory entries are journaled, so a later sync still writes them.
             Body::Dir(_) => {}
         }
         Ok(())
@@ -212,7 +214,7 @@ impl Model {
         Ok(())
     }
 
-    /// Closing what a power loss took is nothing.
+    /// Records that a file was closed. Does nothing if the inode was lost in a power loss.
     pub fn closed(&mut self, ino: Ino) {
         if let Some(inode) = self.inodes.get_mut(&ino) {
             inode.open = inode.open.saturating_sub(1);
@@ -222,7 +224,7 @@ impl Model {
         }
     }
 
-    /// Operations that a power loss would take now.
+    /// Returns the number of pending operations that a power loss could discard.
     pub fn unsynced(&self) -> u64 {
         let pending = |inode: &Inode| match &inode.body {
             Body::File(file) => file.pending.len(),
@@ -231,7 +233,7 @@ impl Model {
         self.inodes.values().map(|inode| pending(inode) as u64).sum()
     }
 
-    /// Drops inodes that neither a name, durable or not, nor an open file leads to.
+    /// Drops the inodes that are not open and that no current, durable or pending directory entry refers to.
     fn collect(&mut self) {
         let mut named = BTreeSet::from([ROOT]);
         for inode in self.inodes.values() {
@@ -245,7 +247,7 @@ impl Model {
         self.inodes.retain(|ino, inode| inode.open > 0 || named.contains(ino));
     }
 
-    /// The power goes. Afterwards every inode has a new number, so that nothing that the kernel remembers fits any more.
+    /// Simulates a power loss. Every inode then gets a new number, which invalidates everything that the kernel has cached.
     pub fn lose(&mut self, loss: Loss, seed: u64) -> Lost {
         let mut chance = Chance::new(seed);
         let mut lost = Lost::default();

@@ -1,4 +1,4 @@
-//! Which operation fails, is cut short, is slow, or freezes the file system. Pure.
+//! Rules that make operations fail, write partially, run slowly or freeze the file system. This module does no I/O.
 
 use std::collections::VecDeque;
 use std::str::FromStr;
@@ -8,46 +8,46 @@ use std::time::Duration;
 pub enum Operation {
     Read,
     Write,
-    /// No write: RocksDB trims a file that it closes, and rightly goes on if that fails.
+    /// Resizing is separate from `Write`, because RocksDB trims a file when closing it and rightly ignores a failure to do so.
     Resize,
     Sync,
     Create,
     Rename,
     Remove,
     Open,
-    /// Looking at names and attributes; matched by `any` alone.
+    /// Lookups, directory listings and attribute access. Only a rule for the operation `any` matches these.
     Look,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The operation is refused with this errno; a sync's data is then never written.
+    /// The operation fails with this errno. After a failed sync, the file's pending data is never written.
     Error(i32),
-    /// A write takes half of its bytes (at least one) and says so.
+    /// The write is short. It accepts only half of its bytes, but at least one.
     Short,
     Delay(Duration),
-    /// The power is about to go: this and all later operations get no answer until the loss.
+    /// This operation and all later ones block until the simulated power loss.
     Freeze,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// `None` is any operation.
+    /// The operation to match, or `None` to match any operation.
     pub operation: Option<Operation>,
     pub action: Action,
-    /// Part of the path; empty fits all.
+    /// A substring of the paths to match. An empty string matches every path.
     pub path: String,
-    /// Operations that fit and are let pass first.
+    /// Number of matching operations to let through before the rule takes effect.
     pub skip: u64,
-    /// Operations that are acted upon; then the rule is spent.
+    /// Number of operations that the rule affects before it is removed.
     pub count: u64,
 }
 
-/// Rules in the order they were given; the first that fits decides.
+/// The active rules, in the order in which they were added. The first matching rule applies.
 #[derive(Debug, Default)]
 pub struct Rules {
     rules: VecDeque<Rule>,
-    /// Operations that a rule acted upon.
+    /// Number of operations that a rule has affected.
     pub hits: u64,
 }
 
@@ -64,7 +64,7 @@ impl Rules {
         self.rules.is_empty()
     }
 
-    /// What happens to this operation.
+    /// Returns the action for an operation, or `None` if it should run normally.
     pub fn decide(&mut self, operation: Operation, path: &str) -> Option<Action> {
         let fits = |rule: &Rule| {
             rule.operation.is_none_or(|o| o == operation)
@@ -87,7 +87,7 @@ impl Rules {
     }
 }
 
-/// `OPERATION ACTION [path=PART] [skip=N] [count=N]`, for example `sync error=EIO path=log/ count=1`, `write delay=250`.
+/// Parses `OPERATION ACTION [path=PART] [skip=N] [count=N]`, for example `sync error=EIO path=log/ count=1` or `write delay=250`.
 impl FromStr for Rule {
     type Err = String;
 
@@ -104,7 +104,9 @@ impl FromStr for Rule {
             "remove" => Some(Operation::Remove),
             "open" => Some(Operation::Open),
             other => {
-                return Err(format!("{other:?} is no operation: any, read, write, resize, sync, create, rename, remove, open"));
+                return Err(format!(
+                    "the operation must be any, read, write, resize, sync, create, rename, remove or open, got {other:?}"
+                ));
             }
         };
         let action = words.next().unwrap_or_default();
@@ -114,7 +116,7 @@ impl FromStr for Rule {
             Some(("error", "EIO")) => Action::Error(libc::EIO),
             Some(("error", "ENOSPC")) => Action::Error(libc::ENOSPC),
             Some(("delay", ms)) => Action::Delay(Duration::from_millis(number("delay", ms)?)),
-            _ => return Err(format!("{action:?} is no action: error=EIO, error=ENOSPC, short, delay=MS, freeze")),
+            _ => return Err(format!("the action must be error=EIO, error=ENOSPC, short, delay=MS or freeze, got {action:?}")),
         };
         let mut rule = Self { operation, action, path: String::new(), skip: 0, count: u64::MAX };
         for word in words {
@@ -122,7 +124,7 @@ impl FromStr for Rule {
                 Some(("path", part)) => rule.path = part.to_owned(),
                 Some(("skip", n)) => rule.skip = number("skip", n)?,
                 Some(("count", n)) => rule.count = number("count", n)?.max(1),
-                _ => return Err(format!("{word:?} is none of path=, skip=, count=")),
+                _ => return Err(format!("an option must be path=PART, skip=N or count=N, got {word:?}")),
             }
         }
         Ok(rule)
@@ -130,16 +132,16 @@ impl FromStr for Rule {
 }
 
 fn number(name: &str, text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("{name}: {text:?} is no number"))
+    text.parse().map_err(|_| format!("{name} must be a non-negative integer, got {text:?}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The second and third sync below log/ fail, then none any more.
+    /// Only the second and third sync under log/ fail.
     #[test]
-    fn a_rule_skips_acts_and_is_spent() {
+    fn a_rule_skips_then_fires_then_is_removed() {
         let mut rules = Rules::default();
         rules.add("sync error=EIO path=log/ skip=1 count=2".parse().expect("a rule"));
         let eio = Some(Action::Error(libc::EIO));
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rule_is_refused_by_name() {
+    fn an_invalid_rule_is_rejected_with_the_invalid_word() {
         for (text, part) in [("fsync error=EIO", "fsync"), ("sync error=EPERM", "error=EPERM"), ("sync freeze x=1", "x=1")] {
             let error = text.parse::<Rule>().expect_err(text);
             assert!(error.contains(part), "{error}");

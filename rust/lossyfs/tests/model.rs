@@ -1,4 +1,4 @@
-//! What a power loss takes and what it leaves, without FUSE.
+//! Tests which data survives a simulated power loss. These tests use the in-memory model and do not need FUSE.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,7 +11,7 @@ fn name(text: &str) -> &OsStr {
     OsStr::new(text)
 }
 
-/// A file that is durable with its name, holding `content`.
+/// Creates a file with `content`, and syncs both the file and its directory.
 fn durable_file(model: &mut Model, called: &str, content: &[u8]) -> Ino {
     let ino = model.make(ROOT, name(called), false, 0o644, 0).unwrap();
     model.write(ino, 0, content.to_vec(), 0).unwrap();
@@ -25,9 +25,8 @@ fn content(model: &Model, called: &str) -> Option<Vec<u8>> {
     Some(model.file(ino).unwrap().current.clone())
 }
 
-/// write a, sync · write b → power loss: a is there, b is not.
 #[test]
-fn a_synced_write_stays_and_an_unsynced_one_goes() {
+fn a_power_loss_keeps_synced_writes_and_drops_unsynced_ones() {
     let mut model = Model::default();
     let file = durable_file(&mut model, "f", b"kept");
     model.write(file, 4, b" and lost".to_vec(), 0).unwrap();
@@ -35,12 +34,11 @@ fn a_synced_write_stays_and_an_unsynced_one_goes() {
     let lost = model.lose(Loss::Clear, 1);
     assert_eq!(content(&model, "f").unwrap(), b"kept");
     assert_eq!((lost.operations_lost, lost.bytes_lost), (1, 9));
-    assert!(model.file(file).is_err(), "the old number must not lead anywhere");
+    assert!(model.file(file).is_err(), "inode numbers from before the power loss must be invalid");
 }
 
-/// A truncation is no more durable than a write.
 #[test]
-fn an_unsynced_truncation_goes() {
+fn a_power_loss_undoes_an_unsynced_truncation() {
     let mut model = Model::default();
     let file = durable_file(&mut model, "f", b"content");
     model.resize(file, 2, 0).unwrap();
@@ -49,7 +47,7 @@ fn an_unsynced_truncation_goes() {
     assert_eq!(content(&model, "f").unwrap(), b"content");
 }
 
-/// rename · power loss → the old name. rename, sync of the directory · power loss → the new one.
+/// After a power loss, a renamed file has its new name only if the directory was synced.
 #[test]
 fn a_rename_is_durable_once_its_directory_is_synced() {
     for synced in [false, true] {
@@ -68,9 +66,9 @@ fn a_rename_is_durable_once_its_directory_is_synced() {
     }
 }
 
-/// A synced file whose name is not durable is gone; a removed one whose removal is not durable is back.
+/// Unless the directory is synced, a new file disappears even if its data was synced, and a removed file comes back.
 #[test]
-fn names_are_durable_by_their_directory_alone() {
+fn creating_and_removing_files_needs_a_directory_sync() {
     let mut model = Model::default();
     durable_file(&mut model, "removed", b"back");
     model.unlink(ROOT, name("removed"), false).unwrap();
@@ -82,7 +80,7 @@ fn names_are_durable_by_their_directory_alone() {
     assert_eq!(content(&model, "removed").unwrap(), b"back");
 }
 
-/// A second name keeps a file, as RocksDB's checkpoints need.
+/// A file survives as long as one hard link to it remains. RocksDB's checkpoints rely on this.
 #[test]
 fn a_hard_link_keeps_its_file() {
     let mut model = Model::default();
@@ -99,7 +97,7 @@ fn a_hard_link_keeps_its_file() {
     assert_eq!(model.inode(file).unwrap().links, 1);
 }
 
-/// sync fails · sync again answers well → the data of the first is lost all the same; what came later is kept.
+/// Data written before a failed sync is lost even if the next sync succeeds. Data written after the failure is kept.
 #[test]
 fn data_of_a_failed_sync_is_never_written() {
     let mut model = Model::default();
@@ -108,12 +106,12 @@ fn data_of_a_failed_sync_is_never_written() {
     model.fail_sync(file).unwrap();
     model.write(file, 4, b"kept".to_vec(), 0).unwrap();
     model.sync(file).unwrap();
-    assert_eq!(content(&model, "f").unwrap(), b"lostkept", "it stays visible until the power goes");
+    assert_eq!(content(&model, "f").unwrap(), b"lostkept", "the data stays readable until the power loss");
     model.lose(Loss::Clear, 1);
     assert_eq!(content(&model, "f").unwrap(), b"\0\0\0\0kept");
 }
 
-/// One write of four sectors → over many seeds each subset of sectors survives, and nothing between.
+/// Across many seeds, every subset of a write's four sectors survives at least once, and no sector is ever partly written.
 #[test]
 fn a_torn_write_keeps_some_sectors() {
     let mut seen = BTreeSet::new();
@@ -127,10 +125,10 @@ fn a_torn_write_keeps_some_sectors() {
         assert!(after.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])), "a sector is written whole");
         seen.insert(kept);
     }
-    assert_eq!(seen.len(), 16, "none, all, and everything between");
+    assert_eq!(seen.len(), 16, "every subset of the sectors must occur");
 }
 
-/// Three writes → over many seeds every subset survives, also the third without the first.
+/// Across many seeds, every subset of three writes survives at least once, including the third write without the first.
 #[test]
 fn a_torn_sequence_keeps_any_of_the_writes() {
     let mut seen = BTreeSet::new();
@@ -147,9 +145,9 @@ fn a_torn_sequence_keeps_any_of_the_writes() {
     assert!(seen.contains(b"--x".as_slice()));
 }
 
-/// The same seed tears alike: a run can be repeated.
+/// The same seed loses the same data, so that a test run can be reproduced.
 #[test]
-fn a_loss_follows_its_seed() {
+fn a_power_loss_is_determined_by_its_seed() {
     let run = |seed| {
         let mut model = Model::default();
         let file = durable_file(&mut model, "f", &[0; 8192]);

@@ -1,4 +1,5 @@
-//! The mounted file system, used through the kernel as a database uses it. Skipped, with a message, where FUSE is missing.
+//! Tests the mounted file system through the kernel, the way a database uses it. Without FUSE, the tests print a message and
+//! pass.
 
 #![allow(clippy::unwrap_used)]
 
@@ -47,7 +48,7 @@ impl Mount {
         line
     }
 
-    /// Ends it cleanly; the backing directory lives as long as this.
+    /// Shuts the file system down cleanly. The backing directory exists until the `Mount` is dropped.
     fn end(&mut self) {
         assert!(Command::new("kill").arg(self.process.id().to_string()).status().unwrap().success());
         assert!(self.process.wait().unwrap().success());
@@ -85,7 +86,7 @@ fn an_unsynced_write_is_dropped_and_a_synced_one_kept() {
     assert_eq!(read(&path), "kept lost");
     let lost = mount.obey("lose clear 1");
     assert!(lost.contains("lost=1") && lost.contains("bytes_lost=4"), "{lost}");
-    assert_eq!(read(&path), "kept ", "neither the file system nor the kernel remembers");
+    assert_eq!(read(&path), "kept ", "the unsynced data must be gone from the file system and from the page cache");
 }
 
 #[test]
@@ -104,7 +105,7 @@ fn a_rename_without_a_directory_sync_is_dropped() {
     }
 }
 
-/// sync fails once with EIO, the next one answers well: the data is gone after the loss.
+/// One sync fails with EIO and the next one succeeds. The data is still missing after a power loss.
 #[test]
 fn a_sync_fails_once_and_its_data_is_gone() {
     let Some(mount) = Mount::new() else { return };
@@ -119,7 +120,7 @@ fn a_sync_fails_once_and_its_data_is_gone() {
 }
 
 #[test]
-fn writes_run_out_of_space_are_cut_short_and_slow() {
+fn rules_inject_short_writes_enospc_and_delays() {
     let Some(mount) = Mount::new() else { return };
     let file = File::create(mount.root.join("wal")).unwrap();
     mount.obey("rule write short path=wal count=1");
@@ -133,7 +134,8 @@ fn writes_run_out_of_space_are_cut_short_and_slow() {
     assert!(mount.obey("stats").contains("hits=3"));
 }
 
-/// One request fails, of writes that cross pages or exceed a request → the process gets the error, wherever the request lies.
+/// When one FUSE request fails, the writing process gets the error, even if its write crosses pages or is split into several
+/// requests.
 #[test]
 fn a_single_write_error_reaches_the_process() {
     let Some(mount) = Mount::new() else { return };
@@ -147,9 +149,10 @@ fn a_single_write_error_reaches_the_process() {
     }
 }
 
-/// A rule for writes passes a resize and waits for a write; `wait-hits` ends with its time before that, and with the hit after.
+/// Resizing a file does not trigger a rule for writes. `wait-hits` times out before the first write, and reports the hit after
+/// it.
 #[test]
-fn a_resize_does_not_spend_a_rule_for_writes() {
+fn a_resize_does_not_trigger_a_rule_for_writes() {
     let Some(mount) = Mount::new() else { return };
     let file = File::create(mount.root.join("wal")).unwrap();
     mount.obey("rule write error=EIO path=wal count=1");
@@ -160,7 +163,7 @@ fn a_resize_does_not_spend_a_rule_for_writes() {
     assert!(writing.join().unwrap().is_err());
 }
 
-/// A disk frozen at its next sync answers nothing until the power has gone; the write before that sync is lost.
+/// A `freeze` rule blocks the next sync until the power loss. The write before that sync is lost.
 #[test]
 fn a_frozen_disk_loses_what_was_not_synced() {
     let Some(mount) = Mount::new() else { return };
@@ -172,13 +175,13 @@ fn a_frozen_disk_loses_what_was_not_synced() {
     let syncing = std::thread::spawn(move || file.sync_data());
     assert!(mount.obey("wait-frozen 10000").contains("frozen=1"));
     mount.obey("kill");
-    assert!(syncing.join().unwrap().is_err(), "a sync under way fails with the power");
+    assert!(syncing.join().unwrap().is_err(), "a sync in progress must fail at the power loss");
     mount.obey("lose clear 1");
     assert_eq!(read(&path), "");
 }
 
 #[test]
-fn a_clean_end_writes_everything_to_the_backing_directory() {
+fn a_clean_shutdown_writes_everything_to_the_backing_directory() {
     let Some(mut mount) = Mount::new() else { return };
     fs::create_dir(mount.root.join("d")).unwrap();
     fs::write(mount.root.join("d/f"), b"unsynced").unwrap();
@@ -187,7 +190,7 @@ fn a_clean_end_writes_everything_to_the_backing_directory() {
     assert!(mount.backing.join("before").exists());
 }
 
-/// More names than one answer of the kernel's holds, removed while they are read: none is passed over.
+/// The directory has more entries than fit in one `readdir` response. Removing entries while reading it must not skip any.
 #[test]
 fn a_directory_can_be_emptied_while_it_is_read() {
     let Some(mount) = Mount::new() else { return };
@@ -200,12 +203,12 @@ fn a_directory_can_be_emptied_while_it_is_read() {
     assert!(!directory.exists());
 }
 
-/// The process ends although files are open, and leaves no mount behind.
+/// The process exits and unmounts the file system even though a file is open.
 #[test]
-fn a_busy_mount_ends_too() {
+fn shutdown_unmounts_despite_open_files() {
     let Some(mut mount) = Mount::new() else { return };
     let file = File::create(mount.root.join("open")).unwrap();
     mount.end();
-    assert!(file.sync_data().is_err(), "whoever has files open gets errors");
+    assert!(file.sync_data().is_err(), "files that were open must return errors");
     assert!(!fs::read_to_string("/proc/mounts").unwrap().contains(mount.root.to_str().unwrap()));
 }

@@ -1,14 +1,16 @@
-//! The replicated state of taskquorum: `apply(command) -> outcome + changes + signals`.
+//! The replicated state machine of taskquorum. Applying a command produces an outcome, row changes and signals.
 //!
-//! What always holds:
-//! * the same entries in the same order give the same rows, byte for byte, on every node: no
-//!   clock, no randomness but the entry's seed, no float, no map with a random order;
-//! * a command is applied whole or not at all: its changes are computed on the side ([`core`]),
-//!   the invariants are checked, and only then do they reach the state;
-//! * what can still change is in memory and in the store; what has ended is in the store alone.
+//! Invariants:
+//! * The same entries in the same order produce byte-identical rows on every node. The crate therefore uses no clocks, no floats,
+//!   no maps with random iteration order, and no randomness other than the entry's seed.
+//! * A command is applied completely or not at all. Its changes are staged (see [`core`]) and reach the state only after the
+//!   invariants have been checked.
+//! * State that can still change is both in memory and in the store. Ended tasks are only in the store.
+//! * Rejection messages are stored with each session's outcomes and are part of the state hash. Rewording one is a change of
+//!   behaviour that needs a new machine version.
 //!
-//! The crate performs no I/O: rows are read through [`codec::row::StateRead`] and written by the
-//! caller from [`Applied::changes`], or those of a [`Batch`] of entries.
+//! The crate performs no I/O. It reads rows through [`codec::row::StateRead`], and the caller writes the changes from
+//! [`Applied::changes`] or from a [`Batch`] of entries.
 
 mod admission;
 mod agents;
@@ -28,9 +30,12 @@ pub use crate::core::machine::Machine;
 pub use crate::core::seed::{SEED_INDEX, SEED_REVISION_GAP, SEED_TERM};
 pub use crate::core::session::SessionLookup;
 pub use crate::core::signal::Signal;
-pub use crate::core::version::MACHINE_VERSION;
+pub use crate::core::task_kind::TaskKind;
+pub use crate::core::usage::{Measure, StepMeasure, Usage};
+pub use crate::core::version::{GROUPS_VERSION, JOURNAL_VERSION, MACHINE_VERSION};
+pub use admission::key_places::{KeyPlaces, KeyUser};
 pub use agents::agent::{AgentState, tasks_at_once};
 pub use cluster::document::Documents;
 pub use state::key_history::{KeyPiece, KeyRange, key_at, keys, oldest_key_revision};
 pub use tasks::retention::RetentionCursor;
-pub use tasks::task::LiveTask;
+pub use tasks::task::{LiveTask, max_attempts_of};

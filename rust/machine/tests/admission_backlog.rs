@@ -1,4 +1,4 @@
-//! Many tasks wait for one thing: they are let in by several commands, of which none takes long.
+//! When many tasks wait for the same event, they are released in batches over several commands, so that no command takes long.
 
 mod common;
 
@@ -8,9 +8,9 @@ use codec::row::{HeldBack, Status};
 use common::{Cluster, id, register, spec, submit};
 use machine::limits::{ADMITTED_MAX, ANSWERED_BYTES_MAX, DEPENDENTS_TOLD_MAX};
 
-/// One task writes what 2,500 read. It ends: a thousand are let in by its own end, the others by the next two commands.
+/// 2,500 readers wait for one writer. The writer's completion admits the first 1,000, and the next two commands admit the rest.
 #[test]
-fn readers_follow_their_writer_in_portions() {
+fn readers_are_admitted_in_batches_after_their_writer() {
     const READERS: u64 = 2_500;
     let mut cluster = Cluster::new();
     let shares = |task: u64, reads: bool| {
@@ -42,9 +42,9 @@ fn readers_follow_their_writer_in_portions() {
     cluster.check();
 }
 
-/// A signal of 64 KiB for 600 tasks: no command writes much more than its bound, and all get it.
+/// A signal of 64 KiB reaches all 600 waiting tasks, and no command writes much more than `ANSWERED_BYTES_MAX`.
 #[test]
-fn a_large_signal_is_told_in_portions() {
+fn a_large_signal_is_delivered_in_batches() {
     const TASKS: u64 = 600;
     let mut cluster = Cluster::new();
     cluster.run(vec![register("a", "n1", TASKS)]);
@@ -77,7 +77,7 @@ fn a_large_signal_is_told_in_portions() {
 
 const DEPENDENTS: u64 = 2_500;
 
-/// Task 1 runs on an agent, and many tasks wait for it; the last of them for task 2 as well.
+/// Returns a cluster in which task 1 is assigned and many tasks depend on it. The last of them also depends on task 2.
 fn first_of_many() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.run(vec![register("a", "n1", 2), submit(spec(id(1))), submit(spec(id(2)))]);
@@ -116,11 +116,11 @@ fn count(cluster: &Cluster, status: Status) -> usize {
     cluster.rows.tasks().filter(|(_, row)| row.status() == status).count()
 }
 
-/// What the leader finds due until there is nothing; the blocked tasks after each.
+/// Applies due work, as the leader would, until none is left. Returns the number of blocked tasks after each command.
 fn go_on(cluster: &mut Cluster) -> Vec<usize> {
     let mut blocked = Vec::new();
     while let Some(due) = cluster.machine.due(cluster.cluster_us, cluster.wall_us, 100) {
-        assert!(blocked.len() < 10, "it never ends: {blocked:?}");
+        assert!(blocked.len() < 10, "there is still due work after 10 commands: {blocked:?}");
         cluster.run(vec![Body::Expire(due)]);
         cluster.check();
         blocked.push(count(cluster, Status::Blocked));
@@ -128,10 +128,10 @@ fn go_on(cluster: &mut Cluster) -> Vec<usize> {
     blocked
 }
 
-/// A task ends: a thousand that wait for it are told by its own end, the others by the next two commands. Who comes with that end
-/// or between the commands, and waits for task 2 too, has that one alone to wait for.
+/// A task's completion unblocks 1,000 dependents, and the next two commands unblock the rest. A task that is submitted meanwhile
+/// and depends on tasks 1 and 2 must only wait for task 2.
 #[test]
-fn dependents_follow_in_portions() {
+fn dependents_are_unblocked_in_batches() {
     let mut cluster = first_of_many();
     let late = |task: u64| {
         let dependencies = vec![id(1).to_vec(), id(2).to_vec()];
@@ -149,9 +149,10 @@ fn dependents_follow_in_portions() {
     assert_eq!((count(&cluster, Status::Blocked), go_on(&mut cluster)), (0, vec![]));
 }
 
-/// A task fails, and is retried before all who wait for it were told: the others go on waiting, and follow its next end.
+/// A task fails and is retried before the failure has reached all of its dependents. The remaining dependents keep waiting, and
+/// are unblocked when the retry completes.
 #[test]
-fn who_was_not_told_of_a_failure_waits_for_the_retry() {
+fn dependents_that_a_failure_has_not_reached_wait_for_the_retry() {
     let mut cluster = first_of_many();
     let failed = Fail { task_id: id(1).to_vec(), epoch: 1, agent_id: "a".into(), code: "broken".into(), ..Fail::default() };
     run(&mut cluster, Body::Fail(failed));
@@ -161,6 +162,6 @@ fn who_was_not_told_of_a_failure_waits_for_the_retry() {
     assign(&mut cluster, id(1));
     let again = completed(&cluster, id(1));
     run(&mut cluster, Body::Complete(again));
-    assert_eq!(go_on(&mut cluster).last(), Some(&1), "one waits for task 2");
+    assert_eq!(go_on(&mut cluster).last(), Some(&1), "one task still depends on task 2");
     assert_eq!(count(&cluster, Status::Failed), DEPENDENTS_TOLD_MAX);
 }

@@ -1,4 +1,4 @@
-//! A blob's life, its limits, and what members must have of blobs.
+//! Tests the life cycle of blobs, their limits, and the copies that cluster members must hold.
 
 mod common;
 
@@ -7,7 +7,7 @@ use codec::command::*;
 use codec::document::DocumentKind;
 use common::blobs::{begin, blob, reference, report, store};
 use common::{Cluster, id, spec, submit};
-use machine::limits::{BLOB_BYTES_MAX, BLOB_UNUSED_KEPT_US, BLOB_UPLOAD_KEPT_US, TENANT_BLOBS_MAX};
+use machine::limits::{BLOB_BYTES_MAX, BLOB_UNUSED_KEPT_US, BLOB_UPLOAD_KEPT_US};
 
 fn refusal(cluster: &mut Cluster, body: Body) -> Refusal {
     cluster.run(vec![body]).outcomes[0].refusal()
@@ -30,13 +30,17 @@ fn wait(cluster: &mut Cluster, us: u64) {
 }
 
 #[test]
-fn a_value_refers_only_to_what_a_majority_has_stored_for_its_tenant() {
+fn a_value_can_only_refer_to_a_stored_blob_of_its_own_tenant() {
     let mut cluster = Cluster::new();
     assert_eq!(refusal(&mut cluster, put("default", reference(1))), Refusal::UnknownBlob);
     cluster.run(vec![begin(1, 10)]);
     for raft_id in [1, 1, 77] {
         reported(&mut cluster, 1, raft_id, BlobCopy::OnNode);
-        assert_eq!(refusal(&mut cluster, put("default", reference(1))), Refusal::UnknownBlob, "one voter and a stranger");
+        assert_eq!(
+            refusal(&mut cluster, put("default", reference(1))),
+            Refusal::UnknownBlob,
+            "one voter and a non-member are not a majority"
+        );
     }
     reported(&mut cluster, 1, 3, BlobCopy::OnNode);
     assert_eq!(refusal(&mut cluster, put("other", reference(1))), Refusal::UnknownBlob);
@@ -58,7 +62,7 @@ fn a_blob_outlives_its_upload_by_a_day_and_its_last_reference_by_an_hour() {
     wait(&mut cluster, 1_000);
     assert!(blob(&cluster, 1).is_none() && blob(&cluster, 2).is_some());
     cluster.run(vec![begin(1, 10)]);
-    assert_eq!(refusal(&mut cluster, late), Refusal::NotFound, "that file belongs to the blob's earlier life");
+    assert_eq!(refusal(&mut cluster, late), Refusal::NotFound, "the report is about the earlier, deleted blob with this hash");
     cluster.run(vec![Body::Cancel(Cancel { task_id: id(1).to_vec(), kill: true, grace_ms: 0 })]);
     cluster.run(vec![Body::Retention(Retention { task_ids: vec![id(1).to_vec()], ..Retention::default() })]);
     wait(&mut cluster, BLOB_UNUSED_KEPT_US - 1_000);
@@ -68,17 +72,18 @@ fn a_blob_outlives_its_upload_by_a_day_and_its_last_reference_by_an_hour() {
 }
 
 #[test]
-fn a_tenant_that_is_full_of_blobs_leaves_room_for_the_others() {
+fn one_tenants_blob_limit_does_not_affect_other_tenants() {
     let mut cluster = Cluster::new();
     assert_eq!(refusal(&mut cluster, begin(0, BLOB_BYTES_MAX + 1)), Refusal::Invalid);
     let value = br#"{"max_blob_bytes": 15}"#.to_vec();
     let (kind, name) = (DocumentKind::Tenant as i32, "default".into());
     cluster.run(vec![Body::PutDocument(PutDocument { kind, name, value, ..PutDocument::default() }), begin(0, 10)]);
     assert_eq!(refusal(&mut cluster, begin(1, 6)), Refusal::TenantLimit);
-    assert_eq!(refusal(&mut cluster, begin(0, 15)), Refusal::None, "a size that no file has confirmed is corrected");
-    cluster.run((1..TENANT_BLOBS_MAX).map(|number| begin(number, 0)).collect());
-    assert_eq!(refusal(&mut cluster, begin(TENANT_BLOBS_MAX, 0)), Refusal::TenantLimit);
-    assert_eq!(refusal(&mut cluster, begin(1, 0)), Refusal::None, "what exists needs no room");
+    assert_eq!(refusal(&mut cluster, begin(0, 15)), Refusal::None, "the size can be corrected until a copy is stored");
+    let share = codec::document::Shares::<u64>::default().blobs;
+    cluster.run((1..share).map(|number| begin(number, 0)).collect());
+    assert_eq!(refusal(&mut cluster, begin(share, 0)), Refusal::TenantLimit);
+    assert_eq!(refusal(&mut cluster, begin(1, 0)), Refusal::None, "an existing blob does not count again");
     let other = BeginBlob { tenant: "other".into(), sha256: "f".repeat(64), bytes: 100 };
     assert_eq!(refusal(&mut cluster, Body::BeginBlob(other)), Refusal::None);
 }
@@ -95,18 +100,22 @@ fn a_member_with_the_only_copy_is_not_removed() {
 }
 
 #[test]
-fn what_is_lost_takes_no_new_reference_and_stops_nothing_else() {
+fn a_lost_blob_rejects_new_references_but_blocks_nothing_else() {
     let mut cluster = Cluster::new();
     store(&mut cluster, 1);
     cluster.run(vec![put("default", reference(1))]);
     (1..=2).for_each(|raft_id| assert_eq!(reported(&mut cluster, 1, raft_id, BlobCopy::Missing), Refusal::None));
     assert_eq!(refusal(&mut cluster, submit(TaskSpec { payload: reference(1), ..spec(id(1)) })), Refusal::UnknownBlob);
-    assert_eq!(refusal(&mut cluster, put("default", b"1".to_vec())), Refusal::None, "though the key's past refers to it");
+    assert_eq!(
+        refusal(&mut cluster, put("default", b"1".to_vec())),
+        Refusal::None,
+        "the key can be overwritten although its history refers to the lost blob"
+    );
     cluster.check();
 }
 
 #[test]
-fn a_name_that_looks_like_a_reference_is_none() {
+fn a_name_that_looks_like_a_blob_reference_is_not_counted() {
     let mut cluster = Cluster::new();
     store(&mut cluster, 1);
     let lease = String::from_utf8(reference(1)).expect("text");
@@ -114,4 +123,25 @@ fn a_name_that_looks_like_a_reference_is_none() {
     let leased = PutKey { tenant: "default".into(), key: lease.clone(), value: b"1".to_vec(), lease, condition: None };
     assert_eq!(refusal(&mut cluster, Body::PutKey(leased)), Refusal::None);
     assert_eq!(blob(&cluster, 1).expect("stored").references, 0);
+}
+
+#[test]
+fn a_blob_that_is_gone_from_the_bucket_is_lost_until_it_is_uploaded_again() {
+    let mut cluster = Cluster::new();
+    cluster.run(vec![begin(1, 10)]);
+    reported(&mut cluster, 1, 1, BlobCopy::InBucket);
+    cluster.run(vec![put("default", reference(1))]);
+    let refer = || submit(TaskSpec { payload: reference(1), ..spec(id(1)) });
+    let mut during_upgrade = report(&cluster, 1, 1, BlobCopy::NotInBucket);
+    assert_eq!(during_upgrade.machine_version(), 8);
+    during_upgrade.adapt_to(7);
+    assert_eq!(during_upgrade.machine_version(), 6);
+    cluster.run(vec![during_upgrade]);
+    assert!(blob(&cluster, 1).expect("stored").in_bucket);
+    reported(&mut cluster, 1, 1, BlobCopy::NotInBucket);
+    assert_eq!(refusal(&mut cluster, refer()), Refusal::UnknownBlob);
+    cluster.run(vec![begin(1, 10)]);
+    reported(&mut cluster, 1, 1, BlobCopy::InBucket);
+    assert_eq!(refusal(&mut cluster, refer()), Refusal::None);
+    cluster.check();
 }

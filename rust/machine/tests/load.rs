@@ -1,8 +1,8 @@
-//! Rows that no machine has written: loading them is an error, and ends.
+//! Loading rows that the state machine could never have written must return an error instead of looping.
 
 mod common;
 
-use codec::row::{Cf, Change, index};
+use codec::row::{Cf, Change, ReadError, index};
 use machine::{LoadError, LoadPath, Machine};
 
 fn with_index_key(key: Vec<u8>) -> Result<Machine, LoadError> {
@@ -11,15 +11,15 @@ fn with_index_key(key: Vec<u8>) -> Result<Machine, LoadError> {
     Machine::load_by(&rows, LoadPath::Index)
 }
 
-/// Scenario: an index key with the status 0xff, behind which no jump leads → refused, where the search for tenants once
-/// found the same tenant again and again until memory ran out.
+/// The scan for tenants cannot seek past an index key with the status 0xff. Unless the key is rejected, the scan finds the same
+/// tenant again and again until memory runs out.
 #[test]
 fn an_index_key_with_an_impossible_status_is_refused() {
     let key = [&[index::BY_STATUS, 1, b't', 0xff, 0xff][..], &[0; 24]].concat();
-    assert!(matches!(with_index_key(key), Err(LoadError::Contradiction(_))));
+    assert!(matches!(with_index_key(key), Err(LoadError::Read(ReadError::Damaged(_)))));
 }
 
 #[test]
-fn an_index_key_that_is_cut_off_is_refused() {
-    assert!(matches!(with_index_key(vec![index::BY_STATUS, 9, b't']), Err(LoadError::Contradiction(_))));
+fn a_truncated_index_key_is_refused() {
+    assert!(matches!(with_index_key(vec![index::BY_STATUS, 9, b't']), Err(LoadError::Read(ReadError::Damaged(_)))));
 }

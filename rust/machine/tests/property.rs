@@ -1,6 +1,8 @@
-//! Random histories. After each: the state hash, the counts, the index rows and each agent's use
-//! are what a full scan of the rows says; a machine loaded from the rows equals the live one; a
-//! replay of the log gives the same bytes; and what is refused has changed nothing.
+//! Property tests on random histories of commands.
+//!
+//! After each history, the state hash, the counters, the indexes and each agent's resource usage must match a full scan of the
+//! rows. A state machine loaded from the rows must equal the running one, and replaying the log must produce the same bytes. A
+//! rejected command must not change anything.
 
 mod common;
 mod history;
@@ -11,10 +13,10 @@ use codec::command::*;
 use codec::row::{Cf, Status};
 use common::{Cluster, id, spec, submit};
 use history::History;
-use operations::{Op, durable_op, op};
+use operations::{Op, durable_op, journal_op, op};
 use proptest::prelude::*;
 
-/// Applies operations as one entry, and checks what holds after each.
+/// Applies the operations as one log entry, and checks the invariants that must hold after every entry.
 fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
     let mut commands = Vec::new();
     for op in ops {
@@ -40,7 +42,7 @@ fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
     for outcome in &applied.outcomes {
         assert_ne!(outcome.refusal, Refusal::InternalInvariant as i32, "{}", outcome.detail);
     }
-    // A deadlock leaves a record.
+    // A command that is rejected as a deadlock still writes a conflict record.
     let refused = single && !applied.outcomes[0].is_accepted() && applied.outcomes[0].refusal != Refusal::Deadlock as i32;
     if let Some(before) = before.filter(|_| refused) {
         let touched = |rows: &common::Rows| {
@@ -80,12 +82,27 @@ proptest! {
     }
 
     #[test]
+    fn raising_the_version_keeps_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(prop_oneof![op(), durable_op()], 1..4), 2..80)) {
+        let mut history = History::new();
+        history.cluster = history.cluster.lowered_to(machine::GROUPS_VERSION - 1);
+        let (earlier, later) = ops.split_at(ops.len() / 2);
+        earlier.iter().for_each(|entry| drop(step(&mut history, entry)));
+        history.cluster.run(vec![Body::RaiseVersion(codec::command::RaiseVersion { machine_version: machine::MACHINE_VERSION })]);
+        check_history(history, later);
+    }
+
+    #[test]
     fn steps_and_retries_keep_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(durable_op(), 1..3), 1..100)) {
         check_history(History::new(), &ops);
     }
 
     #[test]
-    fn every_command_keeps_the_counts_of_blobs(ops in proptest::collection::vec(proptest::collection::vec(prop_oneof![op(), durable_op()], 1..4), 1..80)) {
+    fn journals_keep_the_invariants(ops in proptest::collection::vec(proptest::collection::vec(journal_op(), 1..3), 20..100), refers: bool) {
+        check_history(if refers { History::with_blobs() } else { History::new() }, &ops);
+    }
+
+    #[test]
+    fn every_command_keeps_blob_reference_counts_correct(ops in proptest::collection::vec(proptest::collection::vec(prop_oneof![op(), durable_op()], 1..4), 1..80)) {
         check_history(History::with_blobs(), &ops);
     }
 }
@@ -102,7 +119,7 @@ fn submits_of_one_entry_see_each_other() {
     cluster.check();
 }
 
-/// The generator is worth its time only if it gets everywhere.
+/// Checks the coverage of the generator: random histories must produce every kind of event.
 #[test]
 fn random_histories_reach_every_event() {
     use proptest::strategy::ValueTree;
@@ -123,5 +140,5 @@ fn random_histories_reach_every_event() {
             }
         }
     }
-    panic!("never happened: {:?}", all().filter(|kind| !seen.contains(kind)).collect::<Vec<_>>());
+    panic!("these events never occurred: {:?}", all().filter(|kind| !seen.contains(kind)).collect::<Vec<_>>());
 }

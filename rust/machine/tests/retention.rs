@@ -1,16 +1,16 @@
-//! A backlog of what is past its retention, worked off in steps.
+//! Tests how the leader deletes a backlog of expired tasks in batches.
 
 mod common;
 
 use std::cell::RefCell;
 
-use codec::command::{Body, Cancel, Join, JoinPolicy, Submit, TaskSpec};
+use codec::command::{BlobCopy, Body, Cancel, Join, JoinPolicy, PutKey, Submit, TaskSpec};
 use codec::document::Retention as Limits;
 use codec::row::{Cf, ReadError, StateRead, index};
-use common::{Cluster, Rows, id, spec, submit};
+use common::{Cluster, Rows, blobs, id, spec, submit};
 use machine::RetentionCursor;
 
-/// Rows that note where scans of ended tasks begin.
+/// Wraps the rows and records the start key of each scan over finished tasks.
 struct Noted<'a>(&'a Rows, RefCell<Vec<Vec<u8>>>);
 
 impl StateRead for Noted<'_> {
@@ -27,7 +27,7 @@ impl StateRead for Noted<'_> {
 }
 
 #[test]
-fn each_step_begins_where_the_last_one_did() {
+fn each_retention_scan_continues_from_the_previous_one() {
     let mut cluster = Cluster::new();
     for number in 1..=25 {
         cluster.run(vec![submit(spec(id(number)))]);
@@ -36,14 +36,14 @@ fn each_step_begins_where_the_last_one_did() {
     }
     let limits = Limits { tasks_max: 0, ..Limits::default() };
     let (mut forgotten, mut starts, mut counts) = (RetentionCursor::default(), Vec::new(), Vec::new());
-    let last = cluster.rows.family(Cf::Index).map(|(key, _)| key.to_vec()).filter(|key| key[0] == index::BY_END).last();
+    let last = cluster.rows.index_keys(&[index::BY_END]).pop();
     for look in 0..5 {
         if look == 4 {
             cluster.advance_ms(30_000);
             cluster.run(vec![]);
         }
         let noted = Noted(&cluster.rows, RefCell::default());
-        let first = cluster.rows.family(Cf::Index).map(|(key, _)| key.to_vec()).find(|key| key[0] == index::BY_END);
+        let first = cluster.rows.index_keys(&[index::BY_END]).into_iter().next();
         let found = cluster.machine.retention(&noted, &limits, 10, &mut forgotten).expect("readable");
         starts.push((noted.1.take().remove(0), first));
         counts.push(found.as_ref().map_or(0, |found| found.task_ids.len()));
@@ -51,20 +51,20 @@ fn each_step_begins_where_the_last_one_did() {
     }
     assert_eq!(counts, [10, 10, 5, 0, 0]);
     assert_eq!(cluster.rows.tasks().count(), 0);
-    // Each passes over nothing that was deleted.
+    // Each scan starts after the rows that were already deleted.
     let begins: Vec<_> = starts.iter().map(|(start, _)| start.clone()).collect();
     assert_eq!(begins[0], b"");
     assert_eq!(Some(&begins[1]), starts[1].1.as_ref());
     assert_eq!(Some(&begins[2]), starts[2].1.as_ref());
-    assert_eq!(Some(&begins[3]), last.as_ref(), "also when nothing is left");
-    assert_eq!(begins[4], b"", "half a minute later it begins anew");
+    assert_eq!(Some(&begins[3]), last.as_ref(), "the cursor is kept even when nothing is left");
+    assert_eq!(begins[4], b"", "after 30 seconds, the scan starts from the beginning");
     cluster.check();
 }
 
-/// Scenario: the oldest ended tasks are children of a live one, more than a step may have → what is behind them goes all the same; they
-/// do half a minute after the live one has ended.
+/// The oldest finished tasks cannot be deleted because their parent is unfinished, and there are more of them than fit in one
+/// batch. Newer tasks must still be deleted. The children are deleted 30 seconds after the parent finishes.
 #[test]
-fn what_a_live_task_keeps_stops_nothing_else() {
+fn children_of_an_unfinished_task_do_not_block_retention() {
     let mut cluster = Cluster::new();
     let child = |number: u64| TaskSpec { parent_id: id(1).to_vec(), ..spec(id(number)) };
     let graph = std::iter::once(TaskSpec { join: Some(Join { policy: JoinPolicy::Any as i32, count: 0 }), ..spec(id(1)) })
@@ -85,4 +85,35 @@ fn what_a_live_task_keeps_stops_nothing_else() {
     cluster.run(vec![]);
     let found = cluster.machine.retention(&cluster.rows, &limits, 100, &mut forgotten).expect("readable").expect("something");
     assert_eq!(found.task_ids.len(), 22);
+}
+
+/// Tasks 1 and 2 share a blob, which counts once towards the size limit. Blobs that a key or an unfinished task also refers to do
+/// not count, because deleting finished tasks would not free them.
+#[test]
+fn a_blob_counts_once_and_only_if_all_its_references_are_finished_tasks() {
+    let mut cluster = Cluster::new();
+    for number in 1..=4 {
+        cluster.run(vec![blobs::begin(number, 1_000_000)]);
+        let report = blobs::report(&cluster, number, 1, BlobCopy::InBucket);
+        cluster.run(vec![report]);
+    }
+    let key = PutKey { tenant: "default".into(), key: "k".into(), value: blobs::reference(3), ..PutKey::default() };
+    cluster.run(vec![Body::PutKey(key), submit(TaskSpec { payload: blobs::reference(4), ..spec(id(9)) })]);
+    for (task, blob) in [(1, 1), (2, 1), (3, 2), (4, 3), (5, 4)] {
+        cluster.advance_ms(1);
+        cluster.run(vec![submit(TaskSpec { payload: blobs::reference(blob), ..spec(id(task)) })]);
+        cluster.run(vec![Body::Cancel(Cancel { task_id: id(task).to_vec(), ..Cancel::default() })]);
+    }
+    let chosen = |cluster: &Cluster, tasks_bytes_max| {
+        let limits = Limits { tasks_bytes_max, ..Limits::default() };
+        cluster.machine.retention(&cluster.rows, &limits, 100, &mut RetentionCursor::default()).expect("readable")
+    };
+    assert_eq!(chosen(&cluster, 2_100_000), None);
+    let found = chosen(&cluster, 1_100_000).expect("too much is kept");
+    assert_eq!(found.task_ids, [id(1).to_vec(), id(2).to_vec()]);
+    cluster.run(vec![Body::Retention(found)]);
+    assert_eq!(chosen(&cluster, 1_100_000), None);
+    cluster.run(vec![Body::Cancel(Cancel { task_id: id(9).to_vec(), ..Cancel::default() })]);
+    assert_eq!(chosen(&cluster, 1_100_000).expect("the live task has ended").task_ids, [id(3).to_vec()]);
+    cluster.check();
 }

@@ -1,9 +1,8 @@
-//! Runs the scenarios in `tests/scenarios/*.txt`: each line is one command in an entry of its own,
-//! and the lines with `>` below it record what it came to and the events it raised.
+//! Runs the scripts in `tests/scenarios/*.txt`. Each line is one command, applied in its own log entry. The lines below it that
+//! start with `>` record its outcome and its events.
 //!
-//! `UPDATE=1 cargo test -p machine --test scenarios` records them again; read the difference.
-//! The words are explained where they are read, in `script`. After every line the state
-//! is checked against a full scan of its rows, as the property test does.
+//! To record the output again, run `UPDATE=1 cargo test -p machine --test scenarios` and review the diff. The syntax of each
+//! command is documented in the `script` module. After every line, the state is checked against a full scan of its rows.
 
 mod common;
 mod script;
@@ -25,7 +24,7 @@ fn record(text: &str) -> String {
 }
 
 #[test]
-fn scenarios_come_to_what_is_recorded() {
+fn scenarios_match_their_recorded_output() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let mut paths: Vec<_> = std::fs::read_dir(folder).expect("the folder").map(|e| e.expect("an entry").path()).collect();
     paths.sort();
@@ -36,7 +35,7 @@ fn scenarios_come_to_what_is_recorded() {
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&path, recorded).expect("the scenario can be written");
         } else {
-            assert!(recorded == text, "{} came to something else:\n{recorded}", path.display());
+            assert!(recorded == text, "{} produced different output:\n{recorded}", path.display());
         }
     }
 }

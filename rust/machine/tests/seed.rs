@@ -1,4 +1,4 @@
-//! A restored state as the first one of a new cluster.
+//! Tests starting a new cluster from a restored state.
 
 mod common;
 
@@ -23,11 +23,11 @@ fn complete(task: u64, epoch: u32) -> Body {
     Body::Complete(Complete { task_id, epoch, agent_id, result: b"1".to_vec(), ..Complete::default() })
 }
 
-/// a task is done, one assigned, one running, one being cancelled, one ready → backup → new cluster:
-/// what was held is ready again under a new epoch and counted toward nothing, what was being cancelled
-/// is cancelled, the agent is lost, and nothing of the old cluster is taken for the new one's.
+/// Restores a backup with a completed, an assigned, a running, a cancelling and a ready task. The assigned and running tasks
+/// become ready in a new epoch without using up a retry, and the cancelling task becomes cancelled. The agent is marked as lost,
+/// and commands from the old cluster are rejected.
 #[test]
-fn attempts_sessions_and_members_of_the_old_cluster_are_over() {
+fn a_restore_ends_the_attempts_sessions_and_memberships_of_the_old_cluster() {
     let mut old = Cluster::new();
     old.run(vec![register("a", "n1", 8)]);
     for task in 1..=5 {
@@ -62,13 +62,13 @@ fn attempts_sessions_and_members_of_the_old_cluster_are_over() {
     assert_eq!(new.rows.family(Cf::Session).count(), 0);
     assert_eq!(new.machine.cluster_us(), old.machine.cluster_us());
 
-    // A command of a session of the old cluster, and a result of an attempt of it.
+    // The new cluster rejects commands from old sessions, and results from old attempts.
     let late = new.command(complete(3, epochs[2]));
     assert_eq!(new.apply(vec![late]).outcomes[0].refusal, Refusal::SessionUnknown as i32);
     new.open_session();
     let outcome = new.run(vec![complete(3, epochs[2])]).outcomes.remove(0);
     assert_eq!(outcome.refusal, Refusal::StaleEpoch as i32, "{outcome:?}");
-    // The agent registers again: its number is none that the old cluster could have given since.
+    // When the agent registers again, its epoch is higher than any that the old cluster could have issued since the backup.
     let outcome = new.run(vec![register("a", "m1", 8)]).outcomes.remove(0);
     assert!(outcome.agent_epoch > agent_epoch + 1_000_000_000, "{outcome:?}");
     let epoch = assign(&mut new, 3, "a");
@@ -77,7 +77,7 @@ fn attempts_sessions_and_members_of_the_old_cluster_are_over() {
 }
 
 #[test]
-fn every_node_comes_to_the_same_rows() {
+fn restoring_is_deterministic() {
     let mut old = Cluster::new();
     old.run(vec![register("a", "n1", 8), submit(spec(id(1)))]);
     assign(&mut old, 1, "a");

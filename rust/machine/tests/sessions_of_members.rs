@@ -1,4 +1,4 @@
-//! Sessions of nodes that leave: they end with the node, and names that come and go use up nothing.
+//! A node's session ends when the node is removed, so adding and removing many nodes does not exhaust the session limit.
 
 mod common;
 
@@ -12,7 +12,7 @@ fn put() -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: "k".into(), value: b"1".to_vec(), ..PutKey::default() })
 }
 
-/// A node joins, opens a session, writes, and is removed.
+/// Adds a node, opens a session for it, writes a key and removes the node again.
 fn passes_through(cluster: &mut Cluster, raft_id: u64) {
     let node_id = format!("m{raft_id}");
     let alive = vec![1, 2, 3];
@@ -37,7 +37,7 @@ fn passes_through(cluster: &mut Cluster, raft_id: u64) {
 }
 
 #[test]
-fn a_removed_nodes_session_takes_no_more_commands() {
+fn the_session_of_a_removed_node_is_rejected() {
     let mut cluster = Cluster::new();
     passes_through(&mut cluster, 1_000);
     let late = Command { session: 1_000, sequence: 2, resolved_below: 1, term: 0, body: Some(put()) };
@@ -48,7 +48,7 @@ fn a_removed_nodes_session_takes_no_more_commands() {
 }
 
 #[test]
-fn names_that_come_and_go_use_up_no_sessions() {
+fn removed_nodes_do_not_use_up_the_session_limit() {
     let mut cluster = Cluster::new();
     for raft_id in 1_000..1_000 + SESSIONS_MAX as u64 + 50 {
         passes_through(&mut cluster, raft_id);

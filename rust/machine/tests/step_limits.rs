@@ -1,4 +1,4 @@
-//! The limits of steps and calls, at their real sizes: what is full refuses more and keeps what it has.
+//! Tests the limits on steps and child calls at their real sizes. A task at a limit keeps its steps, but cannot add more.
 
 mod common;
 
@@ -14,7 +14,7 @@ fn assign(cluster: &mut Cluster, task: u64) {
     cluster.run(vec![Body::Assign(Assign { items: vec![item], ..Assign::default() })]);
 }
 
-/// The agent `a` holds task 1 under epoch 1.
+/// Returns a cluster in which agent `a` holds task 1 in epoch 1.
 fn holding() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.run(vec![register("a", "n1", 100), submit(spec(id(1)))]);
@@ -29,7 +29,15 @@ fn step(n: u32) -> StepId {
 fn record(numbers: std::ops::Range<u32>, result_bytes: usize, generation: u32) -> Body {
     let steps = numbers.map(|n| StepRecord { id: Some(step(n)), result: vec![b'1'; result_bytes], ..StepRecord::default() });
     let (task_id, agent_id) = (id(1).to_vec(), "a".into());
-    Body::RecordSteps(RecordSteps { task_id, epoch: 1, agent_id, generation, steps: steps.collect(), reads: Vec::new() })
+    Body::RecordSteps(RecordSteps {
+        task_id,
+        epoch: 1,
+        agent_id,
+        generation,
+        steps: steps.collect(),
+        reads: Vec::new(),
+        ..RecordSteps::default()
+    })
 }
 
 fn call(parent: u64, n: u32) -> Body {
@@ -42,12 +50,16 @@ fn refusal(cluster: &mut Cluster, body: Body) -> Refusal {
 }
 
 #[test]
-fn a_task_that_is_full_of_steps_goes_on_by_forgetting_them() {
+fn a_task_at_the_step_limit_can_continue_after_discarding_its_steps() {
     let mut cluster = holding();
     assert_eq!(refusal(&mut cluster, record(1..STEPS_MAX, 1, 0)), Refusal::None);
-    assert_eq!(refusal(&mut cluster, record(STEPS_MAX..STEPS_MAX + 2, 1, 0)), Refusal::TooManySteps, "all or none");
+    assert_eq!(
+        refusal(&mut cluster, record(STEPS_MAX..STEPS_MAX + 2, 1, 0)),
+        Refusal::TooManySteps,
+        "a batch that does not fit is rejected as a whole"
+    );
     assert_eq!(refusal(&mut cluster, record(0..1, 1, 0)), Refusal::None);
-    assert_eq!(refusal(&mut cluster, record(0..1, 1, 0)), Refusal::None, "a repetition needs no room");
+    assert_eq!(refusal(&mut cluster, record(0..1, 1, 0)), Refusal::None, "recording the same step again needs no space");
     assert_eq!(refusal(&mut cluster, call(1, STEPS_MAX)), Refusal::TooManySteps);
     let (task_id, agent_id, checkpoint) = (id(1).to_vec(), "a".into(), b"1".to_vec());
     cluster.run(vec![Body::ForgetSteps(ForgetSteps { task_id, epoch: 1, agent_id, generation: 0, checkpoint })]);
@@ -56,9 +68,9 @@ fn a_task_that_is_full_of_steps_goes_on_by_forgetting_them() {
     cluster.check();
 }
 
-/// A child's result that finds no room becomes an error, for its end cannot be refused.
+/// A child's completion cannot be rejected, so a result that does not fit is recorded as an error in the parent.
 #[test]
-fn results_are_bounded_each_and_together() {
+fn step_results_are_limited_individually_and_in_total() {
     let mut cluster = holding();
     assert_eq!(refusal(&mut cluster, record(0..1, STEP_RESULT_BYTES_MAX + 1, 0)), Refusal::Invalid);
     let fit = (STEP_BYTES_MAX / STEP_RESULT_BYTES_MAX as u64) as u32 - 1;
@@ -73,7 +85,7 @@ fn results_are_bounded_each_and_together() {
 }
 
 #[test]
-fn calls_under_way_are_bounded() {
+fn the_number_of_open_steps_is_limited() {
     let mut cluster = holding();
     let begin = |n| {
         let (task_id, agent_id) = (id(1).to_vec(), "a".into());
@@ -87,7 +99,7 @@ fn calls_under_way_are_bounded() {
 }
 
 #[test]
-fn a_function_that_calls_itself_comes_to_an_end_and_one_kill_ends_it_all() {
+fn recursive_calls_are_limited_and_one_kill_cancels_them_all() {
     let mut cluster = holding();
     let deepest = CALL_DEPTH_MAX as u64 + 1;
     for parent in 1..deepest {

@@ -1,4 +1,5 @@
-//! A cluster of an earlier release: its log replays as it did, and what is new begins when the version is raised.
+//! Tests clusters on earlier machine versions. Their logs must replay with the old behaviour, and new behaviour starts only when
+//! the version is raised.
 
 mod common;
 
@@ -16,7 +17,7 @@ fn put(value: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: "k".into(), value: value.into(), ..PutKey::default() })
 }
 
-/// The cluster as if an earlier release had begun it.
+/// Returns a cluster that is still on the given machine version.
 fn of_version(machine_version: u32) -> Result<Cluster, LoadError> {
     let mut cluster = Cluster::new();
     let stored = cluster.rows.0.get_mut(&(Cf::Meta, Vec::new())).expect("the meta row");
@@ -31,13 +32,18 @@ fn past_rows(cluster: &Cluster) -> usize {
     cluster.rows.family(Cf::Key).filter(|(key, _)| key.starts_with(&prefix)).count()
 }
 
-/// Version 1: two writes leave no past → raised to 2: the next write does, and the past can be read from there on.
+/// Version 1 keeps no history of keys. After the version is raised to 2, writes keep the previous values, which can be read from
+/// that revision onwards.
 #[test]
-fn the_past_of_keys_begins_with_the_version_that_keeps_it() {
+fn key_history_starts_with_version_2() {
     let mut cluster = of_version(1).expect("an earlier release's rows load");
     cluster.run(vec![put("1"), put("2")]);
     assert_eq!(past_rows(&cluster), 0);
-    assert_eq!(machine::oldest_key_revision(cluster.machine.meta()), cluster.machine.revision(), "now alone can be read");
+    assert_eq!(
+        machine::oldest_key_revision(cluster.machine.meta()),
+        cluster.machine.revision(),
+        "only the current revision can be read"
+    );
     let raised = cluster.run(vec![Body::RaiseVersion(RaiseVersion { machine_version: 2 })]);
     let revision = raised.outcomes[0].revision;
     assert_eq!(cluster.machine.meta().machine_version, 2);
@@ -56,7 +62,7 @@ fn a_version_is_never_lowered_and_a_newer_one_does_not_load() {
     assert!(matches!(of_version(machine::MACHINE_VERSION + 1), Err(LoadError::Newer { .. })));
 }
 
-/// What only this version refuses, an earlier one took.
+/// A key that contains NUL is rejected now, but version 1 accepted it.
 #[test]
 fn an_old_log_is_refused_nothing_that_it_was_not_refused_then() {
     let odd = || Body::PutKey(PutKey { tenant: "default".into(), key: "a\0b".into(), value: b"1".to_vec(), ..PutKey::default() });
@@ -65,9 +71,9 @@ fn an_old_log_is_refused_nothing_that_it_was_not_refused_then() {
     assert_eq!(Cluster::new().run(vec![odd()]).outcomes[0].refusal, Refusal::Invalid as i32);
 }
 
-/// A dependency on another tenant's task, which this version does not know.
+/// A dependency on another tenant's task is rejected now, but version 1 accepted it.
 #[test]
-fn an_old_log_waits_for_another_tenants_task_as_it_did() {
+fn an_old_log_may_depend_on_another_tenants_task() {
     let submit = |id: u8, tenant: &str, dependencies: Vec<Vec<u8>>| {
         let spec = TaskSpec { id: vec![id; 16], task_type: "t".into(), dependencies, ..TaskSpec::default() };
         Body::Submit(Submit { tenant: tenant.into(), tasks: vec![spec], ..Submit::default() })
@@ -78,9 +84,9 @@ fn an_old_log_waits_for_another_tenants_task_as_it_did() {
     assert_eq!(Cluster::new().run(both()).outcomes[1].refusal, Refusal::UnknownDependency as i32);
 }
 
-/// One more task waits for another than this version tells at once.
+/// A task has one more dependent than the current version notifies in a single command.
 #[test]
-fn an_old_log_tells_all_dependents_at_once_as_it_did() {
+fn an_old_log_notifies_all_dependents_in_one_command() {
     let blocked_after_the_end = |mut cluster: Cluster| {
         let waits = |task| submit(TaskSpec { dependencies: vec![id(1).to_vec()], ..spec(id(task)) });
         cluster.run(vec![submit(spec(id(1)))]);
@@ -92,9 +98,9 @@ fn an_old_log_tells_all_dependents_at_once_as_it_did() {
     assert_eq!(blocked_after_the_end(Cluster::new()), 1);
 }
 
-/// A task is lost three times with one agent.
+/// The same agent loses a task three times. The current version parks the task, but version 4 did not.
 #[test]
-fn an_old_log_parks_a_task_only_after_three_agents_as_it_did() {
+fn an_old_log_parks_a_task_only_after_three_different_agents() {
     let after_three_losses = |mut cluster: Cluster| {
         cluster.run(vec![submit(spec(id(1)))]);
         for _ in 0..3 {
@@ -104,7 +110,7 @@ fn an_old_log_parks_a_task_only_after_three_agents_as_it_did() {
             let epoch = cluster.row(id(1)).expect("a task").epoch;
             let item =
                 Assignment { task_id: task_id.clone(), epoch, agent_id: agent_id.clone(), agent_epoch, ..Assignment::default() };
-            // Before the last loss, the machine has handed it over by itself.
+            // In the last round, the state machine has already assigned the task by itself, so this command has no effect.
             cluster.run(vec![Body::Assign(Assign { items: vec![item], ..Assign::default() })]);
             let epoch = cluster.row(id(1)).expect("a task").epoch;
             let start = Body::Start(Start { task_id, epoch, agent_id: agent_id.clone() });
@@ -119,7 +125,7 @@ fn an_old_log_parks_a_task_only_after_three_agents_as_it_did() {
     assert_eq!(after_three_losses(Cluster::new()), (Status::Parked, 3));
 }
 
-/// An agent begins the task, and fails it for good.
+/// Assigns and starts the task, then fails it with an error that is not retryable.
 fn fail(cluster: &mut Cluster, task: u64) {
     cluster.run(vec![register("a", "n1", 1)]);
     let (task_id, agent_id) = (id(task).to_vec(), "a".to_owned());
@@ -131,9 +137,9 @@ fn fail(cluster: &mut Cluster, task: u64) {
     assert!(cluster.run(vec![start, fail]).outcomes.iter().all(Outcome::is_accepted));
 }
 
-/// A graph fails with its only task; then the graph is retried, or the task.
+/// A graph fails because its only task fails. Version 5 rejected a retry of either one, but the current version accepts both.
 #[test]
-fn an_old_log_opens_no_graph_that_has_ended() {
+fn an_old_log_cannot_retry_a_finished_graph() {
     let retried = |mut cluster: Cluster, task: u64| {
         let graph = TaskSpec { join: Some(Join::default()), ..spec(id(1)) };
         let tasks = vec![graph, TaskSpec { parent_id: id(1).to_vec(), ..spec(id(2)) }];
@@ -150,9 +156,9 @@ fn an_old_log_opens_no_graph_that_has_ended() {
     }
 }
 
-/// Fields at their default are not encoded, so the row has the bytes that an earlier release wrote.
+/// Fields with default values are not encoded, so leaving the counters at zero gives the same bytes that version 5 wrote.
 #[test]
-fn an_old_log_counts_no_minute_in_a_quota() {
+fn an_old_log_keeps_no_per_minute_counters_in_a_quota() {
     let minute_after_a_call = |mut cluster: Cluster| {
         cluster.advance_ms(130_000);
         let quota = Body::PutQuota(PutQuota { tenant: "default".into(), id: "q".into(), ..PutQuota::default() });
@@ -164,4 +170,23 @@ fn an_old_log_counts_no_minute_in_a_quota() {
     };
     assert_eq!(minute_after_a_call(of_version(5).expect("an earlier release's rows load")), (0, 0, 0));
     assert_eq!(minute_after_a_call(Cluster::new()), (2, 1, 7));
+}
+
+/// A task that writes `doc` goes to sleep while a second writer waits. Version 6 admitted the second one at that point.
+#[test]
+fn an_old_log_releases_claims_during_a_wait() {
+    let second_is_admitted = |mut cluster: Cluster| {
+        let sharing = codec::command::Sharing { writes: vec!["doc".into()], ..Default::default() };
+        let writer = |task| submit(TaskSpec { sharing: Some(sharing.clone().into()), ..spec(id(task)) });
+        cluster.run(vec![register("a", "n1", 1), writer(1), writer(2)]);
+        let (task_id, agent_id) = (id(1).to_vec(), "a".to_owned());
+        let agent_epoch = cluster.machine.agent("a").expect("it has registered").row().agent_epoch;
+        let item = Assignment { task_id: task_id.clone(), agent_id: agent_id.clone(), agent_epoch, ..Assignment::default() };
+        cluster.run(vec![Body::Assign(Assign { items: vec![item], ..Assign::default() })]);
+        let sleep = codec::command::AwaitSteps { task_id, epoch: 1, agent_id, until_cluster_us: u64::MAX, ..Default::default() };
+        assert!(cluster.run(vec![Body::AwaitSteps(sleep)]).outcomes[0].is_accepted());
+        cluster.row(id(2)).expect("a task").admitted
+    };
+    assert!(second_is_admitted(of_version(6).expect("an earlier release's rows load")));
+    assert!(!second_is_admitted(Cluster::new()));
 }

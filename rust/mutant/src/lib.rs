@@ -1,9 +1,9 @@
-//! Bugs planted on purpose: what the simulator must be able to notice (docs/mutants.md).
+//! Mutants: deliberate bugs that the simulator must be able to detect (docs/internals/testing.md).
 //!
-//! A hook in a product crate is one readable condition, `if mutant::active("name") { … }`. Without
-//! the cargo feature `mutants` [`active`] is the constant `false`, so that neither the branch nor
-//! the name is left in a build; with it, one mutant of [`ALL`] is chosen by name at run time for
-//! the whole process. Only the workspace in `mutants/` turns the feature on.
+//! A mutant's hook in a product crate is a single condition, `if mutant::active("name") { ... }`. Without the cargo feature
+//! `mutants`, [`active`] is the constant `false`, so neither the branch nor the name is in the binary. With the feature, one
+//! mutant from [`ALL`] can be selected by name at run time, for the whole process. Only the workspace in `tests/mutants/` enables
+//! the feature.
 
 #[cfg(feature = "mutants")]
 mod list;
@@ -15,10 +15,10 @@ pub use list::{ALL, Mutant};
 #[cfg(feature = "mutants")]
 pub use selected::{UnknownMutant, active, select};
 
-/// Whether this build can misbehave.
+/// Whether this build includes mutants.
 pub const ENABLED: bool = cfg!(feature = "mutants");
 
-/// Whether the mutant of this name was chosen: never in a build without the feature.
+/// Returns whether the named mutant is selected. This is always false in a build without the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 #[inline(always)]
 pub const fn active(_name: &'static str) -> bool {

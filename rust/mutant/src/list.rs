@@ -1,13 +1,13 @@
-//! Every mutant: its name, what it breaks and where its hook stands.
+//! The list of all mutants, with the bug that each one introduces and the crate that contains its hook.
 
-/// A bug that can be switched on.
+/// A deliberate bug that can be enabled at run time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
-    /// Lower-case words joined by hyphens.
+    /// The mutant's name, in lowercase words joined by hyphens.
     pub name: &'static str,
-    /// What the bug does, in one line.
+    /// A one-line description of the bug.
     pub breaks: &'static str,
-    /// The crate with the hook; `raft` is patched on a copy (`mutants/patches`).
+    /// The crate that contains the hook. Hooks in `raft` are applied to a copy of that crate (`tests/mutants/patches`).
     pub lives_in: &'static str,
 }
 
@@ -15,28 +15,32 @@ const fn mutant(name: &'static str, lives_in: &'static str, breaks: &'static str
     Mutant { name, breaks, lives_in }
 }
 
-/// In the order of the table in docs/mutants.md.
+/// All mutants, in the same order as the table in docs/internals/testing.md.
 pub const ALL: &[Mutant] = &[
-    mutant("read-context-reused", "node", "a new read index round bears the number of the one given up before"),
-    mutant("read-before-first-commit", "node, consensus, raft", "a new leader serves reads before it committed in its term"),
-    mutant("read-before-round", "node", "the leader answers reads before a quorum confirmed that it still leads"),
-    mutant("lease-read", "consensus", "reads rest on the leader's lease instead of a round (ReadOnlyOption::LeaseBased)"),
-    // The hooks in `store` are in the memory stores, which pass the same conformance suite as those of RocksDB.
-    mutant("vote-not-durable", "store", "a hard state without entries beside it is not written: term and vote are forgotten"),
-    mutant("ack-before-fsync", "consensus", "a round counts as durable as soon as it is handed to the disk"),
+    mutant("read-context-reused", "node", "a new read index round reuses the number of an abandoned round"),
     mutant(
-        "hard-state-apart",
-        "store",
-        "entries are synced without the hard state beside them, which follows with the next write",
+        "read-before-first-commit",
+        "node, consensus, raft",
+        "a new leader serves reads before it has committed an entry in its term",
     ),
-    mutant("commit-old-term", "raft", "an entry of an old term is committed by counting its copies"),
-    mutant("quorum-off-by-one", "raft", "two acknowledgements of five voters commit"),
-    mutant("truncate-after-match", "raft", "an append whose entries all match cuts off what stands behind them"),
-    // Two halves: the leader counts such an acknowledgement, and a node counts that of its own disk for entries that were
-    // replaced while they were written, because raft-rs pipelines its disk as well.
-    mutant("stale-pipelined-ack", "raft", "an acknowledgement of an older term counts after the log was reverted"),
-    // This one and `two-conf-changes` switch off two guards, raft-rs's and `Consensus::may_change`: with one left nothing
-    // happens.
+    mutant("read-before-round", "node", "the leader serves reads before a quorum has confirmed that it is still the leader"),
+    mutant(
+        "lease-read",
+        "consensus",
+        "reads rely on the leader's lease instead of a read index round (ReadOnlyOption::LeaseBased)",
+    ),
+    // The hooks in `store` are in the in-memory stores, which pass the same conformance suite as the RocksDB stores.
+    mutant("vote-not-durable", "store", "a hard state that comes without entries is not written, so the term and vote are lost"),
+    mutant("ack-before-fsync", "consensus", "a round counts as durable as soon as its write is queued"),
+    mutant("hard-state-apart", "store", "entries are synced without their hard state, which is only synced by the next write"),
+    mutant("commit-old-term", "raft", "an entry of an earlier term is committed by counting its replicas"),
+    mutant("quorum-off-by-one", "raft", "two acknowledgements out of five voters are enough to commit"),
+    mutant("truncate-after-match", "raft", "an append whose entries all match truncates the entries after them"),
+    // This mutant has two hooks. The leader counts a follower's stale acknowledgement. A node also counts its own disk's
+    // acknowledgement of entries that were replaced during the write, because raft-rs pipelines disk writes too.
+    mutant("stale-pipelined-ack", "raft", "an acknowledgement from an earlier term still counts after the entries were replaced"),
+    // This mutant and `two-conf-changes` each disable two guards, the one in raft-rs and `Consensus::may_change`. Either guard
+    // alone would prevent the bug.
     mutant(
         "conf-change-before-noop",
         "raft, node",
@@ -45,39 +49,55 @@ pub const ALL: &[Mutant] = &[
     mutant(
         "conf-from-snapshot-late",
         "raft, consensus",
-        "an installed snapshot's configuration is used only after the next start",
+        "the configuration of an installed snapshot is only used after the next restart",
     ),
     mutant("two-conf-changes", "raft, node", "a configuration change is proposed while another is in flight"),
-    // raft-rs never steps down by itself: the hook removes our step-down and the transfer before it.
-    mutant("removed-leader-leads", "node, consensus", "a leader that was removed from the configuration goes on leading"),
-    // The hooks in `sim` are in its disk: in the product these are orders of file operations, which the simulator does not run.
-    mutant("install-before-durable", "sim", "the log is cleared for a snapshot whose files are not synced"),
-    mutant("applied-index-apart", "store", "the applied index is durable before the rows that belong to it"),
-    mutant("truncate-above-flushed", "node", "the log is cut up to the applied index, not to the flushed one"),
-    mutant("torn-tail-is-corruption", "sim", "a tail torn before it was synced counts as damage"),
-    mutant("corruption-is-torn-tail", "sim", "a bad record in the middle of the log counts as its end"),
-    mutant("retry-applied-twice", "machine", "a session's command that was applied is applied again"),
-    // Rows are hashed, so a snapshot without them would be refused: they are lost where memory is rebuilt from rows.
-    mutant("dedup-not-in-snapshot", "machine", "sessions come out of stored rows without the outcomes of their commands"),
-    mutant("epoch-unchecked-at-completion", "machine", "a completion by an attempt that lost the task is accepted"),
-    mutant("renew-old-epoch", "node", "a beat of an agent's older registration extends the lease of the newer one"),
-    mutant("capacity-freed-twice", "machine", "the end of a task gives its resources back twice"),
+    // raft-rs never makes a removed leader step down, so this hook disables our own step-down and the leadership transfer before
+    // it.
+    mutant("removed-leader-leads", "node, consensus", "a leader that was removed from the configuration keeps leading"),
+    // The hooks in `sim` are in the simulated disk. In the product these bugs would be wrongly ordered file operations, which the
+    // simulator does not run.
+    mutant("install-before-durable", "sim", "the log is cleared for a snapshot before the snapshot's files are synced"),
+    mutant("applied-index-apart", "store", "the applied index becomes durable before its rows"),
+    mutant("truncate-above-flushed", "node", "the log is truncated up to the applied index instead of the flushed index"),
+    mutant("torn-tail-is-corruption", "sim", "a torn record that was never synced is treated as corruption"),
+    mutant("corruption-is-torn-tail", "sim", "a corrupted record in the middle of the log is treated as the end of the log"),
+    mutant("retry-applied-twice", "machine", "a retried command of a session is applied a second time"),
+    // A snapshot without the session rows would fail its hash check, so this mutant drops the outcomes when the rows are loaded
+    // into memory.
+    mutant("dedup-not-in-snapshot", "machine", "sessions are loaded from their rows without the outcomes of their commands"),
+    mutant("epoch-unchecked-at-completion", "machine", "a completion is accepted from an attempt that no longer holds the task"),
+    mutant("renew-old-epoch", "node", "a heartbeat from an agent's old registration extends the lease of the new one"),
+    mutant("capacity-freed-twice", "machine", "a task's resources are released twice when it ends"),
     mutant("lost-attempt-uncounted", "machine", "an attempt that was lost with its agent does not count against its task"),
-    mutant("neighbours-blamed", "machine", "tasks never run alone, and each that was lost with an agent is blamed for it"),
-    mutant("agent-id-taken-over", "machine", "a process registers under the id of another one that lives"),
-    mutant("late-progress-counts", "machine", "a report that comes after a newer one replaces what that said"),
-    mutant("step-recorded-twice", "machine", "a step that has its outcome is recorded again"),
-    mutant("step-unfenced", "machine", "an attempt that lost the task writes its steps"),
-    mutant("step-settled-twice", "machine", "a call that is settled is paid for again when its attempt ends"),
-    mutant("wake-missed", "machine", "a task suspends for children that have ended already"),
-    mutant("blob-stored-on-one", "machine", "a blob counts as stored when one voter has it"),
-    mutant("blob-past-uncounted", "machine", "the past value of a key does not keep its blob"),
-    mutant("lease-by-followers-clock", "node", "a new leader expires leases by what its own clock saw as a follower"),
-    mutant("election-timeout-once", "consensus", "the election timeout is drawn once per process"),
+    mutant(
+        "neighbours-blamed",
+        "machine",
+        "suspect tasks are never run alone, and every task that was lost with an agent is blamed",
+    ),
+    mutant("agent-id-taken-over", "machine", "a process can register with the agent id of another live process"),
+    mutant("late-progress-counts", "machine", "a late progress report overwrites a newer one"),
+    mutant("step-recorded-twice", "machine", "a step that already has an outcome is recorded again"),
+    mutant("step-unfenced", "machine", "an attempt that no longer holds the task can write its steps"),
+    mutant("step-settled-twice", "machine", "a settled call is charged again when its attempt ends"),
+    mutant("wake-missed", "machine", "a task suspends to wait for child tasks that have already ended"),
+    mutant("answer-to-oldest-question", "machine", "an answer goes to the oldest open question instead of the one that it names"),
+    mutant("cancelled-wait-loses-signal", "machine", "a signal taken by a cancelled wait is not returned to the queue"),
+    mutant("blob-stored-on-one", "machine", "a blob counts as stored when only one voter has it"),
+    mutant("blob-past-uncounted", "machine", "an earlier value of a key does not keep its blob from being deleted"),
+    mutant("retention-leaves-list-entry", "machine", "a deleted task stays in its group of the index by time"),
+    mutant("reopened-stays-in-end-group", "machine", "a reopened task stays in its group of the index of ended tasks"),
+    mutant("live-range-unmarked-early", "machine", "a range of ids loses its mark while it still has live tasks"),
+    mutant("old-status-row-kept", "machine", "the status row that a task got before machine version 10 is never deleted"),
+    mutant("event-counts-skip-empty-revision", "machine", "a row of events does not count the revisions that have no events"),
+    mutant("agent-keeps-lost-task", "store", "a task that leaves its agent without ending stays in the agent's index"),
+    mutant("view-sees-later-index", "store", "a view shows changes to the in-memory indexes that its rows do not have yet"),
+    mutant("lease-by-followers-clock", "node", "a new leader expires leases using the times that it observed as a follower"),
+    mutant("election-timeout-once", "consensus", "the election timeout is chosen only once per process"),
     mutant(
         "append-joined-blindly",
         "consensus",
-        "raft's batch_append joins entries to an append that names another index (found here)",
+        "batch_append in raft-rs adds entries to an append that names a different index (a real bug)",
     ),
 ];
 
@@ -88,7 +108,7 @@ mod tests {
     use super::ALL;
 
     #[test]
-    fn names_are_distinct_and_of_one_form() {
+    fn names_are_unique_and_lowercase_with_hyphens() {
         let names: BTreeSet<_> = ALL.iter().map(|m| m.name).collect();
         assert_eq!(names.len(), ALL.len());
         assert!(names.iter().all(|n| n.chars().all(|c| c.is_ascii_lowercase() || c == '-')));

@@ -1,28 +1,28 @@
-//! The one mutant of this process.
+//! Tracks which mutant is selected for this process.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::ALL;
 
-/// Position in [`ALL`] plus one; 0 for none.
+/// The selected mutant's position in [`ALL`] plus one, or 0 if none is selected.
 static SELECTED: AtomicUsize = AtomicUsize::new(0);
 
-/// No mutant has this name.
+/// The error returned when no mutant has the given name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownMutant(pub String);
 
 impl std::fmt::Display for UnknownMutant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "no mutant is called {:?}", self.0)
+        write!(f, "unknown mutant {:?}. See docs/internals/testing.md for the valid names", self.0)
     }
 }
 
 impl std::error::Error for UnknownMutant {}
 
-/// Chooses the process's mutant, or none. Before a run, not during one.
+/// Selects the mutant for this process, or none. Call this before a simulation run, not during one.
 ///
 /// # Errors
-/// If the name is not in [`ALL`]; nothing changes then.
+/// Fails if the name is not in [`ALL`]. The selection is then unchanged.
 pub fn select(name: Option<&str>) -> Result<(), UnknownMutant> {
     let at = match name {
         None => 0,
@@ -32,12 +32,12 @@ pub fn select(name: Option<&str>) -> Result<(), UnknownMutant> {
     Ok(())
 }
 
-/// Whether this mutant was chosen.
+/// Returns whether the named mutant is selected.
 ///
 /// # Panics
-/// In tests of hooks: a name that is not in [`ALL`] is a misspelt hook.
+/// Panics in debug builds if the name is not in [`ALL`], which means that a hook is misspelled.
 pub fn active(name: &'static str) -> bool {
-    debug_assert!(ALL.iter().any(|m| m.name == name), "no mutant is called {name:?}");
+    debug_assert!(ALL.iter().any(|m| m.name == name), "unknown mutant {name:?}. Fix the name in the hook, or add it to the list");
     let at = SELECTED.load(Ordering::Relaxed);
     at != 0 && ALL[at - 1].name == name
 }
@@ -47,13 +47,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_is_active_once_it_was_chosen() {
-        assert!(ALL.iter().all(|m| !active(m.name)), "none to begin with");
+    fn only_the_selected_mutant_is_active() {
+        assert!(ALL.iter().all(|m| !active(m.name)), "no mutant should be active at first");
         select(Some(ALL[3].name)).unwrap();
         let on: Vec<_> = ALL.iter().filter(|m| active(m.name)).map(|m| m.name).collect();
         assert_eq!(on, [ALL[3].name]);
         assert_eq!(select(Some("no-such")), Err(UnknownMutant("no-such".to_owned())));
-        assert!(active(ALL[3].name), "a wrong name changes nothing");
+        assert!(active(ALL[3].name), "an unknown name must not change the selection");
         select(None).unwrap();
         assert!(ALL.iter().all(|m| !active(m.name)));
     }

@@ -1,4 +1,4 @@
-//! The `AgentStream` class: what one connection of an agent is still to be told.
+//! The Python `AgentStream` class, which produces the pending messages for one connection of an agent.
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
@@ -8,15 +8,20 @@ use runtime::{AgentNews, Handle};
 use store::StateStore;
 
 use crate::convert::{bytes, query_error, released, task_ids};
-use crate::reads::report_damage;
+use crate::reads::{self, report_damage};
 
-/// (lines, whether there is more to read at once, tasks of other tenants, why the stream is over or "")
+/// The result of `read`, as a tuple of: the JSON lines to send, whether more can be read immediately, the tasks to requeue
+/// because they belong to another tenant, and the reason why the stream closed ("" while it is open).
 type Read<'py> = (Bound<'py, PyBytes>, bool, Vec<Bound<'py, PyBytes>>, &'static str);
+
+/// The result of `poll`, as a tuple of: the revision, the assignments, the commands, the invitations to bid, and the tasks to
+/// requeue because they belong to another tenant.
+type Polled<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>, Bound<'py, PyBytes>, Vec<Bound<'py, PyBytes>>);
 
 #[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct AgentStream {
     handle: Handle,
-    /// Used by one thread at a time; the lock makes the class shareable.
+    /// Only one thread uses the stream at a time. The mutex exists to make the class `Sync`.
     stream: Mutex<query::AgentStream>,
 }
 
@@ -33,6 +38,12 @@ impl AgentStream {
         task_ids(tasks.unwrap_or_default())?.into_iter().for_each(|id| news.add(Some(id)));
         self.stream.lock().note(news);
         Ok(())
+    }
+
+    fn poll<'py>(&self, py: Python<'py>, assignments_max: usize, calls: bool) -> PyResult<Polled<'py>> {
+        let (revision, polled) = reads::read(py, &self.handle, |rows| self.stream.lock().poll(rows, assignments_max, calls))?;
+        let foreign = polled.foreign.iter().map(|id| bytes(py, &id.0)).collect();
+        Ok((revision, bytes(py, &polled.assignments), bytes(py, &polled.commands), bytes(py, &polled.calls), foreign))
     }
 
     fn read<'py>(&self, py: Python<'py>, bytes_max: usize) -> PyResult<Read<'py>> {

@@ -1,4 +1,4 @@
-//! Backups for Python: one that is being read, and files of them.
+//! Python bindings for streaming, verifying and restoring backups.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,10 @@ use pyo3::types::PyBytes;
 
 use crate::convert::{bytes, failed, released};
 
-/// A backup of a node, read once from its beginning to its end.
+/// A backup of a node, which is read once as a stream.
 #[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct Backup {
-    /// Locked only without the GIL; `None` once closed.
+    /// The backup, or `None` after `close`. The mutex is only locked while the GIL is released.
     inner: Mutex<Option<runtime::backup::Backup>>,
 }
 
@@ -26,7 +26,7 @@ impl Backup {
     fn manifest<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let json = released(py, || match &*self.inner.lock() {
             Some(backup) => serde_json::to_vec(backup.manifest()).map_err(|e| e.to_string()),
-            None => Err("the backup is closed".to_owned()),
+            None => Err("the backup has been closed. Start a new backup".to_owned()),
         });
         Ok(bytes(py, &json.map_err(failed)?))
     }
@@ -34,7 +34,7 @@ impl Backup {
     fn read<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let piece = released(py, || match &mut *self.inner.lock() {
             Some(backup) => backup.read().map_err(|e| e.to_string()),
-            None => Err("the backup is closed".to_owned()),
+            None => Err("the backup has been closed. Start a new backup".to_owned()),
         });
         Ok(bytes(py, &piece.map_err(failed)?))
     }
@@ -42,7 +42,7 @@ impl Backup {
     fn add_blob_bytes(&self, py: Python<'_>, bytes: &[u8]) -> PyResult<()> {
         let added = released(py, || match &mut *self.inner.lock() {
             Some(backup) => backup.add_blob_bytes(bytes).map_err(|e| e.to_string()),
-            None => Err("the backup is closed".to_owned()),
+            None => Err("the backup has been closed. Start a new backup".to_owned()),
         });
         added.map_err(failed)
     }
@@ -52,7 +52,7 @@ impl Backup {
     }
 }
 
-/// The manifest of a backup that was read from its beginning to its end.
+/// Verifies a backup file by reading all of it, and returns its manifest.
 #[pyfunction]
 pub fn verify_backup<'py>(py: Python<'py>, path: PathBuf) -> PyResult<Bound<'py, PyBytes>> {
     let json = released(py, || {
@@ -62,7 +62,7 @@ pub fn verify_backup<'py>(py: Python<'py>, path: PathBuf) -> PyResult<Bound<'py,
     Ok(bytes(py, &json.map_err(failed)?))
 }
 
-/// Restores a backup into a new data directory; returns the manifest.
+/// Restores a backup into a new data directory and returns its manifest.
 #[pyfunction]
 pub fn restore_backup<'py>(
     py: Python<'py>,

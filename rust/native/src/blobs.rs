@@ -1,4 +1,4 @@
-//! The `Blobs` class: what the state says of blobs, and their bytes from other nodes.
+//! The Python `Blobs` class, which reads blob metadata from the state and fetches blob contents from other nodes.
 
 use codec::command::BlobId;
 use pyo3::prelude::*;

@@ -1,4 +1,4 @@
-//! `taskquorum inspect`: what is in a stopped node's data directory, as JSON.
+//! Implements `taskquorum inspect`, which describes a stopped node's data directory as JSON.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use store::rocks::{Inspection, RocksOptions, RocksState, inspect};
 
 use crate::convert::{failed, released};
 
-/// See `_native.pyi`.
+/// Describes a stopped node's data directory and its last `entries` log entries. `_native.pyi` documents the JSON.
 #[pyfunction]
 pub fn inspect_directory<'py>(py: Python<'py>, directory: &str, entries: usize) -> PyResult<Bound<'py, PyBytes>> {
     let shown = released(py, || describe(Path::new(directory), entries)).map_err(failed)?;
@@ -23,7 +23,12 @@ pub fn inspect_directory<'py>(py: Python<'py>, directory: &str, entries: usize) 
 
 fn describe(directory: &Path, entries: usize) -> Result<Value, String> {
     let found = inspect(directory, &RocksOptions::default(), entries).map_err(|e| e.to_string())?;
-    let undecodable = |e: DecodeError| format!("an entry of the log cannot be decoded: {e}");
+    let undecodable = |e: DecodeError| {
+        format!(
+            "a log entry cannot be decoded: {e}. The log is damaged or was written by a newer release. Inspect it with the \
+         release that the node ran"
+        )
+    };
     let Inspection { identity, hard_state, base, first_index, last_entries, state, .. } = &found;
     let last_index = last_entries.last().map_or(base.index, |entry| entry.index);
     let entries = last_entries.iter().map(entry).collect::<Result<Vec<_>, _>>().map_err(undecodable)?;

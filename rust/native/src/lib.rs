@@ -1,10 +1,10 @@
-//! `taskquorum_server._native`: the node for Python. It converts and forwards; decisions are made below.
+//! The Python extension module `taskquorum_server._native`. It converts values and forwards calls to the node, and makes no
+//! decisions.
 //!
-//! What always holds:
-//! * the GIL is released around everything that can wait or takes more than a conversion, in one
-//!   place ([`convert::released`]);
-//! * no Raft thread ever touches Python: completions wait in their queue until Python drains them;
-//! * a user's JSON crosses as bytes.
+//! Invariants:
+//! * The GIL is released around all work that can block or does more than convert values, always through [`convert::released`].
+//! * The node's threads never call into Python. Completions wait in their queue until Python drains them.
+//! * User JSON is passed as bytes in both directions.
 
 mod agent_stream;
 mod backup;
@@ -14,17 +14,19 @@ mod inspect;
 mod limits;
 mod names;
 mod node;
+mod outcome;
 mod policy;
 mod reads;
+mod state_reader;
 
 use pyo3::prelude::*;
 
-/// Commands, rows and their keys are many small allocations, freed by whole batches: the allocator of glibc took more than a quarter of
-/// the apply thread.
+/// The allocator is mimalloc, because commands, rows and keys cause many small allocations. With glibc's allocator, allocating
+/// and freeing them took more than a quarter of the apply thread's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// From now this process' lines of a level and above are a node's; as JSON if its id is given.
+/// Configures Rust logging for a node. `level` is the minimum level. If `json_of` holds the node id, lines are written as JSON.
 #[pyfunction]
 #[pyo3(signature = (level, json_of=None))]
 fn log_as_node(level: &str, json_of: Option<String>) {
@@ -37,7 +39,7 @@ fn check_config(config: &[u8]) -> PyResult<()> {
     runtime::Config::from_json(config).map(drop).map_err(convert::failed)
 }
 
-/// The Rust half of taskquorum.
+/// The parts of the taskquorum server that are implemented in Rust.
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     runtime::log_as_text();
@@ -46,6 +48,14 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add("NativeError", module.py().get_type::<convert::NativeError>())?;
     module.add("Busy", module.py().get_type::<convert::Busy>())?;
+    module.add("LongRead", module.py().get_type::<reads::LongRead>())?;
+    module.add_function(wrap_pyfunction!(reads::limit_reads, module)?)?;
+    module.add_function(wrap_pyfunction!(reads::searched_until, module)?)?;
+    // PyO3 derives `PanicException` from `BaseException`, which `except Exception` does not catch. A panic would then leave its
+    // request without a response, so derive the class from `Exception` instead.
+    let panic = module.py().get_type::<pyo3::panic::PanicException>();
+    panic.setattr("__bases__", (module.py().get_type::<pyo3::exceptions::PyException>(),))?;
+    module.add("PanicException", panic)?;
     module.add_class::<backup::Backup>()?;
     module.add_function(wrap_pyfunction!(backup::verify_backup, module)?)?;
     module.add_function(wrap_pyfunction!(backup::restore_backup, module)?)?;
@@ -56,6 +66,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<blobs::Blobs>()?;
     module.add("BLOBS_DIR", store::rocks::BLOBS_DIR)?;
     module.add("BLOB_REFERENCE", codec::blob::REFERENCE)?;
+    module.add_class::<outcome::Outcome>()?;
+    module.add_class::<state_reader::StateReader>()?;
     module.add_class::<node::Node>()?;
     module.add_class::<policy::PolicyBatch>()
 }

@@ -1,11 +1,11 @@
-//! Numbers and names that cross to Python, as enumerations there: what they mean is written down in `codec` alone.
+//! Exports Rust enums to Python as `IntEnum` classes, so that their values are defined only in Rust.
 
 use codec::Refusal;
 use codec::row::{AgentStatus, Status};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
-/// What a notice is about: the first item of its tuple.
+/// The kind of a notification from the node to Python. Each notification is a tuple whose first item is this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Notice {
@@ -40,7 +40,7 @@ const NOTICES: [Notice; 13] = [
     Notice::Blobs,
 ];
 
-/// How a proposal ended.
+/// The outcome of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ProposalEnd {
@@ -52,7 +52,7 @@ pub enum ProposalEnd {
 
 const ENDS: [ProposalEnd; 4] = [ProposalEnd::Applied, ProposalEnd::OutcomeUnknown, ProposalEnd::NoLeader, ProposalEnd::Refused];
 
-/// Refusals have gaps between their numbers.
+/// Upper bound for enumerating `Refusal` values, whose numbers are not contiguous.
 const REFUSAL_MAX: i32 = 255;
 
 /// Adds the enumerations to the module.
@@ -66,7 +66,7 @@ pub fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
     enumeration(module, "ProposalEnd", ENDS.iter().map(|end| (format!("{end:?}"), *end as i32)))
 }
 
-/// An `enum.IntEnum` of Python's.
+/// Creates a Python `enum.IntEnum` and adds it to the module.
 fn enumeration(module: &Bound<'_, PyModule>, name: &str, members: impl Iterator<Item = (String, i32)>) -> PyResult<()> {
     let py = module.py();
     let numbers = PyDict::new(py);
@@ -79,7 +79,7 @@ fn enumeration(module: &Bound<'_, PyModule>, name: &str, members: impl Iterator<
     module.add(name, made)
 }
 
-/// `StaleEpoch` → `STALE_EPOCH`.
+/// Converts a variant name such as `StaleEpoch` to a constant name such as `STALE_EPOCH`.
 fn constant(variant: &str) -> String {
     let mut name = String::new();
     for (at, letter) in variant.char_indices() {

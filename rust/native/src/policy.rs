@@ -1,4 +1,5 @@
-//! The policy's batches and decisions as packed columns.
+//! Passes batches of state changes to the Python scheduling policy and reads its decisions. Both are encoded as columns, with one
+//! packed byte array per field.
 
 use codec::command::{Assignment, DirectAgent, DirectType, LateTask, Revocation, RevokeReason};
 use pyo3::prelude::*;
@@ -7,10 +8,10 @@ use runtime::feed::{Batch, Feed};
 
 use crate::convert::invalid;
 
-/// Terms of a score (`codec::document::Weights`).
+/// Number of weighted components that make up an agent's score for a task (see `codec::document::Weights`).
 const TERMS: usize = 6;
 
-/// Deltas since the last batch; `_native.pyi` documents each column.
+/// The changes since the previous batch. `_native.pyi` documents each column.
 #[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct PolicyBatch(Batch);
 
@@ -53,12 +54,18 @@ impl PolicyBatch {
     }
 
     fn column<'py>(&self, py: Python<'py>, name: &str) -> PyResult<(&'static str, Bound<'py, PyBytes>)> {
-        let (kind, column) = self.0.columns.column(name).ok_or_else(|| invalid(format!("there is no column {name:?}")))?;
+        let (kind, column) = self
+            .0
+            .columns
+            .column(name)
+            .ok_or_else(|| invalid(format!("PolicyBatch has no column {name:?}. See _native.pyi for the valid names")))?;
         Ok((kind, PyBytes::new(py, column)))
     }
 
     fn objects<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyBytes>> {
-        let objects = self.0.columns.objects(name).ok_or_else(|| invalid(format!("there are no {name:?}")))?;
+        let objects = self.0.columns.objects(name).ok_or_else(|| {
+            invalid(format!("PolicyBatch has no object list {name:?}. Use classes, agents, limits, gangs, graphs or excluded"))
+        })?;
         Ok(PyBytes::new(py, format!("[{}]", objects.join(",")).as_bytes()))
     }
 
@@ -67,17 +74,19 @@ impl PolicyBatch {
     }
 }
 
-/// The next best agent of each decision (a number that no agent has for none) and its terms, as columns; both may be empty.
+/// Packed arrays with the second-best agent for each assignment and the components of its score. A number that belongs to no
+/// agent means that there was no second-best agent. Both arrays may be empty.
 #[derive(Clone, Copy, Default)]
 pub struct Others<'a> {
     pub agents: &'a [u8],
     pub terms: &'a [u8],
 }
 
-/// The columns of `policy_assign` as assignments. An agent number of an earlier leadership is left out.
+/// Converts the packed arrays passed to `policy_assign` to assignments. Agents are identified by numbers that are valid for one
+/// leadership, and rows with an outdated number are skipped.
 ///
 /// # Errors
-/// `ValueError` unless all columns have one length.
+/// Raises `ValueError` unless all columns have the same number of rows.
 pub fn assignments(
     feed: &Feed,
     task_ids: &[u8],
@@ -90,10 +99,15 @@ pub fn assignments(
     let n = task_ids.len() / 16;
     let lengths = [task_ids.len(), epochs.len(), agents.len(), agent_epochs.len(), terms.len()];
     if lengths != [n * 16, n * 4, n * 4, n * 8, n * 2 * TERMS] {
-        return Err(invalid(format!("columns of {lengths:?} bytes are not {n} assignments")));
+        return Err(invalid(format!(
+            "the column sizes do not match: task_ids, epochs, agents, agent_epochs and terms must have 16, 4, 4, 8 and 12 \
+             bytes for each of the {n} assignments, but their total sizes in bytes are {lengths:?}"
+        )));
     }
     if ![[0, 0], [n * 4, n * 2 * TERMS]].contains(&[others.agents.len(), others.terms.len()]) {
-        return Err(invalid("the columns of the next best agents have other lengths"));
+        return Err(invalid(
+            "the arguments `others` and `other_terms` must both be empty or both have one row for each assignment",
+        ));
     }
     let next_best: Vec<u32> = words(others.agents).map(u32::from_le_bytes).collect();
     let next_best = feed.agent_ids(&next_best);
@@ -119,13 +133,15 @@ pub fn assignments(
     Ok(items)
 }
 
-/// Task type, agents by number and epoch, and until when what waits is alike.
+/// A task type, the agents that may receive its tasks as (agent number, agent epoch), and the cluster time until which the
+/// scheduler treats all waiting tasks of that type as equivalent.
 type TypeSpec = (String, Vec<(u32, u64)>, u64);
 
-/// `[["task type", [[agent number, agent epoch], …], alike until], …]`: who may take tasks of a type directly, see `DirectRow`.
+/// Parses the list of agents that may be given tasks of each type without waiting for the scheduling policy (see `DirectRow`).
+/// The JSON has the form `[["task type", [[agent number, agent epoch], …], alike_until_cluster_us], …]`.
 ///
 /// # Errors
-/// `ValueError` when it is something else.
+/// Raises `ValueError` if the JSON has a different form.
 pub fn direct_types(feed: &Feed, json: &[u8]) -> PyResult<Vec<DirectType>> {
     if json.is_empty() {
         return Ok(Vec::new());
@@ -143,15 +159,18 @@ pub fn direct_types(feed: &Feed, json: &[u8]) -> PyResult<Vec<DirectType>> {
     Ok(types.into_iter().map(named).collect())
 }
 
-/// The columns of `policy_revoke` as attempts to take back, as [`assignments`].
+/// Converts the columns of `policy_revoke` to revocations, in the same way as [`assignments`].
 ///
 /// # Errors
-/// `ValueError` unless all columns have one length and every reason is known.
+/// Raises `ValueError` unless all columns have the same number of rows and every reason is valid.
 pub fn revocations(feed: &Feed, task_ids: &[u8], epochs: &[u8], agents: &[u8], reasons: &[u8]) -> PyResult<Vec<Revocation>> {
     let n = reasons.len();
     let lengths = [task_ids.len(), epochs.len(), agents.len()];
     if lengths != [n * 16, n * 4, n * 4] || reasons.iter().any(|reason| RevokeReason::try_from(i32::from(*reason)).is_err()) {
-        return Err(invalid(format!("columns of {lengths:?} bytes are not {n} revocations with known reasons")));
+        return Err(invalid(format!(
+            "each of the {n} revocations needs a valid reason and one row in every column, but the columns have \
+             {lengths:?} bytes and the reasons are {reasons:?}"
+        )));
     }
     let numbers: Vec<u32> = words(agents).map(u32::from_le_bytes).collect();
     let agent_ids = feed.agent_ids(&numbers);
@@ -164,15 +183,18 @@ pub fn revocations(feed: &Feed, task_ids: &[u8], epochs: &[u8], agents: &[u8], r
     Ok(items.collect())
 }
 
-/// The columns of `policy_forecast` as tasks that will be late.
+/// Converts the columns of `policy_forecast` to the list of tasks that are predicted to be late.
 ///
 /// # Errors
-/// `ValueError` unless all columns have one length.
+/// Raises `ValueError` unless all columns have the same number of rows.
 pub fn late_tasks(task_ids: &[u8], epochs: &[u8], ends_in_ms: &[u8], graph_ends_in_ms: &[u8]) -> PyResult<Vec<LateTask>> {
     let n = task_ids.len() / 16;
     let lengths = [task_ids.len(), epochs.len(), ends_in_ms.len(), graph_ends_in_ms.len()];
     if lengths != [n * 16, n * 4, n * 8, n * 8] {
-        return Err(invalid(format!("columns of {lengths:?} bytes are not {n} forecasts")));
+        return Err(invalid(format!(
+            "the column sizes do not match: task_ids, epochs, ends_in_ms and graph_ends_in_ms must have 16, 4, 8 and 8 \
+             bytes for each of the {n} forecasts, but their total sizes in bytes are {lengths:?}"
+        )));
     }
     let times = words(ends_in_ms).map(u64::from_le_bytes).zip(words(graph_ends_in_ms).map(u64::from_le_bytes));
     let items = task_ids.chunks(16).zip(words(epochs).map(u32::from_le_bytes)).zip(times);
@@ -185,7 +207,7 @@ pub fn late_tasks(task_ids: &[u8], epochs: &[u8], ends_in_ms: &[u8], graph_ends_
     Ok(items.collect())
 }
 
-/// Little-endian words of `N` bytes.
+/// Splits a column into little-endian words of `N` bytes.
 fn words<const N: usize>(column: &[u8]) -> impl Iterator<Item = [u8; N]> + '_ {
     column.as_chunks::<N>().0.iter().copied()
 }

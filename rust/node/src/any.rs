@@ -1,4 +1,4 @@
-//! [`NodeDriver`]: a voter's driver or an observer's, for hosts that execute either.
+//! [`NodeDriver`] wraps a voter's or an observer's driver, so that a host can run either.
 
 use codec::log::Identity;
 
@@ -8,8 +8,9 @@ use crate::effect::Effect;
 use crate::event::{Event, Micros};
 use crate::observers::observer::ObserverDriver;
 
-/// One of the two, behind the calls they share. There are few of them in a process, and they live long.
-#[expect(clippy::large_enum_variant, reason = "one value a node")]
+/// The driver of either a voter or an observer, with the methods that both have. The variants are not boxed, because a process
+/// creates only a few long-lived values of this type.
+#[expect(clippy::large_enum_variant, reason = "there is only one value per node")]
 pub enum NodeDriver {
     Voter(Driver),
     Observer(ObserverDriver),

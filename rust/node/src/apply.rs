@@ -1,10 +1,9 @@
-//! [`ApplyDriver`]: the apply side of a node, which owns the machine.
+//! [`ApplyDriver`] is the apply side of a node and owns the state machine.
 //!
-//! A batch of committed entries becomes one set of changes for the store, and one report for the
-//! raft side. Entries of a batch see each other's changes.
+//! It turns a batch of committed entries into one set of changes for the store and one report for the Raft side. Each entry sees
+//! the changes of the earlier entries in its batch.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use codec::command::Body;
 use codec::frame::{DecodeError, Frame};
@@ -16,24 +15,27 @@ use thiserror::Error;
 
 use crate::event::{AppliedBatch, AppliedReport, ApplyInput, CheckApplied, InstalledReport, Member};
 
-/// Timers proposed in one entry.
+/// Maximum number of expired timers proposed in one entry.
 const DUE_MAX: usize = 2_000;
 
-/// The node cannot go on.
+/// An error that prevents the node from applying further entries.
 #[derive(Debug, Error)]
 pub enum ApplyError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// A newer release wrote the entry, or it is corrupt: stopping before it is applied loses nothing.
-    #[error("entry {index} cannot be applied by this release: {error}")]
+    /// The entry is corrupt or was written by a newer release. Stopping before it is applied loses no data.
+    #[error(
+        "this release cannot apply log entry {index}: {error}. If other nodes run a newer release, upgrade this \
+         node. Otherwise its log is damaged and the node must be replaced"
+    )]
     Entry { index: u64, error: DecodeError },
 }
 
 impl ApplyError {
-    /// Whether the rows cannot be what was written. The rows of a newer release, and those that the disk did not give, may be
-    /// sound.
+    /// Returns true if the stored rows are corrupt. Rows written by a newer release, or unreadable because of an I/O error, may
+    /// be intact.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Read(error) | Self::Load(LoadError::Read(error)) => error.is_damage(),
@@ -48,7 +50,7 @@ pub struct ApplyDriver {
     session: u64,
     leader_term: Option<u64>,
     forgotten: RetentionCursor,
-    /// Of each joining member that has blobs to fetch, by raft id: the name of one.
+    /// For each joining member that still has to fetch blobs, keyed by Raft id: the name of one missing blob.
     missing_blobs: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -57,7 +59,7 @@ fn is_live(agent: &AgentState) -> bool {
 }
 
 impl ApplyDriver {
-    /// Rebuilds the machine from stored rows.
+    /// Rebuilds the state machine from stored rows.
     pub fn load(rows: &dyn StateRead, session: u64) -> Result<Self, ApplyError> {
         let (machine, forgotten) = (Machine::load(rows)?, RetentionCursor::default());
         let mut driver = Self { machine, session, leader_term: None, forgotten, missing_blobs: BTreeMap::new() };
@@ -69,13 +71,14 @@ impl ApplyDriver {
         &self.machine
     }
 
-    /// Term of this node's established leadership, if it has one.
+    /// Returns the current term if this node is the leader and has applied an entry of that term.
     pub fn leader_term(&self) -> Option<u64> {
         self.leader_term
     }
 
-    /// Everything the raft side wants to know of a machine that was just loaded. Outcomes of the own
-    /// session are not among it: its commands are handed over again, and answered from the table.
+    /// Builds the full report that the Raft thread needs after the state machine is loaded. The report omits the outcomes of
+    /// commands that this node proposed. The node resends those commands, and the state machine then returns their stored
+    /// outcomes.
     pub fn loaded_report(&self) -> InstalledReport {
         let mut report = self.report();
         report.members = Some(self.members());
@@ -86,7 +89,7 @@ impl ApplyDriver {
         InstalledReport { report, session_known }
     }
 
-    /// Applies one input. The caller writes `changes` in one batch before it answers anything.
+    /// Applies one input. The caller must write `changes` in one batch before it sends any response.
     pub fn step(&mut self, rows: &dyn StateRead, input: ApplyInput) -> Result<AppliedBatch, ApplyError> {
         match input {
             ApplyInput::Entries { entries, configurations } => self.entries(rows, entries, configurations),
@@ -128,8 +131,9 @@ impl ApplyDriver {
             let configuration = configurations.iter().find(|(index, _)| *index == entry.index).map(|(_, c)| c.clone());
             self.entry(&mut batch, rows, &entry, configuration, &mut resolved, &mut checks)?;
             hashes.push((entry.index, self.machine.hash()));
-            // The rows are read as of this entry: what follows waits for that.
-            if checks.iter().any(|c: &CheckApplied| c.verify != 0 && c.at == entry.index) {
+            // End the batch if it is full. Also end it if this entry requests a state verification, which must read the rows
+            // before any later entry changes them.
+            if batch.is_full() || checks.iter().any(|c: &CheckApplied| c.verify != 0 && c.at == entry.index) {
                 break;
             }
         }
@@ -161,12 +165,12 @@ impl ApplyDriver {
         let payload: EntryPayload = Frame::decode_message(FrameKind::EntryPayload, &entry.data)
             .map_err(|error| ApplyError::Entry { index: entry.index, error })?;
         if payload.commands.iter().any(|c| c.body.is_none()) {
-            let error = DecodeError::Invalid("a command of an unknown kind: upgrade this node");
+            let error = DecodeError::Invalid("it contains a command that only a newer release supports");
             return Err(ApplyError::Entry { index: entry.index, error });
         }
         let newer = |c: &codec::Command| matches!(&c.body, Some(Body::RaiseVersion(r)) if r.machine_version > MACHINE_VERSION);
         if payload.commands.iter().any(newer) {
-            let error = DecodeError::Invalid("it begins a machine version that this release does not know: upgrade this node");
+            let error = DecodeError::Invalid("it activates a state machine version that only a newer release supports");
             return Err(ApplyError::Entry { index: entry.index, error });
         }
         let outcomes = self.machine.apply_in(batch, rows, entry.index, entry.term, &payload)?;
@@ -179,7 +183,7 @@ impl ApplyDriver {
                 checks.push(CheckApplied { at: entry.index, index: check.index, verify: check.verify, alone });
             }
             if command.session == self.session && command.sequence > 0 {
-                resolved.push((command.sequence, Arc::unwrap_or_clone(outcome)));
+                resolved.push((command.sequence, outcome));
             }
         }
         Ok(())
@@ -208,7 +212,7 @@ impl ApplyDriver {
         }
     }
 
-    /// True when other members lack blobs than before.
+    /// Updates `missing_blobs`. Returns true if the set of members that lack blobs has changed.
     fn find_missing_blobs(&mut self) -> bool {
         let before = std::mem::take(&mut self.missing_blobs);
         let joins = |row: &&MemberRow| row.state() == MemberState::Joining && row.role() == MemberRole::Voter;
@@ -259,7 +263,7 @@ mod tests {
 
     use super::ApplyDriver;
 
-    /// A store each of whose reads fails.
+    /// A store whose reads always fail.
     struct Failing(ReadError);
 
     impl StateRead for Failing {
@@ -273,12 +277,12 @@ mod tests {
     }
 
     fn is_damage(error: ReadError) -> bool {
-        ApplyDriver::load(&Failing(error), 1).err().expect("nothing can be read").is_damage()
+        ApplyDriver::load(&Failing(error), 1).err().expect("loading must fail").is_damage()
     }
 
-    /// A node fences itself, and asks for another state, only where its own cannot be what was written.
+    /// A node must fence itself and request a snapshot only if its data is corrupt, not after an I/O error.
     #[test]
-    fn what_the_disk_does_not_give_is_no_damage() {
+    fn an_io_error_is_not_treated_as_damage() {
         let path = "IO error: While open a file for random read: /data/Corruption/state-1/000009.sst";
         for cause in ["Too many open files", "Cannot allocate memory", "Input/output error"] {
             assert!(!is_damage(ReadError::Unanswered(format!("{path}: {cause}"))), "{cause}");

@@ -1,9 +1,9 @@
-//! Cluster time: moved by the leader's monotonic clock, carried by the log (invariants.md: monotonic-cluster-time).
+//! Cluster time, which the leader's monotonic clock advances and log entries carry (invariants.md: monotonic-cluster-time).
 
 use crate::event::Micros;
 
-/// Estimates cluster time between stamps. It never runs backwards, and moves toward the wall
-/// clock by at most 5 % of the time that passes.
+/// Estimates cluster time between the timestamps in the log. It never runs backwards, and it drifts toward the wall clock by at
+/// most 5 % of the elapsed time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClusterClock {
     cluster_us: u64,
@@ -11,7 +11,7 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// A stamp was seen in the log at monotonic time `now_us`.
+    /// Records a timestamp that was seen in the log at monotonic time `now_us`.
     pub fn observe(&mut self, stamp_us: u64, now_us: Micros) {
         if stamp_us > self.cluster_us {
             self.cluster_us = stamp_us;
@@ -19,7 +19,7 @@ impl ClusterClock {
         }
     }
 
-    /// The time now, without moving the clock.
+    /// Returns the current cluster time without changing the clock.
     pub fn now(&self, now_us: Micros, wall_us: u64) -> u64 {
         let passed = now_us.saturating_sub(self.at_us);
         let straight = self.cluster_us + passed;
@@ -27,7 +27,7 @@ impl ClusterClock {
         wall_us.clamp(straight - slew, straight + slew)
     }
 
-    /// The time now, as the stamp of a new entry.
+    /// Advances the clock and returns the timestamp for a new entry.
     pub fn stamp(&mut self, now_us: Micros, wall_us: u64) -> u64 {
         self.cluster_us = self.now(now_us, wall_us);
         self.at_us = now_us;
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_stamp_does_not_turn_it_back() {
+    fn an_older_timestamp_does_not_move_the_clock_back() {
         let mut clock = ClusterClock::default();
         clock.observe(5_000, 0);
         clock.observe(4_000, 10);
@@ -57,10 +57,10 @@ mod tests {
     }
 
     #[test]
-    fn the_same_stamp_again_does_not_hold_it() {
+    fn a_repeated_timestamp_does_not_stall_the_clock() {
         let mut clock = ClusterClock::default();
         clock.observe(5_000, 0);
         clock.observe(5_000, 1_000_000);
-        assert_eq!(clock.now(1_000_000, 1_005_000), 1_005_000, "a report without a new stamp says nothing of the time");
+        assert_eq!(clock.now(1_000_000, 1_005_000), 1_005_000, "a repeated timestamp must not reset the elapsed time");
     }
 }

@@ -1,13 +1,14 @@
-//! [`Driver`]: the raft side of a node, `Event` in, `Effect` out.
+//! [`Driver`] is the Raft side of a node. It consumes `Event`s and produces `Effect`s.
 //!
-//! What it holds and how it starts; `inputs` takes events, `round` gives effects.
+//! This file defines its state and startup. The `inputs` module handles events, and `round` produces effects.
 //!
-//! What always holds:
-//! * nothing is sent, applied or answered in another order than the effects stand in;
-//! * a proposal is answered only from this node's own applied state, or when its deadline passes;
-//! * a node without a cluster neither votes nor campaigns.
+//! Invariants:
+//! * Messages are sent, entries are applied and callers are notified in the order of the effects.
+//! * A proposal completes only from this node's own applied state, or when its deadline passes.
+//! * A node that belongs to no cluster neither votes nor campaigns.
 
 pub(crate) mod bootstrap;
+mod entry_pacer;
 mod inputs;
 pub(crate) mod leader;
 pub(crate) mod node;
@@ -39,15 +40,15 @@ use crate::reads::Reads;
 use crate::sessions::Sessions;
 use crate::transfer::Transfers;
 
-/// What a node starts with, read from its directory.
+/// The data that a node starts with, read from its data directory.
 pub struct Start {
     pub identity: Identity,
     pub hard_state: HardState,
     pub base: LogBase,
-    /// The whole log behind the base.
+    /// All log entries after `base`, the point up to which the log has been truncated.
     pub entries: Vec<LogEntry>,
     pub configuration: ConfState,
-    /// What the apply side knows after loading; `None` while there is no cluster.
+    /// The apply side's report after loading the state, or `None` if the node has no cluster or no usable state.
     pub loaded: Option<InstalledReport>,
     pub now_us: Micros,
     pub wall_us: u64,
@@ -68,13 +69,14 @@ pub struct Driver {
     next_report_us: Micros,
     revision: u64,
     live_tasks: u64,
-    /// Commands to pack (leader) in the order they came.
+    /// Commands that the leader still has to pack into entries, in arrival order.
     incoming_commands: Vec<Command>,
     heartbeats: LocalHeartbeats,
     transfers: Transfers,
     snapshots: Snapshots,
     known_leader: (u64, u64),
-    /// Its name was announced too; else that follows the entry that admitted it.
+    /// True if the current leader has been announced with its node name. The name is unknown until this node has applied the log
+    /// entry that added the leader to the cluster.
     leader_name_known: bool,
     elections: u64,
     leader_changes: u64,
@@ -149,13 +151,14 @@ impl Driver {
         let start =
             consensus::Start { raft_id: self.node.identity.raft_id, hard_state, configuration, base, entries, applied_index };
         let mut consensus = Consensus::new(&self.node.config.consensus, start)?;
-        // A single voter leads at once.
+        // The only voter of a cluster becomes leader immediately.
         if consensus.configuration().voters == [self.node.identity.raft_id] {
             consensus.campaign()?;
         }
         self.node.consensus = Some(consensus);
         self.compaction = compaction;
-        // Rows without an entry hold no stamp yet.
+        // The state has no cluster time until the first entry is applied, so start the clock from the time at which the cluster
+        // was created.
         if let Some(bootstrap) = &self.node.identity.bootstrap {
             self.clock.observe(bootstrap.seed.as_ref().map_or(bootstrap.wall_us, |seed| seed.cluster_us), self.node.now_us);
         }
@@ -164,7 +167,8 @@ impl Driver {
         Ok(())
     }
 
-    /// A member whose log is sound and whose state is not: fenced until it has installed another one.
+    /// Starts a member whose log is intact but whose state is damaged. It serves no state (it is fenced) until it has installed a
+    /// snapshot.
     fn start_without_state(
         &mut self,
         hard_state: HardState,
@@ -228,12 +232,12 @@ impl Driver {
         }
     }
 
-    /// Says what is wrong with the state that this node was started without.
+    /// Sets the reason to report for a node that started without a usable state.
     pub fn explain_fence(&mut self, reason: String) {
         self.integrity.explain_fence(reason);
     }
 
-    /// The consensus below: term, role, indexes, configuration. `None` without a cluster.
+    /// Returns the Raft state (term, role, indexes, configuration), or `None` if the node has no cluster.
     pub fn consensus(&self) -> Option<&Consensus> {
         self.node.consensus.as_ref()
     }
@@ -242,16 +246,19 @@ impl Driver {
         self.node.is_leader()
     }
 
-    /// When the driver wants to be ticked next, in monotonic time.
+    /// Returns the monotonic time at which the driver needs its next tick. That is earlier than the regular tick if a paced
+    /// entry or a message to observers is due before it.
     pub fn next_wake_us(&self) -> Micros {
-        self.observers.due_us().map_or(self.next_tick_us, |due| due.clamp(self.node.now_us, self.next_tick_us))
+        let now_us = self.node.now_us;
+        let due = [self.observers.due_us(), self.leader.paced_until_us.filter(|until_us| *until_us > now_us)];
+        due.into_iter().flatten().fold(self.next_tick_us, |wake_us, due_us| wake_us.min(due_us.max(now_us)))
     }
 
     pub fn identity(&self) -> &Identity {
         &self.node.identity
     }
 
-    /// Number of this process's session.
+    /// Returns the id of this process's session.
     pub fn session(&self) -> u64 {
         self.sessions.session()
     }

@@ -1,4 +1,4 @@
-//! What a node wants done: the only outputs of [`crate::Driver`], executed by the runtime in order.
+//! The outputs of [`crate::Driver`]: actions that the runtime executes in order.
 
 use codec::Outcome;
 use codec::log::{HardState, Identity, LogBase, LogEntry};
@@ -6,48 +6,48 @@ use codec::peer::{BeatAnswer, Lane, PeerBody};
 
 use crate::event::{ApplyInput, Micros, Token};
 
-/// How a group of proposals ended.
+/// The outcome of a group of proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalEnd {
-    /// Every command has an outcome.
+    /// Every command of the group was applied and has an outcome.
     Applied,
-    /// The deadline passed while a leader may hold some of them.
+    /// The deadline passed after some commands were sent to a leader, so they may still be applied.
     OutcomeUnknown,
-    /// The deadline passed and no leader was ever given any of them.
+    /// The deadline passed before any command was sent to a leader.
     NoLeader,
-    /// Nothing was taken: this node has fenced itself, or writes have stopped; its view says why.
+    /// No command was accepted, because this node is fenced or the cluster has stopped writes. The node's view has the reason.
     Refused,
 }
 
 #[derive(Debug)]
 pub enum Effect {
-    /// Log writer: append (atomically replacing a conflicting tail from the first index on), save
-    /// the hard state, sync once, then answer `Event::Persisted`.
+    /// Appends the entries, atomically replacing any conflicting tail, saves the hard state, and syncs once. The log writer
+    /// responds with `Event::Persisted`.
     Persist {
         number: u64,
         entries: Vec<LogEntry>,
         hard_state: Option<HardState>,
     },
-    /// Log writer: delete entries below `base.index + 1`; not synced, nothing answers.
+    /// Deletes the log entries up to and including `base_index`. The write is not synced and has no response.
     Truncate {
         base_index: u64,
     },
-    /// Reader: load entries `[low, high)` of at most `bytes_max` from disk.
+    /// Loads the entries `[low, high)` from disk, up to `bytes_max` bytes.
     FetchEntries {
         fetch: u64,
         low: u64,
         high: u64,
         bytes_max: u64,
     },
-    /// Net: never blocks; a full queue drops Raft messages (Raft sends again) and nothing else.
+    /// Sends a message without blocking. A full queue drops only Raft messages, which Raft resends.
     Send {
         to: u64,
         lane: Lane,
         body: PeerBody,
     },
-    /// Apply thread.
+    /// Passes an input to the apply thread.
     Apply(ApplyInput),
-    /// The group's callers can be told.
+    /// Reports the outcome of a group of proposals to its caller.
     CompleteProposal {
         token: Token,
         end: ProposalEnd,
@@ -63,42 +63,44 @@ pub enum Effect {
         done: bool,
         detail: String,
     },
-    /// Leader as seen from here; `raft_id` 0 for none.
+    /// Announces the leader as this node sees it. `leader` is 0 if there is none.
     LeaderChanged {
         leader: u64,
         node_id: Option<String>,
         term: u64,
         is_self: bool,
     },
-    /// Loads that agents reported to this leader: (agent, cpu/memory/network in basis points).
+    /// Loads that agents reported to this leader, as (agent id, CPU, memory and network in basis points).
     AgentLoads(Vec<(String, [u16; 3])>),
-    /// Leases ran out: how long each agent had not beaten (for one taken over from another leader, since then).
+    /// Reports expired leases, with the time since each agent's last heartbeat or since this leader took over its lease.
     AgentsLost {
         silent_us: Vec<Micros>,
     },
-    /// Save who we are, synced, and write the first rows of the state store (`machine::Machine::
-    /// bootstrap_rows`), flushed: both before the next effect is executed. Then the apply side loads.
+    /// Saves and syncs the identity, then writes and flushes the first rows (`machine::Machine::bootstrap_rows`). Both must
+    /// finish before the next effect is executed. The apply side then loads the state.
     Bootstrap(Identity),
-    /// Observers: save who we are and to which cluster we belong, synced, and tell peers from now on.
+    /// Saves and syncs an observer's identity and cluster id, which are then announced to peers.
     SaveIdentity(Identity),
-    /// Checkpoint the state store now; answer `SnapshotMade`.
+    /// Creates a checkpoint of the state store. The response is `SnapshotMade`.
     MakeSnapshot,
-    /// Stream the newest checkpoint to a peer, then answer `SnapshotSent`.
+    /// Streams the newest checkpoint to a peer. The response is `SnapshotSent`.
     SendSnapshot {
         to: u64,
         raft_message: bytes::Bytes,
     },
-    /// One synced write: the new state directory's name, base, hard state, log cleared; then switch
-    /// the state store, rebuild memory, and answer `Persisted { number }` and `SnapshotInstalled`.
-    /// `base.chain` is unknown (0) here: the log store reads it from the snapshot's transfer.
+    /// Installs a snapshot. One synced write records the new state directory, the snapshot's log position (`base`) and the hard
+    /// state, and clears the log. The runtime then switches the state store, rebuilds the in-memory state, and responds with
+    /// `Persisted { number }` and `SnapshotInstalled`.
+    ///
+    /// `base.chain`, the log's chained checksum, is 0 here, because the log store takes it from the snapshot transfer.
     InstallSnapshot {
         number: u64,
         base: LogBase,
         hard_state: HardState,
     },
-    /// Flush the state store in the background; answer `Flushed`.
+    /// Flushes the state store in the background. The response is `Flushed`.
     Flush,
-    /// Tell the sender that its snapshot is installed (or not).
+    /// Notifies the sender whether its snapshot was installed.
     AnswerSnapshot {
         to: u64,
         transfer: u64,
@@ -106,32 +108,31 @@ pub enum Effect {
         installed: bool,
         reason: String,
     },
-    /// Net: dial these nodes, (name, host:port), and no others.
+    /// Sets the complete list of nodes to connect to, as (name, host:port).
     DialPeers(Vec<(String, String)>),
-    /// Net: the raft id was removed from the cluster. Close its streams, and tell it so when it comes
-    /// back.
+    /// Closes the connections of a Raft id that was removed from the cluster, and notifies it of the removal if it reconnects.
     RefusePeer {
         raft_id: u64,
     },
-    /// The cluster has removed this node: say so and stop for good. Nothing is deleted.
+    /// Reports that the cluster has removed this node and stops it permanently. No data is deleted.
     Removed {
         reason: String,
     },
-    /// A received snapshot is not wanted any more: delete its state directory, which nothing names.
+    /// Deletes the state directory of a received snapshot that is no longer needed.
     DropSnapshot {
         state_dir: String,
     },
-    /// This node's state is not to be trusted: mark its directory, durably, so that a restart does not use
-    /// it either; it is kept aside once another one is installed.
+    /// Durably marks this node's state as untrusted, so that it is not used after a restart either. The directory is set aside
+    /// once a new state is installed.
     Fence {
         reason: String,
     },
-    /// This identity has lost what it had acknowledged: note, durably, that it must never vote again, then
-    /// stop. The next start keeps every file aside and begins under a new identity.
+    /// Durably records that the node lost data that it had acknowledged and must never vote under this identity again, then stops
+    /// the node. At the next startup, the node sets all its files aside and uses a new identity.
     Retire {
         reason: String,
     },
-    /// The node must not go on: say why, stop, delete nothing.
+    /// Logs the reason and stops the node. No data is deleted.
     Halt {
         reason: String,
     },

@@ -1,4 +1,4 @@
-//! What happens to a node: the only inputs of [`crate::Driver`].
+//! The inputs of [`crate::Driver`], and the messages between the Raft side and the apply side.
 
 use codec::Outcome;
 use codec::command::Body;
@@ -6,24 +6,24 @@ use codec::log::LogEntry;
 use codec::peer::{Beat, Hello, PeerBody};
 use codec::row::Change;
 
-/// Names a waiting caller; made by the caller, unique in the process.
+/// Identifies a waiting caller. The caller chooses it, and it must be unique in the process.
 pub type Token = u64;
 /// Monotonic time of this process in µs.
 pub type Micros = u64;
 
-/// An input of the raft side, in the order in which it happened.
+/// An input of the Raft side. Events must be passed in the order in which they happened.
 #[derive(Debug)]
 pub enum Event {
-    /// Time has passed. The driver reports at most a few ticks to Raft, however long it was.
+    /// Time has passed. However long the gap was, the driver passes only a few ticks to Raft.
     Tick {
         now_us: Micros,
         wall_us: u64,
     },
-    /// A stream to a peer is up (`hello` is what it said of itself).
+    /// A connection to a peer was established. `hello` is the peer's handshake message.
     PeerUp {
         hello: Hello,
     },
-    /// Every stream of a peer is gone.
+    /// All connections to a peer were closed.
     PeerDown {
         raft_id: u64,
     },
@@ -31,7 +31,7 @@ pub enum Event {
         from: u64,
         body: PeerBody,
     },
-    /// Commands of a local caller, completed together.
+    /// A local caller proposes commands, which complete together.
     Propose {
         token: Token,
         bodies: Vec<Body>,
@@ -41,32 +41,32 @@ pub enum Event {
         token: Token,
         deadline_us: Micros,
     },
-    /// Beats of agents that speak to this node; `Beat::token` names the waiter, if one waits.
+    /// Heartbeats from agents connected to this node. `Beat::token` identifies the waiting caller, or is 0 if there is none.
     Beats {
         beats: Vec<Beat>,
         deadline_us: Micros,
     },
-    /// What the policy decided in a term: assignments, attempts to take back, forecasts.
+    /// A decision that the policy made in `term`: assignments, revocations or forecasts.
     Decided {
         term: u64,
         body: Body,
     },
-    /// The log writer has synced what `Effect::Persist` with this number asked for.
+    /// The log writer has synced the `Effect::Persist` with this number.
     Persisted {
         number: u64,
     },
-    /// The answer to `Effect::FetchEntries`.
+    /// The response to `Effect::FetchEntries`.
     EntriesFetched {
         fetch: u64,
         entries: Vec<LogEntry>,
     },
-    /// The apply side has applied (and written) up to here.
+    /// The apply side has applied and written a batch.
     Applied(AppliedReport),
-    /// The state store has flushed: the log may be cut below this applied index.
+    /// The state store was flushed, so the log may be truncated up to this applied index.
     Flushed {
         applied_index: u64,
     },
-    /// A checkpoint asked for by `Effect::MakeSnapshot` stands on disk.
+    /// The checkpoint requested by `Effect::MakeSnapshot` is on disk.
     SnapshotMade {
         index: u64,
         term: u64,
@@ -75,21 +75,21 @@ pub enum Event {
     SnapshotFailed {
         reason: String,
     },
-    /// All files of a peer's snapshot are here and durable; `raft_message` is its MsgSnapshot.
+    /// All files of a peer's snapshot were received and synced. `raft_message` is its `MsgSnapshot`.
     SnapshotReceived {
         from: u64,
         transfer: u64,
         state_dir: String,
         raft_message: bytes::Bytes,
     },
-    /// The state directory of `Effect::InstallSnapshot` is in use and memory rebuilt.
+    /// The state directory from `Effect::InstallSnapshot` is in use, and the in-memory state has been rebuilt.
     SnapshotInstalled(InstalledReport),
-    /// The transfer of `Effect::SendSnapshot` ended.
+    /// The transfer started by `Effect::SendSnapshot` has finished or failed.
     SnapshotSent {
         to: u64,
         installed: bool,
     },
-    /// The checkpoint at `index` is gone: the next peer that needs one has a new one made.
+    /// The checkpoint at `index` was deleted. A new checkpoint is created when a peer next needs one.
     CheckpointDropped {
         index: u64,
     },
@@ -101,34 +101,34 @@ pub enum Event {
     TakeSnapshot {
         token: Token,
     },
-    /// A local caller waits until the member's row is settled (or gone); `Effect::CompleteTask` tells,
-    /// at the deadline with how far it has come.
+    /// A local caller waits until a member has reached its final role or was removed. The response is `Effect::CompleteTask`,
+    /// which describes the progress so far if the deadline passes.
     AwaitMember {
         token: Token,
         node_id: String,
         deadline_us: Micros,
     },
-    /// Have every member recompute its state hash over all rows; `CompleteTask` follows, by the deadline at
-    /// the latest, and the view shows what came out.
+    /// Asks every member to recompute its state hash from all rows. `CompleteTask` follows no later than the deadline, and the
+    /// view then shows the results.
     Verify {
         token: Token,
         deadline_us: Micros,
     },
-    /// The rows were read as of the check that `AppliedReport::checks` named.
+    /// This node has finished hashing its rows for a check listed in `AppliedReport::checks`.
     Verified(codec::integrity::VerifyResult),
-    /// Reading the state found bytes that cannot be what was written.
+    /// A read found corrupt data in the state store.
     StateDamaged {
         reason: String,
     },
-    /// Reading the log found bytes that cannot be what was written.
+    /// A read found corrupt data in the log.
     LogDamaged {
         reason: String,
     },
-    /// Give leadership away and take no new work; `Effect::StopReady` follows.
+    /// Transfers leadership and stops accepting work. `Effect::StopReady` follows.
     Stop,
 }
 
-/// What the apply side reports to the raft side after each batch.
+/// The report that the apply side sends to the Raft side after each batch.
 #[derive(Debug, Default)]
 pub struct AppliedReport {
     pub index: u64,
@@ -136,46 +136,49 @@ pub struct AppliedReport {
     pub revision: u64,
     pub cluster_us: u64,
     pub hash: [u8; 16],
-    /// State hash after each applied entry, to compare with what peers report.
+    /// The state hash after each applied entry, for comparison with the peers' hashes.
     pub hashes: Vec<(u64, [u8; 16])>,
-    /// Bytes of log applied in this batch: what the flush and truncation controller counts.
+    /// Bytes of log applied in this batch. They count toward the flush threshold.
     pub log_bytes: u64,
-    /// Own session's sequences that now have an outcome.
+    /// The sequence numbers and outcomes of this node's commands that were applied.
     pub resolved: Vec<(u64, Outcome)>,
-    /// The own session was opened by this batch.
+    /// True if this batch contained the command that opens this node's session, which the state machine uses to detect resent
+    /// commands.
     pub session_opened: bool,
     /// Agents whose registration or status changed: (id, agent_epoch, live).
     pub agents: Vec<(String, u64, bool)>,
-    /// Leader: what is due now, ready to be proposed (empty on followers).
+    /// The expired timers, ready to be proposed. Set only on the leader.
     pub due: Option<codec::command::Expire>,
     pub retention: Option<codec::command::Retention>,
-    /// Cluster/wall time of the earliest timer, so that the leader asks again then.
+    /// Cluster time of the earliest timer that is based on cluster time. The leader uses it to decide when to scan for expired
+    /// timers.
     pub next_due_cluster_us: Option<u64>,
     pub next_due_wall_us: Option<u64>,
-    /// New configuration applied by a configuration change.
+    /// The new Raft configuration, if it changed.
     pub configuration: Option<codec::log::ConfState>,
-    /// Members as stored, when they changed.
+    /// All stored members, if any of them changed.
     pub members: Option<Vec<Member>>,
     pub live_tasks: u64,
     pub machine_version: u32,
-    /// The answer to `ApplyInput::LookForDue`: with `due` and `retention` or without.
+    /// True if this report responds to `ApplyInput::LookForDue`, even if nothing was found.
     pub looked: bool,
-    /// The replica's hash differs from the leader's at this index.
+    /// The index at which this replica's hash differs from the leader's, if any.
     pub hash_mismatch: Option<u64>,
     /// `HashCheck` commands that were applied.
     pub checks: Vec<CheckApplied>,
 }
 
-/// A `HashCheck` that was applied.
+/// A `HashCheck` command that was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckApplied {
-    /// Index of the entry that held it.
+    /// Index of the entry that contained the check.
     pub at: u64,
-    /// Index whose hashes are compared.
+    /// The index at which the hashes are compared.
     pub index: u64,
-    /// Not 0: the rows are to be read as of `at`, which is then the batch's last entry.
+    /// The id of the state verification that this check requests, or 0 for a plain hash comparison. A verification must read the
+    /// rows as of index `at`, so that entry is then the last of its batch.
     pub verify: u64,
-    /// Nothing else was in the entry.
+    /// True if the check was the only command in its entry.
     pub alone: bool,
 }
 
@@ -186,46 +189,48 @@ pub struct Member {
     pub raft_id: u64,
     pub address: String,
     pub drain: codec::row::DrainState,
-    /// The role that is wanted, and whether Raft's configuration has followed.
+    /// The requested role. `state` shows whether the Raft configuration matches it yet.
     pub role: codec::row::MemberRole,
     pub state: codec::row::MemberState,
-    /// Raft ids that leave when this member has its role.
+    /// Raft ids of the members that this member replaces. They are removed once it has reached its requested role.
     pub replaces: Vec<u64>,
-    /// The log says that it has fenced itself.
+    /// True if the log records that the member has found its state damaged and stopped serving it.
     pub fenced: bool,
-    /// It is joining, and has blobs still to fetch.
+    /// True if the member is joining and still has to fetch blobs.
     pub lacks_blobs: bool,
 }
 
-/// What a rebuilt machine knows after an install or at start: everything, not only what changed.
+/// A complete report on the state machine, built at startup or after installing a snapshot.
 #[derive(Debug, Default)]
 pub struct InstalledReport {
-    /// With all members and agents.
+    /// A report that lists all members and agents, not only those that changed.
     pub report: AppliedReport,
-    /// The own session is open in this state.
+    /// True if this node's session is open in the loaded state.
     pub session_known: bool,
 }
 
 /// An input of the apply side.
 #[derive(Debug)]
 pub enum ApplyInput {
-    /// Committed entries in order, and the configuration after each configuration change in them.
+    /// Committed entries in order, with the Raft configuration that results from each configuration change among them.
     Entries { entries: Vec<LogEntry>, configurations: Vec<(u64, codec::log::ConfState)> },
-    /// Leader: look for timers due at these times and report them, and up to `forget` items past their retention.
+    /// Asks the leader's apply thread to find the timers that have expired by the given cluster time and wall time, and up to
+    /// `forget` items whose retention period has passed.
     LookForDue { cluster_us: u64, wall_us: u64, forget: usize },
-    /// Role as the raft side sees it: feeds the policy only on an established leader.
+    /// Reports whether this node is the leader. State changes are passed to the scheduling policy only while `leader` is true.
     Role { leader: bool, term: u64 },
-    /// The own session's number, to recognise commands to complete.
+    /// The id of this node's session, which identifies the commands whose outcomes must be reported.
     Session { session: u64 },
 }
 
-/// What one applied batch changed, for the runtime to write and to tell.
+/// The result of applying one batch, for the runtime to write and publish.
 #[derive(Debug, Default)]
 pub struct AppliedBatch {
-    /// To be written in one batch, with the meta row among them.
+    /// The changes to write in one atomic batch. They include the meta row.
     pub changes: Vec<Change>,
     pub signals: Vec<machine::Signal>,
     pub report: AppliedReport,
-    /// Entries behind a check whose rows must be read first: the input of the next step.
+    /// Entries that were not applied because the batch was full or a verification must read the rows first. Pass them to the next
+    /// step.
     pub rest: Option<ApplyInput>,
 }

@@ -1,4 +1,4 @@
-//! Heartbeats of agents that speak to this node: each waits for the leader's answer, or for its deadline.
+//! Tracks the heartbeats of agents connected to this node until the leader responds or their deadline passes.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use codec::peer::{Beat, BeatAnswer};
 use crate::effect::Effect;
 use crate::event::{Micros, Token};
 
-/// Tokens of those that wait, with their deadlines.
+/// The token and deadline of each waiting heartbeat.
 #[derive(Default)]
 pub(crate) struct LocalHeartbeats(BTreeMap<Token, Micros>);
 
-/// Answers that extend no lease.
+/// Builds heartbeat responses that extend no lease.
 pub(crate) fn unanswered(tokens: impl Iterator<Item = Token>) -> Vec<BeatAnswer> {
     tokens.map(|token| BeatAnswer { token, ..BeatAnswer::default() }).collect()
 }
@@ -28,7 +28,7 @@ impl LocalHeartbeats {
         }
     }
 
-    /// No lease is extended: all that wait are answered at once.
+    /// Responds to all waiting heartbeats immediately, without extending any lease.
     pub(crate) fn give_up(&mut self, effects: &mut Vec<Effect>) {
         self.answer(effects, unanswered(self.0.keys().copied()));
     }

@@ -1,10 +1,12 @@
-//! Leases of agents at the leader (invariants.md: lease-outlives-leader): beats never enter the log, expiry does.
+//! Tracks agent leases on the leader (invariants.md: lease-outlives-leader). Only expirations are written to the log, not
+//! heartbeats.
 //!
-//! The leader alone extends a lease, and only while a quorum has confirmed a recent round. A new
-//! leader grants every live agent one full lease from the first entry of its own term.
+//! Only the leader extends a lease, and only if a majority of the voters has recently confirmed its leadership. A new leader
+//! grants every live agent one full lease, starting from the first entry of its term.
 //!
-//! The rounds are read index rounds, which the leader shares with reads: raft-rs does not say when a round of heartbeats
-//! began, but a read index round is confirmed only by answers that came after it began.
+//! Leadership is confirmed with the same read index requests that linearizable reads use. Raft's heartbeats cannot be used,
+//! because raft-rs does not report when they were sent. A read index request is confirmed only by responses that were sent after
+//! it started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +19,18 @@ struct Lease {
     expires_us: Micros,
 }
 
-/// What the leader knows of a beat's sender.
+/// Whether the sender of a heartbeat has a valid registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     Current,
-    /// Registered under another epoch, lost or left.
+    /// The agent is registered under another epoch, was lost, or has left.
     Stale,
     Unknown,
 }
 
 #[derive(Default)]
 pub struct Leases {
-    /// Live agents and their epochs, as applied: kept on every node.
+    /// Each agent's epoch and whether it is live, according to the applied state. Every node maintains this map.
     agents: BTreeMap<String, (u64, bool)>,
     leases: BTreeMap<String, Lease>,
     by_expiry: BTreeSet<(Micros, String)>,
@@ -36,7 +38,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Agents registered, were lost or left, as applied: id, epoch, whether it lives.
+    /// Records agents that registered, were lost or left, as (id, epoch, whether it is live).
     pub fn agents_changed(&mut self, agents: &[(String, u64, bool)], now_us: Micros, lease_us: u64) {
         for (agent_id, agent_epoch, live) in agents {
             self.agents.insert(agent_id.clone(), (*agent_epoch, *live));
@@ -49,13 +51,13 @@ impl Leases {
         }
     }
 
-    /// The agents of a state that was just loaded; those known before are forgotten.
+    /// Replaces all known agents with those of a newly loaded state.
     pub fn reset_agents(&mut self, agents: &[(String, u64, bool)]) {
         self.agents = agents.iter().map(|(id, epoch, live)| (id.clone(), (*epoch, *live))).collect();
         self.stop_leading();
     }
 
-    /// Begins to lead: one full lease for every live agent.
+    /// Starts tracking leases as the leader, and grants every live agent one full lease.
     pub fn start_leading(&mut self, now_us: Micros, lease_us: u64) {
         self.leading = true;
         if mutant::active("lease-by-followers-clock") {
@@ -91,7 +93,7 @@ impl Leases {
         }
     }
 
-    /// Extends a current agent's lease; false if it has none (it expired and the expiry is under way).
+    /// Extends an agent's lease. Returns false if the lease has already expired and its expiration is being proposed.
     pub fn extend(&mut self, agent_id: &str, expires_us: Micros) -> bool {
         let Some(lease) = self.leases.get_mut(agent_id) else { return false };
         if expires_us > lease.expires_us {
@@ -102,7 +104,8 @@ impl Leases {
         true
     }
 
-    /// Agents whose lease has run out, and when. Their leases are gone: only applied state brings one back.
+    /// Removes the expired leases and returns their agents and expiry times. A heartbeat cannot restore such a lease. The agent
+    /// gets a new one only when a change to its registration is applied.
     pub fn take_expired(&mut self, now_us: Micros, limit: usize) -> Vec<(ExpiredAgent, Micros)> {
         let mut expired = Vec::new();
         while expired.len() < limit {
@@ -135,11 +138,11 @@ mod tests {
     use super::{Leases, Standing};
 
     #[test]
-    fn a_new_leader_grants_a_full_lease_and_expires_what_does_not_beat() {
+    fn a_new_leader_grants_a_full_lease_and_expires_agents_without_heartbeats() {
         let mut leases = Leases::default();
         leases.agents_changed(&[("a".to_owned(), 1, true)], 0, 4_000);
         leases.agents_changed(&[("b".to_owned(), 1, true)], 0, 4_000);
-        assert!(leases.take_expired(u64::MAX, 10).is_empty(), "a follower expires nobody");
+        assert!(leases.take_expired(u64::MAX, 10).is_empty(), "a follower must not expire leases");
         leases.start_leading(10_000, 4_000);
         assert!(leases.extend("a", 18_000));
         let expired = leases.take_expired(14_000, 10);

@@ -1,11 +1,11 @@
-//! The pure driver of one node: consensus and machine with everything around them that decides.
+//! The decision logic of one node, without any I/O: consensus, the state machine and the controllers around them.
 //!
-//! Two halves, because two threads own them: [`Driver`] (raft side: identity and bootstrap,
-//! persistence order, sessions, read index, leases, flush, truncation and snapshot controllers,
-//! time) and [`ApplyDriver`] (apply side: the machine). Both turn inputs into outputs and know no
-//! clock, thread, disk or socket; the runtime executes their effects, and a simulator can.
+//! It has two halves, each owned by its own thread. [`Driver`] is the Raft side and handles identity, bootstrap, the order of
+//! persistence, sessions, read index, leases, flushes, truncation, snapshots and time. [`ApplyDriver`] is the apply side and owns
+//! the state machine. Both turn inputs into outputs and use no clock, thread, disk or socket, so either the runtime or a
+//! simulator can execute their effects.
 //!
-//! The driving loop of the raft side:
+//! The main loop of the Raft side:
 //!
 //! ```text
 //! loop {

@@ -1,26 +1,27 @@
-//! Linearizable reads: one read index round for many readers (invariants.md: fresh-read-index).
+//! Batches linearizable reads (invariants.md: fresh-read-index). In one round, the leader confirms with a majority that it still
+//! leads and obtains a read index, which serves many readers.
 //!
-//! Waiters gather while a round is young and join the next one, so a read never uses a round that
-//! began before it. A round that is not answered soon may be lost, or its answer far away: another
-//! begins, and whichever is confirmed first serves all who waited when it began. Followers ask the
-//! leader; the leader merges its own and the others' reads.
+//! A reader that arrives during a round waits for the next round, so a read never uses a round that started before it. If a round
+//! is not confirmed soon, because it was lost or the network is slow, another round starts. A confirmed round serves every reader
+//! that was waiting when it started. Followers ask the leader, which merges their reads with its own.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::event::{Micros, Token};
 
-/// A round that heard nothing for this long is followed by another.
+/// Another read index request is started if the latest one has not been confirmed within this time.
 const ROUND_US: Micros = 150_000;
-/// Rounds that may still be confirmed: those of ten seconds, when all readers have long given up.
+/// Maximum number of unconfirmed read index requests. This many requests span about ten seconds, by which time all their readers
+/// have timed out.
 const ROUNDS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
-    /// A caller of this node.
+    /// A local caller.
     Local { token: Token, deadline_us: Micros },
-    /// A follower's round.
+    /// A follower that asked the leader for a read index. `round` is the follower's id for that request.
     Peer { raft_id: u64, round: u64 },
-    /// The leader itself, to know that a quorum still follows it.
+    /// The leader itself, checking that a quorum still follows it.
     Lease,
 }
 
@@ -28,7 +29,7 @@ pub enum Reader {
 struct Round {
     id: u64,
     begun_us: Micros,
-    /// Who waits since this round, and was in none before it.
+    /// The readers that arrived after the previous read index request started and before this one.
     readers: Vec<Reader>,
 }
 
@@ -36,22 +37,23 @@ struct Round {
 pub struct Reads {
     next_round: u64,
     waiting: Vec<Reader>,
-    /// Under way, oldest first.
+    /// The read index requests that a majority has not confirmed yet, oldest first.
     rounds: VecDeque<Round>,
-    /// Confirmed local readers, by the index that must be applied first.
+    /// Local readers that have received their read index, keyed by that index. They may read once it has been applied.
     confirmed: BTreeMap<u64, Vec<Token>>,
 }
 
-/// A round that a quorum has confirmed.
+/// A read index request that a majority of the voters has confirmed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Confirmed {
     pub begun_us: Micros,
-    /// Followers to answer: (raft id, their round).
+    /// The followers to respond to, as (Raft id, the follower's round id).
     pub peers: Vec<(u64, u64)>,
 }
 
 impl Reads {
-    /// `incarnation` keeps rounds of different processes apart.
+    /// Creates the read state. `incarnation` is a random number for this process, which keeps its read index request ids distinct
+    /// from those of other processes.
     pub fn new(incarnation: u64) -> Self {
         Self { next_round: incarnation << 32 | 1, waiting: Vec::new(), rounds: VecDeque::new(), confirmed: BTreeMap::new() }
     }
@@ -62,12 +64,13 @@ impl Reads {
         }
     }
 
-    /// Whether a reader waits for this round or the next.
+    /// Returns true if any reader is waiting or any round is unconfirmed.
     pub fn any_waits(&self) -> bool {
         !self.waiting.is_empty() || !self.rounds.is_empty()
     }
 
-    /// Begins a round with all readers that wait, if none is young; returns its number.
+    /// Starts a round for all waiting readers and returns its id. Returns `None` if a round started recently or no reader is
+    /// waiting.
     pub fn begin(&mut self, now_us: Micros) -> Option<u64> {
         if self.rounds.back().is_some_and(|latest| now_us < latest.begun_us + ROUND_US) {
             return None;
@@ -90,20 +93,20 @@ impl Reads {
         Some(id)
     }
 
-    /// The rounds under way will not be answered: their readers wait for the next one.
+    /// Abandons the unconfirmed read index requests. Their readers wait for the next request instead.
     pub fn give_up(&mut self) {
         let waiting = std::mem::take(&mut self.waiting);
         self.waiting = self.rounds.drain(..).flat_map(|round| round.readers).chain(waiting).collect();
     }
 
-    /// Leadership moved: followers that asked this node ask the new leader themselves.
+    /// Drops the followers' requests after a change of leadership. They ask the new leader themselves.
     pub fn forget_peers(&mut self) {
         self.give_up();
         self.waiting.retain(|r| matches!(r, Reader::Local { .. }));
     }
 
-    /// Round `id` is safe to read at `index`, and so for all who waited when it began. A number that is not under way is
-    /// ignored.
+    /// Records that the read index request `id` was confirmed with `index`. This also serves the readers of all earlier requests.
+    /// An unknown id is ignored.
     pub fn confirm(&mut self, id: u64, index: u64) -> Option<Confirmed> {
         let at = self.rounds.iter().position(|round| round.id == id)?;
         let begun_us = self.rounds[at].begun_us;
@@ -118,13 +121,13 @@ impl Reads {
         Some(Confirmed { begun_us, peers })
     }
 
-    /// Readers that the state applied up to `applied` can answer.
+    /// Removes and returns the readers whose read index is at most `applied`.
     pub fn take_readable(&mut self, applied: u64) -> Vec<Token> {
         let later = self.confirmed.split_off(&(applied + 1));
         std::mem::replace(&mut self.confirmed, later).into_values().flatten().collect()
     }
 
-    /// Local readers whose deadline passed before their round was confirmed.
+    /// Removes and returns the local readers whose deadline passed before their round was confirmed.
     pub fn expire(&mut self, now_us: Micros) -> Vec<Token> {
         let mut expired = Vec::new();
         let mut keep = |reader: &Reader| match reader {
@@ -151,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_comes_during_a_round_joins_the_next() {
+    fn a_read_that_arrives_during_a_round_joins_the_next() {
         let mut reads = Reads::new(1);
         reads.wait(local(1));
         let first = reads.begin(0).expect("a round");
@@ -168,32 +171,32 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_round_is_begun_again_under_a_new_number() {
+    fn a_lost_round_is_retried_with_a_new_id() {
         let mut reads = Reads::new(1);
         reads.wait(local(1));
         let first = reads.begin(0).expect("a round");
         let second = reads.begin(super::ROUND_US).expect("a new one");
         assert_ne!(first, second);
         assert_eq!(reads.expire(1_000_000), [1]);
-        assert_eq!(reads.begin(2 * super::ROUND_US), None, "nobody waits any more");
+        assert_eq!(reads.begin(2 * super::ROUND_US), None, "no reader is waiting");
     }
 
     #[test]
-    fn answers_that_take_longer_than_a_round_still_count() {
+    fn a_late_confirmation_still_counts() {
         let mut reads = Reads::new(1);
         reads.wait(local(1));
         let first = reads.begin(0).expect("a round");
         reads.wait(local(2));
         let second = reads.begin(super::ROUND_US).expect("a new one");
-        let confirmed = reads.confirm(first, 5).expect("it is still under way");
+        let confirmed = reads.confirm(first, 5).expect("the first round is still open");
         assert_eq!(confirmed.begun_us, 0);
-        assert_eq!(reads.take_readable(5), [1], "the second came after that round began");
+        assert_eq!(reads.take_readable(5), [1], "the second reader arrived after that round started");
         assert!(reads.confirm(second, 6).is_some());
         assert_eq!(reads.take_readable(6), [2]);
     }
 
     #[test]
-    fn rounds_without_an_answer_are_bounded_and_keep_their_readers() {
+    fn unconfirmed_rounds_are_bounded_and_keep_their_readers() {
         let mut reads = Reads::new(1);
         reads.wait(local(1));
         let last = (0..200).filter_map(|round| reads.begin(round * super::ROUND_US)).last().expect("rounds");
@@ -203,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn a_later_round_serves_who_waited_for_an_earlier_one() {
+    fn a_later_round_serves_the_readers_of_an_earlier_round() {
         let mut reads = Reads::new(1);
         reads.wait(local(1));
         let first = reads.begin(0).expect("a round");
         let second = reads.begin(super::ROUND_US).expect("a new one");
         assert!(reads.confirm(second, 7).is_some());
         assert_eq!(reads.take_readable(7), [1]);
-        assert!(reads.confirm(first, 7).is_none(), "nobody is left in it");
+        assert!(reads.confirm(first, 7).is_none(), "the first round was already confirmed by the second");
     }
 }

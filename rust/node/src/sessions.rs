@@ -1,11 +1,13 @@
-//! The proposals of this node's callers, each applied at most once (invariants.md: command-applied-once).
+//! Tracks the proposals of local callers, so that each command is applied at most once (invariants.md: command-applied-once).
 //!
-//! A command gets the next sequence when there is room in the window, is handed to the leader,
-//! and handed over again until its outcome has been applied here. A caller whose deadline passes
-//! gets what is known; its sequences then count as resolved, so that a late arrival is refused.
-//! After an installed snapshot, too, a command is handed over again: the machine answers with the outcome that it saved.
+//! A command gets the next sequence number once it is within `WINDOW` of the oldest unresolved command. It is then sent to the
+//! leader, and resent until its outcome has been applied on this node. When a caller's deadline passes, it gets the outcomes
+//! known so far, and its sequence numbers count as resolved so that a late command is rejected.
+//!
+//! Commands are also resent after a snapshot is installed. The state machine then returns the outcome that it stored.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use codec::command::{Body, Command, OpenSession};
 use codec::{Outcome, Refusal};
@@ -13,30 +15,31 @@ use codec::{Outcome, Refusal};
 use crate::effect::ProposalEnd;
 use crate::event::{Micros, Token};
 
-/// Sequences above the low-water mark: as many outcomes as the machine keeps for a session.
+/// Maximum number of commands in flight, counted from the oldest command that has no outcome yet. It equals the number of
+/// outcomes that the state machine keeps per session.
 pub const WINDOW: u64 = 4_096;
 const RESEND_US: Micros = 1_000_000;
-/// The leader is asked again for the session after this pause.
+/// Delay before the request to open the session is resent.
 const OPEN_AGAIN_US: Micros = 500_000;
 
 struct Pending {
     token: Token,
     position: usize,
     body: Body,
-    resend_at_us: Micros,
+    /// When the command must be sent next, or 0 for immediately.
+    send_at_us: Micros,
     sent: u32,
 }
 
 struct Group {
     deadline_us: Micros,
     missing: usize,
-    outcomes: Vec<Option<Outcome>>,
-    sequences: Vec<u64>,
-    /// Some command of the group may be in a log.
-    sent: bool,
+    outcomes: Vec<Outcome>,
+    /// The sequence numbers of the commands that were sent to a leader and so may be in a log.
+    sequences: Range<u64>,
 }
 
-/// A group that can be answered.
+/// A finished group of proposals, ready to be reported to its caller.
 #[derive(Debug, PartialEq)]
 pub struct Ended {
     pub token: Token,
@@ -46,13 +49,15 @@ pub struct Ended {
 
 pub struct Sessions {
     session: u64,
-    /// The log has opened it; until then no other command of it counts.
+    /// True once the command that opens this session has been applied. Other commands of the session have no effect before that.
     open: bool,
     asked_us: Option<Micros>,
-    next_sequence: u64,
-    pending: BTreeMap<u64, Pending>,
-    unsent: BTreeSet<u64>,
-    resend: BTreeSet<(Micros, u64)>,
+    /// The sequence number of the first slot of `pending`. Every earlier command is resolved.
+    resolved_below: u64,
+    /// One slot for each sequence number in the window. A resolved command leaves `None`, which is never the first slot.
+    pending: VecDeque<Option<Pending>>,
+    /// No pending command is due to be resent before this time.
+    resend_at_us: Micros,
     queue: VecDeque<(Token, usize, Body)>,
     groups: BTreeMap<Token, Group>,
     deadlines: BTreeSet<(Micros, Token)>,
@@ -64,10 +69,9 @@ impl Sessions {
             session,
             open: false,
             asked_us: None,
-            next_sequence: 1,
-            pending: BTreeMap::new(),
-            unsent: BTreeSet::new(),
-            resend: BTreeSet::new(),
+            resolved_below: 1,
+            pending: VecDeque::new(),
+            resend_at_us: Micros::MAX,
             queue: VecDeque::new(),
             groups: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -78,31 +82,27 @@ impl Sessions {
         self.session
     }
 
-    /// Whether the session is open in the applied state.
+    /// Records whether the session is open in the applied state.
     pub fn set_open(&mut self, open: bool) {
         self.open = open;
     }
 
-    /// Commands waiting or under way.
+    /// Returns the number of commands that are queued or in flight.
     pub fn count(&self) -> usize {
-        self.queue.len() + self.pending.len()
+        self.queue.len() + self.pending.iter().flatten().count()
     }
 
     pub fn propose(&mut self, token: Token, bodies: Vec<Body>, deadline_us: Micros) {
-        assert!(!bodies.is_empty(), "a group of proposals holds at least one command");
-        let group =
-            Group { deadline_us, missing: bodies.len(), outcomes: vec![None; bodies.len()], sequences: Vec::new(), sent: false };
+        assert!(!bodies.is_empty(), "a group of proposals must contain at least one command");
+        let outcomes = vec![Outcome::default(); bodies.len()];
+        let group = Group { deadline_us, missing: bodies.len(), outcomes, sequences: 0..0 };
         self.deadlines.insert((deadline_us, token));
         let before = self.groups.insert(token, group);
         assert!(before.is_none(), "token {token} is in use");
         self.queue.extend(bodies.into_iter().enumerate().map(|(position, body)| (token, position, body)));
     }
 
-    fn resolved_below(&self) -> u64 {
-        self.pending.first_key_value().map_or(self.next_sequence, |(sequence, _)| *sequence)
-    }
-
-    /// What to hand to the leader now: the opening of the session until it is open, then commands.
+    /// Returns the commands to send to the leader now. Until the session is open, that is only the command that opens it.
     pub fn take_commands(&mut self, now_us: Micros, node_id: &str) -> Vec<Command> {
         if self.open {
             return self.take_unsent(now_us);
@@ -115,72 +115,63 @@ impl Sessions {
         vec![Command { session: self.session, body, ..Command::default() }]
     }
 
-    /// Commands to hand to the leader now: new ones as the window allows, and those due again.
+    /// Returns the commands that are due to be resent, and as many new commands as the `WINDOW` limit on commands in flight
+    /// allows.
     fn take_unsent(&mut self, now_us: Micros) -> Vec<Command> {
-        while let Some(&(at_us, sequence)) = self.resend.first() {
-            if at_us > now_us {
-                break;
-            }
-            self.resend.pop_first();
-            self.unsent.insert(sequence);
+        // Skip the commands in flight unless one of them may be due.
+        let mut first = self.pending.len();
+        if self.resend_at_us <= now_us {
+            (first, self.resend_at_us) = (0, Micros::MAX);
         }
-        while self.next_sequence < self.resolved_below() + WINDOW {
+        let mut commands = Vec::with_capacity(self.queue.len().min(WINDOW as usize - self.pending.len()));
+        while self.pending.len() < WINDOW as usize {
             let Some((token, position, body)) = self.queue.pop_front() else { break };
             let Some(group) = self.groups.get_mut(&token) else { continue };
-            let sequence = self.next_sequence;
-            self.next_sequence += 1;
-            group.sequences.push(sequence);
-            self.pending.insert(sequence, Pending { token, position, body, resend_at_us: 0, sent: 0 });
-            self.unsent.insert(sequence);
+            let sequence = self.resolved_below + self.pending.len() as u64;
+            group.sequences = sequence - position as u64..sequence + 1;
+            self.pending.push_back(Some(Pending { token, position, body, send_at_us: 0, sent: 0 }));
         }
-        let resolved_below = self.resolved_below();
-        let mut commands = Vec::with_capacity(self.unsent.len());
-        for sequence in std::mem::take(&mut self.unsent) {
-            let Some(pending) = self.pending.get_mut(&sequence) else { continue };
-            if let Some(group) = self.groups.get_mut(&pending.token) {
-                group.sent = true;
+        let (session, resolved_below) = (self.session, self.resolved_below);
+        for (slot, sequence) in self.pending.range_mut(first..).zip(resolved_below + first as u64..) {
+            let Some(pending) = slot else { continue };
+            if pending.send_at_us <= now_us {
+                pending.send_at_us = now_us + (RESEND_US << pending.sent.min(4));
+                pending.sent += 1;
+                commands.push(Command { session, sequence, resolved_below, term: 0, body: Some(pending.body.clone()) });
             }
-            pending.resend_at_us = now_us + (RESEND_US << pending.sent.min(4));
-            pending.sent += 1;
-            self.resend.insert((pending.resend_at_us, sequence));
-            let body = Some(pending.body.clone());
-            commands.push(Command { session: self.session, sequence, resolved_below, term: 0, body });
+            self.resend_at_us = self.resend_at_us.min(pending.send_at_us);
         }
         commands
     }
 
-    /// Hands everything under way over again: the leader has changed or come back.
+    /// Schedules all commands in flight to be resent, after the leader has changed or reconnected.
     pub fn resend_all(&mut self) {
         self.asked_us = None;
-        self.resend.clear();
-        self.unsent.extend(self.pending.keys());
+        self.resend_at_us = 0;
+        self.pending.iter_mut().flatten().for_each(|pending| pending.send_at_us = 0);
     }
 
-    /// An outcome of this session was applied. Sequences no longer waited for are ignored.
+    /// Records the outcome of an applied command. If this completes the group of commands that was proposed with it, returns that
+    /// group. Ignores sequence numbers that no caller is waiting for.
     pub fn resolve(&mut self, sequence: u64, outcome: Outcome) -> Option<Ended> {
-        let pending = self.pending.remove(&sequence)?;
-        self.resend.remove(&(pending.resend_at_us, sequence));
-        self.unsent.remove(&sequence);
+        let pending = self.remove(sequence)?;
         let group = self.groups.get_mut(&pending.token)?;
         if outcome.refusal == Refusal::SessionUnknown as i32 || outcome.refusal == Refusal::Forgotten as i32 {
             return self.end(pending.token, ProposalEnd::OutcomeUnknown);
         }
-        let slot = &mut group.outcomes[pending.position];
-        if slot.is_none() {
-            *slot = Some(outcome);
-            group.missing -= 1;
-        }
+        group.outcomes[pending.position] = outcome;
+        group.missing -= 1;
         if group.missing == 0 { self.end(pending.token, ProposalEnd::Applied) } else { None }
     }
 
-    /// Ends every group whose deadline has passed.
+    /// Finishes and returns every group whose deadline has passed.
     pub fn expire(&mut self, now_us: Micros) -> Vec<Ended> {
         let mut ended = Vec::new();
         while let Some(&(deadline_us, token)) = self.deadlines.first() {
             if deadline_us > now_us {
                 break;
             }
-            let sent = self.groups.get(&token).is_some_and(|g| g.sent);
+            let sent = self.groups.get(&token).is_some_and(|group| !group.sequences.is_empty());
             ended.extend(self.end(token, if sent { ProposalEnd::OutcomeUnknown } else { ProposalEnd::NoLeader }));
         }
         ended
@@ -190,14 +181,22 @@ impl Sessions {
         let group = self.groups.remove(&token)?;
         self.deadlines.remove(&(group.deadline_us, token));
         if end != ProposalEnd::Applied {
-            for sequence in &group.sequences {
-                if let Some(pending) = self.pending.remove(sequence) {
-                    self.resend.remove(&(pending.resend_at_us, *sequence));
-                    self.unsent.remove(sequence);
-                }
+            for sequence in group.sequences {
+                self.remove(sequence);
             }
         }
-        Some(Ended { token, end, outcomes: group.outcomes.into_iter().map(Option::unwrap_or_default).collect() })
+        Some(Ended { token, end, outcomes: group.outcomes })
+    }
+
+    /// Removes a command from the window, and advances the window past the resolved commands at its start.
+    fn remove(&mut self, sequence: u64) -> Option<Pending> {
+        let at = usize::try_from(sequence.checked_sub(self.resolved_below)?).ok()?;
+        let removed = self.pending.get_mut(at)?.take();
+        while self.pending.front().is_some_and(Option::is_none) {
+            self.pending.pop_front();
+            self.resolved_below += 1;
+        }
+        removed
     }
 }
 
@@ -213,19 +212,19 @@ mod tests {
     }
 
     #[test]
-    fn a_group_ends_with_its_last_outcome_in_the_order_of_its_commands() {
+    fn a_group_finishes_with_its_last_outcome_and_keeps_the_command_order() {
         let mut sessions = Sessions::new(7);
         sessions.propose(1, vec![body(), body()], 1_000);
         let sent = sessions.take_unsent(0);
         assert_eq!(sent.iter().map(|c| c.sequence).collect::<Vec<_>>(), [1, 2]);
         assert_eq!(sessions.resolve(2, Outcome::accepted(20)), None);
-        let ended = sessions.resolve(1, Outcome::accepted(10)).expect("both are there");
+        let ended = sessions.resolve(1, Outcome::accepted(10)).expect("both outcomes have arrived");
         assert_eq!(ended.end, ProposalEnd::Applied);
         assert_eq!(ended.outcomes.iter().map(|o| o.revision).collect::<Vec<_>>(), [10, 20]);
     }
 
     #[test]
-    fn a_new_leader_gets_what_is_under_way_again_with_the_same_sequences() {
+    fn commands_in_flight_are_resent_to_a_new_leader_with_the_same_sequences() {
         let mut sessions = Sessions::new(7);
         sessions.propose(1, vec![body()], 10_000_000);
         assert_eq!(sessions.take_unsent(0).len(), 1);
@@ -233,11 +232,11 @@ mod tests {
         sessions.resend_all();
         assert_eq!(sessions.take_unsent(20)[0].sequence, 1);
         assert!(sessions.take_unsent(20).is_empty());
-        assert_eq!(sessions.take_unsent(3_000_000)[0].sequence, 1, "and again when nothing is heard");
+        assert_eq!(sessions.take_unsent(3_000_000)[0].sequence, 1, "the command must be resent after a timeout");
     }
 
     #[test]
-    fn a_deadline_tells_unknown_from_never_taken() {
+    fn a_timeout_distinguishes_unknown_outcomes_from_unsent_commands() {
         let mut sessions = Sessions::new(7);
         sessions.propose(1, vec![body()], 100);
         let ended = sessions.expire(100);
@@ -245,11 +244,11 @@ mod tests {
         sessions.propose(2, vec![body()], 200);
         assert_eq!(sessions.take_unsent(150).len(), 1);
         assert_eq!(sessions.expire(200)[0].end, ProposalEnd::OutcomeUnknown);
-        assert_eq!(sessions.resolve(1, Outcome::accepted(1)), None, "a late outcome finds nobody");
+        assert_eq!(sessions.resolve(1, Outcome::accepted(1)), None, "a late outcome must be ignored");
     }
 
     #[test]
-    fn the_window_holds_back_and_the_low_water_mark_moves() {
+    fn the_window_limits_commands_in_flight_and_advances_with_outcomes() {
         let mut sessions = Sessions::new(7);
         sessions.propose(1, vec![body(); WINDOW as usize + 5], u64::MAX);
         assert_eq!(sessions.take_unsent(0).len(), WINDOW as usize);
@@ -258,6 +257,23 @@ mod tests {
         let more = sessions.take_unsent(0);
         assert_eq!(more.len(), 1);
         assert_eq!(more[0].resolved_below, 2);
+    }
+
+    #[test]
+    fn only_unresolved_commands_are_resent_and_an_expired_group_leaves_the_window() {
+        let mut sessions = Sessions::new(7);
+        let sent = |sessions: &mut Sessions, now_us| -> Vec<(u64, u64)> {
+            sessions.take_unsent(now_us).iter().map(|command| (command.sequence, command.resolved_below)).collect()
+        };
+        sessions.propose(1, vec![body(); 3], 1_200_000);
+        assert_eq!(sent(&mut sessions, 0), [(1, 1), (2, 1), (3, 1)]);
+        sessions.propose(2, vec![body()], u64::MAX);
+        assert_eq!(sent(&mut sessions, 500_000), [(4, 1)]);
+        assert_eq!((sessions.resolve(2, Outcome::accepted(1)), sessions.count()), (None, 3));
+        assert_eq!(sent(&mut sessions, 1_000_000), [(1, 1), (3, 1)]);
+        assert_eq!(sessions.expire(1_200_000)[0].outcomes[1], Outcome::accepted(1));
+        assert_eq!(sent(&mut sessions, 1_499_999), []);
+        assert_eq!(sent(&mut sessions, 1_500_000), [(4, 4)]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Raises the cluster's machine version when every member can apply the next one: the last node of an upgrade does it
-//! (invariants.md: version-gates-apply).
+//! Raises the cluster's state machine version once every member supports a higher version, which happens when the last node is
+//! upgraded (invariants.md: version-gates-apply).
 
 use codec::command::{Body, RaiseVersion};
 use codec::row::MemberRole;
@@ -9,13 +9,13 @@ use crate::driver::leader::Leader;
 use crate::driver::node::Node;
 use crate::observers::Observers;
 
-/// What to raise the version to, if anything: the highest that all members can apply.
+/// Returns the highest version that all members support, if it is above the current version.
 fn next_version(current: u32, members: impl Iterator<Item = u32>) -> Option<u32> {
     Some(members.fold(MACHINE_VERSION, u32::min)).filter(|all| *all > current)
 }
 
 impl Leader {
-    /// Proposes the highest version that all members can apply, once.
+    /// Proposes the highest version that all members support, at most once per leadership.
     pub(crate) fn raise_version(&mut self, node: &Node, observers: &Observers) {
         if node.machine_version >= MACHINE_VERSION || self.version_asked {
             return;
@@ -40,11 +40,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_member_decides() {
+    fn the_member_with_the_oldest_release_limits_the_version() {
         let next = |current, members: &[u32]| next_version(current, members.iter().copied());
         assert_eq!(next(1, &[MACHINE_VERSION; 3]), Some(MACHINE_VERSION));
-        assert_eq!(next(1, &[MACHINE_VERSION, 0, MACHINE_VERSION]), None, "one has not said what it can");
-        assert_eq!(next(1, &[MACHINE_VERSION + 1; 3]), Some(MACHINE_VERSION), "they can more than this release");
+        assert_eq!(next(1, &[MACHINE_VERSION, 0, MACHINE_VERSION]), None, "one member has not reported its version");
+        assert_eq!(
+            next(1, &[MACHINE_VERSION + 1; 3]),
+            Some(MACHINE_VERSION),
+            "the version must not exceed what this release supports"
+        );
         assert_eq!(next(MACHINE_VERSION, &[MACHINE_VERSION; 3]), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Whole clusters of drivers: bootstrap, one write through a follower, reads, leases, a lost leader.
+//! Tests whole clusters of drivers in memory: bootstrap, writes through followers, reads, leases and the loss of a leader.
 
 mod support;
 
@@ -40,7 +40,7 @@ fn three_empty_nodes_bootstrap_and_every_node_takes_writes() {
 }
 
 #[test]
-fn a_write_under_way_when_the_leader_dies_is_answered_once_by_the_next() {
+fn a_write_sent_while_the_leader_is_down_is_applied_by_the_next_leader() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let other = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -54,7 +54,7 @@ fn a_write_under_way_when_the_leader_dies_is_answered_once_by_the_next() {
 }
 
 #[test]
-fn a_follower_reads_at_the_leaders_index_and_a_cut_off_one_does_not_read() {
+fn a_follower_serves_linearizable_reads_unless_it_is_partitioned() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let other = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -98,9 +98,9 @@ fn a_cut_off_leader_steps_down_and_extends_no_lease() {
     cluster.until(3, "step-down", |c| !c.hosts[&leader].driver.is_leader());
 }
 
-/// An agent beats once; from then on its node alone says that it is connected → it is lost a lease after its beat.
+/// An agent sends one heartbeat. After that, its node only reports that the agent is connected. The lease must still expire.
 #[test]
-fn a_node_that_vouches_for_an_agent_extends_no_lease() {
+fn reporting_an_agent_as_connected_does_not_extend_its_lease() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let other = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -116,11 +116,11 @@ fn a_node_that_vouches_for_an_agent_extends_no_lease() {
         cluster.tick();
     }
     assert_eq!(cluster.hosts[&leader].driver.view().live_agents, 0);
-    assert_eq!(cluster.hosts[&other].beats.len(), 1, "nobody waits for an answer");
+    assert_eq!(cluster.hosts[&other].beats.len(), 1, "connection reports get no response");
 }
 
 #[test]
-fn a_leader_that_applies_late_does_not_deny_an_agent_that_a_follower_registered() {
+fn a_lagging_leader_does_not_reject_heartbeats_of_a_new_agent() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let other = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -143,11 +143,13 @@ fn a_leader_that_applies_late_does_not_deny_an_agent_that_a_follower_registered(
 }
 
 #[test]
-fn few_commands_share_an_entry_while_the_leader_is_at_work_but_wait_no_longer_than_a_tick() {
+fn a_busy_leader_batches_commands_for_at_most_one_tick() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.propose(leader, 1, vec![put("warm")]);
     cluster.until(5, "a first answer", |c| c.hosts[&leader].proposals.contains_key(&1));
+    // The three nodes have just opened their sessions at the same time, which paces entries for a moment.
+    (0..2).for_each(|_| cluster.tick());
     let first = cluster.hosts[&leader].driver.view().last_index;
     let entries = |c: &Cluster| c.hosts[&leader].driver.view().last_index - first;
     cluster.applying_slowly.insert(leader);
@@ -157,20 +159,20 @@ fn few_commands_share_an_entry_while_the_leader_is_at_work_but_wait_no_longer_th
     for token in 2..5 {
         cluster.propose(leader, token, vec![put("a")]);
     }
-    assert_eq!(entries(&cluster), 1, "the first is applied, the others gather");
+    assert_eq!(entries(&cluster), 1, "the first command is proposed, and the others wait for a batch");
     cluster.tick();
     assert_eq!(entries(&cluster), 2);
     cluster.propose(leader, 5, vec![put("a"); 64]);
-    assert_eq!(entries(&cluster), 3, "many need no company");
+    assert_eq!(entries(&cluster), 3, "a large batch is proposed at once");
     cluster.propose(leader, 6, vec![put("a")]);
     assert_eq!(entries(&cluster), 3);
     cluster.catch_up();
-    assert_eq!(entries(&cluster), 4, "nothing is left to do: no tick is needed");
+    assert_eq!(entries(&cluster), 4, "an idle leader proposes without waiting for a tick");
     cluster.until(1, "all answers", |c| (2..7).all(|token| c.hosts[&leader].proposals.contains_key(&token)));
 }
 
 #[test]
-fn a_new_leader_leaves_what_is_past_its_retention_for_half_a_minute_whatever_else_is_due() {
+fn a_new_leader_delays_retention_for_30_seconds_even_if_timers_fire() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let task = |id: u8, not_before_wall_us| {
@@ -185,7 +187,7 @@ fn a_new_leader_leaves_what_is_past_its_retention_for_half_a_minute_whatever_els
     accept(&mut cluster, 1, Body::PutDocument(settings));
     accept(&mut cluster, 1, task(1, 0));
     accept(&mut cluster, 1, Body::Cancel(Cancel { task_id: vec![1; 16], ..Cancel::default() }));
-    // The first timer's entry brings the time by which the second would find the ended task too old.
+    // The first timer's entry advances cluster time, so the finished task is past its retention when the second timer fires.
     for (id, seconds) in [(2, 4), (3, 5)] {
         let at = WALL_US + cluster.now_us + seconds * 1_000_000;
         accept(&mut cluster, 1, task(id, at));
@@ -194,12 +196,12 @@ fn a_new_leader_leaves_what_is_past_its_retention_for_half_a_minute_whatever_els
     let live = |c: &Cluster| c.hosts[&1].apply.as_ref().and_then(|a| Some(a.machine().task(last)?.status()));
     cluster.until(6, "the timers", |c| live(c) == Some(Status::Ready));
     let kept = |c: &Cluster| c.hosts[&1].rows.0.keys().filter(|(cf, _)| *cf == Cf::Task).count();
-    assert_eq!(kept(&cluster), 3, "forgotten with the timer");
+    assert_eq!(kept(&cluster), 3, "retention must not run together with the timers");
     cluster.until(30, "retention", |c| kept(c) == 2);
 }
 
 #[test]
-fn an_agent_that_stops_beating_is_lost_after_its_lease() {
+fn an_agent_without_heartbeats_is_lost_after_its_lease() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.propose(leader, 1, vec![register("a")]);
@@ -234,7 +236,7 @@ fn a_restarted_node_comes_back_with_its_log_and_catches_up() {
 }
 
 #[test]
-fn a_node_that_fell_behind_the_log_gets_a_snapshot_and_answers_its_callers() {
+fn a_node_behind_the_log_gets_a_snapshot_and_completes_its_proposals() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let other = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -243,6 +245,7 @@ fn a_node_that_fell_behind_the_log_gets_a_snapshot_and_answers_its_callers() {
     cluster.down.insert(other);
     for token in 100..200 {
         cluster.propose(leader, token, vec![put("b")]);
+        cluster.tick();
     }
     cluster.until(40, "a flush and a cut", |c| c.hosts[&leader].base.index > 50);
     cluster.down.remove(&other);
@@ -262,11 +265,11 @@ fn a_single_node_leads_at_once() {
     cluster.until(5, "an answer", |c| c.hosts[&1].proposals.contains_key(&1));
 }
 
-/// All nodes stop between the first configuration and the first entry, and start again → cluster time
-/// still begins at the time of the first configuration. (Found by `sim --seed 25 --profile agents`: it
-/// began near 0, and the next leader's stamps, 50 years later, ended every retention and timer.)
+/// All nodes restart after bootstrapping but before the first log entry. Cluster time must still start at the bootstrap time. If
+/// it started near 0, the next leader's timestamps would be 50 years later and expire every timer and retention period.
+/// Regression test for `sim --seed 25 --profile agents`.
 #[test]
-fn cluster_time_begins_with_the_first_configuration_also_after_a_restart() {
+fn cluster_time_starts_at_the_bootstrap_time_even_after_a_restart() {
     let mut cluster = Cluster::new(3);
     for id in 1..=3 {
         cluster.restart(id);

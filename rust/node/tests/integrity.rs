@@ -1,7 +1,8 @@
-//! Replicas that differ (invariants.md: equal-state-hash), damaged states and logs, and everything that must not be taken for it.
+//! Tests how nodes detect diverged replicas and damaged states or logs, and that they raise no false alarms.
+//! (invariants.md: equal-state-hash)
 //!
-//! A difference is planted by changing one row in one node's store behind the machine's back; it shows in
-//! the state hash when that row is written again, as it would on a real disk, or when the rows are verified.
+//! A test creates a divergence by changing one row directly in one node's store. As with a real disk, the state hash reveals it
+//! when that row is next written, or when all rows are verified.
 
 mod support;
 
@@ -15,7 +16,7 @@ fn put(key: &str, value: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: key.into(), value: value.into(), ..PutKey::default() })
 }
 
-/// A cluster in which every node has applied one key, and its leader.
+/// Returns a cluster in which every node has applied one write, and the id of its leader.
 fn cluster(nodes: u64) -> (Cluster, u64) {
     let mut cluster = Cluster::new(nodes);
     let leader = cluster.elect();
@@ -24,7 +25,7 @@ fn cluster(nodes: u64) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// One write of the key "k" through a node, answered.
+/// Writes the key "k" through a node and waits until the write is applied.
 fn write(cluster: &mut Cluster, at: u64, token: u64, value: &str) {
     cluster.propose(at, token, vec![put("k", value)]);
     cluster.until(5, "an answer", |c| c.hosts[&at].proposals.contains_key(&token));
@@ -35,7 +36,7 @@ fn hash(cluster: &Cluster, id: u64) -> Option<(u64, [u8; 16])> {
     cluster.hosts[&id].apply.as_ref().map(|a| (a.machine().applied_index(), a.machine().hash()))
 }
 
-/// All nodes have applied the same entries, to the same state, and none is fenced.
+/// Waits until all running nodes have the same applied index and state hash, and none is fenced.
 fn in_step(cluster: &mut Cluster) {
     cluster.until(20, "equal states, nobody fenced", |c| {
         let mut up = c.hosts.keys().filter(|id| !c.down.contains(id));
@@ -45,7 +46,7 @@ fn in_step(cluster: &mut Cluster) {
     });
 }
 
-/// Changes the row of the key "k" in one node's store.
+/// Corrupts the row of the key "k" in one node's store.
 fn plant(cluster: &mut Cluster, id: u64) {
     let rows = &mut cluster.hosts.get_mut(&id).expect("a node").rows.0;
     let ((_, key), value) = rows.iter().find(|((cf, _), _)| *cf == Cf::Key).expect("a key");
@@ -68,16 +69,16 @@ fn a_follower_that_differs_fences_itself_and_installs_the_others_state() {
     assert!(cluster.hosts[&bad].fences[0].contains("differs from that of 2 of 3 voters"), "{:?}", cluster.hosts[&bad].fences);
     in_step(&mut cluster);
     assert_eq!(cluster.hosts[&bad].installs, 1);
-    assert_eq!(cluster.leader(), Some(leader), "the leader was right and stays");
+    assert_eq!(cluster.leader(), Some(leader), "the leader's state was correct, so it stays leader");
     let agree = |c: &Cluster| c.hosts.values().all(|h| h.driver.view().hash_agrees == Some(true));
     cluster.until(5, "agreement without another write", agree);
     write(&mut cluster, bad, 3, "third");
     in_step(&mut cluster);
-    assert!(cluster.hosts.values().all(|h| h.fences.len() <= 1), "once is enough");
+    assert!(cluster.hosts.values().all(|h| h.fences.len() <= 1), "no node is fenced twice");
     cluster.until(5, "agreement", agree);
 }
 
-/// While it is fenced, a node answers nobody, votes for nobody and never leads.
+/// A fenced node rejects all requests, does not vote and never becomes leader.
 #[test]
 fn a_fenced_node_serves_nothing_and_takes_no_part_in_elections() {
     let (mut cluster, leader) = cluster(3);
@@ -87,7 +88,7 @@ fn a_fenced_node_serves_nothing_and_takes_no_part_in_elections() {
     write(&mut cluster, leader, 2, "second");
     cluster.until(5, "the fence", |c| c.hosts[&bad].fences.len() == 1);
     let deadline_us = cluster.now_us + 2_000_000;
-    // No snapshot can reach it.
+    // Stop the leader so that the fenced node cannot receive a snapshot.
     cluster.down.insert(leader);
     cluster.propose(bad, 9, vec![put("k", "no")]);
     cluster.step(bad, Event::ReadIndex { token: 10, deadline_us });
@@ -99,7 +100,7 @@ fn a_fenced_node_serves_nothing_and_takes_no_part_in_elections() {
     assert_eq!(cluster.hosts[&bad].driver.view().members.iter().find(|m| m.raft_id == bad).map(|m| m.status), Some("damaged"));
     for _ in 0..1_000 {
         cluster.tick();
-        assert_eq!(cluster.leader(), None, "one sound voter of three, and one that must not vote");
+        assert_eq!(cluster.leader(), None, "one healthy voter and one fenced voter are not a majority");
     }
     cluster.down.remove(&leader);
     in_step(&mut cluster);
@@ -113,14 +114,14 @@ fn a_leader_that_differs_steps_down_first() {
     plant(&mut cluster, leader);
     write(&mut cluster, leader, 2, "second");
     cluster.until(6, "the fence", |c| c.hosts[&leader].fences.len() == 1);
-    assert!(cluster.leader().is_some_and(|l| l != leader), "leadership moved before the fence was closed");
+    assert!(cluster.leader().is_some_and(|l| l != leader), "leadership must move before the node is fenced");
     in_step(&mut cluster);
     assert_eq!(cluster.hosts[&leader].installs, 1);
     write(&mut cluster, leader, 3, "third");
     assert!(others(&cluster, leader).iter().all(|id| cluster.hosts[id].fences.is_empty()));
 }
 
-/// The leader differs, and nobody answers its hand-over: it steps down all the same.
+/// A diverged leader steps down even if no node responds to its leadership transfer.
 #[test]
 fn a_leader_that_differs_and_cannot_hand_over_steps_down_in_time() {
     let (mut cluster, leader) = cluster(3);
@@ -149,9 +150,9 @@ fn two_of_five_that_differ_both_fence_themselves() {
     assert!(good.map(|h| h.fences.len() + h.installs as usize).sum::<usize>() == 0);
 }
 
-/// The leader and one follower of five: the other three have the majority, and one of them leads.
+/// The leader and one follower of five nodes diverge. The other three are a majority, and one of them becomes leader.
 #[test]
-fn a_leader_and_a_follower_of_five() {
+fn a_diverged_leader_and_follower_of_five_both_fence_themselves() {
     let (mut cluster, leader) = cluster(5);
     let bad = [leader, others(&cluster, leader)[0]];
     bad.iter().for_each(|id| plant(&mut cluster, *id));
@@ -161,7 +162,7 @@ fn a_leader_and_a_follower_of_five() {
     in_step(&mut cluster);
 }
 
-/// Two of three differ, each in its own way: nobody has a majority, nobody knows who is right.
+/// All three nodes have different states, so no state has a majority and the cluster cannot tell which one is correct.
 #[test]
 fn without_a_majority_for_one_state_writes_stop() {
     let (mut cluster, leader) = cluster(3);
@@ -170,14 +171,14 @@ fn without_a_majority_for_one_state_writes_stop() {
     }
     write(&mut cluster, leader, 2, "second");
     cluster.until(8, "the stop", |c| c.hosts.values().all(|h| !h.driver.view().writes_stopped.is_empty()));
-    assert!(cluster.hosts.values().all(|h| h.fences.is_empty()), "nobody throws its state away");
+    assert!(cluster.hosts.values().all(|h| h.fences.is_empty()), "no node may discard its state");
     for id in 1..=3 {
         cluster.propose(id, 20 + id, vec![put("k", "no")]);
         assert_eq!(cluster.hosts[&id].proposals[&(20 + id)].0, ProposalEnd::Refused);
         let said = cluster.hosts[&id].driver.view().writes_stopped;
         assert!(said.contains("no majority of the voters") && said.contains("move its newest state-*"), "{said}");
     }
-    // What the instructions say: the operator trusts the leader's state, and takes the others' away.
+    // Follow the instructions in the message: trust the leader's state, and remove the state of the other nodes.
     for id in others(&cluster, leader) {
         cluster.restart_without_state(id);
         cluster.until(20, "a state", |c| c.hosts[&id].installs == 1);
@@ -188,9 +189,10 @@ fn without_a_majority_for_one_state_writes_stop() {
     in_step(&mut cluster);
 }
 
-/// Two nodes differ while the third is down: writes stop after a while, and go on when it has settled it.
+/// Two nodes disagree while the third is down. Writes stop after a while, and resume when the third node returns and breaks the
+/// tie.
 #[test]
-fn a_dispute_waits_for_the_third_and_is_settled_by_it() {
+fn a_disagreement_between_two_nodes_is_settled_by_the_third() {
     let (mut cluster, leader) = cluster(3);
     let (bad, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
     plant(&mut cluster, bad);
@@ -205,9 +207,9 @@ fn a_dispute_waits_for_the_third_and_is_settled_by_it() {
     assert!(cluster.hosts[&leader].fences.is_empty() && cluster.hosts[&third].fences.is_empty());
 }
 
-/// A node whose state is gone or cannot be read, with a sound log: it keeps its identity.
+/// A node whose state is missing or unreadable, but whose log is intact, keeps its identity and installs a snapshot.
 #[test]
-fn a_node_without_a_state_takes_the_others() {
+fn a_node_without_a_state_installs_a_snapshot() {
     let (mut cluster, leader) = cluster(3);
     let bad = others(&cluster, leader)[0];
     for token in 2..80 {
@@ -221,10 +223,10 @@ fn a_node_without_a_state_takes_the_others() {
     in_step(&mut cluster);
 }
 
-/// Scenario: a leader of a later term has cut its log past the absent node's; while that loads the leader's state, writes go on → it has
-/// them all, at once.
+/// A leader in a later term has compacted its log beyond an absent node's last entry. Writes continue while that node loads the
+/// leader's snapshot. The node must receive all of them without a second snapshot.
 #[test]
-fn nothing_is_left_out_that_is_written_while_a_state_is_loaded() {
+fn writes_made_while_a_snapshot_loads_are_not_missed() {
     let (mut cluster, leader) = cluster(3);
     let (bad, next) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
     cluster.down.insert(bad);
@@ -257,9 +259,9 @@ fn damage_that_a_read_finds_fences_the_node_also_a_leader() {
     assert_eq!(cluster.hosts[&leader].installs, 1);
 }
 
-/// A row that nobody writes again is found by reading all rows; the node that has it fences itself.
+/// Verification reads all rows, so it finds a corrupt row that is never written again. The affected node fences itself.
 #[test]
-fn verification_finds_a_row_that_the_kept_hash_cannot_see() {
+fn verification_finds_corruption_that_the_incremental_hash_misses() {
     let (mut cluster, leader) = cluster(3);
     let (bad, asked) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
     plant(&mut cluster, bad);
@@ -278,7 +280,7 @@ fn verification_finds_a_row_that_the_kept_hash_cannot_see() {
     assert!(seen.complete && seen.sound.iter().all(|(_, sound)| *sound), "{seen:?}");
 }
 
-/// A directory put back from an older copy has forgotten entries that it had acknowledged.
+/// A data directory that was restored from an older copy is missing entries that the node had acknowledged.
 #[test]
 fn a_log_that_is_shorter_than_what_the_leader_saw_acknowledged_retires() {
     let (mut cluster, leader) = cluster(3);
@@ -297,7 +299,7 @@ fn a_log_that_is_shorter_than_what_the_leader_saw_acknowledged_retires() {
     assert!(cluster.hosts[&bad].retired.as_ref().is_some_and(|r| r.contains("had acknowledged entry")));
 }
 
-/// Nodes that lag, were restarted or have just installed a snapshot, over a minute with writes: no fence.
+/// During a minute of writes, nodes lag, restart and install snapshots. None of them may be fenced.
 #[test]
 fn lagging_restarted_and_installed_nodes_are_not_taken_for_different() {
     let (mut cluster, mut leader) = cluster(3);
@@ -325,9 +327,9 @@ fn lagging_restarted_and_installed_nodes_are_not_taken_for_different() {
     cluster.until(5, "agreement", |c| c.hosts.values().all(|h| h.driver.view().hash_agrees == Some(true)));
 }
 
-/// An idle cluster proposes no checks for ever.
+/// An idle cluster must not keep proposing hash checks.
 #[test]
-fn checks_end_when_nothing_is_applied() {
+fn hash_checks_stop_in_an_idle_cluster() {
     let (mut cluster, leader) = cluster(3);
     (0..500).for_each(|_| cluster.tick());
     let before = hash(&cluster, leader).map(|(index, _)| index);

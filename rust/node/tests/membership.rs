@@ -1,7 +1,7 @@
-//! Clusters that grow, shrink and heal: every scenario of a change with something going wrong in it.
+//! Tests membership changes (adding, removing and replacing nodes), including failures in the middle of a change.
 //!
-//! A directory is its raft id; a replaced node keeps its name and gets another directory. Names and
-//! addresses are dialed as the drivers ask for it, so that what is not dialed hears nothing.
+//! A Raft id identifies a data directory. A replaced node keeps its name but gets a new directory, and so a new Raft id. The
+//! simulated network only delivers messages on connections that a driver has asked to dial.
 
 mod support;
 
@@ -15,7 +15,7 @@ use support::Cluster;
 use support::members::{accept, active, add, ask, begun, converged, grown, joint, put, remove, replace, row, voters};
 
 #[test]
-fn three_grow_to_five_and_shrink_to_three_while_they_write() {
+fn a_cluster_grows_to_five_and_shrinks_to_three_while_accepting_writes() {
     let (mut cluster, _) = begun(3);
     grown(&mut cluster, 4, MemberRole::Voter);
     grown(&mut cluster, 5, MemberRole::Voter);
@@ -60,7 +60,7 @@ fn a_new_node_votes_only_when_it_has_the_blobs_that_were_stored_before_it_came()
 }
 
 #[test]
-fn a_leader_is_named_as_soon_as_the_entry_that_admitted_it_is_applied() {
+fn a_new_leaders_name_is_reported_once_its_admission_is_applied() {
     let (mut cluster, leader) = begun(3);
     let late = (1..=3).find(|id| *id != leader).expect("three nodes");
     cluster.applying_slowly.insert(late);
@@ -69,19 +69,19 @@ fn a_leader_is_named_as_soon_as_the_entry_that_admitted_it_is_applied() {
     cluster.step(leader, Event::TransferLeader { token: 9, to: Some("n4".into()), deadline_us });
     cluster.until(5, "the new member leads", |c| c.leader() == Some(4));
     cluster.until(5, "it is heard", |c| c.hosts[&late].leader.as_deref() != Some(&format!("n{leader}")));
-    assert_eq!(cluster.hosts[&late].leader, None, "who that is, it cannot know yet");
+    assert_eq!(cluster.hosts[&late].leader, None, "the node has not yet applied the entry with the leader's name");
     cluster.catch_up();
     cluster.until(1, "its name", |c| c.hosts[&late].leader.as_deref() == Some("n4"));
 }
 
 #[test]
-fn an_invitation_waits_for_the_node_and_its_caller_is_told() {
+fn an_invitation_waits_for_the_node_and_reports_its_progress() {
     let (mut cluster, leader) = begun(3);
     accept(&mut cluster, leader, add("n4", MemberRole::Learner));
     let deadline_us = cluster.now_us + 1_000_000;
     cluster.step(leader, Event::AwaitMember { token: 1, node_id: "n4".into(), deadline_us });
     cluster.until(3, "the deadline", |c| c.told.contains_key(&(leader, 1)));
-    assert_eq!(cluster.told[&(leader, 1)], (false, "waits for the node to answer at n4:1".into()));
+    assert_eq!(cluster.told[&(leader, 1)], (false, "waiting for the node to respond at n4:1".into()));
     let deadline_us = cluster.now_us + 20_000_000;
     cluster.step(leader, Event::AwaitMember { token: 2, node_id: "n4".into(), deadline_us });
     cluster.add_directory(4, "n4", 3);
@@ -105,7 +105,7 @@ fn another_directory_does_not_take_a_members_place_unasked() {
 }
 
 #[test]
-fn a_lost_node_is_replaced_by_one_command_while_another_is_not_there() {
+fn one_command_replaces_a_lost_node_while_another_node_is_down() {
     let (mut cluster, _) = begun(3);
     grown(&mut cluster, 4, MemberRole::Voter);
     grown(&mut cluster, 5, MemberRole::Voter);
@@ -132,9 +132,9 @@ fn a_lost_node_is_replaced_by_one_command_while_another_is_not_there() {
     accept(&mut cluster, 20, put("through the new directory"));
 }
 
-/// A node found its own directory damaged, moved it aside and drew another raft id.
+/// A node has found its data directory damaged, moved it aside and chosen a new Raft id.
 #[test]
-fn a_directory_that_retired_itself_takes_its_own_place_without_a_command() {
+fn a_node_that_retired_its_directory_rejoins_without_an_operator() {
     let (mut cluster, leader) = begun(3);
     let damaged = (1..=3).find(|id| *id != leader).expect("three nodes");
     let name = format!("n{damaged}");
@@ -148,7 +148,7 @@ fn a_directory_that_retired_itself_takes_its_own_place_without_a_command() {
 }
 
 #[test]
-fn a_replaced_directory_that_comes_back_is_told_to_stop_and_disturbs_nobody() {
+fn a_replaced_directory_that_returns_is_stopped_without_an_election() {
     let (mut cluster, leader) = begun(3);
     let lost = (1..=3).find(|id| *id != leader).expect("three nodes");
     let name = format!("n{lost}");
@@ -163,7 +163,7 @@ fn a_replaced_directory_that_comes_back_is_told_to_stop_and_disturbs_nobody() {
     cluster.resume(lost);
     cluster.until(10, "the old directory stops", |c| c.hosts[&lost].halted.is_some());
     assert!(cluster.hosts[&lost].halted.as_ref().is_some_and(|why| why.contains("was removed from cluster")));
-    assert_eq!(cluster.hosts[&leader].driver.view().term, term, "no election came of it");
+    assert_eq!(cluster.hosts[&leader].driver.view().term, term, "the old directory must not cause an election");
     converged(&mut cluster);
 }
 
@@ -178,7 +178,7 @@ fn a_removed_node_that_heard_nothing_of_it_cannot_disturb() {
     accept(&mut cluster, leader, remove(&format!("n{gone}")));
     cluster.until(20, "its removal", |c| c.leader().is_some_and(|l| row(c, l, &format!("n{gone}")).is_none()));
     let term = cluster.hosts[&leader].driver.view().term;
-    // It has campaigned all the while, and comes back with the old configuration.
+    // The removed node keeps campaigning while it is partitioned, and returns with the old configuration.
     for _ in 0..1_000 {
         cluster.tick();
     }
@@ -188,18 +188,19 @@ fn a_removed_node_that_heard_nothing_of_it_cannot_disturb() {
     converged(&mut cluster);
 }
 
-/// It slept while its successor admitted a member, and meets that one before it hears that it is deposed.
+/// A leader is paused while its successor admits a new member. When it wakes, it connects to that member before it learns that it
+/// is no longer the leader.
 #[test]
-fn a_deposed_leader_that_wakes_stops_no_member_that_its_successor_admitted() {
+fn a_deposed_leader_does_not_stop_a_member_that_its_successor_admitted() {
     let (mut cluster, asleep) = begun(3);
-    // It invited n4, so that it dials it, and its leadership is established with its next tick.
+    // The leader invites n4 so that it will dial n4 later. One more tick establishes its leadership.
     accept(&mut cluster, asleep, add("n4", MemberRole::Voter));
     cluster.tick();
     cluster.stop(asleep);
     cluster.add_directory(4, "n4", 3);
     cluster.until(20, "a new member", |c| c.leader().is_some_and(|l| active(c, l, "n4", MemberRole::Voter)));
-    assert!(cluster.hosts[&asleep].driver.is_leader(), "it does not know yet");
-    assert!(row(&cluster, asleep, "n4").is_some_and(|m| m.raft_id == 0), "nor which directory n4 is");
+    assert!(cluster.hosts[&asleep].driver.is_leader(), "the paused node still believes that it is the leader");
+    assert!(row(&cluster, asleep, "n4").is_some_and(|m| m.raft_id == 0), "the paused node does not know the Raft id of n4");
     cluster.wake(asleep);
     cluster.until(10, "it follows", |c| active(c, asleep, "n4", MemberRole::Voter));
     assert_eq!(cluster.hosts[&4].halted, None);
@@ -207,23 +208,23 @@ fn a_deposed_leader_that_wakes_stops_no_member_that_its_successor_admitted() {
 }
 
 #[test]
-fn a_leader_that_is_removed_hands_over_first() {
+fn a_removed_leader_transfers_leadership_first() {
     let (mut cluster, leader) = begun(3);
     let before = cluster.hosts[&leader].driver.view().term;
     accept(&mut cluster, leader, remove(&format!("n{leader}")));
     cluster.until(10, "another leader", |c| c.leader().is_some_and(|l| l != leader));
     let next = cluster.elect();
-    assert_eq!(cluster.hosts[&next].driver.view().term, before + 1, "handed over, not voted out");
+    assert_eq!(cluster.hosts[&next].driver.view().term, before + 1, "leadership must move in a single term");
     cluster.until(10, "the removal", |c| voters(c, next).len() == 2);
     cluster.until(10, "the old leader stops", |c| c.hosts[&leader].halted.is_some());
     accept(&mut cluster, next, put("after it"));
     converged(&mut cluster);
 }
 
-/// Check-quorum forgets who was active twice a second, at a moment of its own: wherever the removal falls
-/// between two of them, there is a tick at which somebody is found to hand over to.
+/// Raft's quorum check resets the record of active peers twice a second. Wherever the removal falls in that cycle, the leader
+/// must find an active successor.
 #[test]
-fn a_leader_that_is_removed_finds_its_successor_at_any_moment_of_check_quorum() {
+fn a_removed_leader_finds_a_successor_at_any_point_of_the_quorum_check() {
     for moment in 0..50 {
         let (mut cluster, leader) = begun(3);
         for _ in 0..moment {
@@ -235,7 +236,7 @@ fn a_leader_that_is_removed_finds_its_successor_at_any_moment_of_check_quorum() 
 }
 
 #[test]
-fn what_would_lose_the_quorum_is_refused_by_name() {
+fn a_removal_that_would_lose_the_quorum_is_rejected_and_names_the_node() {
     let (mut cluster, leader) = begun(3);
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     cluster.stop(others[0]);
@@ -253,7 +254,7 @@ fn what_would_lose_the_quorum_is_refused_by_name() {
 }
 
 #[test]
-fn a_spare_takes_the_place_of_a_voter_that_stays_silent() {
+fn a_learner_replaces_a_voter_that_stays_unreachable() {
     let (mut cluster, leader) = begun(3);
     grown(&mut cluster, 4, MemberRole::Learner);
     let dead = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -267,7 +268,7 @@ fn a_spare_takes_the_place_of_a_voter_that_stays_silent() {
 }
 
 #[test]
-fn a_short_silence_moves_nobody() {
+fn a_short_outage_does_not_replace_a_voter() {
     let (mut cluster, leader) = begun(3);
     grown(&mut cluster, 4, MemberRole::Learner);
     let away = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -289,7 +290,7 @@ fn a_learner_votes_only_once_it_has_caught_up() {
     accept(&mut cluster, leader, add("n4", MemberRole::Voter));
     cluster.until(5, "a learner", |c| {
         let apply = c.hosts[&leader].apply.as_ref().expect("applies");
-        // It hears the leader and does not answer: nothing of it is durable.
+        // Stop as soon as node 4 is a learner. The test then drops its responses, so that it never appears to catch up.
         apply.machine().configuration().learners.contains(&4)
     });
     for id in 1..=3 {
@@ -329,14 +330,14 @@ fn two_changes_asked_for_at_once_are_made_one_after_the_other() {
     expected.sort_unstable();
     assert_eq!(voters(&cluster, now), expected);
     for step in &seen {
-        assert!(step.len() >= 3, "never fewer voters than there were: {seen:?}");
+        assert!(step.len() >= 3, "the number of voters must never drop below three: {seen:?}");
     }
     converged(&mut cluster);
 }
 
-/// The new leader finds a joint configuration whose change the old one began.
+/// The leader fails during a membership change, and the new leader finds a joint configuration.
 #[test]
-fn a_joint_configuration_is_left_by_whoever_leads_next() {
+fn the_next_leader_completes_a_joint_configuration() {
     let (mut cluster, leader) = begun(3);
     for id in [4, 5] {
         cluster.add_directory(id, &format!("n{id}"), 3);
@@ -353,9 +354,9 @@ fn a_joint_configuration_is_left_by_whoever_leads_next() {
     converged(&mut cluster);
 }
 
-/// The leader dies at every moment of a replacement in turn: some time after each of 40 ticks.
+/// Repeats a replacement 40 times, and stops the leader at a later point each time.
 #[test]
-fn a_leader_that_dies_at_any_moment_of_a_replacement_leaves_one_that_finishes_it() {
+fn a_replacement_finishes_whenever_the_leader_dies() {
     for moment in (0..240).step_by(6) {
         let (mut cluster, _) = begun(3);
         grown(&mut cluster, 4, MemberRole::Voter);
@@ -377,7 +378,7 @@ fn a_leader_that_dies_at_any_moment_of_a_replacement_leaves_one_that_finishes_it
         cluster.until(30, "a leader", |c| c.leader().is_some());
         let next = cluster.elect();
         if row(&cluster, next, &name).is_some_and(|m| m.raft_id == lost && m.state == MemberState::Active) {
-            // The command died with its leader: the caller asks again.
+            // The command was lost with the leader, so send it again as a client would.
             cluster.until(30, "a leader", |c| c.leader().is_some());
             let next = cluster.elect();
             ask(&mut cluster, next, replace(&name));
@@ -392,14 +393,14 @@ fn a_leader_that_dies_at_any_moment_of_a_replacement_leaves_one_that_finishes_it
 }
 
 #[test]
-fn a_partition_during_a_change_lets_neither_side_decide_alone() {
+fn a_membership_change_continues_on_the_majority_side_of_a_partition() {
     let (mut cluster, leader) = begun(3);
     for id in [4, 5] {
         cluster.add_directory(id, &format!("n{id}"), 3);
         cluster.propose(leader, id, vec![add(&format!("n{id}"), MemberRole::Voter)]);
     }
     cluster.until(30, "a joint configuration", |c| (1..=5).any(|id| joint(c, id)));
-    // The old leader stays with one of the new: no majority of the old three, nor of the new five.
+    // Isolate the old leader with one new node. Together they are a majority of neither the old three nor the new five.
     let minority = [leader, 4];
     for a in 1..=5u64 {
         for b in (1..=5u64).filter(|b| minority.contains(&a) != minority.contains(b)) {
@@ -420,9 +421,9 @@ fn a_partition_during_a_change_lets_neither_side_decide_alone() {
     converged(&mut cluster);
 }
 
-/// Rows that were restored are in no log: a newcomer must not replay one onto the first configuration's.
+/// Restored rows are not in the log, so a new node cannot rebuild the state by replaying it and needs a snapshot.
 #[test]
-fn who_joins_a_restored_cluster_begins_with_a_snapshot() {
+fn a_node_that_joins_a_restored_cluster_starts_from_a_snapshot() {
     let (mut cluster, _) = begun(3);
     for id in 1..=3 {
         let host = cluster.hosts.get_mut(&id).expect("a host");
@@ -431,11 +432,11 @@ fn who_joins_a_restored_cluster_begins_with_a_snapshot() {
         cluster.resume(id);
     }
     cluster.elect();
-    assert!((1..=3).all(|id| cluster.hosts[&id].base.index == 0), "the log is whole");
+    assert!((1..=3).all(|id| cluster.hosts[&id].base.index == 0), "the log has not been compacted");
     grown(&mut cluster, 4, MemberRole::Voter);
     assert_eq!(cluster.hosts[&4].installs, 1);
     converged(&mut cluster);
-    // The next one may be welcomed by one that was itself welcomed.
+    // The next node may be welcomed by a node that itself joined after the restore.
     for id in 1..=3 {
         let at = cluster.elect();
         if at != 4 {
@@ -449,9 +450,9 @@ fn who_joins_a_restored_cluster_begins_with_a_snapshot() {
     assert_eq!(cluster.hosts[&5].installs, 1);
 }
 
-/// It was offline from before anything changed until everybody it knew was replaced.
+/// A node is offline while the other two original members are removed. It must still find the cluster when it returns.
 #[test]
-fn a_node_that_comes_back_to_a_changed_cluster_finds_it() {
+fn a_returning_node_finds_a_cluster_whose_members_have_changed() {
     let (mut cluster, leader) = begun(3);
     let away = (1..=3).find(|id| *id != leader).expect("three nodes");
     grown(&mut cluster, 4, MemberRole::Voter);

@@ -1,5 +1,5 @@
-//! Observers in whole clusters of drivers: they join by themselves, tail through the tree, change
-//! parents, resume, fall back to a snapshot, and notice when their state differs.
+//! Tests observers in clusters of drivers. Observers join without an operator, follow the log through a tree of parents, switch
+//! parents, resume after a restart, fall back to a snapshot, and detect when their state has diverged.
 
 mod support;
 
@@ -15,7 +15,7 @@ fn put(key: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: key.into(), value: b"1".to_vec(), ..PutKey::default() })
 }
 
-/// Voters 1.., observers 101.., all caught up and placed.
+/// Returns a cluster with voters numbered from 1 and observers numbered from 101. Every observer has a parent and has caught up.
 fn cluster(voters: u64, observers: u64) -> Cluster {
     let mut cluster = Cluster::new(voters);
     let leader = cluster.elect();
@@ -49,9 +49,10 @@ fn loads(c: &Cluster, observers: std::ops::Range<u64>) -> BTreeMap<u64, usize> {
     loads
 }
 
-/// 40 empty observers → registered by commands, placed below the followers by degree ≤ 16, equal state.
+/// Forty empty observers register and reach the same state. They are placed below the followers, with at most 16 children per
+/// parent.
 #[test]
-fn forty_observers_join_and_hang_below_the_followers() {
+fn forty_observers_join_and_are_placed_below_the_followers() {
     let mut c = cluster(3, 40);
     let leader = c.elect();
     c.until(10, "the leader feeds nobody", |c| !loads(c, 101..141).contains_key(&leader) && settled(c, 101..141));
@@ -63,7 +64,7 @@ fn forty_observers_join_and_hang_below_the_followers() {
 }
 
 #[test]
-fn an_observer_takes_writes_linearizable_reads_and_beats() {
+fn an_observer_serves_writes_linearizable_reads_and_heartbeats() {
     let mut c = cluster(3, 1);
     write(&mut c, 101, 10, "through-it");
     let deadline_us = c.now_us + 1_000_000;
@@ -82,9 +83,9 @@ fn an_observer_takes_writes_linearizable_reads_and_beats() {
     assert_eq!(c.hosts[&101].beats[0].lease_ms, 4_000);
 }
 
-/// A follower with children dies → they are fed by others within a little more than 1 s, without a snapshot.
+/// When a follower dies, its observers switch to other parents in about one second, without needing a snapshot.
 #[test]
-fn children_of_a_dead_parent_change_over_within_a_second_and_resume() {
+fn children_of_a_dead_parent_switch_parents_in_about_a_second() {
     let mut c = cluster(3, 20);
     let leader = c.elect();
     let parent = (1..=3).find(|id| *id != leader && loads(&c, 101..121).contains_key(id)).expect("a follower with children");
@@ -97,12 +98,11 @@ fn children_of_a_dead_parent_change_over_within_a_second_and_resume() {
     c.kill(parent);
     write(&mut c, leader, 2, "second");
     c.until(5, "every observer has it", |c| settled(c, 101..121));
-    assert!(orphans.iter().all(|id| c.hosts[id].installs == 1), "resumed by index");
+    assert!(orphans.iter().all(|id| c.hosts[id].installs == 1), "the observers must resume without a new snapshot");
 }
 
-/// An observer that feeds others dies → only its children move.
 #[test]
-fn children_of_a_dead_observer_move_and_nobody_else_does() {
+fn only_the_children_of_a_dead_observer_change_parents() {
     let mut c = cluster(2, 34);
     let leader = c.elect();
     c.until(10, "the leader feeds nobody", |c| !loads(c, 101..135).contains_key(&leader) && settled(c, 101..135));
@@ -119,7 +119,7 @@ fn children_of_a_dead_observer_move_and_nobody_else_does() {
     }
 }
 
-/// Restarted within what the voters keep → resumes; away while the log was cut → one snapshot.
+/// A restarted observer resumes if the voters still have the entries that it missed. Otherwise it installs one snapshot.
 #[test]
 fn a_restarted_observer_resumes_and_one_behind_the_log_gets_a_snapshot() {
     let mut c = cluster(3, 2);
@@ -133,7 +133,7 @@ fn a_restarted_observer_resumes_and_one_behind_the_log_gets_a_snapshot() {
     for token in 100..200 {
         write(&mut c, leader, token, "many");
     }
-    // The tail's window outlives the log's cut: a voter that restarts has only its log.
+    // Voters keep recent entries in memory even after compacting the log. Restart them so that only the log remains.
     c.until(60, "a flush and a cut everywhere", |c| (1..=3).all(|id| c.hosts[&id].base.index > 50));
     for id in 1..=3 {
         c.down.insert(id);
@@ -145,9 +145,9 @@ fn a_restarted_observer_resumes_and_one_behind_the_log_gets_a_snapshot() {
     assert_eq!(c.hosts[&101].installs, 1);
 }
 
-/// The leader dies with a write under way → the next one answers it, and gives its children away.
+/// A write is sent while the leader is down. The next leader applies it, and moves its own observers to followers.
 #[test]
-fn a_leader_change_keeps_the_tree_and_the_writes_under_way() {
+fn a_leader_change_keeps_the_observer_tree_and_pending_writes() {
     let mut c = cluster(3, 20);
     let leader = c.elect();
     c.kill(leader);
@@ -164,9 +164,9 @@ fn a_leader_change_keeps_the_tree_and_the_writes_under_way() {
     assert!((101..121).all(|id| c.hosts[&id].installs == 1));
 }
 
-/// A state that was changed behind its back → noticed by the hash when it resumes, and replaced.
+/// An observer's state is corrupted while it is down. The hash comparison on resume detects this, and the state is replaced.
 #[test]
-fn a_diverged_observer_is_noticed_at_resume_and_takes_a_snapshot() {
+fn a_diverged_observer_is_detected_on_resume_and_installs_a_snapshot() {
     let mut c = cluster(3, 2);
     let leader = c.elect();
     c.kill(101);
@@ -192,9 +192,9 @@ fn an_older_placement_changes_nothing() {
     assert_eq!((101..105).map(|id| c.parent_of(id)).collect::<Vec<_>>(), before);
 }
 
-/// Everything above is gone → it says that it knows no leader, ends no write as failed, and comes back.
+/// Observers that are cut off from the only voter report that they know no leader, and recover when the network does.
 #[test]
-fn an_orphan_says_that_it_knows_no_leader() {
+fn an_isolated_observer_reports_no_leader() {
     let mut c = cluster(1, 3);
     c.isolate(1);
     c.until(5, "no leader is known", |c| (101..104).all(|id| c.hosts[&id].driver.view().leader.is_none()));
@@ -202,7 +202,7 @@ fn an_orphan_says_that_it_knows_no_leader() {
     c.until(10, "a leader again", |c| (101..104).all(|id| c.hosts[&id].driver.view().leader.is_some()));
 }
 
-/// Removed by a command → it stops and says why; the others go on.
+/// A removed observer stops and reports the reason.
 #[test]
 fn a_removed_observer_stops() {
     let mut c = cluster(3, 2);

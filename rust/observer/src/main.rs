@@ -1,8 +1,7 @@
-//! `observer-host FILE.json`: hosts observers until SIGTERM or SIGINT, without Python and HTTP.
+//! `observer-host FILE.json` runs many observers in one process, without Python or HTTP, until it receives SIGTERM or SIGINT.
 //!
-//! The file is a `runtime::HostConfig`:
-//! `{"prefix": "replica", "count": 24, "node": {"data_dir": "/data", "raft_listen": "127.0.0.1:7000",
-//! "cluster": [{"node_id": "node-1", "address": "127.0.0.1:5000"}]}}`.
+//! The file holds a `runtime::HostConfig`, for example `{"prefix": "replica", "count": 24, "node": {"data_dir": "/data",
+//! "raft_listen": "127.0.0.1:7000", "cluster": [{"node_id": "node-1", "address": "127.0.0.1:5000"}]}}`.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ fn main() -> ExitCode {
     };
     let stop = match stop_on_signals() {
         Ok(stop) => stop,
-        Err(error) => return fail(format!("signals cannot be awaited: {error}")),
+        Err(error) => return fail(format!("cannot set up signal handling: {error}. Check the process's thread limit")),
     };
     allow_files();
     let read = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()));
@@ -27,9 +26,9 @@ fn main() -> ExitCode {
     let host = config.and_then(|config| ObserverHost::open(&config).map_err(|error| error.to_string()));
     match host.map(|host| host.run(&stop)) {
         Err(reason) => fail(reason),
-        Ok(Err(error)) => fail(format!("the network cannot be polled: {error}")),
+        Ok(Err(error)) => fail(format!("cannot poll the network: {error}. Check the open file limit and restart the host")),
         Ok(Ok(0)) => ExitCode::SUCCESS,
-        Ok(Ok(failed)) => fail(format!("{failed} observers had stopped by themselves")),
+        Ok(Ok(failed)) => fail(format!("{failed} observers stopped because of errors. See the log lines above for the reasons")),
     }
 }
 
@@ -38,9 +37,9 @@ fn fail(reason: String) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Blocks the two signals in every thread that follows, and sets the flag once one comes.
+/// Blocks SIGTERM and SIGINT in this thread and all later ones. Returns a flag that is set when either signal arrives.
 fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
-    // SAFETY: a zeroed set is valid to be emptied; the calls only read and write the set given.
+    // SAFETY: a zeroed `sigset_t` is a valid argument for `sigemptyset`, and the calls access only that set.
     let set = unsafe {
         let mut set = std::mem::zeroed::<libc::sigset_t>();
         libc::sigemptyset(&mut set);
@@ -55,17 +54,17 @@ fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
     let flag = stop.clone();
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let mut number = 0;
-        // SAFETY: the set is initialised; the number is written.
+        // SAFETY: `set` is initialized, and `number` is a valid location for the result.
         while unsafe { libc::sigwait(&set, &mut number) } != 0 {}
         flag.store(true, Ordering::Release);
     })?;
     Ok(stop)
 }
 
-/// A state store holds some dozens of files open, and an observer some streams: as many as are allowed.
+/// Raises the open file limit to its maximum, because each observer needs dozens of table files and several connections.
 fn allow_files() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both calls get a valid structure. A limit that cannot be raised is told by who runs into it.
+    // SAFETY: both calls receive a valid `rlimit`. Errors are ignored here, and show up later if the limit is reached.
     unsafe {
         if libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) == 0 {
             limit.rlim_cur = limit.rlim_max;

@@ -1,5 +1,4 @@
-//! The only threads, sockets and clocks of a node: they execute what [`node::Driver`] and
-//! [`node::ApplyDriver`] decide.
+//! Owns all threads, sockets and clocks of a node, and executes the decisions of [`node::Driver`] and [`node::ApplyDriver`].
 //!
 //! ```text
 //!  callers (Handle) ─┐            ┌─▶ log writer: drain ≤ 1 MB, one sync ─┐
@@ -8,16 +7,16 @@
 //!                        └─▶ net, completion queue
 //! ```
 //!
-//! What always holds:
-//! * the raft thread never waits for a peer, and what answers it never waits for the raft thread:
-//!   no cycle of full queues;
-//! * a panic in the raft, apply, log writer or net thread aborts the process, after its reason was
-//!   printed;
-//! * a failed write or sync stops the node: nothing is tried again on that disk;
-//! * a thread without work blocks.
+//! Invariants:
+//! * The raft thread never waits for a peer, and the threads that respond to it never wait for it. Full queues therefore cannot
+//!   cause a deadlock.
+//! * A panic in the raft, apply, log writer or network thread is logged and aborts the process.
+//! * A failed write or sync stops the node and is never retried.
+//! * An idle thread blocks instead of polling.
 //!
-//! Folders: `host` runs the loops of the crate `loops` in threads, `snapshot` moves checkpoints between nodes, `telemetry` is
-//! what a node measures and logs; [`query`] answers reads, [`feed`] tells the policy, [`backup`] copies the state.
+//! The `host` module runs the loops of the `loops` crate in threads, `snapshot` transfers checkpoints between nodes, and
+//! `telemetry` holds metrics and logging. [`query`] serves reads, [`feed`] sends changes to the scheduling policy, and [`backup`]
+//! creates and restores backups.
 
 pub mod backup;
 pub mod feed;
@@ -31,4 +30,4 @@ pub use host::{
     OpenError, Service, TlsFiles,
 };
 pub use snapshot::{Direction, TransferView, Transfers};
-pub use telemetry::{Counters, Histogram, HistogramView, NetTraffic, QueueDepths, log_as_node, log_as_text};
+pub use telemetry::{Counters, FailingType, Histogram, HistogramView, NetTraffic, QueueDepths, log_as_node, log_as_text};

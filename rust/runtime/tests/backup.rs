@@ -1,4 +1,4 @@
-//! Backups of running nodes, and new clusters made of them. Every wait is for a notice.
+//! Tests taking backups of running nodes and restoring them as new clusters.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ impl Node {
         Self { service, handle, leader: false }
     }
 
-    /// The notice of `token`; without one, until a leader is known.
+    /// Waits for the notice with `token` and returns it. If `token` is `None`, waits until a leader is known.
     fn wait(&mut self, token: Option<Token>) -> Option<Notice> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -38,7 +38,7 @@ impl Node {
             }
             let left = until.saturating_duration_since(Instant::now());
             let mut poll = libc::pollfd { fd: self.handle.completions().notify_fd(), events: libc::POLLIN, revents: 0 };
-            // SAFETY: one valid `pollfd`.
+            // SAFETY: the pointer refers to one valid `pollfd`, and the count is 1.
             let ready = unsafe { libc::poll(&mut poll, 1, left.as_millis() as i32) };
             assert_eq!(ready, 1, "{}: no answer; {:?}", self.handle.node_id(), self.handle.view());
             let mut found = None;
@@ -66,7 +66,7 @@ impl Node {
         assert!(matches!(notice, Some(Notice::Proposed { end: ProposalEnd::Applied, .. })), "{notice:?}");
     }
 
-    /// A linearizable read.
+    /// Returns whether the key exists, using a linearizable read.
     fn has(&mut self, key: &str) -> bool {
         let token = self.handle.read_index(TIMEOUT).expect("room");
         let notice = self.wait(Some(token));
@@ -98,21 +98,24 @@ fn single(directory: &Path) -> Config {
     Config { node_id: "a".to_owned(), data_dir: directory.join("a"), ..Config::default() }
 }
 
-/// A backup of a node with keys k0 to k49.
+/// Starts a node, writes the keys k0 to k49 and backs it up. Returns the node and the path of the backup.
 fn backed_up(directory: &Path) -> (Node, PathBuf) {
     let mut node = Node::start(&single(directory));
     node.wait(None);
     (0..50).for_each(|n| node.put(&format!("k{n}")));
     let file = directory.join("backup");
     node.backup(&file);
-    assert!(std::fs::read_dir(directory.join("a/backups")).expect("was made").next().is_none(), "the copy is gone");
+    assert!(
+        std::fs::read_dir(directory.join("a/backups")).expect("was made").next().is_none(),
+        "the temporary copy must be deleted"
+    );
     (node, file)
 }
 
-/// write → back up → write on → restore on three nodes → they form a cluster of their own with what
-/// was there at the backup's revision, and go on, also after a restart.
+/// A backup is restored on three nodes. They form a new cluster that has the data from the time of the backup, but no later
+/// writes. The new cluster accepts writes and survives a restart.
 #[test]
-fn a_backup_becomes_a_cluster_of_its_own() {
+fn a_backup_is_restored_as_a_new_cluster() {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut old, file) = backed_up(directory.path());
     let manifest = verify(&file).expect("whole");
@@ -147,7 +150,7 @@ fn a_backup_becomes_a_cluster_of_its_own() {
     let wrong = Config { node_id: "y".to_owned(), data_dir: configs[0].data_dir.clone(), ..configs[1].clone() };
     let error = Service::open(wrong).err().expect("another node's").to_string();
     assert!(error.contains("y"), "{error}");
-    // The directory now bears the wrong name: it is restored again.
+    // The failed start recorded the wrong node id in the directory, so restore it again.
     std::fs::remove_dir_all(&configs[0].data_dir).expect("removed");
     restore(&file, &configs[0].data_dir, "x", &names).expect("restored");
 
@@ -180,10 +183,10 @@ fn a_backup_becomes_a_cluster_of_its_own() {
     old.stop();
 }
 
-/// cut anywhere, flipped anywhere, of another version, into a directory that is in use → the reason is
-/// said and nothing is left behind.
+/// A restore fails with a clear reason and leaves no files behind if the backup is truncated, corrupt or of an unknown version,
+/// or if the target directory is in use.
 #[test]
-fn what_is_not_whole_is_refused_and_leaves_nothing() {
+fn a_damaged_backup_is_rejected_and_leaves_no_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let (node, file) = backed_up(directory.path());
     node.stop();
@@ -199,32 +202,32 @@ fn what_is_not_whole_is_refused_and_leaves_nothing() {
             std::fs::read_dir(directory.path()).expect("readable").map(|e| e.expect("entry").file_name()).collect();
         assert_eq!(left.len(), 3, "{left:?}");
     };
-    refused(&[], "no backup of taskquorum");
-    refused(b"something else entirely, and longer", "no backup of taskquorum");
+    refused(&[], "not a taskquorum backup");
+    refused(b"something else entirely, and longer", "not a taskquorum backup");
     for cut in [8, 15, 19, 30, bytes.len() / 2, bytes.len() - 25, bytes.len() - 8, bytes.len() - 1] {
-        refused(&bytes[..cut], "it is cut off");
+        refused(&bytes[..cut], "the backup is truncated");
     }
     let step = bytes.len() / 150;
     for at in (8..bytes.len()).step_by(step.max(1)).chain([8, 12, 16, 20, bytes.len() - 24, bytes.len() - 1]) {
         let mut flipped = bytes.clone();
         flipped[at] ^= 0x10;
-        refused(&flipped, if at == 8 { "version 17" } else { "it is" });
+        refused(&flipped, if at == 8 { "version 17" } else { "the backup is" });
     }
     let mut longer = bytes.clone();
     longer.push(0);
-    refused(&longer, "bytes follow its end");
+    refused(&longer, "extra bytes after the end marker");
     std::fs::create_dir(directory.path().join("used")).expect("made");
     std::fs::write(directory.path().join("used/file"), b"x").expect("written");
     let error = restore(&file, &directory.path().join("used"), "x", &[]).expect_err("in use").to_string();
     assert!(error.contains("is not empty"), "{error}");
     let error = restore(&file, &directory.path().join("t"), "x", &["y".to_owned()]).expect_err("not listed").to_string();
-    assert!(error.contains("does not list"), "{error}");
+    assert!(error.contains("does not include"), "{error}");
 }
 
-/// the process ends after it saved which cluster it belongs to, and before its log names the seeded
-/// state → the next start does the rest.
+/// The process exits after saving its cluster id, but before its log refers to the restored state. The next start finishes the
+/// job.
 #[test]
-fn seeding_that_was_cut_off_is_finished() {
+fn an_interrupted_first_start_after_a_restore_is_finished() {
     let directory = tempfile::tempdir().expect("a directory");
     let (node, file) = backed_up(directory.path());
     node.stop();
@@ -244,7 +247,7 @@ fn seeding_that_was_cut_off_is_finished() {
             ..Default::default()
         };
         opened.log.save_identity(&identity).expect("saved");
-        // A state directory that was begun.
+        // Leave a partly created state directory behind.
         opened.directory.new_state_dir().expect("made");
     }
     for _ in 0..2 {

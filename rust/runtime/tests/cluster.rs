@@ -1,4 +1,4 @@
-//! Three whole nodes in one process, on real sockets and disks. Every wait is for a notice.
+//! Tests clusters of complete nodes in one process, with real sockets and disks.
 
 mod support;
 
@@ -12,7 +12,7 @@ use runtime::{Config, Service};
 
 use support::{Node, PATIENCE, TIMEOUT, configs};
 
-/// one node, empty → leads → put, read → stop → start → the key is there.
+/// An acknowledged write survives a restart of a single node.
 #[test]
 fn a_single_node_keeps_what_it_acknowledged() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -30,8 +30,8 @@ fn a_single_node_keeps_what_it_acknowledged() {
     node.stop();
 }
 
-/// three nodes, empty → bootstrap → writes on each, read on each → the leader stops → another leads
-/// at once → writes go on → it comes back and reads what it missed.
+/// Three new nodes form a cluster, and each serves writes and reads. When the leader stops, another node takes over. The old
+/// leader then restarts and can read the write that it missed.
 #[test]
 fn three_nodes_elect_replicate_hand_over_and_catch_up() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -65,8 +65,8 @@ fn three_nodes_elect_replicate_hand_over_and_catch_up() {
     }
 }
 
-/// a follower stops → the others write on, copy their state and cut their logs → it comes back, is
-/// sent the snapshot, and reads.
+/// While a follower is down, the leader takes a snapshot and compacts its log. The follower receives the snapshot when it
+/// returns.
 #[test]
 fn a_follower_behind_the_log_is_sent_a_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -82,7 +82,7 @@ fn a_follower_behind_the_log_is_sent_a_snapshot() {
     }
     let token = nodes[at].handle.snapshot().expect("room");
     assert!(nodes[at].done(token).0);
-    // The cut was asked for before this write, so it is done when the write is acknowledged.
+    // Compaction was requested before this write, so it has finished by the time the write is acknowledged.
     let token = nodes[at].put("last", "1");
     nodes[at].outcomes(token);
     assert!(nodes[at].handle.log_base_index() > 20, "the log was not cut");
@@ -96,10 +96,10 @@ fn a_follower_behind_the_log_is_sent_a_snapshot() {
     }
 }
 
-/// a reader holds a follower's state → the follower finds it damaged and installs another → the reader lets go → the old
-/// directory is kept aside, without any further write.
+/// A follower replaces its damaged state while a reader is still using it. The old directory is moved aside as soon as the reader
+/// is dropped, without waiting for another write.
 #[test]
-fn a_replaced_state_is_set_aside_when_its_last_reader_lets_go() {
+fn a_replaced_state_is_set_aside_when_its_last_reader_is_dropped() {
     let directory = tempfile::tempdir().expect("a directory");
     let configs = configs(directory.path(), |_| {});
     let mut nodes: Vec<Node> = configs.iter().map(Node::start).collect();
@@ -111,7 +111,7 @@ fn a_replaced_state_is_set_aside_when_its_last_reader_lets_go() {
     let reader = follower.handle.state();
     follower.handle.state_damaged("planted".to_owned());
     let until = Instant::now() + PATIENCE;
-    // No notice tells of directories.
+    // There is no notice for changes to directories, so poll for them.
     let mut wait_for = |what: &str, holds: &dyn Fn(&Node) -> bool| {
         while !holds(follower) {
             assert!(Instant::now() < until, "not in time: {what}");
@@ -127,7 +127,6 @@ fn a_replaced_state_is_set_aside_when_its_last_reader_lets_go() {
     }
 }
 
-/// transfer to a named node → it leads.
 #[test]
 fn leadership_moves_to_a_named_node() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -144,8 +143,8 @@ fn leadership_moves_to_a_named_node() {
     }
 }
 
-/// one of three loses its disk and is started with the same flags → it does not vote, takes nothing,
-/// and says the command that takes it in → the others go on.
+/// A node loses its disk and restarts with the same flags. It accepts no writes, and reports the command that would readmit it.
+/// The other two nodes keep working.
 #[test]
 fn a_wiped_node_waits_and_says_what_to_do() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -171,7 +170,7 @@ fn a_wiped_node_waits_and_says_what_to_do() {
     }
 }
 
-/// A second process, or a directory of another node, is refused, and nothing changes.
+/// A data directory cannot be opened twice or under another node id, and the failed attempts do not change it.
 #[test]
 fn a_directory_has_one_owner() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -1,5 +1,6 @@
-//! Data directories that earlier releases wrote (tests/golden): they open, hold the state that was
-//! recorded when they were made, and their logs replay to it (invariants.md: old-formats-stay-readable).
+//! Opens the data directories in `tests/golden`, which earlier releases wrote. Replaying their logs must produce the recorded
+//! state.
+//! (invariants.md: old-formats-stay-readable)
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,8 +26,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// for each release and way of ending → open → apply the rest of the log → the recorded hash and
-/// revision, and the rows add up to them.
+/// Each release has a directory from a clean shutdown and one from a crash. After the rest of the log is applied, the state hash
+/// and the revision must match the recorded values, and the hash must match the rows.
 #[test]
 fn directories_of_earlier_releases_open_and_replay_to_their_recorded_state() {
     for release in releases() {
@@ -57,7 +58,7 @@ fn directories_of_earlier_releases_open_and_replay_to_their_recorded_state() {
             assert_eq!(hex(&machine.hash()), seen["state_hash"].as_str().expect("a hash"), "{place}");
             assert_eq!(machine.revision(), seen["revision"].as_u64().expect("a revision"), "{place}");
             assert_eq!(machine.hash(), Machine::hash_of_rows(rows).expect("readable"), "{place}");
-            // A directory that was stopped in order needs little replay, one that was killed all of it.
+            // After a clean shutdown, only a few entries need replaying. After a crash, the whole log does.
             assert!((kind == "clean") == (replayed <= 5), "{place}");
         }
     }

@@ -1,4 +1,5 @@
-//! Observers as whole nodes: they join by themselves, follow, take writes and reads, and come back.
+//! Tests observers as complete nodes. They join without an operator, follow the log, serve writes and reads, and survive
+//! restarts.
 
 mod support;
 
@@ -26,15 +27,14 @@ fn observer(directory: &Path, name: &str, voters: &[Config]) -> Config {
     }
 }
 
-/// The observer's linearizable read of a key, which waits until it follows.
+/// Waits until the observer knows a leader, then returns whether a linearizable read finds the key.
 fn reads(node: &mut Node, key: &str) -> bool {
     node.wait_leader();
     node.read(key).is_some()
 }
 
-/// three voters, two empty observers → they register, take a snapshot each, and follow → a write
-/// through one is read at the other → one restarts and resumes without a snapshot → the leader stops,
-/// and writes through an observer go on.
+/// Two empty observers join three voters, and a write through one is readable on the other. One observer restarts and resumes
+/// without a snapshot. Writes through it still succeed after the leader stops.
 #[test]
 fn observers_join_follow_and_come_back() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -52,13 +52,13 @@ fn observers_join_follow_and_come_back() {
     for token in tokens {
         assert_eq!(observers[0].outcomes(token)[0].refusal, 0);
     }
-    assert!(reads(&mut observers[1], "o99"), "what one took is read at the other");
+    assert!(reads(&mut observers[1], "o99"), "a write through one observer must be readable on the other");
     observers.remove(0).stop();
     let token = nodes[0].put("missed", "1");
     nodes[0].outcomes(token);
     let mut back = Node::start(&settings[0]);
     assert!(reads(&mut back, "missed"));
-    assert_eq!(back.handle.counters().snapshots_received, 0, "it resumed by index");
+    assert_eq!(back.handle.counters().snapshots_received, 0, "the observer must resume without a snapshot");
     let at = nodes.iter().position(|n| n.handle.node_id() == leader).expect("a member leads");
     nodes.remove(at).stop();
     let token = back.put("after", "2");
@@ -71,8 +71,8 @@ fn observers_join_follow_and_come_back() {
     }
 }
 
-/// one process hosts six observers on one thread → all are listed with a parent → it stops and starts
-/// again → they follow as who they were, and no seventh appears.
+/// One process runs six observers on one thread, and each gets a parent. After a restart they keep their identities, so the
+/// cluster still has exactly six observers.
 #[test]
 fn a_host_runs_many_observers_on_one_thread() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -101,7 +101,7 @@ fn a_host_runs_many_observers_on_one_thread() {
     }
 }
 
-/// Until the node's view shows these as observers with a parent and little lag.
+/// Waits until the node's status lists all `names` as observers with a parent and a known lag.
 fn wait_listed(node: &mut Node, names: &[&str]) {
     let until = Instant::now() + PATIENCE;
     let listed = |node: &Node| {

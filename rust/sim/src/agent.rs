@@ -1,29 +1,36 @@
-//! Agents: register, beat, poll, work, report; and what makes them dangerous: they stand still
-//! beyond their lease, wake up, and go on as if nothing had been.
+//! Simulated agents. They follow the SDK's protocol: they register, send heartbeats, receive task assignments over a stream and
+//! report results.
+//!
+//! An agent can be paused for longer than its lease. It then continues without knowing that it was paused.
 
-mod poll;
+mod attempt;
+mod report;
 mod steps;
+mod stream;
 
 use std::collections::BTreeMap;
 
-use codec::command::{Amount, Body, Complete, Expand, Fail, KeyRead, Plan, RegisterAgent, Spend};
+use codec::command::{Amount, Body, RegisterAgent, Start};
 use codec::peer::{Beat, BeatAnswer};
+use codec::row::Status;
 use codec::{Outcome, Refusal, TaskId};
+use loops::agent_stream::{self, Message};
 use node::{Event, ProposalEnd};
 
-use self::steps::{Execution, steps_label};
-use crate::client::{TASK_TOKENS, tokens};
-use crate::crash::is_deadly;
+use self::attempt::Prefetched;
+use self::report::Outbox;
+use self::steps::{Execution, steps_labels};
+use self::stream::{Connection, row_of};
 use crate::host::Waiter;
 use crate::invariant::Violation;
-use crate::outcome::{children, question};
 use crate::queue::Time;
 use crate::rng::Rng;
 use crate::start::node_id;
 use crate::world::{SimEvent, World};
 
 const BEAT_US: u64 = 500_000;
-/// The agent stops its tasks this long after it sent the last answered beat.
+/// Length of the lease as the agent sees it. The agent stops its tasks once this much time has passed since it sent its last
+/// acknowledged heartbeat.
 pub const SELF_FENCE_US: u64 = 3_000_000;
 const DEADLINE_US: u64 = 2_000_000;
 
@@ -31,25 +38,33 @@ const DEADLINE_US: u64 = 2_000_000;
 pub enum AgentStep {
     Register,
     Beat,
-    Poll,
-    /// The work on a task turns out to be more tasks, or nobody has answered that yet.
+    /// Opens the stream on which the agent receives assignments, or sends the next poll if the agent polls.
+    Connect,
+    /// Reads the messages that have arrived on the stream.
+    Receive,
+    SendReport,
+    ReportStart {
+        task: TaskId,
+        epoch: u32,
+    },
+    /// Adds child tasks to the running task, or retries that request if it got no response.
     Expand {
         task: TaskId,
         epoch: u32,
     },
-    /// The work costs more than was thought: the agent reserves more, and goes on whatever the answer is.
+    /// Reserves more budget because the task costs more than estimated. The agent continues whatever the response is.
     Spend {
         task: TaskId,
         epoch: u32,
     },
-    /// The work on a task has come so far: see [`crate::crash`].
+    /// Saves a checkpoint of the task. See [`crate::crash`].
     Save {
         task: TaskId,
         epoch: u32,
         sequence: u64,
     },
-    /// The work on a task is done, or its report is sent again.
-    Report {
+    /// Runs the next step of the task function, or finishes the function.
+    Work {
         task: TaskId,
         epoch: u32,
     },
@@ -59,15 +74,15 @@ pub enum AgentStep {
 struct Held {
     epoch: u32,
     fails: bool,
-    /// The result is being told.
+    /// Whether the attempt has finished and is waiting for the response to its result.
     reporting: bool,
-    /// The children are there.
+    /// Whether the attempt's child tasks have been created.
     expanded: bool,
-    /// Its result is a graph.
+    /// Whether the task's result is a graph of new tasks.
     plans: bool,
-    /// It ends with a question.
+    /// Whether the attempt will end by asking a question.
     asks: bool,
-    /// How long it will take once its start is committed, if it must wait for that.
+    /// The attempt's run time, set while the attempt is waiting for its start to be committed.
     waits_us: Option<Time>,
     execution: Execution,
 }
@@ -75,27 +90,25 @@ struct Held {
 pub struct Agent {
     pub id: String,
     pub node: usize,
-    /// Grows with every life: steps of older ones are void.
+    /// Incremented on every restart of the agent. Events scheduled for an earlier process are ignored.
     pub serial: u64,
-    /// Epoch of the registration; 0 while it has none.
+    /// Epoch of the agent's registration, or 0 if it is not registered.
     pub epoch: u64,
     registering: bool,
     held: BTreeMap<TaskId, Held>,
-    /// What it has fetched ahead, to be begun under this epoch when an attempt ends.
-    ahead: Option<(TaskId, u32, bool)>,
-    /// When the last answered beat (or the registration) was sent.
+    prefetched: Option<Prefetched>,
+    connection: Option<Connection>,
+    outbox: Outbox,
+    /// The time at which the last acknowledged heartbeat or registration was sent.
     pub fenced_from: Time,
     pub paused_until: Time,
-    /// Reports under way: serial of the request → task and epoch.
-    reports: BTreeMap<u64, (TaskId, u32)>,
-    /// Expansions under way, in the same way.
+    /// The task and epoch of each expansion in flight, keyed by request number.
     expansions: BTreeMap<u64, (TaskId, u32)>,
-    /// Starts that an attempt waits for, in the same way.
-    starts: BTreeMap<u64, (TaskId, u32)>,
-    /// Commands on steps, in the same way.
+    /// The task and epoch of each step command in flight, keyed by request number.
     step_requests: BTreeMap<u64, (TaskId, u32)>,
     next_request: u64,
-    /// Number of the registration, the same in its repeats, and when it was first asked for.
+    /// The sequence number of the agent's current registration and the time at which it was first requested. Retries change
+    /// neither value.
     registration: (u64, Time),
     register_request: (u64, Time),
     rng: Rng,
@@ -110,12 +123,12 @@ impl Agent {
             epoch: 0,
             registering: false,
             held: BTreeMap::new(),
-            ahead: None,
+            prefetched: None,
+            connection: None,
+            outbox: Outbox::default(),
             fenced_from: 0,
             paused_until: 0,
-            reports: BTreeMap::new(),
             expansions: BTreeMap::new(),
-            starts: BTreeMap::new(),
             step_requests: BTreeMap::new(),
             next_request: 1,
             registration: (0, 0),
@@ -124,23 +137,33 @@ impl Agent {
         }
     }
 
-    /// Until when it works under its lease, as it sees it.
+    /// Returns the time until which the agent believes that its lease is valid.
     pub fn fence_at(&self) -> Time {
         if self.epoch == 0 { 0 } else { self.fenced_from + SELF_FENCE_US }
     }
 
-    /// A new process: it knows nothing of the old one's tasks.
+    /// Simulates a restart. The new process has none of the old process's tasks.
     pub fn restart(&mut self) {
         self.serial += 1;
         self.epoch = 0;
         self.registering = false;
-        self.held.clear();
-        self.ahead = None;
-        self.reports.clear();
+        self.drop_all();
         self.expansions.clear();
-        self.starts.clear();
         self.step_requests.clear();
         self.paused_until = 0;
+    }
+
+    /// Drops all attempts and closes the stream.
+    fn drop_all(&mut self) {
+        self.held.clear();
+        (self.prefetched, self.connection, self.outbox) = (None, None, Outbox::default());
+    }
+
+    /// Returns the agent's running and prefetched attempts, which it sends to the node when it opens a stream or sends a
+    /// heartbeat.
+    fn listed(&self) -> agent_stream::Held {
+        let held = self.held.iter().map(|(task, held)| (*task, held.epoch));
+        held.chain(self.prefetched.iter().map(|next| (next.task, next.epoch))).collect()
     }
 
     pub(crate) fn works_on(&self, task: TaskId, epoch: u32) -> bool {
@@ -151,7 +174,7 @@ impl Agent {
         self.rng.chance(bp)
     }
 
-    /// 16 bytes that no other number of this agent has.
+    /// Returns a 16-byte id that is unique to this agent and `number`.
     fn name_of(&self, number: u64) -> Vec<u8> {
         let mut name = self.id.clone().into_bytes();
         name.resize(8, 0);
@@ -160,7 +183,8 @@ impl Agent {
     }
 }
 
-/// Whether the agent is of a release that names no process and no request: its registrations can overlap.
+/// Returns whether the agent simulates an SDK from an earlier release. Such an agent polls for tasks instead of opening a stream,
+/// and it registers without a process id.
 fn is_released(agent: usize) -> bool {
     agent % 4 == 1
 }
@@ -168,7 +192,7 @@ fn is_released(agent: usize) -> bool {
 impl World {
     pub(crate) fn agent_starts(&mut self, agent: usize) {
         let serial = self.agents[agent].serial;
-        for step in [AgentStep::Register, AgentStep::Beat, AgentStep::Poll] {
+        for step in [AgentStep::Register, AgentStep::Beat] {
             let when = self.now + self.agents[agent].rng.range(1_000, 50_000);
             self.queue.push(when, SimEvent::Agent { agent, serial, step });
         }
@@ -187,17 +211,37 @@ impl World {
         }
         match step {
             AgentStep::Register => self.register(agent),
-            AgentStep::Beat => self.beat(agent),
-            AgentStep::Poll => self.poll(agent),
+            AgentStep::Beat => {
+                self.check_stream(agent)?;
+                self.beat(agent);
+            }
+            AgentStep::Connect => self.connect(agent),
+            AgentStep::Receive => self.receive(agent),
+            AgentStep::SendReport => self.send_report(agent),
+            AgentStep::ReportStart { task, epoch } => self.report_start(agent, task, epoch),
             AgentStep::Expand { task, epoch } => self.expand(agent, task, epoch),
             AgentStep::Spend { task, epoch } => self.spend(agent, task, epoch),
             AgentStep::Save { task, epoch, sequence } => self.save(agent, task, epoch, sequence),
-            AgentStep::Report { task, epoch } => self.report_result(agent, task, epoch),
+            AgentStep::Work { task, epoch } => self.work(agent, task, epoch),
         }
         Ok(())
     }
 
+    fn wake_agent_in(&mut self, agent: usize, delay_us: Time, step: AgentStep) {
+        self.queue.push(self.now + delay_us, SimEvent::Agent { agent, serial: self.agents[agent].serial, step });
+    }
+
+    /// Moves the agent to a random node.
+    fn move_agent(&mut self, agent: usize) {
+        let drawn = self.agents[agent].rng.number();
+        self.agents[agent].node = self.some_node(drawn);
+    }
+
     pub(crate) fn propose_for_agent(&mut self, agent: usize, body: Body) -> u64 {
+        self.propose_all_for_agent(agent, vec![body])
+    }
+
+    fn propose_all_for_agent(&mut self, agent: usize, bodies: Vec<Body>) -> u64 {
         let this = &mut self.agents[agent];
         let serial = this.next_request;
         this.next_request += 1;
@@ -207,10 +251,9 @@ impl World {
         if let Some(process) = &mut self.hosts[node].process {
             process.waiters.insert(token, Waiter::Agent { agent, serial });
         } else {
-            let drawn = self.agents[agent].rng.number();
-            self.agents[agent].node = self.some_node(drawn);
+            self.move_agent(agent);
         }
-        self.notify(node, Event::Propose { token, bodies: vec![body], deadline_us });
+        self.notify(node, Event::Propose { token, bodies, deadline_us });
         serial
     }
 
@@ -234,7 +277,7 @@ impl World {
             prefetch: u32::from(self.budget.fetches_ahead && agent % 4 != 2),
             process: if is_released(agent) { Vec::new() } else { this.name_of(this.serial) },
             request: if is_released(agent) { Vec::new() } else { this.name_of(this.registration.0) },
-            labels: (self.budget.steps && !is_released(agent)).then(steps_label).into_iter().collect(),
+            labels: if self.budget.steps && !is_released(agent) { steps_labels() } else { Vec::new() },
             ..RegisterAgent::default()
         };
         let request = self.propose_for_agent(agent, Body::RegisterAgent(body));
@@ -256,8 +299,8 @@ impl World {
             return;
         }
         if now > this.fence_at() {
-            // Fenced: nothing it holds may go on.
-            this.held.clear();
+            // The lease has expired, so the agent must stop all its attempts.
+            this.drop_all();
             this.node = other;
         }
         let beat_of =
@@ -270,9 +313,46 @@ impl World {
             process.waiters.insert(token, Waiter::Beat { agent, registration: epoch, sent: now });
         }
         self.notify(node, Event::Beats { beats: vec![beat], deadline_us });
+        self.start_listed(agent, node);
+        self.send_report(agent);
+        if now <= self.agents[agent].fence_at() {
+            self.connect(agent);
+        }
     }
 
-    pub(crate) fn beaten(&mut self, agent: usize, registration: u64, sent: Time, answer: &BeatAnswer) -> Result<(), Violation> {
+    /// Simulates a node's handling of a heartbeat. The node proposes a `Start` command for each attempt that the agent reports
+    /// holding but that is still marked as assigned.
+    fn start_listed(&mut self, agent: usize, node: usize) {
+        let (this, host) = (&self.agents[agent], &self.hosts[node]);
+        let is_assigned = |(task, epoch): &(TaskId, u32)| {
+            row_of(&host.disk.state, *task).is_some_and(|row| row.epoch == *epoch && row.status() == Status::Assigned)
+        };
+        let start =
+            |(task, epoch): (TaskId, u32)| Body::Start(Start { task_id: task.to_vec(), epoch, agent_id: this.id.clone() });
+        let starts: Vec<Body> = this.listed().into_iter().filter(is_assigned).map(start).collect();
+        if host.up() && !starts.is_empty() {
+            self.propose_all_for_agent(agent, starts);
+        }
+    }
+
+    /// Drops all of the agent's attempts and schedules a new registration. Called when the cluster no longer accepts the current
+    /// one.
+    fn unregister(&mut self, agent: usize) {
+        let this = &mut self.agents[agent];
+        (this.epoch, this.registering) = (0, false);
+        this.drop_all();
+        let delay_us = this.rng.range(1_000, 100_000);
+        self.wake_agent_in(agent, delay_us, AgentStep::Register);
+    }
+
+    pub(crate) fn beaten(
+        &mut self,
+        at: usize,
+        agent: usize,
+        registration: u64,
+        sent: Time,
+        answer: &BeatAnswer,
+    ) -> Result<(), Violation> {
         let now = self.now;
         self.invariants.lease.answered(answer).map_err(|v| v.at(now))?;
         let this = &mut self.agents[agent];
@@ -280,101 +360,24 @@ impl World {
             return Ok(());
         }
         if answer.stale || answer.unknown {
-            this.epoch = 0;
-            this.registering = false;
-            this.held.clear();
-            this.reports.clear();
-            let (serial, when) = (this.serial, now + this.rng.range(1_000, 100_000));
-            self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Register });
+            self.unregister(agent);
         } else if answer.lease_ms > 0 {
             this.fenced_from = this.fenced_from.max(sent);
+            let mut has_dropped = false;
+            for message in this.heartbeat_messages(&self.hosts[at].disk.state) {
+                if let Message::Command { id, epoch, kind, .. } = message {
+                    has_dropped |= this.obey(id, epoch, kind);
+                }
+            }
+            if has_dropped {
+                this.connection = None;
+            }
+            self.begin_prefetched(agent);
+            if self.agents[agent].connection.is_none() {
+                self.connect(agent);
+            }
         }
         Ok(())
-    }
-
-    /// Adds one to three children, some of which wait for the one before, and says so again until it is heard.
-    fn expand(&mut self, agent: usize, task: TaskId, epoch: u32) {
-        let now = self.now;
-        let this = &mut self.agents[agent];
-        if this.held.get(&task).is_none_or(|h| h.epoch != epoch || h.reporting || h.expanded) {
-            return;
-        }
-        let tasks = children(&mut this.rng, now, self.budget.shares);
-        let (task_id, agent_id, idempotency_key) = (task.to_vec(), this.id.clone(), format!("{task}.{epoch}"));
-        let body = Expand { task_id, epoch, agent_id, tasks, join: None, idempotency_key, body_hash: vec![1; 16] };
-        let request = self.propose_for_agent(agent, Body::Expand(body));
-        let this = &mut self.agents[agent];
-        this.expansions.insert(request, (task, epoch));
-        let (serial, when) = (this.serial, now + DEADLINE_US + 300_000);
-        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Expand { task, epoch } });
-    }
-
-    fn spend(&mut self, agent: usize, task: TaskId, epoch: u32) {
-        let this = &mut self.agents[agent];
-        if this.held.get(&task).is_none_or(|held| held.epoch != epoch || held.reporting) {
-            return;
-        }
-        let (task_id, agent_id, cost) = (task.to_vec(), this.id.clone(), tokens(this.rng.below(TASK_TOKENS)));
-        self.propose_for_agent(agent, Body::Spend(Spend { task_id, epoch, agent_id, cost, ..Spend::default() }));
-    }
-
-    fn report_result(&mut self, agent: usize, task: TaskId, epoch: u32) {
-        if self.budget.crashes && is_deadly(task) && self.agents[agent].works_on(task, epoch) {
-            return self.crash_agent(agent);
-        }
-        if self.budget.steps && !is_released(agent) && self.execute_step(agent, task, epoch) {
-            return;
-        }
-        let this = &mut self.agents[agent];
-        let Some(held) = this.held.get_mut(&task).filter(|h| h.epoch == epoch) else { return };
-        let ended = !std::mem::replace(&mut held.reporting, true);
-        let (task_id, agent_id) = (task.to_vec(), this.id.clone());
-        // Some say nothing of their costs, and some have cost more than they reserved.
-        let shares = self.budget.shares;
-        let cost = if shares && this.rng.chance(7_000) { tokens(this.rng.below(TASK_TOKENS * 5 / 4)) } else { Vec::new() };
-        let body = if held.asks {
-            Body::Suspend(question(&mut this.rng, self.now, task, epoch, agent_id))
-        } else if held.fails {
-            let retryable = this.rng.chance(8_000);
-            let turned_away = shares && this.rng.chance(3_000);
-            let (code, message) = (if turned_away { "429" } else { "error" }.into(), "it went wrong".into());
-            let retry_after_ms = turned_away.then(|| this.rng.range(100, 2_000));
-            Body::Fail(Fail { task_id, epoch, agent_id, code, message, retryable, retry_after_ms, cost })
-        } else {
-            let result = if held.plans { Vec::new() } else { format!("\"{}.{epoch}\"", this.id).into_bytes() };
-            // Some results rest on a key, which has mostly changed since.
-            let reads = if shares && this.rng.chance(500) {
-                vec![KeyRead { key: "k0".into(), revision: this.rng.below(50) }]
-            } else {
-                Vec::new()
-            };
-            let complete = Complete { task_id, epoch, agent_id, result, cost, reads, ..Complete::default() };
-            if held.plans {
-                let tasks = children(&mut this.rng, self.now, self.budget.shares);
-                Body::Plan(Plan { complete: Some(complete), tasks, join: None })
-            } else {
-                Body::Complete(complete)
-            }
-        };
-        let request = self.propose_for_agent(agent, body);
-        let this = &mut self.agents[agent];
-        this.reports.insert(request, (task, epoch));
-        // Without an answer it is told again, through whatever node the agent speaks to then.
-        let (serial, when) = (this.serial, self.now + DEADLINE_US + 300_000);
-        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
-        if ended {
-            self.begin_ahead(agent);
-        }
-    }
-
-    /// An attempt has ended here: what was fetched ahead begins, whatever has become of it in the log meanwhile.
-    fn begin_ahead(&mut self, agent: usize) {
-        let this = &mut self.agents[agent];
-        let Some((task, epoch, plans)) = this.ahead.take() else { return };
-        let fails = this.rng.chance(1_500);
-        this.held.insert(task, Held { epoch, fails, plans, ..Held::default() });
-        let (serial, when) = (this.serial, self.now + this.rng.skewed(5_000, 700_000));
-        self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
     }
 
     pub(crate) fn agent_answered(
@@ -396,9 +399,11 @@ impl World {
             this.registering = false;
             if end == ProposalEnd::Applied && outcomes[0].is_accepted() {
                 this.epoch = outcomes[0].agent_epoch;
-                // The answer may be that of an earlier try: its lease began then.
+                // If the registration was retried, the cluster may have accepted the first request. To be safe, count the lease
+                // from the time of that request.
                 this.fenced_from = this.registration.1;
-                this.held.clear();
+                this.drop_all();
+                self.connect(agent);
             } else {
                 let (serial, when) = (this.serial, now + this.rng.range(10_000, 100_000));
                 self.queue.push(when, SimEvent::Agent { agent, serial, step: AgentStep::Register });
@@ -416,19 +421,7 @@ impl World {
             }
             return Ok(());
         }
-        if let Some((task, epoch)) = this.starts.remove(&request) {
-            let held = this.held.get_mut(&task).filter(|held| held.epoch == epoch);
-            let begun = end == ProposalEnd::Applied && outcomes[0].is_accepted();
-            if let Some(run_us) = held.filter(|_| begun).and_then(|held| held.waits_us.take()) {
-                let serial = this.serial;
-                self.queue.push(now + run_us, SimEvent::Agent { agent, serial, step: AgentStep::Report { task, epoch } });
-            }
-            return Ok(());
-        }
-        let Some((task, epoch)) = this.reports.remove(&request) else { return Ok(()) };
-        if end == ProposalEnd::Applied && this.held.get(&task).is_some_and(|h| h.epoch == epoch) {
-            this.held.remove(&task);
-        }
+        self.report_answered(agent, request, (end == ProposalEnd::Applied).then_some(outcomes));
         Ok(())
     }
 }

@@ -1,21 +1,24 @@
-//! What the apply loop of a simulated node is lent, and what it told.
+//! Implements `ApplyHost` for a simulated node. It gives the apply loop, which applies committed log entries, a simulated disk
+//! and collects its notifications.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use codec::log::Bootstrap;
 use codec::row::Change;
-use loops::ApplyHost;
+use loops::{AgentNews, ApplyHost};
 use machine::{Machine, Signal};
 use node::{AppliedBatch, ApplyInput, CheckApplied, Event, InstalledReport};
 use store::memory::MemoryState;
 use store::{StateStore, StoreError};
 
 use crate::disk::Disk;
-use crate::invariant::{Check, Invariants};
+use crate::invariant::{Check, Invariants, indexes};
 use crate::rng::Rng;
 
-/// Lent for one call of the loop; what it told is looked at afterwards.
+/// The environment for one call of a simulated node's apply loop. It collects notifications in `told`, and the simulator
+/// processes them after the call.
 pub struct ApplySide<'a> {
     pub at: usize,
     pub disk: &'a mut Disk,
@@ -27,19 +30,21 @@ pub struct ApplySide<'a> {
 
 pub struct Told {
     pub events: Vec<Event>,
-    /// Agents that have something to fetch.
-    pub agents: Vec<Arc<str>>,
-    /// Index of the last batch.
+    /// The changes to pass to each agent's stream.
+    pub agents: BTreeMap<Arc<str>, AgentNews>,
+    /// Whether a snapshot replaced the state, so that every stream must read everything again.
+    pub installed: bool,
+    /// Log index of the last applied batch.
     pub applied: Option<u64>,
-    /// The first promise that was broken.
+    /// The first invariant violation found, if any.
     pub check: Check,
-    /// A write has failed, as it was to.
+    /// Whether an injected write failure occurred.
     pub write_failed: bool,
 }
 
 impl Default for Told {
     fn default() -> Self {
-        Self { events: Vec::new(), agents: Vec::new(), applied: None, check: Ok(()), write_failed: false }
+        Self { events: Vec::new(), agents: BTreeMap::new(), installed: false, applied: None, check: Ok(()), write_failed: false }
     }
 }
 
@@ -56,7 +61,13 @@ impl ApplyHost for ApplySide<'_> {
             self.told.write_failed = true;
             self.disk.state.fail_next_write();
         }
-        self.disk.state.write_owned(std::mem::take(changes))
+        self.invariants.writes += 1;
+        let before = self.invariants.writes.is_multiple_of(indexes::EVERY).then(|| self.disk.state.owned_view());
+        self.disk.state.write_owned(std::mem::take(changes))?;
+        if let Some(before) = before.filter(|_| self.told.check.is_ok()) {
+            self.told.check = indexes::in_memory(self.at, &before);
+        }
+        Ok(())
     }
 
     fn open(&mut self, state_dir: &str) -> Result<MemoryState, StoreError> {
@@ -64,12 +75,15 @@ impl ApplyHost for ApplySide<'_> {
     }
 
     fn replace(&mut self, opened: MemoryState, state_dir: String) -> Result<(), StoreError> {
+        if self.told.check.is_ok() {
+            self.told.check = indexes::in_memory(self.at, &opened);
+        }
         self.disk.use_state(opened, state_dir);
         Ok(())
     }
 
     fn restore_seed(&mut self, _: &Bootstrap) -> Result<String, String> {
-        Err("no cluster begins with a backup here".to_owned())
+        Err("the simulator does not support starting a cluster from a backup".to_owned())
     }
 
     fn begins(&mut self, _: &ApplyInput) {}
@@ -85,11 +99,15 @@ impl ApplyHost for ApplySide<'_> {
         if self.told.check.is_ok() {
             self.told.check = self.invariants.signals(self.at, &batch.signals);
         }
-        let polls = batch.signals.iter().filter_map(|signal| match signal {
-            Signal::Assigned { agent, .. } | Signal::Command { agent, .. } => Some(agent.clone()),
-            _ => None,
-        });
-        self.told.agents.extend(polls);
+        for signal in &batch.signals {
+            let (agent, task) = match signal {
+                Signal::Assigned { agent, task } => (agent, Some(*task)),
+                Signal::Command { agent, task } => (agent, *task),
+                Signal::AgentChanged { agent } => (agent, None),
+                _ => continue,
+            };
+            self.told.agents.entry(agent.clone()).or_default().add(task);
+        }
     }
 
     fn deposed(&mut self, _: u64, _: &Machine) {}
@@ -98,6 +116,7 @@ impl ApplyHost for ApplySide<'_> {
 
     fn installed(&mut self, report: InstalledReport) {
         self.invariants.installed(self.at, report.report.index);
+        self.told.installed = true;
         self.told.events.push(Event::SnapshotInstalled(report));
     }
 

@@ -1,4 +1,5 @@
-//! What clients and nodes say of blobs. Their bytes are not simulated: a node has a blob when the log says so.
+//! Generates the blob commands of clients and nodes. Blob contents are not simulated, so a node has a blob if the log says it
+//! does.
 
 use codec::blob::REFERENCE;
 use codec::command::{BeginBlob, BlobCopy, BlobId, Body, ReportBlob, TxnStep};
@@ -8,10 +9,10 @@ use crate::invariant::blobs::rows_of;
 use crate::invariant::replay::Replay;
 use crate::rng::Rng;
 
-/// Few, so that reports meet at them.
+/// Number of distinct blobs in a simulation. It is small so that different commands often act on the same blob.
 const BLOBS: u64 = 4;
 
-/// Begins one of the blobs, or reports a copy of it.
+/// Returns a random command that either starts a blob upload or reports that a node or the bucket now has a copy of the blob.
 pub(crate) fn upload_step(rng: &mut Rng, replay: &Replay) -> Body {
     let (tenant, sha256) = (TENANT.to_owned(), format!("{:064x}", rng.below(BLOBS)));
     let Some(row) = rows_of(&replay.rows).remove(&sha256).filter(|_| rng.chance(9_000)) else {

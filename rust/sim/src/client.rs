@@ -1,17 +1,16 @@
-//! Clients: one operation at a time each, through any node, sent again when nobody answers.
+//! Simulated clients. Each runs one operation at a time through any node, and retries if it gets no response.
 //!
-//! Submits carry an idempotency key and, like requests through the HTTP API without an id of their
-//! own, a new task id with every attempt. Other writes are sent once: without an answer their
-//! outcome stays unknown, and counts as both.
+//! A submit carries an idempotency key and gets a new task id on every retry, as happens when an HTTP client does not choose the
+//! id. Other writes are sent only once. If such a write gets no response, the checks accept it whether or not it was applied.
 
 use codec::command::{AcquireLock, LeaveLock, LockOwner, ReleaseLock, RenewLock};
 use codec::command::{
     Amount, ConflictRule, DeleteBudget, GiveInput, Negotiate, PutBudget, PutQuota, ResolveConflict, SendSignal,
 };
-use codec::command::{Body, Cancel, DeleteKey, Join, KeyCondition, PutKey, RetryPolicy, Submit, TaskSpec};
+use codec::command::{Body, Cancel, DeleteKey, Join, KeyCondition, PutDocument, PutKey, RetryPolicy, Submit, TaskSpec};
 use codec::command::{Concurrency, Gang, GetKey, GrantLease, RenewLease, Reschedule, Retry, Sharing, StartRules};
 use codec::command::{Txn, TxnOperation, TxnStep};
-use codec::row::{Cf, Status, key};
+use codec::row::{Cf, Status, TaskRow, key};
 use codec::{Outcome, Refusal, TaskId};
 use node::{Event, ProposalEnd};
 
@@ -20,22 +19,24 @@ use crate::clock::WALL_US;
 use crate::host::Waiter;
 use crate::intervention::intervention;
 use crate::invariant::Violation;
+use crate::invariant::journal;
 use crate::invariant::locks::Locks;
+use crate::invariant::rows::Rows;
 use crate::queue::Time;
 use crate::rng::Rng;
 use crate::world::{SimEvent, World};
 
-/// How long a node may take for a command.
+/// Time that a node has to complete a command.
 const DEADLINE_US: u64 = 2_000_000;
-/// When a client gives a node up.
+/// Time after which a client stops waiting for a node's response.
 const PATIENCE_US: u64 = 2_500_000;
 pub(crate) const TENANT: &str = "default";
 const KEYS: u64 = 8;
 const LOCKS: u64 = 3;
-/// Most that a task is estimated to cost, and a budget has; few of them suffice to empty one.
+/// Maximum cost estimate of a task, in tokens. It is large enough for a few tasks to exhaust a budget of at most `BUDGET_TOKENS`.
 pub(crate) const TASK_TOKENS: u64 = 50;
 const BUDGET_TOKENS: u64 = 2_000;
-/// What some tasks wait for.
+/// Name of the signal that some tasks wait for.
 pub(crate) const SIGNAL: &str = "s";
 
 #[derive(Clone, Debug)]
@@ -48,15 +49,15 @@ pub enum Operation {
 
 pub struct Client {
     node: usize,
-    /// Grows with every attempt: answers to older ones are void.
+    /// Incremented on every try. Responses to earlier tries are ignored.
     serial: u64,
     operation: Option<Operation>,
-    /// An attempt is under way.
+    /// Whether a request is in flight.
     waits: bool,
-    /// Revision that a read must show at least.
+    /// The minimum revision that the current read must see.
     floor: u64,
     rng: Rng,
-    /// No more operations.
+    /// Whether the client has finished and will start no more operations.
     pub done: bool,
 }
 
@@ -79,7 +80,8 @@ pub(crate) fn task_id(rng: &mut Rng, now: Time) -> TaskId {
     TaskId(id)
 }
 
-/// With `shares`, some of what tasks share with others.
+/// Returns a random task specification. If `shares` is true, the task may also use budgets, quotas, resource claims and bidding
+/// by agents.
 pub(crate) fn spec(rng: &mut Rng, shares: bool) -> TaskSpec {
     TaskSpec {
         task_type: if rng.chance(8_000) { "work".into() } else { "other".into() },
@@ -97,7 +99,7 @@ pub(crate) fn spec(rng: &mut Rng, shares: bool) -> TaskSpec {
         }),
         idempotent: rng.chance(5_000),
         start: rng.chance(3_000).then(|| start_rules(rng).into()),
-        cost_estimate: if shares { tokens(rng.below(TASK_TOKENS)) } else { Vec::new() },
+        cost_estimate: if shares && rng.chance(9_000) { tokens(rng.below(TASK_TOKENS)) } else { Vec::new() },
         sharing: (shares && rng.chance(4_000)).then(|| sharing(rng).into()),
         ..TaskSpec::default()
     }
@@ -107,7 +109,7 @@ pub(crate) fn tokens(amount: u64) -> Vec<Amount> {
     vec![Amount { name: "tokens".into(), amount }]
 }
 
-/// Writes a budget or a quota, or deletes a budget.
+/// Returns a command that writes a budget or a quota, or deletes a budget.
 pub(crate) fn budget_or_quota(rng: &mut Rng) -> Body {
     let (tenant, second) = (TENANT.to_owned(), rng.below(2));
     match rng.below(10) {
@@ -128,12 +130,13 @@ pub(crate) fn budget_or_quota(rng: &mut Rng) -> Body {
     }
 }
 
-/// Agents bid for it, in short rounds; some such tasks fail when nobody does.
+/// Returns settings that make agents bid for a task in short rounds. Some of these tasks fail if no agent bids.
 fn negotiated(rng: &mut Rng) -> Negotiate {
     Negotiate { matter: rng.below(3) as i32, round_ms: rng.range(50, 1_500), unwanted: i32::from(rng.chance(2_000)) }
 }
 
-/// Few keys and gangs, so that tasks meet at them.
+/// Returns random start rules: either a concurrency limit or a gang (a group of tasks that must start together). Only a few names
+/// are used, so that tasks often get the same one.
 fn start_rules(rng: &mut Rng) -> StartRules {
     if rng.chance(5_000) {
         let concurrency = Concurrency { key: format!("c{}", rng.below(2)), max: rng.range(1, 4) as u32 };
@@ -143,13 +146,14 @@ fn start_rules(rng: &mut Rng) -> StartRules {
     StartRules { gang: Some(gang), ..StartRules::default() }
 }
 
-/// Asks for one of a few locks, or comes with the token of whoever has it, or an old one.
+/// Returns a random command for one of a few locks. It acquires, renews or releases the lock, or withdraws a request for it.
+/// Renewals and releases sometimes use an outdated fencing token.
 fn lock_body(rng: &mut Rng, client: usize, locks: &Locks) -> Body {
     let (tenant, name) = (TENANT.to_owned(), format!("l{}", rng.below(LOCKS)));
     let hold = locks.holder(&name).cloned().unwrap_or_default();
     let token = hold.token.saturating_sub(rng.below(2));
     match rng.below(10) {
-        0..3 => Body::ReleaseLock(ReleaseLock { tenant, name, token, owner: hold.owner }),
+        0..3 => Body::ReleaseLock(ReleaseLock { tenant, name, token, owner: hold.owner, keep: false }),
         3 => Body::RenewLock(RenewLock { tenant, name, token, owner: hold.owner }),
         4 => Body::LeaveLock(LeaveLock { tenant, name, asked: hold.asked }),
         _ => Body::AcquireLock(AcquireLock {
@@ -162,12 +166,16 @@ fn lock_body(rng: &mut Rng, client: usize, locks: &Locks) -> Body {
             order: i32::from(rng.chance(2_000)),
             priority: rng.below(3) as i32,
             policy: i32::from(rng.chance(2_000)),
+            ..AcquireLock::default()
         }),
     }
 }
 
-/// Few resources, so that tasks clash over them; a third leave it to the default what then happens. Two budgets, of which the
-/// second is a part of the first, and two quotas: until a client has written them, who names them is refused.
+/// Returns random resource claims, budget and quotas for a task.
+///
+/// Only a few resource names are used, so that tasks often conflict. A third of the tasks use the default conflict rule. There
+/// are two quotas and two budgets, and budget `b1` is a child of `b0`. The cluster rejects a task that refers to a quota or
+/// budget that no client has created yet.
 fn sharing(rng: &mut Rng) -> Sharing {
     let mut patterns = |chance| match rng.below(6) {
         _ if !rng.chance(chance) => Vec::new(),
@@ -183,15 +191,28 @@ fn sharing(rng: &mut Rng) -> Sharing {
     let budget = ["", "b0", "b1"][rng.below(3) as usize].to_owned();
     let quotas = (0..2).filter(|_| rng.chance(3_000)).map(|quota| format!("q{quota}")).collect();
     let negotiate = rng.chance(2_500).then(|| negotiated(rng));
-    Sharing { reads, writes, rule, budget, quotas, negotiate }
+    let max_cost = if rng.chance(2_500) { tokens(rng.below(4 * TASK_TOKENS)) } else { Vec::new() };
+    Sharing { reads, writes, rule, budget, quotas, max_cost, negotiate }
 }
 
-/// What a person says to a question: it counts for that one alone.
-pub(crate) fn answer((task, epoch): (TaskId, u32)) -> Body {
-    Body::GiveInput(GiveInput { task_id: task.to_vec(), epoch, value: b"true".to_vec() })
+/// Returns a command that answers a task's newest question, as a person would. If the question has an id, the answer's value
+/// contains that id, so that a checker can verify that the answer reached the right question.
+pub(crate) fn answer(rows: &Rows, task: TaskId) -> Body {
+    let row: TaskRow = rows.decoded(Cf::Task, &task.0).unwrap_or_default();
+    let question =
+        row.dialogue.filter(|dialogue| dialogue.question.is_none()).and_then(|dialogue| Some(dialogue.open.last()?.id));
+    let value = question.map_or(b"true".to_vec(), journal::answer_to);
+    Body::GiveInput(GiveInput {
+        task_id: task.to_vec(),
+        epoch: row.epoch,
+        value,
+        question: question.unwrap_or(0),
+        is_unnamed: false,
+    })
 }
 
-/// Alone, with a lease that may have ended, or with another key and a task in one transaction; sometimes a lease instead.
+/// Returns a random variant of a key write: plain, attached to a lease that may have expired, or in a transaction with another
+/// key. Sometimes it grants or renews a lease instead.
 fn put_body(rng: &mut Rng, put: PutKey) -> Body {
     let lease = format!("l{}", rng.below(3));
     match rng.below(10) {
@@ -209,13 +230,21 @@ fn put_body(rng: &mut Rng, put: PutKey) -> Body {
     }
 }
 
+/// Returns a command that keeps only a few ended tasks and events. Lowering the size limit also ends a new leader's wait before
+/// its first deletion.
+fn short_retention(rng: &mut Rng) -> Body {
+    let (tasks, events) = (rng.below(40), rng.below(200));
+    let value = format!(r#"{{"retention":{{"tasks_max":{tasks},"events_max":{events},"tasks_bytes_max":1000000}}}}"#);
+    Body::PutDocument(PutDocument { value: value.into_bytes(), ..PutDocument::default() })
+}
+
 impl World {
     pub(crate) fn client_wakes(&mut self, client: usize, serial: u64) -> Result<(), Violation> {
         if self.clients[client].serial != serial {
             return Ok(());
         }
         if self.clients[client].waits {
-            // Nobody answered in time.
+            // The request timed out.
             return self.attempt_ended(client, None);
         }
         if self.clients[client].operation.is_none() {
@@ -233,7 +262,7 @@ impl World {
         Ok(())
     }
 
-    /// Some operations give way to uploads; the others refer to what is stored.
+    /// Replaces some operations with blob uploads, and adds references to stored blobs to the others.
     fn add_blobs(&mut self, client: usize) {
         let (Client { rng, operation, .. }, replay) = (&mut self.clients[client], &self.invariants.replay);
         if rng.chance(2_500) {
@@ -244,15 +273,20 @@ impl World {
     }
 
     fn choose(&mut self, client: usize) {
-        if self.budget.steps && self.clients[client].rng.chance(1_500) {
-            let body = intervention(&mut self.clients[client].rng, &self.invariants.tasks);
+        if self.budget.forgets && self.clients[client].rng.chance(800) {
+            self.clients[client].operation = Some(Operation::Write { body: short_retention(&mut self.clients[client].rng) });
+            return;
+        }
+        if self.budget.steps && self.clients[client].rng.chance(2_500) {
+            let body =
+                intervention(&mut self.clients[client].rng, &self.invariants.tasks, &self.invariants.replay.rows, self.now);
             self.clients[client].operation = Some(Operation::Write { body });
             return;
         }
         let now = self.now;
         let known = self.invariants.tasks.known();
         let asks = self.invariants.tasks.left_behind().find(|(_, status)| *status == Status::InputRequired);
-        let asks = asks.and_then(|(id, _)| Some((id, self.invariants.tasks.get(id)?.epoch)));
+        let asks = asks.map(|(id, _)| id);
         let shares = self.budget.shares;
         let rng = &mut self.clients[client].rng;
         let some_task = rng.pick(known).copied();
@@ -300,7 +334,9 @@ impl World {
                 let signal = SendSignal { tenant: TENANT.into(), name: SIGNAL.into(), value: b"1".to_vec() };
                 Operation::Write { body: Body::SendSignal(signal) }
             }
-            (92, _) if shares && asks.is_some() => Operation::Write { body: answer(asks.unwrap_or_default()) },
+            (92, _) if shares && asks.is_some() => {
+                Operation::Write { body: answer(&self.invariants.replay.rows, asks.unwrap_or_default()) }
+            }
             (91..95, Some(id)) => {
                 let (kill, grace_ms) = (rng.chance(5_000), rng.range(10, 1_500));
                 Operation::Write { body: Body::Cancel(Cancel { task_id: id.to_vec(), kill, grace_ms }) }
@@ -322,7 +358,7 @@ impl World {
         self.clients[client].operation = Some(operation);
     }
 
-    /// Sends the operation to the client's node, or finds that it does not run.
+    /// Sends the operation to the client's node. If that node is down, schedules a retry on another node.
     fn attempt(&mut self, client: usize) {
         let now = self.now;
         let drawn = self.clients[client].rng.number();
@@ -342,7 +378,7 @@ impl World {
                 for task in tasks.iter_mut() {
                     task.id = task_id(&mut this.rng, now).to_vec();
                 }
-                // A graph's children belong to its parent; some wait for the one before.
+                // In a graph, the first task is the parent of the others. Some children depend on the previous child.
                 let all: Vec<Vec<u8>> = tasks.iter().map(|t| t.id.clone()).collect();
                 for (at, task) in tasks.iter_mut().enumerate().skip(1) {
                     task.parent_id = all[0].clone();
@@ -381,7 +417,7 @@ impl World {
         }
     }
 
-    /// An attempt of a write was answered, or (`None`) nobody answered.
+    /// Handles the response to a request. `answer` is `None` if there was no response.
     fn attempt_ended(&mut self, client: usize, answer: Option<(ProposalEnd, &[Outcome])>) -> Result<(), Violation> {
         let drawn = self.clients[client].rng.number();
         let elsewhere = self.some_node(drawn);
@@ -401,7 +437,8 @@ impl World {
                 if over {
                     self.report.unknown += 1;
                 }
-                // It was given to no leader: that value must never be seen. The client goes on with another.
+                // The write never reached a leader, so its value must never be stored. Retry with a different value, so that the
+                // checker can tell the two tries apart.
                 if not_given && let Some(Operation::Write { body: Body::PutKey(put) }) = &mut this.operation {
                     let before = put.value.clone();
                     put.value.push(b'+');

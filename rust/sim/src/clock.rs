@@ -1,21 +1,21 @@
-//! A node's clocks: a monotonic one that runs a little fast or slow, and a wall clock that is off.
+//! A node's simulated clocks. The monotonic clock drifts slightly, and the wall clock has an offset.
 
 use crate::queue::Time;
 use crate::rng::Rng;
 
 /// Wall time at the start of every simulation.
 pub const WALL_US: u64 = 1_700_000_000_000_000;
-/// Monotonic clocks run within this many parts per million of true time: two of them drift by
-/// at most 0.5 %, half of what the lease rule allows for.
+/// Maximum drift of a monotonic clock from true time, in parts per million. The rates of two clocks therefore differ by at most
+/// 0.5 %, and agent leases are designed to tolerate twice that.
 const DRIFT_PPM_MAX: i64 = 2_500;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     ppm: i64,
-    /// The monotonic clock starts anew with each process.
+    /// The simulation time at which the node's current process started. Its monotonic clock counts from this moment.
     started: Time,
     offset_us: u64,
-    /// Wall clock minus true wall time.
+    /// Offset of the wall clock from the true wall time.
     pub wall_off_us: i64,
 }
 
@@ -27,7 +27,7 @@ impl Clock {
         Self { ppm, started: 0, offset_us: 0, wall_off_us }
     }
 
-    /// A new process: its monotonic clock shows some other number.
+    /// Restarts the monotonic clock at a random value, as happens for a new process.
     pub fn restart(&mut self, now: Time, rng: &mut Rng) {
         self.started = now;
         self.offset_us = 1_000_000 + rng.below(1 << 40);
@@ -42,7 +42,7 @@ impl Clock {
         ((WALL_US + now) as i64 + self.wall_off_us) as u64
     }
 
-    /// The first true time at which the monotonic clock shows at least `mono_us`.
+    /// Returns the earliest simulation time at which this node's monotonic clock shows at least `mono_us`.
     pub fn when(&self, mono_us: u64, now: Time) -> Time {
         let passed = mono_us.saturating_sub(self.offset_us);
         let mut at = self.started + (passed as i64 - passed as i64 * self.ppm / 1_000_000).max(0) as u64;

@@ -1,5 +1,4 @@
-//! What attempts do to their agents, and what they save before: tasks that bring down every process that runs them, and
-//! checkpoints of which an older one may arrive after a newer one.
+//! Simulates tasks that crash every agent that runs them, and checkpoints that can arrive out of order.
 
 use codec::TaskId;
 use codec::command::{Body, Progress};
@@ -8,22 +7,23 @@ use crate::agent::AgentStep;
 use crate::queue::Time;
 use crate::world::{SimEvent, World};
 
-/// Between two checkpoints of an attempt.
+/// Time between two checkpoints of an attempt.
 const SAVE_US: Time = 40_000;
 
-/// Whether the task ends every process that runs it: it does so wherever it runs, so its id says so.
+/// Returns whether the task crashes every agent that runs it. This depends only on the task's id, so it is the same on every
+/// agent.
 pub(crate) fn is_deadly(task: TaskId) -> bool {
     task.0[15].is_multiple_of(24)
 }
 
 impl World {
-    /// The process ends without a word, and a supervisor starts the next one under its id.
+    /// Kills the agent's process without notice, and starts a new process with the same agent id.
     pub(crate) fn crash_agent(&mut self, agent: usize) {
         self.agents[agent].restart();
         self.agent_starts(agent);
     }
 
-    /// Saves a checkpoint; some requests are sent again, or come late, after the next one.
+    /// Saves a checkpoint. Sometimes it also resends the previous checkpoint, which then arrives late.
     pub(crate) fn save(&mut self, agent: usize, task: TaskId, epoch: u32, sequence: u64) {
         let this = &mut self.agents[agent];
         if !this.works_on(task, epoch) {

@@ -1,10 +1,10 @@
-//! One node's disk: log, state and checkpoints, with what a crash leaves of them.
+//! One node's simulated disk, with its log, state and checkpoints. It models which data survives a crash.
 //!
-//! * A process that ends (`kill`) keeps what the kernel has taken: every finished log write, synced
-//!   or not; of a log write under way either all or nothing; of the state what was flushed (RocksDB
-//!   without a WAL), which may be more than the node knows of.
-//! * A power loss takes unsynced log truncations back as well. A log write under way is there, or
-//!   not, or torn: a torn record at the end of the log is found by its checksum and dropped.
+//! * Killing the process keeps every completed log write, whether or not it was synced. A log write in progress is kept entirely
+//!   or not at all. The state keeps only flushed rows (like RocksDB without a WAL), which may be more than the node knew to be
+//!   flushed.
+//! * A power loss can also undo unsynced log truncations. A log write in progress is kept, lost or torn. A torn record at the end
+//!   of the log is detected by its checksum and dropped.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,17 +23,16 @@ pub struct Disk {
     pub log: MemoryLog,
     pub state: MemoryState,
     pub directories: MemoryDisk,
-    /// Directory of `state`.
+    /// Name of the directory that holds `state`.
     state_dir: String,
     next_dir: u64,
-    /// Checkpoints of the running process, by index.
+    /// Log indexes of the checkpoints that the running process has created.
     pub checkpoints: BTreeSet<u64>,
-    /// A record that was never synced stands torn at the end of the log.
+    /// Whether the log ends with a torn record that was never synced.
     torn_tail: bool,
-    /// A record of the log that was synced, and has gone bad since.
+    /// Index of a synced log record that has since been corrupted.
     rotten: Option<u64>,
-    /// Nothing has been synced since the state directory came into use: only in a mutant.
-    /// An observer's: of the log only the name of the state directory counts.
+    /// Whether this is an observer's disk, whose log holds only the name of the state directory.
     pub without_log: bool,
     state_unsynced: bool,
 }
@@ -44,7 +43,7 @@ pub enum Crash {
     Power,
 }
 
-/// What a process finds when it starts.
+/// The data that a starting process reads from its disk.
 pub struct Found {
     pub identity: Identity,
     pub hard_state: HardState,
@@ -52,7 +51,7 @@ pub struct Found {
     pub entries: Vec<LogEntry>,
 }
 
-/// Name of a checkpoint that has none yet.
+/// Temporary path of a checkpoint that is being created.
 const DRAFT: &str = "snapshots/making";
 
 impl DiskHost for Disk {
@@ -63,7 +62,7 @@ impl DiskHost for Disk {
         self.state.flush()
     }
 
-    /// All but the newest go.
+    /// Deletes all checkpoints except the newest.
     fn prune(&mut self) -> Result<(), StoreError> {
         let newest = self.checkpoints.pop_last();
         for index in std::mem::replace(&mut self.checkpoints, newest.into_iter().collect()) {
@@ -95,7 +94,7 @@ impl Disk {
     pub fn new(identity: Identity) -> Self {
         let directories = MemoryDisk::default();
         let mut log = MemoryLog::new(FIRST_STATE_DIR);
-        log.save_identity(&identity).expect("an empty disk takes an identity");
+        log.save_identity(&identity).expect("saving an identity on an empty disk should succeed");
         let state = MemoryState::new(&directories);
         let state_dir = FIRST_STATE_DIR.to_owned();
         Self {
@@ -116,20 +115,20 @@ impl Disk {
         PathBuf::from(format!("snapshots/{index}"))
     }
 
-    /// A new name for the directory of a received snapshot.
+    /// Returns an unused directory name for a received snapshot.
     pub fn new_state_dir(&mut self) -> String {
         let name = format!("state-{}", self.next_dir);
         self.next_dir += 1;
         name
     }
 
-    /// Uses another state directory from here on.
+    /// Switches to another state directory.
     pub fn use_state(&mut self, state: MemoryState, state_dir: String) {
         (self.state, self.state_dir) = (state, state_dir);
         self.state_unsynced = mutant::active("install-before-durable");
     }
 
-    /// A record in the middle of what was synced goes bad. False if there is none: the log is too short.
+    /// Corrupts a synced record in the middle of the log. Returns false if the log is too short to have one.
     pub fn rot(&mut self, rng: &mut Rng) -> bool {
         let (low, high) = (self.log.base().index + 1, self.log.last_index());
         if high <= low {
@@ -143,44 +142,47 @@ impl Disk {
         self.rotten.is_some()
     }
 
-    /// The process is gone; `writing` had begun. Returns what became of that write.
+    /// Simulates a crash during the log write `writing`, if any. Returns a description of what happened to that write.
     pub fn crash(&mut self, how: Crash, writing: Option<LogBatch>, rng: &mut Rng) -> &'static str {
         let mut fate = "nothing was being written";
         let mut log = std::mem::replace(&mut self.log, MemoryLog::new(FIRST_STATE_DIR)).reopen();
         if let Some(writing) = writing {
             fate = match (how, rng.below(3)) {
                 (_, 0) => {
-                    log.append(&writing.entries, writing.hard_state.as_ref()).expect("the batch was checked by its order");
-                    "the write under way is whole"
+                    log.append(&writing.entries, writing.hard_state.as_ref())
+                        .expect("a batch from the log writer should be a valid append");
+                    "the write in progress was completed"
                 }
                 (Crash::Power, 1) => {
                     self.torn_tail = true;
-                    "the write under way is torn and dropped"
+                    "the write in progress was torn and dropped"
                 }
-                _ => "the write under way is lost",
+                _ => "the write in progress was lost",
             };
         }
-        // A power loss takes back what was not synced, or the kernel had written it by itself.
+        // A power loss may undo unsynced log changes. Half of the time, keep them, as if the kernel had already written them to
+        // disk.
         self.log = if how == Crash::Power && rng.chance(5_000) { log.crash() } else { log };
         if rng.chance(2_500) {
-            // RocksDB flushes full memtables without being asked. A poisoned store does not.
+            // Sometimes flush the state before the crash, because RocksDB flushes full memtables on its own. The flush fails if
+            // an earlier write has failed, so ignore the error.
             let _ = self.state.flush();
         }
         if how == Crash::Power && self.state_unsynced {
             self.directories.remove(Path::new(&std::mem::take(&mut self.state_dir)));
         }
         let state = std::mem::replace(&mut self.state, MemoryState::new(&self.directories));
-        self.state = state.crash().expect("flushed rows are readable");
+        self.state = state.crash().expect("flushed rows should be readable");
         for index in std::mem::take(&mut self.checkpoints) {
             self.directories.remove(&Self::checkpoint_path(index));
         }
         fate
     }
 
-    /// The checks at start, as `store::rocks` makes them.
+    /// Opens the disk with the same startup checks as `store::rocks`.
     ///
     /// # Errors
-    /// What is wrong: after crashes alone nothing ever may be.
+    /// Returns a description of the damage. Crashes alone must never cause an error.
     pub fn open(&mut self) -> Result<Found, String> {
         let found = self.examine()?;
         self.rotten = None;
@@ -188,7 +190,8 @@ impl Disk {
     }
 
     fn examine(&mut self) -> Result<Found, String> {
-        // What was never synced may be torn, and is no loss; what was synced must be sound.
+        // A partially written record at the end of the log was never synced, so dropping it loses no acknowledged data. Only
+        // damage to a synced record is an error.
         if std::mem::take(&mut self.torn_tail) && mutant::active("torn-tail-is-corruption") {
             return Err("the last record of the log is torn".to_owned());
         }
@@ -210,7 +213,7 @@ impl Disk {
                 return Err(format!("the state ends with entry {}, but the log begins after {}", meta.applied_index, base.index));
             }
             if self.without_log {
-                // What was flushed since the directory was named needs no log behind it.
+                // An observer keeps no log entries, so it is normal for its applied index to be beyond the end of the log.
             } else if meta.applied_index > last {
                 return Err(format!("the log ends with entry {last}, but the state has flushed entry {}", meta.applied_index));
             }

@@ -1,4 +1,4 @@
-//! The course of a run: faults, then everything heals, then the cluster must converge.
+//! The phases of a run. Faults are injected first, then all faults are healed, and then the cluster must converge.
 
 use std::collections::BTreeSet;
 
@@ -12,30 +12,30 @@ use crate::invariant::{Violation, convergence};
 use crate::queue::Time;
 use crate::world::{SimEvent, World};
 
-/// How often it is looked whether a phase can end.
+/// Interval between checks of whether the current phase can end.
 const LOOK_US: Time = 50_000;
-/// Ten election timeouts at their longest: within it one leader must lead.
+/// Time within which the healed cluster must have one leader. This is ten times the maximum election timeout.
 pub const LEADER_US: Time = 10_000_000;
-/// Then all operations and tasks must end within this time.
+/// Time within which all operations and tasks must finish once there is a leader.
 const WORK_US: Time = 120_000_000;
-/// Then all replicas must be equal within this time.
+/// Time within which all replicas must have the same state once the work has finished.
 const EQUAL_US: Time = 20_000_000;
-/// A task that has not ended this long after the last operation is cancelled by an operator.
+/// The simulated operator intervenes in tasks that are still unfinished this long after the last client operation.
 const OPERATOR_US: Time = 1_500_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Faults,
-    /// Healed; a leader is awaited.
+    /// All faults are healed, and the run waits for a leader.
     Leader {
         since: Time,
     },
-    /// Clients finish, then tasks do.
+    /// The run waits for the clients to finish, and then for the tasks.
     Work {
         since: Time,
         idle_since: Option<Time>,
     },
-    /// Nothing is proposed any more: the replicas become equal.
+    /// No new commands are proposed, and the run waits for the replicas to reach the same state.
     Equal {
         since: Time,
     },
@@ -65,7 +65,7 @@ impl World {
                 if busy {
                     self.phase = Phase::Work { since, idle_since: None };
                 } else if !self.members_settled() {
-                    // The leader takes its steps; a lost node's place is asked for again.
+                    // A membership change is still in progress. If a node was lost, request its replacement again.
                     let mut idle = idle_since.unwrap_or(now);
                     if self.lost.is_some() && now > idle + OPERATOR_US {
                         self.replace_lost();
@@ -85,7 +85,7 @@ impl World {
                 }
                 if now > since + WORK_US {
                     let text = format!(
-                        "{} operations under way, tasks not ended: {}",
+                        "{} operations still in progress, unfinished tasks: {}",
                         self.clients.iter().filter(|c| c.busy()).count(),
                         self.invariants.tasks.describe_live()
                     );
@@ -106,8 +106,7 @@ impl World {
         Ok(())
     }
 
-    /// What an operator does with tasks that agents leave behind: questions are answered, parked ones are retried once,
-    /// and what waits for ever is cancelled.
+    /// Acts as an operator on the remaining tasks: answers questions, retries parked tasks, and cancels the rest.
     fn operate(&mut self) {
         let Some(leader) = self.leader() else { return };
         let bodies: Vec<Body> = self
@@ -116,7 +115,7 @@ impl World {
             .left_behind()
             .take(64)
             .map(|(id, status)| match status {
-                Status::InputRequired => client::answer((id, self.invariants.tasks.get(id).map_or(0, |task| task.epoch))),
+                Status::InputRequired => client::answer(&self.invariants.replay.rows, id),
                 Status::Parked => Body::Retry(Retry { task_id: id.to_vec(), ..Retry::default() }),
                 _ => Body::Cancel(Cancel { task_id: id.to_vec(), kill: true, grace_ms: 0 }),
             })

@@ -1,5 +1,5 @@
-//! Faults: planned before the run from the profile's budget, each with a number, so that a failing
-//! seed can be shrunk by leaving some out.
+//! Fault injection. All faults are planned before the run starts, using the parameters of the run's profile. Each fault has a
+//! number, so that a failing run can be simplified by repeating it without some of them.
 
 use std::collections::BTreeSet;
 
@@ -13,25 +13,25 @@ use crate::queue::Time;
 use crate::rng::Rng;
 use crate::world::{SimEvent, World};
 
-/// When both ends of a blocked link notice.
+/// Range of the time that it takes for both ends to notice a blocked link.
 const NOTICE_US: (u64, u64) = (100_000, 2_500_000);
 const FLAP_US: Time = 500_000;
 
-/// A fault that will happen.
+/// A fault that is scheduled for this run.
 #[derive(Clone, Debug)]
 pub struct Planned {
     pub number: u32,
     pub kind: Kind,
     pub at: Time,
     pub lasts: Time,
-    /// Chooses the nodes that it hits.
+    /// Random seed that selects the nodes which the fault affects.
     dice: u64,
-    /// Directions blocked by it.
+    /// The `(from, to)` link directions that this fault is blocking.
     blocked: BTreeSet<(usize, usize)>,
     over: bool,
 }
 
-/// The plan of a seed: `faults` spread over the first phase.
+/// Chooses `budget.faults` random faults and spreads them evenly over the first phase of the run.
 pub fn plan(budget: &Budget, rng: &mut Rng) -> Vec<Planned> {
     let step = budget.fault_us / budget.faults;
     let mut plan = Vec::new();
@@ -50,7 +50,7 @@ pub fn plan(budget: &Budget, rng: &mut Rng) -> Vec<Planned> {
     plan
 }
 
-/// In one of four runs this happens once, beside the plan.
+/// Plans one extra fault of the given kind in a quarter of all runs.
 pub fn once(kind: Kind, lasts: (Time, Time), budget: &Budget, rng: &mut Rng) -> Option<Planned> {
     let at = 2_000_000 + rng.below(budget.fault_us - 2_000_000);
     let (number, lasts, dice) = (budget.faults as u32, rng.range(lasts.0, lasts.1), rng.number());
@@ -130,7 +130,7 @@ impl World {
         Ok(())
     }
 
-    /// The network drops, repeats and reorders messages.
+    /// Makes the network drop, duplicate and reorder messages.
     fn lose_messages(&mut self, dice: &mut Rng) {
         let weather = &mut self.network.weather;
         weather.drop_bp = dice.range(100, 2_500);
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// What an operator asks of a node, at a moment that may not suit it.
+    /// Requests a snapshot or a leadership transfer, as an operator could do at any time.
     fn administer(&mut self, kind: Kind, some: usize, leader: usize, dice: &mut Rng) {
         let token = self.token();
         let at = if kind == Kind::TakeSnapshot { some } else { leader };
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// The leader and one more are cut off from the others, and the disk of that one is slow.
+    /// Partitions the leader and one follower from the other nodes, and slows down that follower's disk.
     fn slow_minority(&mut self, planned: usize, leader: usize, lasts: Time, dice: &mut Rng) {
         let (now, hosts) = (self.now, self.hosts.len());
         let with = (leader + 1 + dice.below(hosts as u64 - 1) as usize) % hosts;
@@ -231,9 +231,9 @@ impl World {
         Ok(())
     }
 
-    /// Everything works again from here on.
+    /// Ends all faults for the rest of the run.
     pub(crate) fn heal(&mut self) -> Result<(), Violation> {
-        self.trace.say(self.now, || "everything heals".to_owned());
+        self.trace.say(self.now, || "all faults are healed".to_owned());
         for planned in 0..self.plan.len() {
             self.plan[planned].over = true;
             self.plan[planned].blocked.clear();
@@ -263,7 +263,7 @@ impl World {
     }
 }
 
-/// Directions that a partition blocks.
+/// Returns the `(from, to)` link directions that a partition of the given kind blocks.
 fn shape(kind: Kind, hosts: usize, center: usize, dice: &mut Rng) -> BTreeSet<(usize, usize)> {
     let mut order: Vec<usize> = (0..hosts).collect();
     dice.shuffle(&mut order);
@@ -284,7 +284,8 @@ fn shape(kind: Kind, hosts: usize, center: usize, dice: &mut Rng) -> BTreeSet<(u
                 let apart = place(a).abs_diff(place(b));
                 apart.min(hosts - apart) > 1
             };
-            // Three nodes in a ring all see each other: there it is a line.
+            // In a ring of three nodes every node reaches every other, so nothing would be blocked. Arrange three or fewer nodes
+            // in a line instead.
             all().filter(|(a, b)| if hosts <= 3 { place(*a).abs_diff(place(*b)) > 1 } else { far(*a, *b) }).collect()
         }
         Kind::Bridge => {

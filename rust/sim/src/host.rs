@@ -1,4 +1,4 @@
-//! One node of the simulated cluster: its disk, its clocks, and the process that runs on it or not.
+//! One node of the simulated cluster: its disk, its clocks, and its process if it is running.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,43 +13,44 @@ use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::queue::Time;
 
-/// As `runtime::Config` has it.
+/// The same batch limits as in `runtime::Config`.
 const LOG_BATCH_BYTES_MAX: usize = 1 << 20;
 const APPLY_BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// What a directory is to the cluster.
+/// The role of a simulated host in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// It takes part, or will.
+    /// The host is a member of the cluster or is about to join it.
     Member,
-    /// Empty, and its process has never run.
+    /// The host has an empty disk and has never been started.
     Spare,
-    /// Removed from the cluster, or lost for good: it never runs again.
+    /// The host was removed from the cluster or permanently lost, and never runs again.
     Gone,
 }
 
 pub struct Host {
     pub part: Part,
-    /// It tails the committed log, and has none of its own.
+    /// Whether the node is an observer, which follows the committed log without storing it.
     pub observer: bool,
     pub raft_id: u64,
     pub node_id: String,
     pub disk: Disk,
     pub clock: Clock,
     pub process: Option<Process>,
-    /// Number of the newest process: events of older ones are void.
+    /// Identifies the node's current process. It is incremented on every start and stop, so that events scheduled for an earlier
+    /// process can be ignored.
     pub number: u64,
-    /// Writes take this long on top, until then.
+    /// Extra latency of each disk write in microseconds, and the time until which it applies.
     pub slow_disk: (u64, Time),
-    /// The next write of log or state fails.
+    /// Whether the next write to the log or the state will fail.
     pub fail_next_write: bool,
-    /// The apply side stands still until then.
+    /// The time until which the apply loop is stalled.
     pub apply_stalled_until: Time,
-    /// Started again at this time; for a process that ended.
+    /// The time at which a stopped process will be restarted.
     pub restart_at: Option<Time>,
 }
 
-/// Who waits for an answer of a node.
+/// A caller that is waiting for a response from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiter {
     Client { client: usize, serial: u64 },
@@ -67,7 +68,8 @@ pub struct Transfer {
     pub raft_message: Bytes,
 }
 
-/// The log as this process has it in memory: what was handed to the log writer, synced or not.
+/// The Raft term of each entry in a node's log, for use by the invariant checks. It includes all entries passed to the log
+/// writer, even if they are not synced yet.
 #[derive(Default)]
 pub struct Shadow {
     pub base: (u64, u64),
@@ -78,35 +80,37 @@ pub struct Process {
     pub raft: RaftLoop,
     pub apply: ApplyLoop,
     pub incarnation: u64,
-    /// What it says of itself to everybody; the rest is filled in for each connection.
+    /// Template for the `Hello` handshake message that this node sends to its peers. The fields that depend on the connection are
+    /// filled in later.
     pub hello: Hello,
     pub inbox: VecDeque<Event>,
     pub turn_at: Option<Time>,
     pub paused_until: Time,
     pub log: LogWriter,
     pub log_queue: VecDeque<LogRequest>,
-    /// What the log writer is at.
+    /// The request that the log writer is currently writing.
     pub log_work: Option<LogRequest>,
     pub apply_queue: VecDeque<ApplyRequest>,
     pub applying: bool,
     pub disk_queue: VecDeque<DiskRequest>,
     pub disk_busy: bool,
-    /// Installs that the log has recorded, and the apply side has not begun.
+    /// Number of received snapshots that are already recorded in the log but that the apply loop has not started loading.
     pub installs_logged: u32,
     pub waiters: BTreeMap<Token, Waiter>,
     pub shadow: Shadow,
     pub snapshots: SnapshotQueue,
-    /// The transfer under way.
+    /// The outgoing snapshot transfer in progress.
     pub sending: Option<Transfer>,
     pub policy_due: bool,
-    /// Raft ids that were removed: their streams are closed, and they are told so.
+    /// Raft ids of the nodes that were removed from the cluster. If one of them connects, it is notified of its removal and
+    /// disconnected.
     pub refused: BTreeSet<u64>,
-    /// Observers: the nodes that this one dials.
+    /// For an observer, the ids of the nodes that it connects to.
     pub dialed: BTreeSet<String>,
 }
 
 impl Process {
-    /// A process that has done nothing yet.
+    /// Creates a process with empty queues.
     pub fn new(driver: NodeDriver, apply: Option<ApplyDriver>, hello: Hello, shadow: Shadow) -> Self {
         let incarnation = hello.incarnation;
         Self {
@@ -135,7 +139,7 @@ impl Process {
         }
     }
 
-    /// Raft below; an observer has none.
+    /// Returns the node's Raft state, or `None` for an observer.
     pub fn consensus(&self) -> Option<&Consensus> {
         match self.raft.driver() {
             NodeDriver::Voter(driver) => driver.consensus(),
@@ -160,7 +164,7 @@ impl Shadow {
         self.terms.get(index.checked_sub(self.base.0 + 1)? as usize).copied()
     }
 
-    /// Replaces everything from the first entry's index on.
+    /// Appends entries, replacing any existing entries at or after the index of the first new one.
     pub fn append(&mut self, entries: &[LogEntry]) {
         if let Some(first) = entries.first() {
             self.terms.truncate((first.index - self.base.0 - 1) as usize);
@@ -182,7 +186,7 @@ impl Shadow {
 }
 
 impl Host {
-    /// An empty directory of another node.
+    /// Gives the host a new node id and an empty disk.
     pub fn rename(&mut self, name: &str) {
         let identity = Identity { raft_id: self.raft_id, node_id: name.to_owned(), ..Identity::default() };
         self.disk = Disk::new(identity);
@@ -193,7 +197,7 @@ impl Host {
         self.process.is_some()
     }
 
-    /// The running process with this number.
+    /// Returns the running process if it has this number.
     pub fn process(&mut self, number: u64) -> Option<&mut Process> {
         if self.number == number { self.process.as_mut() } else { None }
     }

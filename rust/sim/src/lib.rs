@@ -1,12 +1,10 @@
-//! The deterministic simulator: whole clusters in one thread around the real `loops` and `node`, with
-//! `consensus` and `machine` inside and the memory stores of `store` below. Only disk, network,
-//! clock, threads, clients and agents are fakes.
+//! The deterministic simulator. It runs whole clusters in one thread, using the real `loops`, `node`, `consensus` and `machine`
+//! crates and the in-memory stores of `store`. Only disks, the network, clocks, threads, clients and agents are simulated.
 //!
-//! What always holds:
-//! * a seed, a profile and a shape decide everything: the same run twice has the same trace hash;
-//! * everything that happens is an event in one queue, in order of time; all chance comes from
-//!   [`rng::Rng`];
-//! * a run ends with a cluster that converged, or with the first [`Violation`].
+//! Invariants:
+//! * The seed, the profile and the cluster size determine everything, so repeating a run gives the same trace hash.
+//! * Everything that happens is an event in a single queue, ordered by time. All randomness comes from [`rng::Rng`].
+//! * A run ends when the cluster has converged, or at the first [`Violation`].
 
 mod agent;
 mod apply_side;

@@ -1,4 +1,5 @@
-//! `sim`: runs seeds, shrinks those that fail, and ends with `n seeds, v violations`.
+//! The `sim` command. It runs one simulation per seed, reduces each failing run to a smaller one, and ends by printing `n seeds,
+//! v violations`.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -8,7 +9,8 @@ use std::time::Instant;
 
 use sim::{Options, Profile, Report, run, shrink};
 
-/// A run is many small allocations that live shortly: the allocator of glibc took a quarter of it.
+/// Use mimalloc, because a simulation makes many small, short-lived allocations. With glibc's allocator they took a quarter of
+/// the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -25,7 +27,7 @@ struct Arguments {
     operations: Option<u32>,
     trace: bool,
     shrink: bool,
-    /// The counts as one JSON object on a line of its own, for `trust/simulate.py`.
+    /// Whether to also print the totals as one line of JSON, for `tests/fault_suites/simulate.py`.
     json: bool,
 }
 
@@ -57,7 +59,7 @@ fn parse() -> Result<Arguments, String> {
             continue;
         }
         let value = arguments.next().ok_or_else(|| format!("{name} needs a value\n{USAGE}"))?;
-        let number = || value.parse::<u64>().map_err(|_| format!("{name}: {value:?} is no number"));
+        let number = || value.parse::<u64>().map_err(|_| format!("{name} must be a non-negative integer, got {value:?}"));
         match name.as_str() {
             "--seed" => (out.first, out.seeds) = (number()?, 1),
             "--first" => out.first = number()?,
@@ -66,25 +68,33 @@ fn parse() -> Result<Arguments, String> {
             "--operations" => out.operations = Some(number()? as u32),
             "--profile" if value == "all" => out.profiles = Profile::ALL.to_vec(),
             "--profile" => {
-                let one = |name: &str| Profile::from_name(name).ok_or_else(|| format!("--profile: {name:?} is none of them"));
+                let one = |name: &str| {
+                    Profile::from_name(name).ok_or_else(|| {
+                        format!("--profile: unknown profile {name:?}. See docs/internals/testing.md for the valid names")
+                    })
+                };
                 out.profiles = value.split(',').map(one).collect::<Result<_, _>>()?;
             }
             "--voters" => {
-                let one = |n: &str| n.parse().ok().filter(|n| [1, 3, 5, 7, 101].contains(n)).ok_or("--voters: 1, 3, 5, 7 or 101");
+                let one = |n: &str| {
+                    n.parse().ok().filter(|n| [1, 3, 5, 7, 101].contains(n)).ok_or("--voters must be 1, 3, 5, 7 or 101")
+                };
                 out.voters = value.split(',').map(one).collect::<Result<_, _>>()?;
             }
             "--faults" => {
-                let one = |n: &str| n.parse().map_err(|_| format!("--faults: {n:?} is no number"));
+                let one = |n: &str| {
+                    n.parse().map_err(|_| format!("--faults must be a comma-separated list of fault numbers, got {n:?}"))
+                };
                 out.faults = Some(value.split(',').filter(|n| !n.is_empty()).map(one).collect::<Result<_, _>>()?);
             }
-            _ => return Err(format!("{name} is unknown\n{USAGE}")),
+            _ => return Err(format!("unknown option {name}\n{USAGE}")),
         }
     }
     Ok(out)
 }
 
 impl Arguments {
-    /// Seeds go round the profiles and sizes.
+    /// Returns the options for a seed. Consecutive seeds cycle through the profiles and cluster sizes.
     fn options(&self, seed: u64) -> Options {
         let kind = seed as usize;
         let members = self.voters[kind / self.profiles.len() % self.voters.len()];
@@ -183,7 +193,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // A panic of the code under test becomes a violation; its message is enough.
+    // A panic in the code under test is reported as a violation with its message, so suppress the default panic output.
     std::panic::set_hook(Box::new(|_| {}));
     let (next, totals) = (AtomicU64::new(0), Mutex::new(Totals::default()));
     let started = Instant::now();

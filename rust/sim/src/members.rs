@@ -1,5 +1,5 @@
-//! Changes of the membership: what an operator asks for while things go wrong, and asks for again
-//! until it is done once everything works.
+//! Simulates an operator's membership changes. They are requested during the fault phase, and requested again after healing until
+//! they are complete.
 
 use codec::command::{AddMember, Body, RemoveMember, ReplaceMember};
 use codec::log::ConfState;
@@ -14,13 +14,13 @@ use crate::queue::Time;
 use crate::rng::Rng;
 use crate::world::{SimEvent, World};
 
-/// A member that is silent for this long counts as not alive, and its place can be given away.
+/// A member that has been silent for this long counts as down and can be replaced.
 const SILENT_US: Time = 2_200_000;
-/// Voters that a removal leaves at least.
+/// Minimum number of voters that must remain after a removal.
 pub(crate) const VOTERS_MIN: usize = 3;
 
 impl World {
-    /// Proposes a command through the leader, or through anybody if none is known.
+    /// Proposes a command through the leader, or through the first node if there is no leader.
     fn ask(&mut self, body: Body) {
         let at = self.leader().unwrap_or(0);
         let token = self.token();
@@ -31,7 +31,7 @@ impl World {
         self.notify(at, Event::Propose { token, bodies: vec![body], deadline_us });
     }
 
-    /// Starts an empty directory, under another name if one is given.
+    /// Starts a spare host with an empty disk, using `name` as its node id if given.
     fn start_spare(&mut self, name: Option<&str>) -> Result<Option<usize>, Violation> {
         let Some(at) = self.hosts.iter().position(|h| h.part == Part::Spare) else { return Ok(None) };
         if let Some(name) = name {
@@ -55,7 +55,7 @@ impl World {
         Ok(())
     }
 
-    /// The configuration, if no change is under way and nobody is lost.
+    /// Returns the configuration, unless a membership change is in progress or a lost node is awaiting replacement.
     fn settled_configuration(&self) -> Option<ConfState> {
         if self.lost.is_some() || !self.invariants.replay.begun() {
             return None;
@@ -68,8 +68,8 @@ impl World {
 
     pub(crate) fn remove_member(&mut self, at: usize) {
         let Some(configuration) = self.settled_configuration() else { return };
-        // A removal that was asked for may still be on its way, without a row that says so, and goes by name: it also
-        // takes whoever has that name by then.
+        // Do not count on voters whose removal was already requested, because that request may still be in flight. Compare node
+        // ids rather than hosts, because the request also removes a replacement host that has taken over the id.
         let node_id = self.hosts[at].node_id.clone();
         let voter = |host: &Host| configuration.voters.contains(&host.raft_id);
         let stays = |host: &&Host| voter(host) && host.node_id != node_id && !self.asked_away.contains(&host.node_id);
@@ -81,15 +81,16 @@ impl World {
         self.ask(Body::RemoveMember(RemoveMember { node_id, alive: Vec::new() }));
     }
 
-    /// The node is gone for good; another directory of its name is started, and later asked in. One
-    /// at a time, and only while no other change is under way: a majority must be left.
+    /// Permanently loses a node, starts an empty host with the same node id, and schedules the replacement request.
+    ///
+    /// To keep a majority, this does nothing while another node is lost or a membership change is in progress.
     pub(crate) fn lose_for_good(&mut self, at: usize) -> Result<(), Violation> {
         let member = self.settled_configuration().is_some_and(|c| has_member(&c, self.hosts[at].raft_id));
         if !member || !self.hosts.iter().any(|h| h.part == Part::Spare) {
             return Ok(());
         }
         let name = self.hosts[at].node_id.clone();
-        self.trace.say(self.now, || format!("{name} (n{}) is lost for good", at + 1));
+        self.trace.say(self.now, || format!("{name} (n{}) is lost permanently", at + 1));
         self.stop(at, Crash::Power);
         self.hosts[at].part = Part::Gone;
         if let Some(spare) = self.start_spare(Some(&name))? {
@@ -101,7 +102,8 @@ impl World {
 
     pub(crate) fn replace_lost(&mut self) {
         let Some((lost, _)) = self.lost else { return };
-        // Asked once more only while nothing has come of it: a second replacement would be for the new directory.
+        // Request the replacement only while the lost node is still an active member. The new host has the same node id, so a
+        // request after that point would replace the new host.
         let (machine, id) = (self.invariants.replay.machine(), self.hosts[lost].raft_id);
         if !machine.members().any(|(_, m)| m.raft_id == id && m.state() == MemberState::Active) {
             return;
@@ -110,7 +112,7 @@ impl World {
         self.ask(Body::ReplaceMember(ReplaceMember { node_id, address: String::new(), alive: Vec::new() }));
     }
 
-    /// Whether every row is settled, and a lost node's place is taken.
+    /// Returns whether all membership changes are complete and any lost node has been replaced.
     pub(crate) fn members_settled(&mut self) -> bool {
         if !self.invariants.replay.begun() {
             return false;
@@ -134,7 +136,7 @@ impl World {
         rows.map(one).collect::<Vec<_>>().join(", ")
     }
 
-    /// Started directories that were never admitted stop: their invitation came to nothing.
+    /// Stops the hosts that were started but never admitted to the cluster.
     pub(crate) fn dismiss_strangers(&mut self) {
         let known: Vec<u64> = self.invariants.replay.machine().members().map(|(_, m)| m.raft_id).collect();
         for at in 0..self.hosts.len() {

@@ -1,8 +1,8 @@
-//! Links between nodes: one connection for each pair, which can be up or down, and two directions,
-//! each of which can be blocked.
+//! The simulated network. Each pair of nodes has one connection, which is up or down, and each of its two directions can be
+//! blocked.
 //!
-//! A blocked direction swallows what is sent. After a while both ends notice and the connection
-//! breaks (`PeerDown`); once nothing blocks it, it is dialled again (`PeerUp` with `Hello`).
+//! A blocked direction silently drops messages. After a while both ends notice, and the connection breaks (`PeerDown`). Once it
+//! is unblocked, the nodes reconnect (`PeerUp` with `Hello`).
 
 use codec::peer::{Lane, PeerBody};
 
@@ -13,11 +13,11 @@ use crate::rng::Rng;
 #[derive(Clone, Copy, Debug, Default)]
 struct Connection {
     up: bool,
-    /// Grows with every change: what was on the wire of an older one is lost.
+    /// Incremented whenever the connection goes up or down. Messages in flight on an earlier connection are lost.
     number: u64,
 }
 
-/// Rates and delays of the moment.
+/// The network's current fault rates and delays.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
     pub drop_bp: u64,
@@ -28,17 +28,18 @@ pub struct Weather {
 
 pub struct Network {
     count: usize,
-    /// How many rules block a direction, by `from * count + to`.
+    /// Number of faults that block each direction, indexed by `from * count + to`.
     blocked: Vec<u32>,
     connections: Vec<Connection>,
-    /// Arrival of the newest message by direction and lane: lanes keep their order.
+    /// Arrival time of the latest message for each direction and lane (message priority class). It is used to deliver each lane's
+    /// messages in order.
     newest: Vec<[Time; 4]>,
     fair: Weather,
     pub weather: Weather,
     rng: Rng,
 }
 
-/// What becomes of a message.
+/// Whether and when a message arrives.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fate {
     Lost,
@@ -64,7 +65,8 @@ impl Network {
         }
     }
 
-    /// The weather of the budget, or better once everything heals.
+    /// Resets the network's delays and its drop, duplicate and reorder rates to the run's baseline. If `healed` is true, the
+    /// three rates are set to zero.
     pub fn fair_weather(&mut self, healed: bool) {
         self.weather = self.fair;
         if healed {
@@ -101,7 +103,7 @@ impl Network {
         self.connections[self.pair(a, b)].number
     }
 
-    /// Brings the connection up or down; false if it is so already.
+    /// Sets the connection up or down. Returns false if it already was in that state.
     pub fn set_connected(&mut self, a: usize, b: usize, up: bool) -> bool {
         let at = self.pair(a, b);
         let connection = &mut self.connections[at];
@@ -116,8 +118,10 @@ impl Network {
         true
     }
 
-    /// Decides over one message. Only Raft messages, reads, beats and reports may be lost on a
-    /// connection that stands (a full queue drops them); commands and answers about snapshots wait.
+    /// Decides whether and when a message arrives.
+    ///
+    /// On a working connection, only Raft messages, reads, heartbeats and reports can be lost, as if dropped by a full queue.
+    /// Forwarded commands, bootstrap messages and snapshot responses are never dropped.
     pub fn send(&mut self, now: Time, from: usize, to: usize, lane: Lane, body: &PeerBody) -> Fate {
         let connection = self.connections[self.pair(from, to)];
         if !connection.up || !self.open(from, to) {

@@ -1,4 +1,4 @@
-//! What the work on a task comes to besides its result: bids for it, questions, more tasks.
+//! Generates the things that an agent produces besides results: bids, questions and child tasks.
 
 use codec::TaskId;
 use codec::command::{Bid, Suspend, TaskSpec};
@@ -9,7 +9,8 @@ use crate::clock::WALL_US;
 use crate::queue::Time;
 use crate::rng::Rng;
 
-/// What the agent answers to calls that it finds: some it misses, some it refuses, and some promises it cannot keep.
+/// Returns an agent's bids for the tasks that it has been invited to bid on. At random, the agent skips some tasks, declines
+/// others, and promises run times that it will not meet.
 pub(crate) fn bids(rng: &mut Rng, agent_id: &str, state: &dyn StateRead) -> Vec<Bid> {
     let mut called = Vec::new();
     let prefix = index::by_call_prefix(agent_id);
@@ -17,7 +18,7 @@ pub(crate) fn bids(rng: &mut Rng, agent_id: &str, state: &dyn StateRead) -> Vec<
         called.extend(index::plain_id_at_end(key));
         true
     });
-    scanned.expect("a state that works");
+    scanned.expect("the state should be usable");
     called.retain(|_| rng.chance(8_000));
     let bid = |id: &TaskId| Bid {
         task_id: id.to_vec(),
@@ -31,7 +32,8 @@ pub(crate) fn bids(rng: &mut Rng, agent_id: &str, state: &dyn StateRead) -> Vec<
     called.iter().map(bid).collect()
 }
 
-/// For a person, or for a signal; many have a time of their own, and some an answer for when nobody gives one.
+/// Returns a command that suspends a task until a person answers or a signal arrives. Many have a deadline, and some have a
+/// default answer.
 pub(crate) fn question(rng: &mut Rng, now: Time, task: TaskId, epoch: u32, agent_id: String) -> Suspend {
     let signal = if rng.chance(3_000) { SIGNAL.to_owned() } else { String::new() };
     Suspend {
@@ -47,7 +49,7 @@ pub(crate) fn question(rng: &mut Rng, now: Time, task: TaskId, epoch: u32, agent
     }
 }
 
-/// One to three tasks, some of which wait for the one before.
+/// Returns one to three child tasks, some of which depend on the previous one.
 pub(crate) fn children(rng: &mut Rng, now: Time, shares: bool) -> Vec<TaskSpec> {
     let mut tasks: Vec<TaskSpec> = Vec::new();
     for _ in 0..rng.range(1, 4) {

@@ -1,6 +1,9 @@
-//! The policy on the leader, simple and deterministic: the first ready task by priority and age goes
-//! to the first agent that fits. Like the real one it proposes from a view that may be old by the
-//! time the log decides. It takes attempts back at random, more often than it may, and sometimes leaves a member of a gang out.
+//! A simple, deterministic scheduling policy for the simulated leader. It assigns ready tasks, by priority and age, to the first
+//! agent that fits.
+//!
+//! Like the real policy, it decides from a view that may be stale by the time its proposal is applied. It also makes invalid
+//! decisions on purpose, to test that the state machine rejects them. It revokes attempts more often than is allowed, and
+//! sometimes assigns only part of a gang (a group of tasks that must start together).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +17,13 @@ use node::Event;
 use crate::rng::Rng;
 use crate::world::{SimEvent, World};
 
-/// Assignments of one proposal.
+/// Maximum number of assignments in one proposal.
 const ITEMS_MAX: usize = 32;
 const CLONES_MAX: usize = 2;
 
 impl World {
-    /// Something changed on an established leader: the policy looks again soon.
+    /// Schedules a run of the scheduling policy on the leader, unless one is already pending. Called after the leader has applied
+    /// new entries.
     pub(crate) fn ask_policy(&mut self, at: usize) {
         let number = self.hosts[at].number;
         if let Some(process) = &mut self.hosts[at].process
@@ -55,7 +59,7 @@ impl World {
     }
 }
 
-/// Some of what agents hold.
+/// Returns revocations for a random selection of the attempts that agents hold.
 fn revocations(machine: &Machine, rng: &mut Rng) -> Vec<Revocation> {
     let held = machine.tasks().filter_map(|(id, task)| Some((id, task.epoch(), task.agent()?)));
     let mut item = |(id, epoch, agent): (TaskId, u32, &Arc<str>)| {
@@ -65,19 +69,21 @@ fn revocations(machine: &Machine, rng: &mut Rng) -> Vec<Revocation> {
     held.filter_map(&mut item).take(ITEMS_MAX).collect()
 }
 
-/// Agents that may take tasks like the first of these without a decision: any of them, also none.
+/// Picks random agents that the state machine may assign tasks to directly, without waiting for the scheduling policy. The
+/// permission covers the task type of the first assignment in `items`.
 fn direct_types(machine: &Machine, items: &[Assignment], rng: &mut Rng) -> Vec<DirectType> {
     let first = items.first().and_then(|item| TaskId::from_slice(&item.task_id).ok());
     let Some(task) = first.and_then(|id| machine.task(id)) else { return Vec::new() };
     let named = machine.agents().filter(|_| rng.chance(7_000));
     let agents =
         named.map(|(id, agent)| DirectAgent { agent_id: id.to_string(), agent_epoch: agent.row().agent_epoch }).collect();
-    // As wrong as can be: only the order of tasks depends on it.
+    // Use either 0 or the current time instead of computing this timestamp properly. It affects only the order in which tasks are
+    // assigned, not correctness.
     let alike_until_cluster_us = machine.cluster_us() * rng.below(2);
     vec![DirectType { task_type: task.row().task_type, agents, alike_until_cluster_us }]
 }
 
-/// Predictions for tasks with a deadline, as wrong as their ids make them.
+/// Returns arbitrary finish-time forecasts for tasks with a deadline, derived from their ids.
 fn late_tasks(machine: &Machine) -> Vec<LateTask> {
     let due = machine.tasks().filter(|(_, task)| task.row().deadline_wall_us > 0 && !task.row().expected_late);
     let forecast = |(id, task): (TaskId, &machine::LiveTask)| {
@@ -87,8 +93,8 @@ fn late_tasks(machine: &Machine) -> Vec<LateTask> {
     due.take(ITEMS_MAX).map(forecast).collect()
 }
 
-/// What is left of the ready tasks goes to agents without room, to be begun when an attempt ends there. Some of them may not be
-/// fetched ahead, and some agents have a place by now.
+/// Assigns the remaining ready tasks to busy agents in advance (prefetching). It does not check all the rules, so that the state
+/// machine has to reject some assignments, for example when the agent has a free slot by then.
 fn fetch_ahead(machine: &Machine, items: &mut Vec<Assignment>) {
     let taken: BTreeSet<Vec<u8>> = items.iter().map(|item| item.task_id.clone()).collect();
     let ready = machine.tasks().filter(|(id, task)| {
@@ -106,7 +112,8 @@ fn fetch_ahead(machine: &Machine, items: &mut Vec<Assignment>) {
     }));
 }
 
-/// Ready tasks with agents; gangs whole, or with `careless` as their members come.
+/// Assigns ready tasks to agents. The tasks of a gang, which must start together, are assigned all at once or not at all. If
+/// `careless` is true, that rule is ignored.
 fn assignments(machine: &Machine, careless: bool) -> Vec<Assignment> {
     let mut ready: Vec<_> = machine
         .tasks()
@@ -121,7 +128,8 @@ fn assignments(machine: &Machine, careless: bool) -> Vec<Assignment> {
     let up = machine.agents().filter(|(_, a)| a.status() == AgentStatus::Up && a.row().isolates.is_empty());
     let mut free: Vec<_> = up.map(|(id, agent)| (id.clone(), agent, slots(agent))).filter(|(_, _, free)| *free > 0).collect();
     let mut items = Vec::new();
-    // Members that have got a place, by gang: proposed when there are enough.
+    // Tentative assignments for each gang (a group of tasks that must start together). They are proposed only if every task in
+    // the gang has one.
     let mut gangs: BTreeMap<(String, u32), Vec<Assignment>> = BTreeMap::new();
     for (_, id) in ready {
         if free.is_empty() || items.len() >= ITEMS_MAX {
@@ -155,7 +163,8 @@ fn assignments(machine: &Machine, careless: bool) -> Vec<Assignment> {
             None => items.push(item),
         }
     }
-    // What is left goes to clones of what runs; many of these items are stale or not allowed.
+    // Use the remaining free slots to propose second copies (clones) of running tasks. Many of these proposals are invalid, and
+    // the state machine must reject them.
     let running = machine.tasks().filter(|(_, task)| task.status() == Status::Running);
     items.extend(running.zip(&free).take(CLONES_MAX).map(|((id, task), (agent_id, agent, _))| Assignment {
         task_id: id.to_vec(),

@@ -1,143 +1,151 @@
-//! What may go wrong in a run, and how much of it: one budget for each profile.
+//! Fault profiles. Each profile sets which faults can occur in a simulation run and how often.
 //!
-//! Safety must hold whatever fails. The budgets bound how *often* things fail, so that the cluster
-//! makes progress between faults, and name what each profile is about. After the last fault
-//! everything heals, and the cluster must converge.
+//! The safety invariants must hold whatever fails. The profiles limit how often faults occur only so that the cluster makes
+//! progress between them. After the last fault everything is healed, and the cluster must converge.
 
 use crate::rng::Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Profile {
-    /// Nothing breaks: connections are reset, leadership is handed over, disks and links are slow at times.
+    /// Only mild disturbances: connection resets, leadership transfers, and occasionally slow disks and links.
     Calm,
-    /// Splits, isolated leaders, one-way links, rings, flapping; messages dropped, delayed, doubled, reordered.
+    /// Network faults: splits, isolated leaders, one-way links, rings, flapping links, and dropped, delayed, duplicated or
+    /// reordered messages.
     Partition,
-    /// Partial connectivity: two sides that see each other only through one node (etcd at Cloudflare, 2020).
+    /// Partial connectivity, in which two sides can reach each other only through one node (as with etcd at Cloudflare in 2020).
     Bridge,
-    /// Processes killed, single and all at once; power lost, single and all at once; pauses.
+    /// Killed processes and power losses, on one node or on all at once, and paused processes.
     Crash,
-    /// Failing, slow and stalling disks, power loss with torn and lost writes.
+    /// Failing, slow and stalling disks, and power losses with torn or lost writes.
     Disk,
-    /// Changes of voters and learners under partitions and crashes.
+    /// Changes of voters and learners during partitions and crashes.
     Membership,
-    /// A short log and a small cache: followers live on snapshots and on entries read from disk.
+    /// A short log and a small cache, so that followers often need snapshots or entries read from disk.
     Snapshot,
-    /// Agents paused beyond their lease, zombies, crashes, re-registration, clocks up to an hour off.
+    /// Agents that crash, register again or keep working after their lease expired, and clocks that are off by up to an hour.
     Agents,
-    /// All of it.
+    /// All kinds of faults together.
     Everything,
-    /// The faults of `Everything`, while agents fetch tasks ahead.
+    /// The same faults as the `Everything` profile, with agents that prefetch their next task.
     Ahead,
     /// The faults of `Everything`, while tasks, agents and clients also use locks, budgets, quotas, claims, questions and bids.
     Shared,
-    /// `Shared`, while tasks record steps, sleep and await children, and clients retry graphs and answer budgets.
+    /// Like the `Shared` profile, but tasks also record steps, sleep and wait for child tasks. Clients also retry stopped tasks
+    /// and respond to requests to raise a budget.
     Steps,
-    /// Partitions or crashes, while nodes report blobs, and keys and tasks with steps refer to them.
+    /// Network partitions or crashes, with a workload that uploads blobs and refers to them from keys and tasks.
     Blobs,
+    /// The faults of `Everything` and a short log, while retention deletes ended tasks and events. The cluster starts at machine
+    /// version 9 and is upgraded during the faults.
+    Retention,
 }
 
 /// One kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The nodes fall into two sides.
+    /// The nodes are partitioned into two sides.
     Split,
-    /// The leader alone.
+    /// The leader is partitioned from all other nodes.
     IsolateLeader,
-    /// Messages of one node (mostly the leader) get out, or in, but not both.
+    /// The leader can either send or receive messages, but not both.
     OneWay,
-    /// Two sides, and one node that sees both.
+    /// The nodes are partitioned into two sides, except for one node that can reach both.
     Bridge,
-    /// The leader falls off with one follower, whose disk is still at the old leader's entries when
-    /// both are back and the new leader's replace them.
+    /// The leader and one follower with a slow disk are partitioned from the other nodes. When the partition heals, the follower
+    /// is still writing the old leader's entries, and it must replace them with the new leader's entries.
     SlowMinority,
-    /// Each node sees its two neighbours only.
+    /// Each node can reach only its two neighbours in a ring.
     Ring,
     /// One node's links go up and down every half second.
     Flap,
-    /// Dropped, doubled and reordered messages on all links for a while.
+    /// All links drop, duplicate and reorder messages for a while.
     LossyNet,
-    /// Every link slow by up to half a second.
+    /// All links delay messages by up to 300 ms.
     SlowNet,
-    /// A connection breaks and comes back.
+    /// A connection breaks and is reestablished.
     Reset,
-    /// The process ends and starts again: memory is gone, the disk is as it was written.
+    /// The process is killed and restarted. Its memory is lost, but completed disk writes are kept.
     Kill,
     KillLeader,
     KillAll,
-    /// The machine loses power: what was not synced is lost or torn.
+    /// The machine loses power. Unsynced writes are lost or torn.
     Power,
     PowerAll,
-    /// The process stands still (SIGSTOP) for up to 3 s.
+    /// The process is paused, as by SIGSTOP, for up to 3 s.
     Pause,
     PauseLeader,
-    /// The next write of log or state fails: the process stops, and starts again.
+    /// The next write to the log or the state fails, so the process stops and is restarted.
     WriteError,
-    /// Every write takes 100 ms to 2 s.
+    /// Every disk write takes an extra 100 ms to 2 s.
     SlowDisk,
-    /// One write does not return for a while.
+    /// One disk write on the leader blocks for a while.
     StallDisk,
-    /// A synced record of the log goes bad, and the machine restarts: it must not take part again.
+    /// A synced log record is corrupted and the machine restarts. The node must not rejoin the cluster.
     Rot,
     TransferLeader,
     TakeSnapshot,
-    /// Snapshot transfers under way break.
+    /// All snapshot transfers in progress fail.
     BreakTransfers,
-    /// The apply side stands still.
+    /// A node's apply loop stalls.
     StallApply,
-    /// The wall clock jumps.
+    /// A node's wall clock jumps forward or backward.
     ClockJump,
-    /// An agent stands still beyond its lease, wakes, and goes on as if nothing had been.
+    /// An agent is paused for longer than its lease, and then continues without knowing it.
     PauseAgent,
-    /// An agent's process dies; another one registers under its name.
+    /// An agent's process crashes, and a new process registers with the same agent id.
     CrashAgent,
     /// An agent moves to another node.
     MoveAgent,
-    /// An empty directory is started and invited, as a voter or a learner.
+    /// An empty node is started and added as a voter or a learner.
     AddMember,
-    /// A member is removed, the leader among them; at least three voters stay.
+    /// A member, possibly the leader, is removed. At least three voters remain.
     RemoveMember,
-    /// A node is lost for good; an empty directory takes its name and, by one command, its place.
-    /// One at a time.
+    /// A node is lost permanently, and an empty node with the same id replaces it through a single command. Only one node is lost
+    /// at a time.
     ReplaceMember,
 }
 
-/// How a run of a profile is set up. Drawn from the seed within the profile's bounds.
+/// The parameters of one run. They are derived from the seed, within the limits of the profile.
 #[derive(Clone, Debug)]
 pub struct Budget {
     pub kinds: &'static [(Kind, u32)],
-    /// Faults in the first phase, which lasts `fault_us`.
+    /// Number of faults in the first phase, which lasts `fault_us`.
     pub faults: u64,
     pub fault_us: u64,
-    /// Whether tasks, agents and clients use what they share: see [`Profile::Shared`].
+    /// Whether the workload uses locks, budgets, quotas, claims, questions and bids. See [`Profile::Shared`].
     pub shares: bool,
-    /// See [`Profile::Steps`].
+    /// Whether tasks record steps. See [`Profile::Steps`].
     pub steps: bool,
-    /// See [`Profile::Blobs`].
+    /// Whether the workload uses blobs. See [`Profile::Blobs`].
     pub blobs: bool,
-    /// Some tasks end every process that runs them, and attempts save checkpoints.
+    /// Whether clients set short retention limits. See [`Profile::Retention`].
+    pub forgets: bool,
+    /// The time until which the nodes report that they support only machine version 9, or 0 to start at the newest version.
+    pub upgrade_us: u64,
+    /// Whether some tasks crash every agent that runs them, and attempts save checkpoints.
     pub crashes: bool,
-    /// Most agents fetch a task ahead.
+    /// Whether most agents prefetch a task.
     pub fetches_ahead: bool,
-    /// Client operations of the whole run.
+    /// Number of client operations in the whole run.
     pub operations: u32,
     pub clients: usize,
     pub agents: usize,
-    /// Basis points of messages, all the time.
+    /// Fraction of messages that are dropped while no fault is active, in basis points (1/10,000).
     pub drop_bp: u64,
     pub duplicate_bp: u64,
     pub reorder_bp: u64,
-    /// One-way delay of a message.
+    /// Range of the one-way delay of a message.
     pub delay_us: (u64, u64),
-    /// Duration of a synced write.
+    /// Range of the duration of a synced write.
     pub sync_us: (u64, u64),
     pub skew_ms_max: u64,
     pub keep_entries: u64,
     pub flush_dirty_ms: u64,
-    /// Empty directories that can be taken in.
+    /// Number of empty hosts that can be added to the cluster.
     pub spares: usize,
-    /// Bytes of entries kept in memory; older ones are read back from disk.
+    /// Maximum total size of the log entries kept in memory. Older entries are read from disk.
     pub tail_bytes_max: usize,
-    /// Bytes of entries in one append: small ones make a follower catch up in many steps.
+    /// Maximum total size of the entries in one append. With a small value, a follower needs many messages to catch up.
     pub message_bytes_max: u64,
 }
 
@@ -250,7 +258,8 @@ const EVERYTHING: &[(Kind, u32)] = &[
 ];
 
 impl Profile {
-    /// What seeds go round. The others stand apart: one profile more would turn every seed on record into another run.
+    /// The profiles that seeds cycle through by default. The others must be requested by name, because adding a profile here
+    /// would change the run of every recorded seed.
     pub const ALL: [Profile; 9] = [
         Profile::Calm,
         Profile::Partition,
@@ -278,14 +287,18 @@ impl Profile {
             Profile::Ahead => "ahead",
             Profile::Steps => "steps",
             Profile::Blobs => "blobs",
+            Profile::Retention => "retention",
         }
     }
 
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs]).find(|p| p.name() == name)
+        Self::ALL
+            .into_iter()
+            .chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs, Self::Retention])
+            .find(|p| p.name() == name)
     }
 
-    /// The budget of one seed.
+    /// Chooses random parameters for one simulation run with this profile.
     pub fn budget(self, rng: &mut Rng) -> Budget {
         let kinds = match self {
             Profile::Calm => CALM,
@@ -297,7 +310,7 @@ impl Profile {
             Profile::Snapshot => SNAPSHOT,
             Profile::Agents => AGENTS,
             Profile::Blobs => [PARTITION, CRASH][rng.below(2) as usize],
-            Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps => EVERYTHING,
+            Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps | Profile::Retention => EVERYTHING,
         };
         let mut budget = Budget {
             kinds,
@@ -306,6 +319,8 @@ impl Profile {
             shares: matches!(self, Profile::Shared | Profile::Steps | Profile::Blobs),
             steps: matches!(self, Profile::Steps | Profile::Blobs),
             blobs: self == Profile::Blobs,
+            forgets: self == Profile::Retention,
+            upgrade_us: 0,
             crashes: self == Profile::Agents,
             fetches_ahead: self == Profile::Ahead,
             operations: 304,
@@ -332,7 +347,11 @@ impl Profile {
         if rng.chance(1_500) {
             budget.delay_us = (2_000, 20_000);
         }
-        if self == Profile::Snapshot || (self == Profile::Everything && rng.chance(5_000)) {
+        if self == Profile::Retention {
+            budget.upgrade_us = rng.range(1_000_000, 5_000_000);
+            budget.fetches_ahead = rng.chance(3_000);
+        }
+        if matches!(self, Profile::Snapshot | Profile::Retention) || (self == Profile::Everything && rng.chance(5_000)) {
             budget.keep_entries = rng.range(8, 60);
             budget.flush_dirty_ms = rng.range(100, 1_000);
             budget.tail_bytes_max = rng.range(256, 8_192) as usize;

@@ -1,16 +1,16 @@
-//! What will happen, in order of time; equal times in order of arrival.
+//! The simulator's event queue. Events are ordered by time, and by insertion order if their times are equal.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// True time of the simulation, in µs since its start.
+/// True simulated time, in microseconds since the start of the run.
 pub type Time = u64;
 
-/// Bits of the place, below those of the number.
+/// Number of low bits in a heap key that hold the event's index in `places`. The next bits hold its sequence number.
 const PLACE_BITS: u32 = 24;
 
-/// Time, then number, then place, in one number: the heap compares these and moves them about without a
-/// branch, while what will happen stays in its place.
+/// Packs an event's time, sequence number and storage index into one integer. Keeping only these integers in the heap is faster
+/// than comparing and moving the events themselves.
 fn timed(at: Time, number: u64, place: usize) -> u128 {
     debug_assert!(place < 1 << PLACE_BITS && number < 1 << (u64::BITS - PLACE_BITS));
     u128::from(at) << u64::BITS | u128::from(number << PLACE_BITS | place as u64)

@@ -1,4 +1,5 @@
-//! What the raft loop of a simulated node is lent, and what it asked for.
+//! Implements `RaftHost` for a simulated node. It gives the Raft loop a simulated disk and work queues, and collects the loop's
+//! other requests.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,8 @@ use crate::rng::Rng;
 use crate::storage::Answers;
 use crate::world::World;
 
-/// Lent for one call of the loop; what it asked for is done afterwards.
+/// The environment for one call of a simulated node's Raft loop. It collects the loop's requests in `asked`, and the simulator
+/// carries them out after the call.
 pub struct RaftSide<'a> {
     at: usize,
     disk: &'a mut Disk,
@@ -39,17 +41,18 @@ pub enum Asked {
     Told(Effect),
 }
 
-/// Why a node does not go on, if it is no defect.
+/// The reason why a simulated node halted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     Killed,
     Removed,
-    /// It fences or retires itself, which nothing here gives a reason for.
+    /// The node concluded that its data is damaged or outdated and took itself out of service. The simulator never causes that
+    /// condition, so it reports this as a violation.
     Fenced,
 }
 
 impl World {
-    /// The raft loop of a running node, and what it needs.
+    /// Returns a running node's Raft loop and the simulated environment to call it with, or `None` if the node is down.
     pub(crate) fn raft_side(&mut self, at: usize) -> Option<(&mut RaftLoop, RaftSide<'_>)> {
         let Host { disk, process, fail_next_write, .. } = &mut self.hosts[at];
         let process = process.as_mut()?;
@@ -102,7 +105,8 @@ impl RaftHost for RaftSide<'_> {
 
     fn dropped(&mut self) {}
 
-    /// No time passes: nothing else happens to a node that waits.
+    /// Writes all queued log requests immediately. The real node blocks until its identity is saved, so no other event needs to
+    /// be simulated in between.
     fn identity_saved(&mut self) -> Result<(), String> {
         while let Some(request) = self.log.take(|| self.log_queue.pop_front()) {
             self.log.write(&mut self.disk.log, request, &mut Answers::default()).map_err(|e| e.to_string())?;
@@ -113,7 +117,7 @@ impl RaftHost for RaftSide<'_> {
     fn bootstrapped(&mut self) -> Result<Option<(LogBase, HardState)>, String> {
         if self.fault_rng.chance(500) {
             self.ended = Some(Ended::Killed);
-            return Err("killed between its identity and its first rows".to_owned());
+            return Err("killed after saving its identity and before writing its initial rows".to_owned());
         }
         while let Some(request) = self.apply.take(|| self.apply_queue.pop_front()) {
             let mut side = ApplySide {

@@ -1,4 +1,4 @@
-//! What a node's raft loop does in one turn, and where what it asks for goes.
+//! Runs one turn of a node's Raft loop and dispatches the resulting requests.
 
 use codec::peer::{Lane, PeerBody};
 use loops::{Fetch, Input, Next, SnapshotNews};
@@ -11,7 +11,7 @@ use crate::network::Fate;
 use crate::raft_side::{Asked, Ended};
 use crate::world::{Delivery, SimEvent, World};
 
-/// A process that stopped because its disk failed is started again after about this long.
+/// Minimum delay before a process that stopped because of a disk failure is restarted.
 const RESTART_US: u64 = 400_000;
 
 impl World {
@@ -31,7 +31,7 @@ impl World {
         let Some(process) = &mut host.process else { return Ok(()) };
         let inbox = &mut process.inbox;
         let stepped = process.raft.step(mono_us, wall_us, || inbox.pop_front().map(Input::Event));
-        stepped.expect("nobody asks for a halt");
+        stepped.expect("the simulator should never send a halt input");
         let Some((raft, mut side)) = self.raft_side(at) else { return Ok(()) };
         let effects = raft.ready(&mut side);
         self.trace.fold(now, 1, at as u64, effects.len() as u64);
@@ -74,14 +74,15 @@ impl World {
     fn halted(&mut self, at: usize, reason: &str, ended: Option<Ended>) -> Result<(), Violation> {
         match ended {
             None => return Err(self.violation("halt", format!("n{} stops: {reason}", at + 1))),
-            // Nothing damages a state or a synced log here: whoever says so is wrong.
+            // A node fences itself (stops serving) when it finds its data damaged. The simulator never corrupts a running node,
+            // so this is always a bug.
             Some(Ended::Fenced) => return Err(self.violation("no fence without damage", format!("n{}: {reason}", at + 1))),
             Some(Ended::Killed) => {
                 self.trace.say(self.now, || format!("n{}: {reason}", at + 1));
                 self.crash(at, Crash::Kill, RESTART_US);
             }
             Some(Ended::Removed) => {
-                self.trace.say(self.now, || format!("n{}: was removed, and stops for good", at + 1));
+                self.trace.say(self.now, || format!("n{}: was removed and stops permanently", at + 1));
                 self.stop(at, Crash::Kill);
                 self.hosts[at].part = Part::Gone;
             }
@@ -95,7 +96,7 @@ impl World {
         self.queue.push(when, SimEvent::Fetched { at, number, fetch });
     }
 
-    /// An effect for callers, for peers' addresses, or for the sender of snapshots.
+    /// Handles a notification from the Raft loop, such as a completed request, a peer to connect to or a snapshot to send.
     fn on_notice(&mut self, at: usize, effect: Effect) -> Result<(), Violation> {
         let now = self.now;
         let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
@@ -116,7 +117,7 @@ impl World {
                     if let Some(Waiter::Beat { agent, registration, sent }) =
                         process.and_then(|p| p.waiters.remove(&answer.token))
                     {
-                        self.beaten(agent, registration, sent, &answer)?;
+                        self.beaten(at, agent, registration, sent, &answer)?;
                     }
                 }
             }
@@ -131,7 +132,8 @@ impl World {
                     self.dial_soon(at, other);
                 }
             }
-            // All but observers are dialled here: what a node does not dial it only hears more often.
+            // Only observers use this list of peers. The simulator always connects all other nodes to each other, and the extra
+            // connections are harmless.
             Effect::DialPeers(peers) => self.dials(at, peers),
             _ => {}
         }
@@ -152,7 +154,7 @@ impl World {
         }
     }
 
-    /// A disk that failed stops the node; the supervisor starts it again.
+    /// Stops a node after a disk failure and schedules its restart.
     pub(crate) fn halt_on_disk(&mut self, at: usize, reason: &str) {
         self.trace.say(self.now, || format!("n{}: {reason}: stops", at + 1));
         let down_us = RESTART_US + self.rng.below(RESTART_US);

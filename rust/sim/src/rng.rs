@@ -1,7 +1,7 @@
-//! The simulator's only source of chance: xoshiro256++ (Blackman, Vigna, 2019), seeded by SplitMix64.
+//! The simulator's only source of randomness: xoshiro256++ (Blackman, Vigna, 2019), seeded by SplitMix64.
 //!
-//! Streams of one seed are independent of each other: a fault that is left out while a failing seed
-//! is shrunk does not change what the network or the clients draw.
+//! Each seed has several independent streams of random numbers. Repeating a failing run without one of its faults therefore does
+//! not change the numbers that the network or the clients draw.
 
 #[derive(Clone, Debug)]
 pub struct Rng([u64; 4]);
@@ -15,7 +15,7 @@ fn splitmix(state: &mut u64) -> u64 {
 }
 
 impl Rng {
-    /// Stream number `stream` of `seed`.
+    /// Creates the generator for stream number `stream` of `seed`.
     pub fn new(seed: u64, stream: u64) -> Self {
         let mut state = seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93).rotate_left(32);
         Self(std::array::from_fn(|_| splitmix(&mut state)))
@@ -34,17 +34,17 @@ impl Rng {
         result
     }
 
-    /// A number below `bound` (which is not 0). The bias of the multiplication is below 2⁻⁴⁰ here.
+    /// Returns a random number below `bound`, which must not be 0. For the bounds used here, the bias is below 2⁻⁴⁰.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.number()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number in `[low, high)`.
+    /// Returns a random number in `[low, high)`.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
         low + self.below((high - low).max(1))
     }
 
-    /// True in `bp` of 10,000 cases.
+    /// Returns true with a probability of `bp` in 10,000.
     pub fn chance(&mut self, bp: u64) -> bool {
         bp > 0 && self.below(10_000) < bp
     }
@@ -53,7 +53,7 @@ impl Rng {
         if items.is_empty() { None } else { items.get(self.below(items.len() as u64) as usize) }
     }
 
-    /// One of the items, by weight; the weights must not all be 0.
+    /// Picks a random item with a probability proportional to its weight. At least one weight must be nonzero.
     pub fn weighted<T: Copy>(&mut self, items: &[(T, u32)]) -> T {
         let mut at = self.below(items.iter().map(|(_, w)| u64::from(*w)).sum());
         for (item, weight) in items {
@@ -65,7 +65,7 @@ impl Rng {
         items[0].0
     }
 
-    /// A duration that is mostly near `low` and now and then near `high`.
+    /// Returns a random duration that is usually near `low` and occasionally near `high`.
     pub fn skewed(&mut self, low: u64, high: u64) -> u64 {
         let shift = self.below(6);
         low + self.below(((high - low) >> shift).max(1))

@@ -1,4 +1,4 @@
-//! One run: set the world up, let it go, report.
+//! Sets up the simulated cluster for one seed, runs it and builds the report.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,12 +15,12 @@ use crate::rng::Rng;
 use crate::trace::Trace;
 use crate::world::{Options, Report, SimEvent, World};
 
-/// What every seed must be at least; a smaller one is a defect of the simulator itself.
+/// Minimum number of events in a run. A run with fewer events, operations or faults indicates a bug in the simulator itself.
 const EVENTS_MIN: u64 = 10_000;
 const OPERATIONS_MIN: u32 = 300;
 const FAULTS_MIN: u32 = 20;
 
-/// Runs one seed. A panic of the code under test is a violation like any other.
+/// Runs one seed. A panic in the code under test is reported as a violation.
 pub fn run(options: &Options) -> Report {
     let mut world = World::new(options);
     let ended = catch_unwind(AssertUnwindSafe(|| world.begin_and_run()));
@@ -38,6 +38,7 @@ pub fn run(options: &Options) -> Report {
     report.trace = world.trace.hash();
     report.events = world.trace.events;
     report.tasks = world.invariants.tasks.known().len() as u32;
+    (report.answers, report.last_attempts) = (world.invariants.journal.answers, world.invariants.journal.last_attempts());
     (report.steps, report.wakes) = (world.invariants.steps.recorded() as u32, world.invariants.wakes.woken);
     report.elections = world.invariants.election.elections();
     report.entries = world.invariants.replay.last();
@@ -109,13 +110,14 @@ impl World {
         self.run()
     }
 
-    /// A whole run must be large enough to mean something. One that was shrunk need not be.
+    /// Returns a violation if the run had too few events, operations or faults to be a meaningful test. Runs that were reduced on
+    /// purpose are exempt.
     fn too_small(&self) -> Option<Violation> {
         let shrunk = self.options.faults.is_some() || self.options.operations.is_some();
         let (events, operations, faults) = (self.trace.events, self.report.operations, self.report.faults);
         let small = events < EVENTS_MIN || operations < OPERATIONS_MIN || faults < FAULTS_MIN;
         (small && !shrunk).then(|| {
-            let text = format!("{events} events, {operations} operations, {faults} faults");
+            let text = format!("the run had only {events} events, {operations} operations and {faults} faults");
             self.violation("size of a run", text)
         })
     }

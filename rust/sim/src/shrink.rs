@@ -1,12 +1,12 @@
-//! Makes a failing run smaller: fewer faults, fewer operations, while the same invariant breaks.
+//! Shrinks a failing run by removing faults and operations for as long as the same invariant is still violated.
 
 use crate::run::run;
 use crate::world::{Options, Report};
 
-/// Runs tried at most.
+/// Maximum number of runs to try while shrinking.
 const RUNS_MAX: usize = 300;
 
-/// The smallest options found that still break the same invariant, and their report.
+/// Returns the smallest options found that still violate the same invariant, and the report of that run.
 pub fn shrink(options: &Options, report: &Report) -> (Options, Report) {
     shrink_by(options, report, run)
 }
@@ -27,7 +27,7 @@ fn shrink_by(options: &Options, report: &Report, run: impl Fn(&Options) -> Repor
         }
         same
     };
-    // Halves, quarters, … of the faults, then one by one (ddmin, Zeller and Hildebrandt 2002).
+    // Try removing half of the faults, then a quarter, and so on down to single faults (ddmin, Zeller and Hildebrandt 2002).
     let mut chunk = best.0.faults.as_ref().map_or(0, Vec::len).div_ceil(2);
     while chunk > 0 {
         let mut at = 0;
@@ -59,7 +59,7 @@ mod tests {
     use crate::Violation;
     use crate::profile::Profile;
 
-    /// A bug that needs faults 3 and 7 and ten operations.
+    /// A fake run that fails only with faults 3 and 7 and at least ten operations.
     fn broken(options: &Options) -> Report {
         let planned = options.faults.clone().unwrap_or_else(|| (0..20).collect());
         let operations = options.operations.unwrap_or(300);
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_needed_is_left_out() {
+    fn unneeded_faults_and_operations_are_removed() {
         let options =
             Options { seed: 1, profile: Profile::Calm, voters: 3, observers: 0, faults: None, operations: None, print: false };
         let (smaller, report) = shrink_by(&options, &broken(&options), broken);

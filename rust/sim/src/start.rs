@@ -1,4 +1,4 @@
-//! Processes begin and end, and connections with them.
+//! Starts and stops the simulated node processes and manages the connections between them.
 
 use codec::log::Identity;
 use codec::peer::{Hello, PeerBody};
@@ -17,21 +17,24 @@ pub fn node_id(at: usize) -> String {
     format!("n{:03}", at + 1)
 }
 
-/// The machine of a node that has entered a cluster.
+/// The machine version at which a run with an upgrade starts.
+const OLD_MACHINE_VERSION: u32 = 9;
+
+/// Loads a node's state machine. Returns `None` if the node does not belong to a cluster yet.
 fn load_rows(rows: &MemoryState, identity: &Identity, incarnation: u64) -> Result<Option<ApplyDriver>, ApplyError> {
     if identity.cluster_id == 0 {
         return Ok(None);
     }
     if let (Ok(None), Some(bootstrap)) = (meta_of(rows), &identity.bootstrap) {
-        // Ended between saving who it is and writing the first rows.
-        write_first_rows(rows, bootstrap).expect("a state that works");
+        // The previous process ended after saving its identity but before writing the initial rows.
+        write_first_rows(rows, bootstrap).expect("the state should be usable");
     }
     ApplyDriver::load(rows, incarnation).map(Some)
 }
 
 impl World {
-    /// The members, with empty disks; or, with observers, as members of a cluster that exists
-    /// already, because a first configuration holds voters alone.
+    /// Creates the hosts with empty disks. If the run has observers or an upgrade, it also writes an already formed cluster to
+    /// the disks, because the normal bootstrap includes only voters and uses the newest machine version.
     pub(crate) fn make_hosts(&mut self) {
         let members = self.options.voters + self.options.observers;
         let count = members + self.budget.spares;
@@ -54,7 +57,7 @@ impl World {
                 restart_at: None,
             });
         }
-        if self.options.observers > 0 {
+        if self.options.observers > 0 || self.budget.upgrade_us > 0 {
             self.form_cluster();
         }
     }
@@ -88,7 +91,7 @@ impl World {
         let found = match host.disk.open() {
             Ok(found) => found,
             Err(error) if host.disk.is_rotten() => {
-                // As it should be: what is damaged takes no part, and keeps its files.
+                // This is the correct behaviour. A node with a damaged disk refuses to start and keeps its files.
                 self.trace.say(now, || format!("n{}: refuses its directory: {error}", at + 1));
                 return Ok(());
             }
@@ -141,7 +144,7 @@ impl World {
         Ok(())
     }
 
-    /// Ends the process of a node, and what its disk had not finished with it.
+    /// Stops a node's process and applies the effects of the crash to its disk.
     pub(crate) fn stop(&mut self, at: usize, how: Crash) {
         let host = &mut self.hosts[at];
         let Some(process) = host.process.take() else { return };
@@ -164,15 +167,15 @@ impl World {
         }
     }
 
-    // ---- connections -----------------------------------------------------------------------
+    // ---- Connections ----
 
     pub(crate) fn dial_soon(&mut self, a: usize, b: usize) {
         let when = self.now + self.rng.skewed(1_000, 200_000);
         self.queue.push(when, SimEvent::Dial { a, b });
     }
 
-    /// Whether a connection is to stand: all but observers are connected to each other, and an
-    /// observer to whom it dials.
+    /// Returns whether two nodes should be connected. All voters and learners connect to each other, and an observer connects
+    /// only to the nodes that it dials.
     pub(crate) fn wanted(&self, a: usize, b: usize) -> bool {
         let dials = |from: usize, to: usize| {
             let process = self.hosts[from].process.as_ref();
@@ -181,7 +184,7 @@ impl World {
         !(self.hosts[a].observer || self.hosts[b].observer) || dials(a, b) || dials(b, a)
     }
 
-    /// An observer says whom it dials, and nobody else.
+    /// Sets the peers that an observer connects to, and closes its other connections. This has no effect on other nodes.
     pub(crate) fn dials(&mut self, at: usize, peers: Vec<(String, String)>) {
         let host = &mut self.hosts[at];
         let Some(process) = host.process.as_mut().filter(|_| host.observer) else { return };
@@ -205,15 +208,16 @@ impl World {
         Some(Hello { cluster_id, you_were_removed, ..process.hello.clone() })
     }
 
-    /// Connects two nodes, if both run and nothing is in the way. A node that has just entered its
-    /// cluster says a new Hello on the connection that stands.
+    /// Connects two nodes if both are running and the link is not blocked. If they are already connected, they exchange a new
+    /// `Hello`, as a node does after joining its cluster.
     pub(crate) fn dial(&mut self, a: usize, b: usize) {
         if !self.network.open(a, b) || !self.network.open(b, a) || !self.wanted(a, b) {
             return;
         }
         let (Some(of_a), Some(of_b)) = (self.hello(a, b), self.hello(b, a)) else { return };
         if of_a.you_were_removed || of_b.you_were_removed {
-            // The stream is closed after the Hello.
+            // One of the nodes was removed from the cluster. Deliver the `Hello` that notifies it of its removal, but do not
+            // establish the connection.
             for (at, hello) in [(b, of_a), (a, of_b)] {
                 if hello.you_were_removed {
                     self.notify(at, Event::PeerUp { hello });
@@ -245,7 +249,8 @@ impl World {
     pub(crate) fn deliver(&mut self, delivery: Delivery) {
         let Delivery { from, to, connection, body } = delivery;
         if self.network.connection(from, to) != connection {
-            // An older stream's bytes may still come, but only a Raft message is of use then.
+            // The message was sent on a connection that has since closed, so it is normally lost. A Raft message is still
+            // delivered if the network is reordering messages and the nodes have reconnected.
             let late = matches!(body, PeerBody::Raft(_)) && self.network.weather.reorder_bp > 0;
             if !late || !self.network.connected(from, to) {
                 return;
@@ -257,15 +262,20 @@ impl World {
                 let from = self.hosts[from].raft_id;
                 self.transfer_news(to, SnapshotNews::Answer { from, answer });
             }
-            body => {
+            mut body => {
+                if let PeerBody::NodeReport(report) = &mut body
+                    && self.now < self.budget.upgrade_us
+                {
+                    report.machine_version_max = OLD_MACHINE_VERSION;
+                }
                 let from = self.hosts[from].raft_id;
                 self.notify(to, Event::Received { from, body });
             }
         }
     }
 
-    /// A cluster that exists already: voters with a first entry behind them, and observers that are
-    /// members, all with the same state.
+    /// Sets up an existing cluster. All voters and observers are members, and start with the same state after the first log
+    /// entry.
     fn form_cluster(&mut self) {
         use codec::log::{Bootstrap, BootstrapMember, HardState, LogBase};
         use codec::row::{self, Cf, Change, MemberRole, MemberRow, MetaRow};
@@ -287,9 +297,12 @@ impl World {
         }
         let hash = self.invariants.hash_of(&rows);
         for change in rows.iter_mut().filter(|c| c.cf == Cf::Meta) {
-            let mut meta: MetaRow = row::decode(change.value.as_deref().unwrap_or_default()).expect("a meta row");
+            let mut meta: MetaRow = row::decode(change.value.as_deref().unwrap_or_default()).expect("the meta row should decode");
             (meta.applied_index, meta.applied_term, meta.hash) = (1, 1, hash.to_vec());
             meta.cluster_us = bootstrap.wall_us;
+            if self.budget.upgrade_us > 0 {
+                meta.machine_version = OLD_MACHINE_VERSION;
+            }
             change.value = Some(row::encode(&meta));
         }
         self.invariants.formed(&rows);
@@ -302,10 +315,10 @@ impl World {
                 bootstrap: Some(bootstrap.clone()),
                 ..Identity::default()
             };
-            host.disk.log.save_identity(&identity).expect("a log that works");
-            host.disk.log.install(base.clone(), &HardState { term: 1, vote: 0, commit: 1 }).expect("a log that works");
-            host.disk.state.write(&rows).expect("a state that works");
-            host.disk.state.flush().expect("a state that works");
+            host.disk.log.save_identity(&identity).expect("the log should be usable");
+            host.disk.log.install(base.clone(), &HardState { term: 1, vote: 0, commit: 1 }).expect("the log should be usable");
+            host.disk.state.write(&rows).expect("the state should be usable");
+            host.disk.state.flush().expect("the state should be usable");
             host.disk.without_log = host.observer;
         }
     }

@@ -1,16 +1,15 @@
-//! What a node's other threads do: write the log in batches, apply, flush, copy, read old entries.
+//! Simulates a node's background threads, which write the log, apply entries, flush and copy the state, and read old entries.
 
-use loops::{ApplyRequest, DiskRequest, Fetch, Input, LogAnswers, LogBatch, LogRequest, read_entries, work_on_disk};
+use loops::{AgentNews, ApplyRequest, DiskRequest, Fetch, Input, LogAnswers, LogBatch, LogRequest, read_entries, work_on_disk};
 use node::{ApplyInput, Event};
 use store::LogStore;
 
-use crate::agent::AgentStep;
 use crate::apply_side::{ApplySide, Told};
 use crate::host::Host;
 use crate::invariant::Violation;
 use crate::world::{SimEvent, World};
 
-/// What the log writer has answered.
+/// Collects the log writer's notifications.
 #[derive(Default)]
 pub struct Answers {
     persisted: Option<u64>,
@@ -32,15 +31,15 @@ impl LogAnswers for Answers {
 }
 
 impl World {
-    /// How much longer the disk takes at the moment.
+    /// Returns the extra latency of the node's disk at the moment, in microseconds.
     pub(crate) fn slowness(&mut self, at: usize) -> u64 {
         let (by_us, until) = self.hosts[at].slow_disk;
         if until > self.now { self.rng.range(by_us / 2, by_us + 1) } else { 0 }
     }
 
-    // ---- the log writer --------------------------------------------------------------------
+    // ---- Log writer ----
 
-    /// Takes what waits, up to a bound, unless a write is under way.
+    /// Starts writing the next batch of queued log requests, unless a write is already in progress.
     pub(crate) fn start_log(&mut self, at: usize) {
         loop {
             let host = &mut self.hosts[at];
@@ -50,7 +49,7 @@ impl World {
             }
             let Some(work) = process.log.take(|| process.log_queue.pop_front()) else { return };
             if matches!(work, LogRequest::Truncate { .. }) {
-                // Not synced: no time passes.
+                // A truncation is not synced, so it takes no simulated time.
                 if let Err(error) = process.log.write(&mut host.disk.log, work, &mut Answers::default()) {
                     self.halt_on_disk(at, &error.to_string());
                     return;
@@ -79,7 +78,7 @@ impl World {
         self.trace.fold(now, 2, at as u64, 0);
         let failing = std::mem::take(&mut host.fail_next_write);
         if failing {
-            // What the disk holds after a failed sync is unknown: the batch may be there, whole.
+            // After a failed sync the contents of the disk are unknown, so the batch may have been written completely.
             if let LogRequest::Persist(batch) = &work
                 && self.rng.chance(5_000)
             {
@@ -106,7 +105,7 @@ impl World {
         Ok(())
     }
 
-    // ---- the apply thread ------------------------------------------------------------------
+    // ---- Apply thread ----
 
     pub(crate) fn start_apply(&mut self, at: usize) {
         let now = self.now;
@@ -153,7 +152,7 @@ impl World {
         let (rng, invariants) = (&mut self.rng, &mut self.invariants);
         let mut side = ApplySide { at, disk, fail_next_write, rng, invariants, told: Told::default() };
         let done = process.apply.apply(request, &mut side);
-        let (told, leads) = (side.told, process.apply.leader_term().is_some());
+        let (mut told, leads) = (side.told, process.apply.leader_term().is_some());
         match done {
             Err(reason) if told.write_failed => {
                 self.halt_on_disk(at, &reason);
@@ -165,10 +164,10 @@ impl World {
         if let Some(index) = told.applied {
             self.trace.fold(now, 3, at as u64, index);
         }
-        for agent in told.agents {
-            if let Some(index) = self.agents.iter().position(|a| a.id == *agent && a.node == at) {
-                let (serial, when) = (self.agents[index].serial, now + self.rng.range(500, 5_000));
-                self.queue.push(when, SimEvent::Agent { agent: index, serial, step: AgentStep::Poll });
+        for agent in 0..self.agents.len() {
+            let news = told.agents.remove(self.agents[agent].id.as_str());
+            if let Some(news) = if told.installed { Some(AgentNews::all()) } else { news } {
+                self.note_news(at, agent, news);
             }
         }
         if leads && told.applied.is_some() {
@@ -180,7 +179,7 @@ impl World {
         Ok(())
     }
 
-    // ---- the disk thread -------------------------------------------------------------------
+    // ---- Disk thread ----
 
     pub(crate) fn ask_disk(&mut self, at: usize, request: DiskRequest) {
         if let Some(process) = &mut self.hosts[at].process {

@@ -1,4 +1,4 @@
-//! The trace of a run: a hash over everything that happened, and on request the text of it.
+//! The trace of a run: a hash of everything that happened, and optionally a printed log.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -15,7 +15,7 @@ impl Trace {
         Self { hash: 0, events: 0, print }
     }
 
-    /// Something happened: `kind` names it, `a` and `b` are its numbers.
+    /// Adds an event to the hash. `kind` identifies the type of event, and `a` and `b` are its parameters.
     pub fn fold(&mut self, at: Time, kind: u64, a: u64, b: u64) {
         let mut hash = self.hash;
         for part in [at ^ kind << 56, a, b] {
@@ -24,7 +24,7 @@ impl Trace {
         self.hash = hash;
     }
 
-    /// Bytes that left a node.
+    /// Adds the bytes of a sent message to the hash.
     pub fn fold_bytes(&mut self, bytes: &[u8]) {
         self.hash = xxh3_64_with_seed(bytes, self.hash);
     }

@@ -1,5 +1,5 @@
-//! Snapshots on their way: sent one at a time (`runtime::snapshot_out`), received into a directory
-//! of their own and checked (`runtime::snapshot_in`), installed by log and apply side together.
+//! Simulates snapshot transfers. A node sends one at a time (like `runtime::snapshot_out`). The receiver stores it in a new
+//! directory and verifies it (like `runtime::snapshot_in`), and then the log writer and the apply loop install it.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::host::Transfer;
 use crate::invariant::Violation;
 use crate::world::{SimEvent, World};
 
-/// Time for the receiver to verify and install what it has.
+/// Time that the receiver has to verify and install a snapshot.
 const INSTALL_TIMEOUT_US: u64 = 20_000_000;
 
 impl World {
@@ -42,7 +42,7 @@ impl World {
         self.queue.push(when, SimEvent::SnapshotArrives { from: at, number, transfer: Box::new(transfer), connection });
     }
 
-    /// The transfer of this number, if it is still under way, has ended.
+    /// Finishes the transfer with the given number, if it is still in progress.
     pub(crate) fn transfer_ended(&mut self, from: usize, number: u64, transfer: u64, installed: bool) {
         let Some(process) = self.hosts[from].process(number) else { return };
         let Some(sending) = process.sending.take_if(|t| t.number == transfer) else { return };

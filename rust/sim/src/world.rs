@@ -1,4 +1,4 @@
-//! The simulated cluster, and the loop that lets one thing happen after the other.
+//! The simulated cluster and the main loop that processes its events in order.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +19,10 @@ use crate::queue::{Queue, Time};
 use crate::rng::Rng;
 use crate::trace::Trace;
 
-/// Something that will happen. `number` is that of the process it happens to.
+/// A scheduled simulator event. In its variants, `at` is an index into `hosts`, and `number` identifies the process on that host,
+/// so that events from before a restart can be ignored.
 pub enum SimEvent {
-    /// The raft thread takes what is in its inbox.
+    /// The Raft thread processes its inbox.
     Turn {
         at: usize,
         number: u64,
@@ -87,13 +88,13 @@ pub enum SimEvent {
         planned: usize,
         blocked: bool,
     },
-    /// A lost node's place is asked for.
+    /// The operator requests the replacement of a lost node.
     Member,
     Restart {
         at: usize,
         number: u64,
     },
-    /// The end of a phase, or a look whether it can end.
+    /// Checks whether the current phase of the run can end.
     Phase,
 }
 
@@ -104,23 +105,23 @@ pub struct Delivery {
     pub body: PeerBody,
 }
 
-/// What a run is asked to be.
+/// The options of one run.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub seed: u64,
     pub profile: Profile,
     pub voters: usize,
-    /// Members beside the voters, which tail the committed log through the tree.
+    /// Number of observers, which are nodes that receive the committed log but do not vote.
     pub observers: usize,
-    /// Only these planned faults happen; `None` for all.
+    /// The numbers of the planned faults to inject, or `None` to inject all of them.
     pub faults: Option<Vec<u32>>,
-    /// At most this many client operations.
+    /// Maximum number of client operations, or `None` to use the profile's default.
     pub operations: Option<u32>,
-    /// Print what happens.
+    /// Whether to print the trace.
     pub print: bool,
 }
 
-/// What a run came to.
+/// The result and statistics of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub violation: Option<Violation>,
@@ -132,15 +133,19 @@ pub struct Report {
     pub reads: u32,
     pub faults: u32,
     pub tasks: u32,
-    /// Steps that were recorded, and suspended tasks that went on.
+    /// Number of steps that were recorded. `wakes` is the number of suspended tasks that resumed.
     pub steps: u32,
     pub wakes: u32,
+    /// Number of answers that clients gave to a question identified by its id. The next field, `last_attempts`, counts the tasks
+    /// that were cancelled while suspended.
+    pub answers: u32,
+    pub last_attempts: u32,
     pub elections: u64,
     pub entries: u64,
     pub snapshots: u32,
     pub restarts: u32,
     pub simulated_ms: u64,
-    /// Numbers of the planned faults that happened.
+    /// Numbers of the planned faults that were injected.
     pub planned: Vec<u32>,
 }
 
@@ -160,20 +165,20 @@ pub struct World {
     pub phase: Phase,
     pub next_token: u64,
     pub next_transfer: u64,
-    /// Chance in disks, threads and processes.
+    /// The random generator for the behaviour of disks, threads and processes.
     pub rng: Rng,
     pub fault_rng: Rng,
-    /// A directory that was lost for good, and the spare that is to take its place.
+    /// The host that was permanently lost and the spare host that will replace it.
     pub lost: Option<(usize, usize)>,
-    /// Members whose removal was ever asked for.
+    /// Node ids of all members whose removal has been requested.
     pub asked_away: BTreeSet<String>,
 }
 
-/// A stop for runs that do not end, in events.
+/// Maximum number of events in a run. A run that exceeds it is reported as a liveness violation.
 const EVENTS_MAX: u64 = 20_000_000;
 
 impl World {
-    /// Lets everything happen until the run ends or an invariant breaks.
+    /// Processes events until the run ends or an invariant is violated.
     pub fn run(&mut self) -> Result<(), Violation> {
         while let Some((at, what)) = self.queue.pop() {
             self.now = at;
@@ -183,10 +188,10 @@ impl World {
                 return Ok(());
             }
             if self.trace.events > EVENTS_MAX {
-                return Err(self.violation("liveness", format!("no end after {EVENTS_MAX} events")));
+                return Err(self.violation("liveness", format!("the run did not finish within {EVENTS_MAX} events")));
             }
         }
-        Err(self.violation("liveness", "nothing happens any more".to_owned()))
+        Err(self.violation("liveness", "the event queue became empty before the run finished".to_owned()))
     }
 
     pub fn violation(&self, invariant: &'static str, text: String) -> Violation {
@@ -247,13 +252,13 @@ impl World {
         }
     }
 
-    /// Position of a member by its raft id. They are given out in order.
+    /// Returns the index in `hosts` of the host with this Raft id. Ids are assigned in order, starting at 1.
     pub fn host_of(&self, raft_id: u64) -> Option<usize> {
         let at = raft_id.checked_sub(1)? as usize;
         (at < self.hosts.len()).then_some(at)
     }
 
-    /// Puts an event into a node's inbox; its raft thread wakes up soon.
+    /// Puts an event into a node's inbox and schedules its Raft thread to process it.
     pub fn notify(&mut self, at: usize, event: Event) {
         let soon = self.now + 5 + self.rng.below(200);
         if let Some(process) = &mut self.hosts[at].process {
@@ -274,7 +279,8 @@ impl World {
         }
     }
 
-    /// The member that leads, if exactly one says so in the newest term.
+    /// Returns the index in `hosts` of the node that considers itself leader. If several do, returns the one with the highest
+    /// term.
     pub fn leader(&self) -> Option<usize> {
         let leads = |host: &Host| {
             let process = host.process.as_ref()?;
@@ -283,7 +289,7 @@ impl World {
         (0..self.hosts.len()).filter_map(|at| leads(&self.hosts[at]).map(|term| (term, at))).max().map(|(_, at)| at)
     }
 
-    /// One of the nodes that take part, by a number drawn.
+    /// Picks a member of the cluster, using the random number `drawn`.
     pub fn some_node(&self, drawn: u64) -> usize {
         let members = self.hosts.iter().filter(|h| h.part == Part::Member).count().max(1);
         let nth = drawn as usize % members;
@@ -295,7 +301,8 @@ impl World {
         self.next_token
     }
 
-    /// Whether the process of `at` stands still; then the event is put off.
+    /// Returns the event if the node's process can handle it now. If the process is paused, reschedules the event and returns
+    /// `None`.
     pub fn paused(&mut self, at: usize, number: u64, what: SimEvent) -> Option<SimEvent> {
         let until = self.hosts[at].process(number).map_or(0, |p| p.paused_until);
         if until > self.now {
@@ -305,7 +312,7 @@ impl World {
         Some(what)
     }
 
-    /// Ends the process, and starts it again after a while.
+    /// Stops a node's process and schedules its restart after `down_us`.
     pub fn crash(&mut self, at: usize, how: Crash, down_us: Time) {
         if self.hosts[at].part != Part::Member {
             return;

@@ -1,4 +1,4 @@
-//! The simulator itself: a seed replays exactly, every profile runs, and a run is as large as it says.
+//! Tests the simulator itself: a seed replays exactly, every profile passes, and a run does a meaningful amount of work.
 
 use sim::{Options, Profile, Report, run};
 
@@ -13,17 +13,17 @@ fn clean(options: &Options) -> Report {
 }
 
 #[test]
-fn a_seed_twice_has_the_same_trace() {
+fn the_same_seed_produces_the_same_trace() {
     for profile in [Profile::Everything, Profile::Snapshot] {
         let (first, second) = (clean(&options(11, profile, 3)), clean(&options(11, profile, 3)));
         assert_eq!(first, second);
         let other = clean(&options(12, profile, 3));
-        assert_ne!(first.trace, other.trace, "another seed is another run");
+        assert_ne!(first.trace, other.trace, "different seeds must produce different traces");
     }
 }
 
 #[test]
-fn every_profile_holds_its_promises_at_three_voters() {
+fn every_profile_passes_with_three_voters() {
     for profile in Profile::ALL {
         let report = clean(&options(7, profile, 3));
         assert!(report.events >= 10_000 && report.operations >= 300 && report.faults >= 20, "{report:?}");
@@ -32,23 +32,29 @@ fn every_profile_holds_its_promises_at_three_voters() {
 }
 
 #[test]
-fn tasks_record_steps_and_wake_in_their_own_profile_alone() {
+fn only_the_steps_profile_records_steps() {
     let report = clean(&options(1, Profile::Steps, 3));
     assert!(report.steps > 0 && report.wakes > 0, "{report:?}");
     assert_eq!(clean(&options(1, Profile::Shared, 3)).steps, 0);
 }
 
 #[test]
-fn five_and_seven_voters_hold_theirs() {
+fn tasks_with_a_journal_are_answered_and_get_last_attempts() {
+    let reports = [2, 3].map(|seed| clean(&options(seed, Profile::Steps, 3)));
+    assert!(reports.iter().any(|report| report.answers > 0), "{reports:?}");
+    assert!(reports.iter().any(|report| report.last_attempts > 0), "{reports:?}");
+}
+
+#[test]
+fn five_and_seven_voters_pass() {
     for voters in [5, 7] {
         clean(&options(3, Profile::Everything, voters));
     }
 }
 
-/// A run with a part of its faults and operations is the same run up to where they are missed: what
-/// shrinking relies on is that it ends, and replays.
+/// Shrinking a failure reruns a seed with only some of its faults and operations. Such a run must finish and be reproducible.
 #[test]
-fn a_part_of_a_run_replays_as_well() {
+fn a_partial_run_is_reproducible() {
     let part = Options { faults: Some(vec![1, 4]), operations: Some(40), ..options(5, Profile::Crash, 3) };
     let (first, second) = (clean(&part), clean(&part));
     assert_eq!(first, second);

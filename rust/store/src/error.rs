@@ -1,56 +1,62 @@
-//! Why a store refused.
+//! Errors returned by the log store and the state store.
 
 use std::path::{Path, PathBuf};
 
 use codec::row::ReadError;
 use thiserror::Error;
 
-/// Bytes on the disk that cannot be what was written. The files stay as they are.
+/// Describes corrupted data on disk. The affected files are left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// The file or directory that is damaged.
+    /// The damaged file or directory.
     pub path: PathBuf,
-    /// What is wrong with it, with the positions involved.
+    /// A description of the problem, including the log positions involved.
     pub what: String,
 }
 
-/// A failure of a store. Only [`StoreError::Compacted`] and [`StoreError::Unavailable`] are part
-/// of normal work; after any other the node does not go on.
+/// An error from a store. [`StoreError::Compacted`] and [`StoreError::Unavailable`] occur in normal operation. After any other
+/// error the node cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum StoreError {
-    /// The node must neither vote nor campaign with this directory.
+    /// Data on disk is corrupted. The node must neither vote nor campaign with this data directory.
     #[error(
-        "{}: {}. This node's copy is damaged: it must not vote with it. Nothing was deleted; move the data directory \
-         aside, start the node on an empty one, and run `taskquorum cluster replace` to take it in again",
+        "{}: {}. This node's data is damaged and cannot be used safely. Nothing was deleted. Move the data \
+         directory aside, start the node with an empty one, and run `taskquorum cluster replace` to add it back to the \
+         cluster",
         .0.path.display(), .0.what
     )]
     Damaged(Damage),
-    #[error("{} is in use by {}: stop that process first, or give this node a data directory of its own",
+    #[error("{} is in use by {}. Stop that process first, or give this node its own data directory",
         .path.display(), holder(.pid))]
     Locked { path: PathBuf, pid: Option<u32> },
-    /// The directory belongs to someone else.
-    #[error("{}: {what}. Nothing was changed; start this node with its own data directory", .path.display())]
+    /// The data directory belongs to another node or cluster.
+    #[error("{}: {what}. Nothing was changed. Start this node with its own data directory", .path.display())]
     Foreign { path: PathBuf, what: String },
-    /// A newer release wrote it, or an option is out of bounds.
+    /// The data was written by a newer release, or an option is out of range.
     #[error("{0}")]
     Unusable(String),
-    /// The entries asked for are no longer in the log.
-    #[error("entries from {low} on were compacted: the log begins after {base}")]
+    /// The requested entries have been removed from the log.
+    #[error(
+        "cannot read log entries from index {low}: they were compacted, and the log now starts after index {base}. \
+         Read from a later index, or use a snapshot"
+    )]
     Compacted { low: u64, base: u64 },
-    /// The entries asked for are not in the log yet.
-    #[error("entries below {high} were asked for, but the log ends with {last}")]
+    /// The requested entries are not in the log yet.
+    #[error(
+        "cannot read log entries below index {high}: the log ends at index {last}. Retry when more entries have been written"
+    )]
     Unavailable { high: u64, last: u64 },
-    /// The caller broke a rule of the log; nothing was written.
-    #[error("refused to write: {0}")]
+    /// The write would violate an invariant of the log. Nothing was written.
+    #[error("refused to write to the log: {0}. This is a bug; restart the node and report it")]
     Rejected(String),
-    /// The disk or the database failed; the store is poisoned from here on.
-    #[error("{what}: {cause}")]
+    /// A disk or database operation failed. The store is poisoned, which means that it rejects all later calls.
+    #[error("{what}: {cause}. Check the disk, its free space and the permissions of the data directory")]
     Failed { what: String, cause: String },
-    /// A write met files that are not what was written; the store is poisoned from here on.
-    #[error("{what}: {cause}")]
+    /// A write found corrupted files. The store is poisoned, which means that it rejects all later calls.
+    #[error("{what}: {cause}. The database files are damaged. Replace this node if it does not recover after a restart")]
     Corrupt { what: String, cause: String },
-    /// An earlier write failed, with this error, so what the disk holds is unknown.
-    #[error("an earlier write failed ({0}): this node must stop, and start again from its disk")]
+    /// An earlier write failed with the contained error, so the contents of the disk are unknown.
+    #[error("this node must be restarted, because an earlier write failed: {0}")]
     Poisoned(Box<Self>),
 }
 
@@ -70,21 +76,21 @@ impl StoreError {
         Self::Damaged(Damage { path: path.into(), what: what.into() })
     }
 
-    /// What the calls after this failure are refused with.
+    /// Returns the error that all later calls get after this failure.
     pub(crate) fn poisons(&self) -> Self {
         Self::Poisoned(Box::new(self.clone()))
     }
 
-    /// Rows of the state in `path` could not be read.
+    /// Converts a failure to read rows from the state in `path` into a store error.
     pub fn unread(path: &Path, error: &ReadError) -> Self {
         match error {
-            ReadError::Damaged(_) => Self::damaged(path, error.to_string()),
+            ReadError::Damaged(what) => Self::damaged(path, format!("the state store cannot be read: {what}")),
             ReadError::Unanswered(cause) => Self::failed(format!("cannot read {}", path.display()), cause),
         }
     }
 
-    /// Whether bytes on the disk are not what was written. A disk that is full or fails, or a process without file descriptors or
-    /// memory, is no damage: the files are sound.
+    /// Returns whether the error means that data on disk is corrupted. A full or failing disk does not count, nor does a lack of
+    /// file descriptors or memory, because the files are intact in those cases.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Damaged(_) | Self::Corrupt { .. } => true,
@@ -93,7 +99,7 @@ impl StoreError {
         }
     }
 
-    /// Whether the node must stop: true for all but reads outside the log.
+    /// Returns whether the node must stop. This is true for every error except a read outside the range of the log.
     pub fn stops_node(&self) -> bool {
         !matches!(self, Self::Compacted { .. } | Self::Unavailable { .. })
     }

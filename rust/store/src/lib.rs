@@ -1,15 +1,16 @@
-//! What a node keeps on its disk: the Raft log and the replicated state.
+//! A node's storage on disk: the Raft log and the replicated state.
 //!
-//! What always holds:
-//! * a [`LogStore`] call that saves entries or hard state returns only when they are on the disk
-//!   together; a [`StateStore`] loses its unflushed rows together with their applied index;
-//! * a failed write or sync poisons the store: every later call is refused, nothing is retried;
-//! * nothing damaged is deleted or repaired: [`StoreError::Damaged`] says what it is and what to do.
+//! Invariants:
+//! * A [`LogStore`] call that saves entries or the hard state returns only when both are on disk. A [`StateStore`] can lose
+//!   unflushed rows in a crash. Its applied index then goes back with them, so the lost entries are applied again.
+//! * A failed write or sync poisons the store, which means that every later call is rejected. Nothing is retried.
+//! * Damaged data is never deleted or repaired. [`StoreError::Damaged`] describes the damage and what to do about it.
 //!
-//! Two implementations pass one conformance suite (`tests/conformance.rs`): [`memory`] for tests
-//! and the simulator, `rocks` (feature `rocks`, on by default) for everything else.
+//! There are two implementations, which pass the same conformance suite (`tests/conformance.rs`). [`memory`] is for tests and the
+//! simulator. `rocks` (feature `rocks`, on by default) is used everywhere else.
 
 mod error;
+pub mod live;
 mod log;
 pub mod memory;
 #[cfg(feature = "rocks")]

@@ -1,10 +1,10 @@
-//! The Raft log as a node sees it.
+//! The traits through which a node reads and writes its Raft log.
 
 use codec::log::{HardState, Identity, LogBase, LogEntry, chain_hash};
 
 use crate::StoreError;
 
-/// A place in the log: the entry there and the hash of the chain that ends with it.
+/// A position in the log: an entry's index and term, and a running hash (`chain`) of all entries up to and including that entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     pub index: u64,
@@ -17,49 +17,49 @@ impl Position {
         Self { index: base.index, term: base.term, chain: base.chain }
     }
 
-    /// The position after `entry` has been appended here.
+    /// Returns the position that results from appending `entry` at this position.
     pub fn after(self, entry: &LogEntry) -> Self {
         Self { index: entry.index, term: entry.term, chain: chain_hash(self.chain, entry) }
     }
 }
 
-/// Whether writes of the log wait for its tables to be flushed and merged.
+/// Describes whether RocksDB is delaying log writes until its flushes and compactions catch up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteStall {
-    /// Nothing is written until there is room.
+    /// Whether writes are blocked completely.
     pub stopped: bool,
-    /// Bytes a second that are let through; 0: as many as come.
+    /// The rate to which writes are throttled, in bytes per second, or 0 if they are not throttled.
     pub bytes_per_s: u64,
 }
 
-/// Reads beside the one writer, from any thread.
+/// Reads the log from any thread, concurrently with the single writer.
 pub trait LogReader: Send + Sync {
-    /// Entries `[low, high)`, as many as fit into `bytes_max` bytes of data but at least one.
-    /// Every record's checksum and the hash chain are verified.
+    /// Returns the entries in `[low, high)` that fit in `bytes_max` bytes of payload, and always at least one. Verifies each
+    /// record's checksum and the running hash that links it to the previous entry.
     ///
     /// # Errors
-    /// `Compacted`, `Unavailable`, `Damaged`, `Failed`.
+    /// Returns `Compacted`, `Unavailable`, `Damaged` or `Failed`.
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<LogEntry>, StoreError>;
 
-    /// A log without files never stalls.
+    /// Returns the current write stall. The default is for in-memory logs, which never stall.
     fn write_stall(&self) -> WriteStall {
         WriteStall::default()
     }
 }
 
-/// The log of one node. One owner writes; [`LogStore::reader`] lends reads to other threads.
+/// The Raft log of one node. It has a single writer, and other threads read through [`LogStore::reader`].
 pub trait LogStore: Send {
     fn identity(&self) -> Option<&Identity>;
 
-    /// Saves who this node is; synced.
+    /// Saves the node's identity and syncs it to disk.
     fn save_identity(&mut self, identity: &Identity) -> Result<(), StoreError>;
 
-    /// What stands before the first entry.
+    /// Returns the log's base, which is the position just before the first entry.
     fn base(&self) -> &LogBase;
 
     fn hard_state(&self) -> &HardState;
 
-    /// The newest entry, or the base of an empty log.
+    /// Returns the position of the last entry, or of the base if the log is empty.
     fn last(&self) -> Position;
 
     fn last_index(&self) -> u64 {
@@ -73,46 +73,47 @@ pub trait LogStore: Send {
     /// See [`LogReader::entries`].
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<LogEntry>, StoreError>;
 
-    /// Term of an entry or of the base; `None` outside.
+    /// Returns the term of the entry or base at `index`, or `None` if the index is outside the log.
     fn term(&self, index: u64) -> Result<Option<u64>, StoreError>;
 
     fn reader(&self) -> std::sync::Arc<dyn LogReader>;
 
-    /// One atomic synced write: the entries, in place of everything from the first one's index on,
-    /// and the hard state beside them. Without either it does nothing.
+    /// Saves the entries and the hard state in one atomic, synced write. The entries replace all existing entries from the first
+    /// one's index onward. Does nothing if there are no entries and no hard state.
     ///
     /// # Errors
-    /// `Rejected`, with nothing written, if the entries leave a gap, would replace a committed or
-    /// compacted one, or the hard state goes back. Any other error poisons the store.
+    /// Returns `Rejected` and writes nothing if the entries would leave a gap or replace a committed or compacted entry, or if
+    /// the hard state would move backward. Any other error poisons the store.
     fn append(&mut self, entries: &[LogEntry], hard_state: Option<&HardState>) -> Result<(), StoreError>;
 
-    /// Forgets the entries up to and with `base_index`. Not synced: a crash may bring them back.
-    /// An index at or below the base does nothing.
+    /// Removes the entries up to and including `base_index`. The removal is not synced, so a crash may undo it. Does nothing if
+    /// the index is at or below the current base.
     ///
     /// # Errors
-    /// `Unavailable` beyond the last entry; any failure poisons the store.
+    /// Returns `Unavailable` if the index is beyond the last entry. A failed write poisons the store.
     fn truncate_prefix(&mut self, base_index: u64) -> Result<(), StoreError>;
 
-    /// One synced write after a snapshot: the log is cleared, `base` (with the new state
-    /// directory's name) and the hard state take its place, with the base's index as its commit.
+    /// Resets the log so that it starts after a snapshot, in one synced write. The write deletes all entries and saves `base`,
+    /// which holds the snapshot's position and the name of its state directory. It also saves the hard state, with the snapshot's
+    /// index as the commit index.
     ///
     /// # Errors
-    /// `Rejected` if the base would lie below the committed entries or the hard state goes back.
+    /// Returns `Rejected` if the snapshot is older than the commit index or the hard state would move backward.
     fn install(&mut self, base: LogBase, hard_state: &HardState) -> Result<(), StoreError>;
 
-    /// Brings the witness up to the last append if it is 100 ms behind. The writer calls it after
-    /// it has answered an append, so that nobody waits for this second sync.
+    /// Updates the witness file (the separate record of how far the log has been synced) if it is at least 100 ms behind. The
+    /// writer calls this after acknowledging an append, so that no request waits for the extra sync.
     fn tick_witness(&mut self) -> Result<(), StoreError>;
 
-    /// Brings the witness up to the last append now: when the writer has been idle for 100 ms with
-    /// [`LogStore::witness_behind`], and at shutdown.
+    /// Immediately updates the witness file, which records how far the log has been synced. This is called at shutdown, and when
+    /// the writer has been idle for 100 ms while [`LogStore::witness_behind`] is true.
     fn sync_witness(&mut self) -> Result<(), StoreError>;
 
-    /// Whether entries are newer than the witness.
+    /// Returns whether the witness file, which records how far the log has been synced, is missing the latest appends.
     fn witness_behind(&self) -> bool;
 }
 
-/// Checks what both implementations demand of an append; `before` is the position it follows.
+/// Validates an append for both store implementations. `before` is the position just before the first new entry.
 pub(crate) fn check_append(
     base: &LogBase,
     last_index: u64,
@@ -124,10 +125,13 @@ pub(crate) fn check_append(
     if let Some(first) = entries.first() {
         if first.index <= base.index || first.index > last_index + 1 {
             let (low, high) = (base.index + 1, last_index + 1);
-            return rejected(format!("an append at {} is outside [{low}, {high}]", first.index));
+            return rejected(format!("an append must start at an index from {low} to {high}, got {}", first.index));
         }
         if first.index <= saved.commit && first.index <= last_index {
-            return rejected(format!("an append at {} would replace entries committed up to {}", first.index, saved.commit));
+            return rejected(format!(
+                "an append at index {} would replace entries that are committed up to index {}",
+                first.index, saved.commit
+            ));
         }
         if before.is_none_or(|before| before.term > first.term) {
             return rejected(format!("entry {} cannot follow {before:?}", place(first)));
@@ -142,18 +146,18 @@ pub(crate) fn check_append(
     check_hard_state(saved, new)?;
     let last = entries.last().map_or(last_index, |e| e.index);
     if new.commit > last {
-        return rejected(format!("commit {} is beyond the last entry {last}", new.commit));
+        return rejected(format!("commit index {} is beyond the last entry {last}", new.commit));
     }
     Ok(())
 }
 
-/// Checks what both implementations demand of an installed snapshot, and returns the hard state to
-/// save: its commit is the snapshot's index, as nothing lies beyond it yet.
+/// Validates a snapshot installation for both store implementations, and returns the hard state to save. Its commit index is the
+/// snapshot's index, because the log has no later entries yet.
 pub(crate) fn check_install(saved: &HardState, base: &LogBase, new: &HardState) -> Result<HardState, StoreError> {
     let new = HardState { commit: base.index, ..new.clone() };
     check_hard_state(saved, &new)?;
     match base.state_dir.is_empty() {
-        true => Err(StoreError::Rejected("the base names no state directory".to_owned())),
+        true => Err(StoreError::Rejected("the snapshot to install does not name its state directory".to_owned())),
         false => Ok(new),
     }
 }
@@ -161,7 +165,7 @@ pub(crate) fn check_install(saved: &HardState, base: &LogBase, new: &HardState) 
 fn check_hard_state(saved: &HardState, new: &HardState) -> Result<(), StoreError> {
     let vote_changed = new.term == saved.term && saved.vote != 0 && new.vote != saved.vote;
     if new.term < saved.term || new.commit < saved.commit || vote_changed {
-        return rejected(format!("the hard state cannot go from {saved:?} to {new:?}"));
+        return rejected(format!("the hard state cannot change from {saved:?} to {new:?}"));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The replicated state as a node sees it.
+//! The trait through which a node reads and writes its replicated state, and helpers for hashing that state.
 
 use std::path::Path;
 
@@ -6,57 +6,58 @@ use codec::row::{self, Cf, Change, MetaRow, ReadError, StateRead};
 
 use crate::StoreError;
 
-/// Rows of the state machine. Any thread reads; the apply thread alone writes.
+/// Stores the rows of the state machine. Any thread may read, but only the apply thread writes.
 pub trait StateStore: StateRead + Send + Sync {
-    /// Writes the changes of one or more entries together. Not durable before a flush, but never
-    /// partly: after a crash either all of them are there or none.
+    /// Writes the changes of one or more log entries atomically. They are not durable until the next flush, but a crash keeps
+    /// either all of them or none.
     ///
     /// # Errors
-    /// Any failure poisons the store.
+    /// After any failure, the store rejects all later writes.
     fn write(&self, changes: &[Change]) -> Result<(), StoreError>;
 
-    /// Makes every row written before the call durable, and returns the applied index that was
-    /// stored when it began (0 if none): the log may be cut up to it. Blocks for the disk; other
-    /// threads go on reading and writing.
+    /// Makes all rows written before the call durable. Returns the applied index at the start of the flush (0 if there is none).
+    /// The log can then be truncated up to that index.
+    ///
+    /// This blocks on the disk, but other threads can keep reading and writing.
     ///
     /// # Errors
-    /// Any failure poisons the store.
+    /// After any failure, the store rejects all later writes.
     fn flush(&self) -> Result<u64, StoreError>;
 
-    /// Applied index that is known to be durable: that of the last finished flush, or found at open.
+    /// Returns the applied index that is known to be durable, as of the last completed flush or the opening of the store.
     fn flushed_index(&self) -> u64;
 
-    /// Writes a copy of the rows, as of one moment, into the new directory `dir` and syncs it.
-    /// Index, term and configuration are those of the meta row inside the copy.
+    /// Writes a point-in-time copy of the rows to the new directory `dir` and syncs it. The meta row in the copy holds its index,
+    /// term and configuration.
     fn checkpoint(&self, dir: &Path) -> Result<(), StoreError>;
 
-    /// A view of one moment, for reads that must agree with each other. It holds space on the disk
-    /// until it is dropped.
+    /// Returns a point-in-time view for reads that must be consistent with each other. It keeps disk space in use until it is
+    /// dropped.
     fn view(&self) -> Box<dyn StateRead + Send + Sync + '_>;
 }
 
-/// The meta row, or `None` before the first rows were written.
+/// Returns the metadata row, or `None` if the state has no rows yet.
 pub fn meta_of(rows: &dyn StateRead) -> Result<Option<MetaRow>, ReadError> {
     let Some(value) = rows.get(Cf::Meta, b"")? else { return Ok(None) };
-    row::decode(&value).map(Some).map_err(|error| ReadError::Damaged(format!("the meta row: {error}")))
+    row::decode(&value).map(Some).map_err(|error| ReadError::Damaged(format!("the metadata row is malformed: {error}")))
 }
 
-/// The state hash by a full scan: the sum modulo 2¹²⁸ of [`row::row_hash`] over all hashed rows.
-/// O(bytes stored): for install, backup and verify.
+/// Computes the state hash, which is the sum modulo 2¹²⁸ of [`row::row_hash`] over all hashed rows. This scans the whole state,
+/// so it is meant for snapshot installation, backups and verification.
 pub fn state_hash(rows: &dyn StateRead) -> Result<u128, ReadError> {
     state_hash_paced(rows, &mut |_| {}).map(|hashed| hashed.sum)
 }
 
-/// What a full scan has added up.
+/// The result of hashing the whole state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hashed {
     pub sum: u128,
-    /// Rows of hashed column families, and their bytes.
+    /// Number of rows in the hashed column families. `bytes` is their total size.
     pub rows: u64,
     pub bytes: u64,
 }
 
-/// [`state_hash`], with a call after each row that gets its bytes and may wait.
+/// Works like [`state_hash`], but calls `pace` with the size of each row. `pace` may sleep to throttle the scan.
 pub fn state_hash_paced(rows: &dyn StateRead, pace: &mut dyn FnMut(u64)) -> Result<Hashed, ReadError> {
     let mut hashed = Hashed::default();
     for cf in Cf::ALL.into_iter().filter(|cf| cf.hashed()) {
@@ -68,7 +69,7 @@ pub fn state_hash_paced(rows: &dyn StateRead, pace: &mut dyn FnMut(u64)) -> Resu
             true
         })?;
     }
-    // Families that no hash covers are read as well: their checksums count.
+    // Also read the column families that are not hashed, so that their block checksums are verified.
     for cf in Cf::ALL.into_iter().filter(|cf| !cf.hashed()) {
         rows.scan(cf, b"", b"", &mut |key, value| {
             pace((key.len() + value.len()) as u64);

@@ -1,5 +1,5 @@
-//! One suite for both implementations of the stores: what a node relies on, crashes included. A
-//! case is written once, over a disk that can be opened and crashed.
+//! Runs the same tests against the in-memory and the RocksDB stores, covering the behaviour that a node relies on, including
+//! after a crash. Each test is generic over the `Disk` trait.
 
 #![allow(clippy::unwrap_used)]
 
@@ -23,9 +23,9 @@ trait Disk: Sized {
     fn new() -> Self;
     fn log(&mut self) -> &mut Self::Log;
     fn state(&self) -> &Self::State;
-    /// Loses what was not synced or flushed, and opens again.
+    /// Simulates a crash that loses all unsynced and unflushed data, then reopens the stores.
     fn crash(self) -> Self;
-    /// A path for a checkpoint, and opening what was written there.
+    /// Returns a path at which a checkpoint can be written.
     fn checkpoint_path(&self) -> PathBuf;
     fn open_checkpoint(&self, dir: &Path) -> Self::State;
 }
@@ -68,8 +68,7 @@ impl Disk for Memory {
     }
 }
 
-/// A process that ends without closing anything: its files are copied as they are, which is what
-/// the next process would find, and then it is dropped.
+/// The RocksDB stores. A crash is simulated by copying the files while the stores are still open, and then opening the copy.
 struct Rocks {
     folder: tempfile::TempDir,
     log: RocksLog,
@@ -124,7 +123,7 @@ impl Disk for Rocks {
     }
 
     fn open_checkpoint(&self, dir: &Path) -> RocksState {
-        // A receiver has it as a state directory of its own.
+        // Copy the checkpoint into a new state directory, as a node that receives a snapshot does.
         let (name, path) = self.directory.new_state_dir().unwrap();
         copy_tree(dir, &path);
         self.directory.sync_state_dir(&name).unwrap();
@@ -132,7 +131,7 @@ impl Disk for Rocks {
     }
 }
 
-/// A disk with an identity and entries 1..=5 of term 1, two of them committed.
+/// Returns a disk with an identity and entries 1 to 5 of term 1, of which two are committed.
 fn with_five<D: Disk>() -> D {
     let mut disk = D::new();
     disk.log().save_identity(&identity()).unwrap();
@@ -199,14 +198,14 @@ fn a_rule_broken_by_the_caller_writes_nothing<D: Disk>() {
         let error = log.append(entries, state.as_ref()).unwrap_err();
         assert!(matches!(error, StoreError::Rejected(_)), "{error}");
     };
-    refused(&[entry(7, 1)], None); // a gap
-    refused(&[entry(2, 2)], None); // entry 2 is committed
-    refused(&[entry(6, 1), entry(8, 1)], None); // a gap inside
-    refused(&[entry(6, 0)], None); // terms go back
-    refused(&[], Some(hard_state(0, 7, 2))); // the term goes back
-    refused(&[], Some(hard_state(1, 8, 2))); // a second vote in one term
-    refused(&[], Some(hard_state(1, 7, 1))); // the commit goes back
-    refused(&[], Some(hard_state(1, 7, 6))); // a commit beyond the log
+    refused(&[entry(7, 1)], None); // The entry leaves a gap.
+    refused(&[entry(2, 2)], None); // Entry 2 is already committed.
+    refused(&[entry(6, 1), entry(8, 1)], None); // The batch contains a gap.
+    refused(&[entry(6, 0)], None); // The entry's term decreases.
+    refused(&[], Some(hard_state(0, 7, 2))); // The current term decreases.
+    refused(&[], Some(hard_state(1, 8, 2))); // The node would vote twice in one term.
+    refused(&[], Some(hard_state(1, 7, 1))); // The commit index decreases.
+    refused(&[], Some(hard_state(1, 7, 6))); // The commit index is beyond the log.
     assert_eq!(disk.crash().log().entries(1, 6, u64::MAX).unwrap(), entries(1..=5, 1));
 }
 
@@ -227,13 +226,13 @@ fn a_cut_prefix_keeps_the_rest_readable<D: Disk>() {
     };
     check(disk.log());
     assert_eq!(disk.log().truncate_prefix(6), Err(StoreError::Unavailable { high: 7, last: 5 }));
-    // The next append makes the cut durable with itself.
+    // The next append also makes the truncation durable.
     disk.log().append(&[entry(6, 1)], None).unwrap();
     let mut disk = disk.crash();
     check(disk.log());
     disk.log().truncate_prefix(4).unwrap();
     let mut disk = disk.crash();
-    assert!([3, 4].contains(&disk.log().base().index), "an unsynced cut may come back, or not");
+    assert!([3, 4].contains(&disk.log().base().index), "an unsynced truncation may or may not survive");
     assert_eq!(terms(disk.log(), 5, 7), [1, 1]);
 }
 
@@ -242,7 +241,8 @@ fn an_install_clears_the_log<D: Disk>() {
     disk.log().sync_witness().unwrap();
     disk.state().write(&[meta(4)]).unwrap();
     disk.state().flush().unwrap();
-    // Index 4 lies below the witness: the tail that goes was never committed.
+    // The snapshot's index is lower than the one in the witness file. That is allowed, because the dropped entries were never
+    // committed.
     let base = LogBase { index: 4, term: 2, chain: 99, state_dir: "state-1".to_owned() };
     disk.log().install(base.clone(), &hard_state(2, 0, 4)).unwrap();
     let check = |log: &mut D::Log| {
@@ -268,7 +268,7 @@ fn an_install_never_goes_back<D: Disk>() {
 fn rows_are_read_in_key_order<D: Disk>() {
     let disk = D::new();
     let rows = [b"b".as_slice(), b"ab", b"a\xff", b"a\xff\xff\x01", b"a", b"\xff\xff", b"\xff"];
-    let changes: Vec<_> = rows.iter().map(|key| put(Cf::Index, key, key)).collect();
+    let changes: Vec<_> = rows.iter().map(|key| put(Cf::Key, key, key)).collect();
     disk.state().write(&changes).unwrap();
     let scan = |rows: &dyn StateRead, prefix: &[u8], start: &[u8], limit: usize| {
         let mut found = Vec::new();
@@ -277,7 +277,7 @@ fn rows_are_read_in_key_order<D: Disk>() {
             found.push(key.to_vec());
             found.len() < limit
         };
-        rows.scan(Cf::Index, prefix, start, &mut visit).unwrap();
+        rows.scan(Cf::Key, prefix, start, &mut visit).unwrap();
         found
     };
     let view = disk.state().view();
@@ -289,12 +289,13 @@ fn rows_are_read_in_key_order<D: Disk>() {
         assert_eq!(scan(rows, b"\xff", b"", 9), [b"\xff".as_slice(), b"\xff\xff"]);
         assert_eq!(scan(rows, b"", b"", 9).len(), 7);
         assert_eq!(scan(rows, b"c", b"", 9).len(), 0);
-        assert_eq!(rows.get(Cf::Index, b"ab").unwrap().as_deref(), Some(b"ab".as_slice()));
+        assert_eq!(rows.get(Cf::Key, b"ab").unwrap().as_deref(), Some(b"ab".as_slice()));
         assert_eq!(rows.get(Cf::Task, b"ab").unwrap(), None);
     }
 }
 
-/// Rows of tasks near and far from each other, with none, one and many, and with many that were deleted before and among them.
+/// Scans several tasks in one call. Their ids are adjacent or far apart, they have no, few or many rows, and many deleted rows
+/// lie between them.
 fn rows_of_tasks_are_read_together<D: Disk>() {
     let disk = D::new();
     let id = |number: u32| TaskId(u128::from(number).to_be_bytes());
@@ -330,7 +331,7 @@ fn a_view_stays_at_its_moment<D: Disk>() {
     assert_eq!(disk.state().get(Cf::Key, b"k").unwrap().unwrap(), b"2");
 }
 
-/// Unflushed rows go together over all column families, and the applied index with them.
+/// A crash drops the unflushed rows of all column families together, including the applied index.
 fn a_crash_takes_unflushed_rows_together<D: Disk>() {
     let disk = with_five::<D>();
     let write = |index: u64| {
@@ -361,7 +362,7 @@ fn a_commit_below_the_applied_index_is_raised<D: Disk>() {
     assert_eq!(disk.log().hard_state(), &hard_state(1, 7, 4));
 }
 
-/// A checkpoint holds unflushed rows too, and later writes do not reach it.
+/// A checkpoint includes unflushed rows, and is not affected by later writes.
 fn a_checkpoint_is_a_copy_of_one_moment<D: Disk>() {
     let disk = D::new();
     disk.state().write(&[put(Cf::Key, b"k", b"1"), meta(1)]).unwrap();
@@ -379,7 +380,7 @@ fn a_checkpoint_is_a_copy_of_one_moment<D: Disk>() {
     assert_ne!(state_hash(disk.state()).unwrap(), hash);
 }
 
-/// The hash is the sum over hashed rows: order and history do not matter, index rows do not count.
+/// The state hash is the sum of the row hashes. It does not depend on the order of writes, and excludes index rows.
 fn the_state_hash_is_a_sum_of_rows<D: Disk>() {
     let disk = D::new();
     assert_eq!(state_hash(disk.state()).unwrap(), 0);

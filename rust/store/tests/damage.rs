@@ -1,6 +1,7 @@
-//! Damage on the disk: a byte flipped or cut, a file lost, a second owner. What was
-//! acknowledged and is gone must be noticed; what was never acknowledged must not stop a node; and
-//! whatever is found, every file stays.
+//! Tests opening a data directory with corrupt, truncated or missing files, or with another owner.
+//!
+//! The loss of acknowledged data must be detected. The loss of unacknowledged data must not stop the node. A failed open must not
+//! delete any file.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +17,7 @@ use common::*;
 use store::rocks::{DataDirectory, RocksOptions};
 use store::{LogStore, StateStore, StoreError};
 
-/// A directory with 40 entries of 300 bytes, of which the first `witnessed` are in the witness.
+/// Returns a directory with 40 log entries of 300 bytes each. The witness file covers the first `witnessed` of them.
 fn directory(witnessed: u64) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut opened = open(folder.path()).unwrap();
@@ -59,13 +60,13 @@ fn cut(path: &Path, length: u64) {
     std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(length).unwrap();
 }
 
-/// Where the data of entry `index` begins in `path`.
+/// Returns the offset of the data of entry `index` in the file.
 fn place_of(path: &Path, index: u64) -> u64 {
     let bytes = std::fs::read(path).unwrap();
     bytes.windows(100).position(|window| window.iter().all(|b| *b == index as u8)).unwrap() as u64
 }
 
-/// All files that hold data, with their contents.
+/// Returns the contents of all files except RocksDB's info logs and lock files.
 fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in std::fs::read_dir(folder).unwrap() {
@@ -80,7 +81,7 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-/// Opening is refused as damage, says `what`, and leaves every file as it is.
+/// Asserts that opening fails as damaged with a message that contains `what`, and changes no file.
 fn assert_damaged(folder: &Path, what: &str) {
     let before = contents(folder);
     let error = open_error(folder);
@@ -89,7 +90,7 @@ fn assert_damaged(folder: &Path, what: &str) {
     assert!(text.contains(what), "{text}");
     assert!(text.contains("cluster replace"), "{text}");
     assert!(contents(folder) == before, "opening changed a file");
-    assert_eq!(open_error(folder), error, "the second attempt finds the same");
+    assert_eq!(open_error(folder), error, "a second attempt must report the same error");
 }
 
 #[test]
@@ -140,7 +141,7 @@ fn a_lost_table_is_found() {
 }
 
 #[test]
-fn one_torn_slot_of_the_witness_leaves_the_other() {
+fn the_witness_survives_one_torn_slot() {
     let folder = directory(40);
     for slot in [0, 4096] {
         let witness = folder.path().join("witness");
@@ -151,20 +152,20 @@ fn one_torn_slot_of_the_witness_leaves_the_other() {
 }
 
 #[test]
-fn a_witness_without_a_whole_slot_is_damage() {
+fn a_witness_without_a_valid_slot_is_damage() {
     let folder = directory(40);
     flip(&folder.path().join("witness"), 14);
     flip(&folder.path().join("witness"), 4096 + 14);
-    assert_damaged(folder.path(), "neither slot");
+    assert_damaged(folder.path(), "both slots");
     cut(&folder.path().join("witness"), 0);
-    assert_damaged(folder.path(), "neither slot");
+    assert_damaged(folder.path(), "both slots");
     std::fs::remove_file(folder.path().join("witness")).unwrap();
     assert_damaged(folder.path(), "the witness file is missing");
 }
 
-/// The process was killed while RocksDB made the log's column families.
+/// Simulates a process that was killed while RocksDB was creating the log's column families.
 #[test]
-fn a_log_that_was_never_finished_is_made_anew() {
+fn a_partly_created_log_is_recreated() {
     let folder = tempfile::tempdir().unwrap();
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
@@ -177,10 +178,10 @@ fn a_log_that_was_never_finished_is_made_anew() {
 fn a_lost_log_is_damage_and_not_a_new_node() {
     let folder = directory(40);
     std::fs::remove_dir_all(folder.path().join("log")).unwrap();
-    assert_damaged(folder.path(), "the log is not there");
+    assert_damaged(folder.path(), "the log is missing");
 }
 
-/// An older copy of the log put back under a newer witness, of the same length.
+/// The log is replaced by a different one with the same number of entries, while the witness file stays.
 #[test]
 fn another_log_of_the_same_length_is_found() {
     let folder = directory(40);
@@ -191,10 +192,10 @@ fn another_log_of_the_same_length_is_found() {
     drop(opened);
     std::fs::remove_dir_all(folder.path().join("log")).unwrap();
     std::fs::rename(other.path().join("log"), folder.path().join("log")).unwrap();
-    assert_damaged(folder.path(), "entry 40 is of term 1 with chain hash");
+    assert_damaged(folder.path(), "entry 40 has term 1 and chain hash");
 }
 
-/// A vote whose record goes bad must not be forgotten: the node would vote twice in its term.
+/// A corrupt vote record must be detected, or the node could vote twice in the same term.
 #[test]
 fn a_lost_vote_is_found() {
     let folder = directory(40);
@@ -208,7 +209,7 @@ fn a_lost_vote_is_found() {
     assert_damaged(folder.path(), "are older than term 9 and vote 8, which had been synced");
 }
 
-/// The witness is lowered before a conflicting tail is cut, so that the shorter log opens.
+/// The witness is lowered before conflicting entries are truncated, so the shorter log is not mistaken for damage.
 #[test]
 fn a_witness_follows_a_shorter_log() {
     let folder = directory(40);
@@ -248,7 +249,7 @@ fn a_state_behind_the_base_is_damage() {
     opened.log.append(&[], Some(&hard_state(1, 7, 30))).unwrap();
     opened.log.truncate_prefix(6).unwrap();
     drop(opened);
-    assert_applied_refused(folder.path(), "it ends with entry 5, but the log begins after 6");
+    assert_applied_refused(folder.path(), "the state ends with entry 5, but the log starts after entry 6");
 }
 
 fn assert_applied_refused(folder: &Path, what: &str) {
@@ -267,7 +268,7 @@ fn a_lost_state_is_damage_once_the_log_was_cut() {
     opened.log.append(&entries(41..=41, 1), None).unwrap();
     drop(opened);
     std::fs::remove_dir_all(folder.path().join("state-1")).unwrap();
-    assert_damaged(folder.path(), "the state database is not there");
+    assert_damaged(folder.path(), "the state database is missing");
 }
 
 #[test]
@@ -275,7 +276,7 @@ fn a_flipped_byte_in_the_state_is_found_on_read() {
     let folder = directory(40);
     let opened = open(folder.path()).unwrap();
     opened.state.write(&[meta(3)]).unwrap();
-    // Bytes that compression leaves as they are, so that they can be found.
+    // Use incompressible bytes, so that the test can find them in the table file.
     let mut seed = 1u32;
     let noise = std::iter::repeat_with(|| {
         seed ^= seed << 13;
@@ -313,11 +314,11 @@ fn a_foreign_cluster_or_node_is_refused() {
     opened.state.write(&[put(Cf::Meta, b"", &codec::row::encode(&row))]).unwrap();
     opened.state.flush().unwrap();
     drop(opened);
-    refused("of cluster 0000000000000bad", open_error(folder.path()));
+    refused("belongs to cluster 0000000000000bad", open_error(folder.path()));
 }
 
 #[test]
-fn a_second_owner_is_told_who_holds_it() {
+fn a_locked_directory_reports_the_process_that_holds_it() {
     let folder = directory(40);
     let opened = open(folder.path()).unwrap();
     let error = open_error(folder.path());
@@ -327,9 +328,9 @@ fn a_second_owner_is_told_who_holds_it() {
     open(folder.path()).unwrap();
 }
 
-/// An install that was cut off leaves a directory that nobody names; it goes after a good open.
+/// An interrupted snapshot install leaves an unused state directory. It is deleted only after a successful open.
 #[test]
-fn leftovers_of_an_install_go_after_a_good_open() {
+fn leftovers_of_an_install_are_deleted_after_a_successful_open() {
     let folder = directory(40);
     let opened = open(folder.path()).unwrap();
     let (name, path) = opened.directory.new_state_dir().unwrap();
@@ -346,7 +347,7 @@ fn leftovers_of_an_install_go_after_a_good_open() {
     assert!(!path.exists());
 }
 
-/// A whole install: checkpoint, transfer, switch, old directory gone, and the next start uses it.
+/// Installs a snapshot from start to finish. The old state directory is deleted, and the next start uses the new one.
 #[test]
 fn an_installed_state_is_used_from_then_on() {
     let (sender, receiver) = (directory(40), directory(10));
@@ -376,7 +377,7 @@ fn an_installed_state_is_used_from_then_on() {
     assert!(!snapshot.exists());
 }
 
-/// RocksDB turns recycling off silently under some recovery modes.
+/// RocksDB silently disables WAL recycling in some recovery modes, so check the options that are actually in effect.
 #[test]
 fn wal_files_are_recycled_and_recovery_is_point_in_time() {
     let folder = directory(1);
@@ -395,10 +396,10 @@ fn options_out_of_bounds_are_named() {
     let folder = tempfile::tempdir().unwrap();
     let options = RocksOptions { cache_bytes: 5, ..RocksOptions::default() };
     let error = DataDirectory::open(folder.path(), "n1", &options).map(|o| o.report).unwrap_err();
-    assert_eq!(error.to_string(), "cache_bytes is 5, outside [1048576, 68719476736]");
+    assert_eq!(error.to_string(), "cache_bytes must be between 1048576 and 68719476736, got 5");
 }
 
-/// The newest entry is gone, and the commit index that was saved after it is there.
+/// The last log entry is missing, although the saved commit index includes it.
 #[test]
 fn a_log_that_ends_before_its_own_commit_index_is_damaged() {
     let folder = directory(40);
@@ -414,5 +415,5 @@ fn a_log_that_ends_before_its_own_commit_index_is_damaged() {
     let before = contents(folder.path());
     let error = open(folder.path()).err().unwrap();
     assert!(error.to_string().contains("the log ends with entry 39, but entry 40 had been committed"), "{error}");
-    assert_eq!(contents(folder.path()).len(), before.len(), "every file stays");
+    assert_eq!(contents(folder.path()).len(), before.len(), "no file may be deleted");
 }

@@ -1,6 +1,8 @@
-//! A disk that fails once (invariants.md: fail-stop-on-disk-error): the store is poisoned, nothing is retried, and the next
-//! process finds what was acknowledged. The failure is a real one: the kernel's limit on the size
-//! of a file. It holds for the whole process, so this file has one test.
+//! After one failed disk write, the store rejects all further use, and the next process finds all acknowledged data.
+//! (invariants.md: fail-stop-on-disk-error)
+//!
+//! The test causes a real failure with the kernel's file size limit. That limit applies to the whole process, so this file must
+//! contain only one test.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,9 +13,9 @@ use common::*;
 use store::memory::{MemoryDisk, MemoryLog, MemoryState};
 use store::{LogStore, StateStore, StoreError};
 
-/// Bounds the size of files written from now on; over it a write fails with EFBIG.
+/// Limits the size of files that this process writes. A write beyond the limit fails with EFBIG.
 fn limit_file_size(bytes: u64) {
-    // SAFETY: both calls only pass plain values to the kernel.
+    // SAFETY: `signal` receives plain values, and `setrlimit` only reads a valid local struct.
     unsafe {
         libc::signal(libc::SIGXFSZ, libc::SIG_IGN);
         let limit = libc::rlimit { rlim_cur: bytes, rlim_max: libc::RLIM_INFINITY };

@@ -1,5 +1,5 @@
-//! Every byte class of a data directory flipped, cut or lost, one place at a time: the directory either opens with
-//! everything that was synced, or says which file is damaged. It never opens short, and never with other rows than were written.
+//! Corrupts, truncates or deletes each file of a data directory, one change at a time. The directory must either open with all
+//! synced data, or report which file is damaged. It must never silently lose entries or return wrong rows.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,15 +17,15 @@ use store::{LogStore, StateStore, StoreError, meta_of, state_hash};
 
 const ENTRIES: u64 = 40;
 const ROWS: u64 = 60;
-/// Places flipped in each file; `FLIPS=n` in the environment takes another number.
+/// Number of positions at which a bit is flipped in each file. The environment variable `FLIPS` overrides it.
 const PLACES: u64 = 12;
 
 fn places() -> u64 {
     std::env::var("FLIPS").ok().and_then(|n| n.parse().ok()).unwrap_or(PLACES)
 }
 
-/// A directory whose log is synced to its witness and whose state holds hashed rows. `tables`: the log lies in tables, else in
-/// write-ahead files.
+/// Returns a directory with a synced log and a flushed state. The log is stored in SST files if `tables` is true, and in
+/// write-ahead files otherwise.
 fn directory(tables: bool) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut opened = open(folder.path()).unwrap();
@@ -60,7 +60,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Files by path inside the directory, with their lengths.
+/// Returns the size of each file, by its path relative to `folder`.
 fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];
@@ -112,26 +112,26 @@ fn damages(length: u64, seed: &mut u64) -> Vec<Damage> {
     all
 }
 
-/// Everything that was synced is there, and every row that can be read is the one that was written.
+/// Asserts that all synced data is present and that the rows are unchanged. Returns false if reading the rows reported damage.
 fn check_opened(opened: &Opened, what: &str) -> bool {
-    assert_eq!(opened.log.last_index(), ENTRIES, "{what}: opened short");
+    assert_eq!(opened.log.last_index(), ENTRIES, "{what}: log entries are missing");
     assert_eq!(opened.log.entries(1, ENTRIES + 1, u64::MAX).unwrap(), entries(1..=ENTRIES, 1), "{what}");
     assert_eq!(opened.log.identity(), Some(&identity()), "{what}");
     assert_eq!(opened.log.hard_state(), &HardState { term: 1, vote: 7, commit: 30 }, "{what}");
     let found = state_hash(opened.state.as_ref()).and_then(|hash| Ok((hash, meta_of(opened.state.as_ref())?)));
     let Ok((hash, meta)) = found else { return false };
-    // A manifest that was cut before its last record names no table: the log, which begins at its first entry, brings all rows
-    // back, and half a state would not do.
+    // A truncated manifest may list no tables at all. A completely empty state is acceptable, because replaying the whole log
+    // restores it. A partial state is not.
     let Some(meta) = meta else {
-        assert_eq!((hash, opened.log.base().index), (0, 0), "{what}: the state lost its meta row alone");
+        assert_eq!((hash, opened.log.base().index), (0, 0), "{what}: the meta row is missing, but the state is not empty");
         return true;
     };
     assert_eq!(meta.applied_index, 30, "{what}");
-    assert_eq!(meta.hash, hash.to_be_bytes(), "{what}: other rows than were written");
+    assert_eq!(meta.hash, hash.to_be_bytes(), "{what}: the rows differ from those that were written");
     true
 }
 
-/// Damages one place after the other; returns how often the bytes were harmless, found by a read, found at open.
+/// Tries each kind of damage on a fresh copy. Returns how many cases were harmless, detected by a read, and detected at open.
 fn sweep(tables: bool) -> (u64, u64, u64) {
     let original = directory(tables);
     let (mut harmless, mut read, mut refused) = (0, 0, 0);
@@ -149,7 +149,7 @@ fn sweep(tables: bool) -> (u64, u64, u64) {
                     assert!(found.path.starts_with(folder.path()), "{what}: says {}", found.path.display());
                     refused += 1;
                 }
-                // A version byte flipped upward looks like a newer release's.
+                // A flipped bit can raise a version number, so that the file appears to come from a newer release.
                 Err(StoreError::Unusable(text)) => {
                     assert!(text.contains("version"), "{what}: {text}");
                     refused += 1;
@@ -162,21 +162,21 @@ fn sweep(tables: bool) -> (u64, u64, u64) {
 }
 
 #[test]
-fn a_log_in_write_ahead_files_opens_whole_or_says_what_is_damaged() {
+fn a_log_in_write_ahead_files_opens_intact_or_reports_the_damage() {
     let (harmless, read, refused) = sweep(false);
     println!("{} places: {harmless} harmless, {read} found by a read, {refused} refused", harmless + read + refused);
     assert!(refused > 60, "the sweep finds no damage: {refused}");
 }
 
 #[test]
-fn a_log_in_tables_opens_whole_or_says_what_is_damaged() {
+fn a_log_in_tables_opens_intact_or_reports_the_damage() {
     let (harmless, read, refused) = sweep(true);
     println!("{} places: {harmless} harmless, {read} found by a read, {refused} refused", harmless + read + refused);
     assert!(refused > 60 && read > 3, "the sweep finds no damage: {refused} {read}");
 }
 
-/// A node's own opening goes on without what is damaged: under its identity where the log is sound, under the next one where it
-/// is not; every damaged byte is kept, and a second opening finds nothing more to repair.
+/// `open_repairing` moves damaged files aside unchanged and continues without them. The node keeps its Raft id if its log is
+/// intact, and gets a new one otherwise. A second open finds nothing to repair.
 #[test]
 fn what_is_damaged_is_kept_aside_and_the_node_goes_on() {
     let open = |path: &Path| DataDirectory::open_repairing(path, "n1", &RocksOptions::default(), 99);
@@ -205,30 +205,34 @@ fn what_is_damaged_is_kept_aside_and_the_node_goes_on() {
     }
 }
 
-/// A crash anywhere between the note and the new log is finished by the next opening.
+/// If the process crashes after recording a retirement but before creating the new log, the next open finishes the retirement.
 #[test]
 fn a_retirement_that_was_cut_off_is_finished() {
     let folder = directory(true);
     let opened = open(folder.path()).unwrap();
     opened.directory.retire("n1", 99, "entries are missing").unwrap();
     drop(opened);
-    // The process ended after the first file had moved.
+    // Simulate a crash after the first file was moved aside.
     let note = std::fs::read_dir(folder.path()).unwrap().map(|e| e.unwrap().path()).find(|p| p.extension().is_some()).unwrap();
     let aside = note.with_extension("");
     std::fs::create_dir(&aside).unwrap();
     std::fs::rename(folder.path().join("witness"), aside.join("witness")).unwrap();
     let opened = DataDirectory::open_repairing(folder.path(), "n1", &RocksOptions::default(), 55).unwrap();
     let identity = opened.log.identity().unwrap().clone();
-    assert_eq!((identity.raft_id, identity.retired.as_slice()), (99, &[7][..]), "the identity that was noted, not another one");
+    assert_eq!(
+        (identity.raft_id, identity.retired.as_slice()),
+        (99, &[7][..]),
+        "the node must use the Raft id that the retirement recorded"
+    );
     assert!(identity.damaged.contains("entries are missing") && !note.exists());
     for name in ["witness", "log/CURRENT", "state-1/CURRENT"] {
         assert!(aside.join(name).exists(), "{name} was lost");
     }
 }
 
-/// A marked state is not used again, and a log that holds everything brings its rows back.
+/// A state that was marked as damaged is not used again. The node starts with an empty state, which its complete log can rebuild.
 #[test]
-fn a_marked_state_is_set_aside_by_the_next_opening() {
+fn a_state_marked_as_damaged_is_set_aside_by_the_next_open() {
     let folder = directory(true);
     let opened = open(folder.path()).unwrap();
     opened.directory.mark_state("state-1", "it differs from the others'").unwrap();

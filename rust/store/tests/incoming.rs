@@ -1,5 +1,4 @@
-//! A snapshot on its way into a data directory, cut off at every step: nothing received is lost, and
-//! nothing is used before it is whole.
+//! Interrupts the receipt of a snapshot at each stage. Received data must not be lost, and must not be used until it is complete.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -15,7 +14,7 @@ use store::{LogStore, StateStore};
 
 const OFFER: &[u8] = b"what is received";
 
-/// A node with entries 1 to 10, and a checkpoint of another one at 33.
+/// Returns a sender's directory with a snapshot at index 33, and a receiver's directory with entries 1 to 10.
 fn folders() -> (tempfile::TempDir, tempfile::TempDir) {
     let (sender, receiver) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for (folder, last) in [(&sender, 40), (&receiver, 10)] {
@@ -43,29 +42,29 @@ fn install(to: &mut Opened, name: &str) {
     to.log.install(base, &hard_state(1, 7, 33)).unwrap();
 }
 
-/// The node as it was before the snapshot.
+/// Asserts that the node still has its log and state from before the snapshot.
 fn assert_old(to: &Opened) {
     assert_eq!(to.log.last_index(), 10);
     assert_eq!(to.state.get(Cf::Key, b"k").unwrap(), None);
 }
 
-/// mid-transfer → the next start has what was received and the offer that it belongs to.
+/// After a restart during a transfer, the received files and their offer are still there.
 #[test]
-fn a_start_in_the_middle_of_a_transfer_keeps_what_is_there() {
+fn a_restart_during_a_transfer_keeps_the_received_files() {
     let (sender, receiver) = folders();
     receive(sender.path(), &open(receiver.path()).unwrap());
     let to = open(receiver.path()).unwrap();
     assert_old(&to);
     assert_eq!(to.directory.incoming_offer().unwrap().unwrap(), OFFER);
     assert!(to.directory.incoming_path().join("CURRENT").exists());
-    // Another checkpoint is offered: what was there goes.
+    // An offer of a different snapshot discards the received files.
     to.directory.begin_incoming(b"another").unwrap();
     assert!(!to.directory.incoming_path().join("CURRENT").exists());
     assert_eq!(to.directory.incoming_offer().unwrap().unwrap(), b"another");
 }
 
-/// received, checked and renamed, not yet named by the log → the next start turns it back, whole and
-/// unchanged, and the install can be done again.
+/// The node restarts after the snapshot's directory was renamed, but before the log refers to it. The directory is moved back
+/// unchanged, and the install can be repeated.
 #[test]
 fn a_start_before_the_log_names_the_state_turns_it_back() {
     let (sender, receiver) = folders();
@@ -89,8 +88,7 @@ fn a_start_before_the_log_names_the_state_turns_it_back() {
     assert_eq!((to.log.last_index(), to.state.flushed_index()), (33, 33));
 }
 
-/// named by the log, memory not rebuilt, the old directory still there → the next start uses the new
-/// state and deletes the old one.
+/// The node restarts after the log refers to the new state. It uses the new state and deletes the old one.
 #[test]
 fn a_start_after_the_log_names_the_state_uses_it() {
     let (sender, receiver) = folders();
@@ -108,9 +106,9 @@ fn a_start_after_the_log_names_the_state_uses_it() {
     assert_eq!(open(receiver.path()).unwrap().report.taken_back, None);
 }
 
-/// A half-made directory (no whole offer) is of no use, and a discarded one is gone.
+/// There is no offer to resume if the incoming directory lacks a complete offer, or if it was discarded.
 #[test]
-fn what_cannot_be_resumed_is_not_offered() {
+fn an_incomplete_or_discarded_transfer_has_no_offer() {
     let (sender, receiver) = folders();
     let to = open(receiver.path()).unwrap();
     std::fs::create_dir(receiver.path().join("incoming")).unwrap();
@@ -121,7 +119,7 @@ fn what_cannot_be_resumed_is_not_offered() {
     assert_eq!(to.directory.incoming_offer().unwrap(), None);
 }
 
-/// Verifying what was received must not change it, or it could not be resumed.
+/// Verifying a received snapshot must not modify its files, or the transfer could not be resumed.
 #[test]
 fn reading_a_state_changes_none_of_its_files() {
     let (sender, receiver) = folders();

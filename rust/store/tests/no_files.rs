@@ -1,5 +1,5 @@
-//! A process without a free file descriptor: what the store cannot open is not taken for damaged. The limit holds for the whole
-//! process, so this file has one test.
+//! Running out of file descriptors must not be reported as damage to the store. The descriptor limit applies to the whole
+//! process, so this file must contain only one test.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,20 +12,20 @@ use common::*;
 use store::rocks::{RocksOptions, RocksState};
 use store::{StateStore, StoreError, meta_of};
 
-/// More than RocksDB opens by itself at the start.
+/// Number of table files. It must be more than RocksDB opens at startup.
 const TABLES: u8 = 40;
 
-/// Allows few files more than are open, and opens those.
+/// Lowers the descriptor limit, and opens files until no descriptor is left.
 fn take_all_files() -> Vec<File> {
     let open = std::fs::read_dir("/proc/self/fd").unwrap().count() as u64;
     let limit = libc::rlimit { rlim_cur: open + 8, rlim_max: open + 8 };
-    // SAFETY: the call only reads the structure.
+    // SAFETY: `setrlimit` only reads the struct, which is valid for the call.
     assert_eq!(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) }, 0);
     std::iter::from_fn(|| File::open("/dev/null").ok()).take(64).collect()
 }
 
 #[test]
-fn rows_that_cannot_be_read_without_a_descriptor_are_sound() {
+fn running_out_of_descriptors_is_not_reported_as_damage() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state-1");
     let state = RocksState::open(&path, &RocksOptions::default(), true).unwrap();
@@ -34,7 +34,7 @@ fn rows_that_cannot_be_read_without_a_descriptor_are_sound() {
         state.flush().unwrap();
     }
     drop(state);
-    // Read only: a merge in the background would close files, and so give descriptors back.
+    // Open read-only, because a background compaction could close files and free descriptors.
     let state = RocksState::open_read_only(&path, &RocksOptions { open_files_max: 32, ..RocksOptions::default() }).unwrap();
 
     let taken = take_all_files();
@@ -46,5 +46,9 @@ fn rows_that_cannot_be_read_without_a_descriptor_are_sound() {
     assert!(!unread.is_empty() && unread.iter().all(|error| !error.is_damage()), "{unread:?}");
     assert!(unread[0].to_string().contains("Too many open files"), "{}", unread[0]);
     assert!(matches!(&opened, Err(error @ StoreError::Failed { .. }) if !error.is_damage()), "{opened:?}");
-    assert_eq!(state.get(Cf::Event, &[TABLES - 1]).unwrap().as_deref(), Some(&b"row"[..]), "with descriptors again");
+    assert_eq!(
+        state.get(Cf::Event, &[TABLES - 1]).unwrap().as_deref(),
+        Some(&b"row"[..]),
+        "reads must work again once descriptors are free"
+    );
 }

@@ -1,4 +1,4 @@
-//! An observer's directory: who it is survives, and nobody else's directory is taken for it.
+//! Tests an observer's data directory: its identity survives a restart, and other nodes' directories are rejected.
 
 use codec::log::{HardState, Identity, LogBase};
 use codec::row::{Cf, Change, MetaRow, encode};
@@ -9,9 +9,8 @@ fn identity(node_id: &str) -> Identity {
     Identity { raft_id: 9, node_id: node_id.to_owned(), cluster_id: 7, ..Identity::default() }
 }
 
-/// empty → who it is and a snapshot's directory are saved → opened again: both are there.
 #[test]
-fn it_opens_again_as_what_it_was() {
+fn identity_and_state_directory_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let options = RocksOptions::default();
     {
@@ -25,7 +24,7 @@ fn it_opens_again_as_what_it_was() {
     let opened = DataDirectory::open_observer(directory.path(), "o", &options).unwrap();
     assert_eq!(opened.record.identity(), Some(&identity("o")));
     assert_eq!(opened.record.base().state_dir, "state-2");
-    assert!(!directory.path().join("state-1").exists(), "nothing names it any more");
+    assert!(!directory.path().join("state-1").exists(), "the unused state directory must be deleted");
 }
 
 #[test]
@@ -47,9 +46,9 @@ fn another_nodes_directory_is_refused_and_left_alone() {
     DataDirectory::open_observer(directory.path(), "o", &options).unwrap();
 }
 
-/// a record that is cut or gone, or rows of another cluster → refused as damage, with the file named.
+/// A truncated or missing observer file, or rows from another cluster, are reported as damage.
 #[test]
-fn damage_is_told_and_nothing_is_made_anew() {
+fn damage_is_reported_instead_of_starting_empty() {
     let options = RocksOptions::default();
     let make = || {
         let directory = tempfile::tempdir().unwrap();

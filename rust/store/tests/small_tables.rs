@@ -1,4 +1,4 @@
-//! Tables of the state: small ones are merged, and large ones are read through the cache.
+//! Tests the state store's table files: small ones are merged, and large ones are read through the block cache.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +13,7 @@ use store::rocks::{RocksOptions, RocksState};
 
 const FLUSHES: u64 = 300;
 
-/// A state that was written and flushed so often, each time with greater keys in two families.
+/// Returns a state that was written and flushed `FLUSHES` times, with increasing keys in two column families.
 fn flushed(path: &Path, after_each: impl Fn(&RocksState)) -> RocksState {
     let state = RocksState::open(path, &RocksOptions::default(), true).unwrap();
     for number in 0..FLUSHES {
@@ -30,7 +30,7 @@ fn tables(path: &Path) -> usize {
     names.filter(|name| name.to_string_lossy().ends_with(".sst")).count()
 }
 
-/// A row is read from its table twice: the first time from disk, the second time from the cache.
+/// The first read of a row comes from disk, and the second from the block cache.
 #[test]
 fn reads_of_blocks_are_counted() {
     let folder = tempfile::tempdir().unwrap();
@@ -45,7 +45,7 @@ fn reads_of_blocks_are_counted() {
     assert!(second.hits > first.hits && second.misses == first.misses, "{first:?}, then {second:?}");
 }
 
-/// So are an index and a filter, however large the table: as one block each they would fit into no part of the cache.
+/// A large table's index and filter must also be cached. If each were a single block, it would not fit in any shard of the cache.
 #[test]
 fn a_large_table_is_not_read_from_disk_again_for_each_row() {
     const TABLES: u64 = 128;
@@ -70,7 +70,7 @@ fn small_tables_are_merged_and_every_row_stays() {
     let folder = tempfile::tempdir().unwrap();
     let (left, tidied) = (folder.path().join("left"), folder.path().join("tidied"));
     drop(flushed(&left, |_| ()));
-    assert!(tables(&left) > FLUSHES as usize, "RocksDB merges them by itself: {}", tables(&left));
+    assert!(tables(&left) > FLUSHES as usize, "expected RocksDB to leave the small tables unmerged, found {}", tables(&left));
     let state = flushed(&tidied, |state| {
         state.merge_small_tables().unwrap();
     });
@@ -87,10 +87,10 @@ fn small_tables_are_merged_and_every_row_stays() {
     }
     drop(state);
     assert!(tables(&tidied) < 100, "{} tables", tables(&tidied));
-    // A directory that has grown many before is tidied by one call.
+    // One call merges all the small tables that an existing directory has accumulated.
     let state = RocksState::open(&left, &RocksOptions::default(), false).unwrap();
     assert!(state.merge_small_tables().unwrap() > FLUSHES as usize);
-    assert_eq!(state.merge_small_tables().unwrap(), 0, "once is enough");
+    assert_eq!(state.merge_small_tables().unwrap(), 0, "a second call must find nothing to merge");
     drop(state);
     assert!(tables(&left) < 100, "{} tables", tables(&left));
 }

@@ -1,13 +1,12 @@
-//! How long to wait before the next dial.
+//! Computes the delay before the next attempt to connect to a peer.
 
 use std::time::Duration;
 
 const DELAY_MS_MIN: u64 = 40;
-/// A peer that comes back is reached within this time.
+/// Maximum delay between attempts, and so roughly the longest time until a restarted peer is reconnected.
 const DELAY_MS_MAX: u64 = 1_000;
 
-/// Doubles with each failure from 40 ms to 1 s, with a jitter of ± 25 %, so that the nodes of a
-/// cluster do not dial in step.
+/// Exponential backoff from 40 ms to 1 s. A jitter of ±25 % keeps the nodes of a cluster from reconnecting in lockstep.
 #[derive(Debug)]
 pub struct Backoff {
     delay_ms: u64,
@@ -15,14 +14,14 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// `seed` should differ between nodes and peers.
+    /// Creates a backoff at the minimum delay. `seed` should differ for each node and peer.
     pub fn new(seed: u64) -> Self {
         Self { delay_ms: DELAY_MS_MIN, random: seed | 1 }
     }
 
-    /// The wait before the next attempt, after one that failed.
+    /// Returns the delay before the next attempt, and doubles the delay after that.
     pub fn next_delay(&mut self) -> Duration {
-        // xorshift64 (Marsaglia 2003): jitter needs no better.
+        // xorshift64 (Marsaglia 2003) is random enough for jitter.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
@@ -32,7 +31,7 @@ impl Backoff {
         Duration::from_millis(delay)
     }
 
-    /// After a success the next failure starts small again.
+    /// Returns to the minimum delay. Call this after a successful connection.
     pub fn reset(&mut self) {
         self.delay_ms = DELAY_MS_MIN;
     }
@@ -45,12 +44,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stays_within_its_bounds_and_starts_small_again(seed in any::<u64>(), failures in 1usize..40) {
+        fn delays_stay_within_bounds_and_reset(seed in any::<u64>(), failures in 1usize..40) {
             let mut backoff = Backoff::new(seed);
             for attempt in 0..failures {
                 let full = (DELAY_MS_MIN << attempt.min(10)).min(DELAY_MS_MAX);
                 let delay = backoff.next_delay().as_millis() as u64;
-                prop_assert!((full * 3 / 4..=full * 5 / 4).contains(&delay), "{delay} for {full}");
+                prop_assert!((full * 3 / 4..=full * 5 / 4).contains(&delay), "got {delay} ms, expected about {full} ms");
             }
             backoff.reset();
             prop_assert!(backoff.next_delay().as_millis() as u64 <= DELAY_MS_MIN * 5 / 4);

@@ -1,4 +1,4 @@
-//! One stream: its bytes in and out. What they mean is decided in [`crate::net`].
+//! Reads and writes the bytes of one connection. [`crate::net`] interprets the messages.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -15,19 +15,20 @@ use crate::outbox::PeerQueues;
 use crate::queue::Outgoing;
 use crate::stream::Stream;
 
-/// `Hello` must have been said by then, the connection's own handshake included.
+/// Time allowed for receiving the peer's `Hello`, including the TCP and TLS handshakes.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Bytes that were sent must be acknowledged within this time, or the stream is dead: TCP alone
-/// would go on for a quarter of an hour.
+/// A connection is closed if sent bytes are not acknowledged within this time. By default TCP would keep retrying for about 15
+/// minutes.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same where much is sent at once. The time also runs while a peer that lives has no room, because its disk is busy; one that is
-/// gone shows on the control stream, which ends the others.
+/// TCP acknowledgement timeout for the connections that carry log entries and snapshots. It is long because a healthy peer with a
+/// busy disk may stop reading for a while. A dead peer is still detected quickly by the shorter timeout of the control
+/// connection.
 const BULK_UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most bytes before `Hello`: nobody unknown makes this node hold more.
+/// Maximum frame size before the peer's `Hello`. This limits the memory that an unknown peer can make this node use.
 const HELLO_BYTES_MAX: usize = 64 << 10;
-/// Most bytes taken from a queue for one vectored write.
+/// Maximum number of bytes taken from a queue for one vectored write.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// Most bytes read from one stream before others have their turn.
+/// Maximum number of bytes read from one connection before the other connections are served.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) enum Side {
@@ -38,13 +39,15 @@ pub(crate) enum Side {
 pub(crate) struct Conn {
     pub(crate) stream: Stream,
     pub(crate) side: Side,
-    /// Known from the start on a dialed stream, from `Hello` on an accepted one.
+    /// The type of traffic that this connection carries. It is known from the start for an outgoing connection, and after the
+    /// peer's `Hello` for an incoming one.
     pub(crate) lane: Option<Lane>,
-    /// What the peer said; `None` until then.
+    /// The peer's `Hello`, or `None` until it has been received.
     pub(crate) peer: Option<Hello>,
-    /// Where a dialed stream takes its messages from, once both said `Hello`.
+    /// The queues of messages to send on this connection. Set once both sides have sent `Hello`.
     pub(crate) queues: Option<Arc<PeerQueues>>,
-    /// A message that the sink had no room for: nothing is read until it is taken.
+    /// A received message that could not be delivered because the receiver's queue was full. The connection is not read again
+    /// until the message has been delivered.
     pub(crate) parked: Option<NetEvent>,
     pub(crate) deadline: Instant,
     pub(crate) connected: bool,
@@ -53,11 +56,11 @@ pub(crate) struct Conn {
     writable: bool,
 }
 
-/// How a turn of reading ended.
+/// The outcome of one read from a connection.
 pub(crate) enum ReadEnd {
-    /// Nothing more is there now.
+    /// No more data is available now.
     Drained,
-    /// The turn is over, but there is more.
+    /// More data may be available.
     More,
     Closed,
 }
@@ -80,7 +83,7 @@ impl Conn {
         }
     }
 
-    /// Options of every stream, once it is connected.
+    /// Sets the socket options. Call this once the socket is connected.
     pub(crate) fn set_options(&self) -> io::Result<()> {
         let tcp = self.stream.tcp();
         tcp.set_nodelay(true)?;
@@ -90,7 +93,8 @@ impl Conn {
         self.bound_silence(Lane::Control)
     }
 
-    /// Ends the stream by itself when what was sent is not acknowledged for as long as its lane allows.
+    /// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if sent data stays unacknowledged. The timeout depends
+    /// on the type of traffic (`lane`).
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the option"))]
     fn bound_silence(&self, lane: Lane) -> io::Result<()> {
         #[cfg(target_os = "linux")]
@@ -101,12 +105,13 @@ impl Conn {
         Ok(())
     }
 
-    /// Both sides have said `Hello`: the lane's own bound applies from here on.
+    /// Marks the handshake as complete, and applies the frame size limit and timeout for the connection's type of traffic
+    /// (`lane`).
     pub(crate) fn established(&mut self, hello: Hello, lane: Lane) {
         self.reader.set_frame_bytes_max(frame_bytes_max(lane));
         self.lane = Some(lane);
         self.peer = Some(hello);
-        // A stream that has ended by now says so when it is used.
+        // Ignore errors here. If the connection has closed, the next read or write reports it.
         let _ = self.bound_silence(lane);
     }
 
@@ -118,12 +123,11 @@ impl Conn {
         self.writable = true;
     }
 
-    /// Writes what was pushed and what is queued until the stream is full or all is written;
-    /// returns the bytes written.
+    /// Writes pending and queued messages until none are left or the socket is full. Returns the number of bytes written.
     pub(crate) fn write(&mut self) -> io::Result<u64> {
         let mut total = 0;
         while self.writable {
-            // What TLS has still to send comes first.
+            // Flush pending TLS data first.
             if !self.stream.send_ready()? {
                 self.writable = false;
                 return Ok(total);
@@ -146,7 +150,7 @@ impl Conn {
         Ok(total)
     }
 
-    /// Reads once into `scratch` and feeds the framing.
+    /// Reads from the socket once, using `scratch` as the buffer, and passes the bytes to the frame reader.
     pub(crate) fn read(&mut self, scratch: &mut [u8]) -> io::Result<(usize, ReadEnd)> {
         failpoint::point!("transport::conn::read", |reason: String| Err(io::Error::other(reason)));
         match self.stream.read(scratch) {
@@ -161,7 +165,7 @@ impl Conn {
         }
     }
 
-    /// Who speaks there, if it is no node.
+    /// Returns an explanation if the peer is speaking HTTP or TLS instead of the node protocol.
     pub(crate) fn stranger(&self) -> Option<&'static str> {
         self.reader.stranger()
     }

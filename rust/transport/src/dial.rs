@@ -1,4 +1,4 @@
-//! Dialing peers: name lookup, connecting, backoff, and what ends with a link.
+//! Connects to peers. Handles name lookup, connecting, backoff, and the cleanup when a link goes down.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,7 +27,13 @@ impl Net {
         let late: Vec<usize> =
             self.conns.iter().filter(|(_, c)| c.peer.is_none() && c.deadline <= now).map(|(t, _)| *t).collect();
         for token in late {
-            self.close(token, now, "no Hello in time".to_owned());
+            self.close(
+                token,
+                now,
+                "the peer did not complete the handshake in time. Check that the node is running and that its Raft port \
+                 is reachable"
+                    .to_owned(),
+            );
         }
         let wanted = |l: &Link| l.streams[Lane::Snapshot as usize].is_none();
         let snapshots: Vec<(usize, u64)> =
@@ -88,7 +94,7 @@ impl Net {
         }
     }
 
-    /// The first writability of a dialed stream says how the connect ended.
+    /// Handles a writable socket. On an outgoing connection, the first such event means that the connect has succeeded or failed.
     pub(crate) fn writable(&mut self, token: usize, now: Instant) {
         let Some(conn) = self.conns.get_mut(&token) else { return };
         if !conn.connected {

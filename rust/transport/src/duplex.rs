@@ -1,9 +1,10 @@
-//! Duplex streams: a peer that dials this node and is not dialed back (observers). What this node
-//! sends to it goes out on the streams that it dialed, lane by lane.
+//! Duplex connections, which carry messages in both directions. Normally each node sends only on connections that it opened
+//! itself. An observer instead connects as a duplex peer, and this node replies over the observer's connections without
+//! connecting back.
 //!
-//! What always holds: a peer has one set of queues. While this node has dialed it too (an observer
-//! that feeds it), those streams are the way out, and the accepted ones are only read. When the way
-//! out ends, all streams of the peer end, so that both sides begin anew.
+//! Each peer has exactly one set of send queues. If this node has also connected to the peer (an observer that it replicates
+//! from), it sends over its own connections and only reads the peer's. When a connection used for sending closes, all of the
+//! peer's connections are closed, so that both sides start over.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::handshake::Refused;
 use crate::net::Net;
 
 impl Net {
-    /// A duplex peer said `Hello` on an accepted stream (again, if it has joined a cluster since).
+    /// Handles a `Hello` from a peer that wants to receive messages over its own incoming connection (a duplex peer). The peer
+    /// sends another `Hello` after it joins a cluster.
     pub(crate) fn duplex_hello(&mut self, token: usize, theirs: Hello, lane: Lane, first: bool) -> Result<(), Refused> {
         let raft_id = theirs.raft_id;
         let dialed = self.links.values().any(|l| l.peer.as_ref().is_some_and(|p| p.raft_id == raft_id));
@@ -36,13 +38,19 @@ impl Net {
         let Some(conn) = self.conns.get_mut(&token) else { return Ok(()) };
         match queues {
             Some(queues) => conn.queues = Some(queues),
-            // Its control stream ended meanwhile: it begins anew.
-            None => return Err(Refused::Malformed { node_id: theirs.node_id, what: "another lane than control first" }),
+            // The peer's control connection has closed in the meantime, so the peer must reconnect.
+            None => {
+                return Err(Refused::Malformed {
+                    node_id: theirs.node_id,
+                    what: "a data lane while its control lane is not connected",
+                });
+            }
         }
         Ok(())
     }
 
-    /// An accepted stream was closed: if it was a way out, the peer is down with all of them.
+    /// Handles the loss of a connection that the peer opened and that this node also sent messages on. Closes the peer's other
+    /// two-way connections and reports the peer as down.
     pub(crate) fn duplex_closed(&mut self, raft_id: u64, queues: &Arc<crate::outbox::PeerQueues>) {
         let same = |q: &Option<Arc<crate::outbox::PeerQueues>>| q.as_ref().is_some_and(|q| Arc::ptr_eq(q, queues));
         let others: Vec<usize> =
@@ -54,7 +62,8 @@ impl Net {
         self.events.push_back(NetEvent::PeerDown { raft_id });
     }
 
-    /// The streams that this node dialed are the way out from now on.
+    /// Stops sending messages over the connections that the peer opened, because this node now has its own connections to that
+    /// peer.
     pub(crate) fn duplex_superseded(&mut self, raft_id: u64) {
         for conn in self.conns.values_mut().filter(|c| matches!(c.side, Side::Accepted)) {
             if conn.peer.as_ref().is_some_and(|p| p.duplex && p.raft_id == raft_id) {
@@ -63,7 +72,8 @@ impl Net {
         }
     }
 
-    /// The way out to a peer that this node dialed is gone: a duplex peer dials anew.
+    /// Closes the two-way connections that a peer opened, after this node's own connections to that peer went down. The peer then
+    /// reconnects, and this node can send over the new connections.
     pub(crate) fn end_duplex(&mut self, raft_id: u64) {
         let of_peer = |c: &crate::conn::Conn| {
             matches!(c.side, Side::Accepted) && c.peer.as_ref().is_some_and(|p| p.duplex && p.raft_id == raft_id)
@@ -77,7 +87,7 @@ impl Net {
             if let Some(mut conn) = self.conns.remove(&token) {
                 self.again.remove(&token);
                 self.accepted -= 1;
-                // A closed descriptor leaves the poll by itself; an error here changes nothing.
+                // Errors can be ignored, because closing the descriptor also removes it from the poll.
                 let _ = self.poll.registry().deregister(conn.stream.tcp_mut());
             }
         }

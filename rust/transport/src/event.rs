@@ -1,4 +1,4 @@
-//! What the net thread is told when it starts, and what it tells.
+//! The configuration of the network thread and the events that it reports.
 
 use std::net::SocketAddr;
 
@@ -6,32 +6,31 @@ use codec::peer::{Hello, Lane, PeerBody};
 
 use crate::tls::Tls;
 
-/// A peer to dial.
+/// The id and address of a peer to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
     pub node_id: String,
-    /// `host:port`
+    /// The peer's address, as `host:port`.
     pub address: String,
 }
 
 pub struct NetConfig {
-    /// Where others dial this node. Port 0 takes a free one.
+    /// The address on which this node accepts connections from peers. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// What this node says of itself; `lane` and `protocol_version` are set here.
+    /// The `Hello` message that identifies this node. The transport fills in `lane` and `protocol_version`.
     pub hello: Hello,
     pub peers: Vec<PeerAddress>,
-    /// Without it, streams are in clear, and whoever reaches the address may call itself a node.
+    /// The TLS settings. Without them, connections are unencrypted, and anyone who can reach the address can claim to be a node.
     pub tls: Option<Tls>,
 }
 
 #[derive(Debug)]
 pub enum NetEvent {
-    /// A peer's outgoing streams can be used. Told again when it says something new of itself (it
-    /// joined a cluster).
+    /// Messages can now be sent to the peer. The event is repeated when the peer sends a new `Hello` after joining a cluster.
     PeerUp {
         hello: Hello,
     },
-    /// What was queued for the peer is gone.
+    /// The peer has disconnected, and the messages queued for it were dropped.
     PeerDown {
         raft_id: u64,
     },
@@ -40,18 +39,18 @@ pub enum NetEvent {
         lane: Lane,
         body: PeerBody,
     },
-    /// The snapshot stream to a peer broke with what was queued for it.
+    /// The snapshot connection to a peer was lost, and the messages queued on it were dropped.
     SnapshotLaneDown {
         raft_id: u64,
     },
-    /// Another process has this node's raft id, and was there first: this one must stop.
+    /// Another process was already running with this node's Raft id, so this process must stop.
     RunsAlready {
-        /// The node that says so.
+        /// The node that reported the conflict.
         node_id: String,
-        /// Where the other process connects from.
+        /// The address that the other process connects from.
         at: String,
     },
-    /// A peer cannot be reached or was refused; told once until the reason changes.
+    /// A peer is unreachable or was rejected. The event is repeated only if the reason changes.
     Failed {
         node_id: String,
         address: String,
@@ -59,10 +58,11 @@ pub enum NetEvent {
     },
 }
 
-/// Takes what happens on the net thread.
+/// Receives the events of the network thread.
 pub trait Sink: Send {
-    /// Gives an event back that it has no room for. Only a [`NetEvent::Received`] may come back: its
-    /// stream is not read until it is taken, which is tried again after [`NetHandle::resume`].
+    /// Delivers a network event. If the receiver has no room, it returns the event instead, which is allowed only for
+    /// [`NetEvent::Received`]. The network thread then stops reading that connection, and retries the delivery after
+    /// [`NetHandle::resume`] is called.
     fn deliver(&mut self, event: NetEvent) -> Option<NetEvent>;
 }
 

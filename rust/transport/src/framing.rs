@@ -1,29 +1,29 @@
-//! Bytes of a stream to messages, without a socket.
+//! Converts between messages and the bytes of a connection. This module does no I/O.
 
 use bytes::{Buf, Bytes, BytesMut};
 use codec::Message;
 use codec::frame::{DecodeError, Frame, FrameKind, HEADER_BYTES, to_frame};
 use codec::peer::{PeerBody, PeerMessage};
 
-/// Frames one message for a stream.
+/// Encodes one message as a frame.
 pub fn encode(body: PeerBody) -> Vec<u8> {
     to_frame(FrameKind::Peer, &PeerMessage { body: Some(body) })
 }
 
-/// Cuts a stream into messages. It holds at most one unfinished frame and what was fed beside it:
-/// the caller takes all messages before it feeds more.
+/// Splits a byte stream into messages. The caller must take all complete messages before feeding more bytes, so the buffer holds
+/// at most one partial frame plus the latest input.
 pub struct FrameReader {
     buffer: BytesMut,
     frame_bytes_max: usize,
 }
 
 impl FrameReader {
-    /// `frame_bytes_max` bounds a frame, its header included.
+    /// Creates a reader that accepts frames of up to `frame_bytes_max` bytes, including the header.
     pub fn new(frame_bytes_max: usize) -> Self {
         Self { buffer: BytesMut::new(), frame_bytes_max }
     }
 
-    /// Changes the bound: a stream has a small one until its lane is known.
+    /// Changes the frame size limit. A connection starts with a small limit, which is raised after the handshake.
     pub fn set_frame_bytes_max(&mut self, bytes: usize) {
         self.frame_bytes_max = bytes;
     }
@@ -32,36 +32,41 @@ impl FrameReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Bytes held for messages that are not complete, or not taken yet.
+    /// Returns the number of buffered bytes, which belong to messages that are incomplete or have not been taken.
     pub fn buffered(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Who speaks there, by the first bytes of what is not taken: those of HTTP and of TLS make no frame.
+    /// Returns an explanation for the operator if the buffered bytes look like HTTP or TLS instead of a frame.
     pub fn stranger(&self) -> Option<&'static str> {
         match self.buffer.get(..4)? {
-            b"HTTP" => Some("an HTTP server answers there: this is its --http port, --cluster takes --raft"),
-            // A record: alert or handshake, version 3.x.
+            b"HTTP" => Some(
+                "an HTTP server answers at this address, so it is probably the node's --http port. Put the node's --raft \
+                 address in --cluster",
+            ),
+            // The start of a TLS alert or handshake record with version 3.x.
             [0x15 | 0x16, 3, ..] => Some(
-                "TLS is spoken there: either this is its --http port, and --cluster takes --raft, or only one of both has --tls-ca",
+                "the peer uses TLS, but this node does not. Set --tls-ca on both nodes or on neither, and check that \
+                 --cluster has the peer's --raft address rather than its --http address",
             ),
             _ => None,
         }
     }
 
-    /// The next complete message, or `None` until more bytes are fed.
+    /// Returns the next complete message, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// Any malformed, oversized or foreign frame: the stream cannot be read any further.
+    /// Fails if a frame is malformed, too large or of the wrong kind. The connection is then unusable.
     pub fn take(&mut self) -> Result<Option<PeerBody>, DecodeError> {
         while let Some(mut bytes) = self.take_frame()? {
             let (frame, used) = Frame::decode(&bytes)?;
-            assert_eq!(used, bytes.len(), "the frame's length was read twice with different results");
+            assert_eq!(used, bytes.len(), "bug: the decoded frame length differs from the length in its header");
             if frame.kind != FrameKind::Peer {
                 return Err(DecodeError::WrongKind { expected: FrameKind::Peer, found: frame.kind });
             }
             bytes.advance(HEADER_BYTES);
-            // Without a body it is one of a newer release that this one does not know: nothing that it needs to answer.
+            // If `body` is `None`, the message has a type that was added in a newer release. Such messages need no response, so
+            // skip it.
             if let Some(body) = PeerMessage::decode(bytes)?.body {
                 return Ok(Some(body));
             }
@@ -69,7 +74,7 @@ impl FrameReader {
         Ok(None)
     }
 
-    /// The next complete frame's bytes, not looked into yet.
+    /// Removes the next complete frame from the buffer without decoding it.
     fn take_frame(&mut self) -> Result<Option<Bytes>, DecodeError> {
         if self.buffer.len() < HEADER_BYTES {
             return Ok(None);
@@ -111,9 +116,9 @@ mod tests {
     }
 
     proptest! {
-        /// However the network cuts the stream, the same messages come out.
+        /// The same messages are decoded wherever the network splits the byte stream.
         #[test]
-        fn cuts_do_not_matter(sent in bodies(), cuts in proptest::collection::vec(1usize..700, 1..60)) {
+        fn messages_survive_any_split_of_the_stream(sent in bodies(), cuts in proptest::collection::vec(1usize..700, 1..60)) {
             let stream: Vec<u8> = sent.iter().cloned().flat_map(encode).collect();
             let mut reader = FrameReader::new(4096);
             let mut got = Vec::new();
@@ -142,8 +147,8 @@ mod tests {
             let mut reader = FrameReader::new(1 << 20);
             reader.feed(&stream);
             match reader.take() {
-                Ok(Some(body)) => prop_assert!(false, "took {body:?}"),
-                Ok(None) => prop_assert!(at < 4, "only a longer length may wait for more bytes"),
+                Ok(Some(body)) => prop_assert!(false, "a corrupted frame was decoded as {body:?}"),
+                Ok(None) => prop_assert!(at < 4, "only a corrupted length field may make the reader wait for more bytes"),
                 Err(_) => {}
             }
         }
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn other_protocols_are_known_by_their_first_bytes() {
+    fn http_and_tls_are_recognized_by_their_first_bytes() {
         for (bytes, named) in
             [(&b"HTTP/1.1 400 Bad Request\r\n"[..], "--http"), (&[0x15, 3, 1, 0, 2, 2, 50, 0, 0, 0, 0, 0, 0], "TLS")]
         {
@@ -167,10 +172,10 @@ mod tests {
         }
     }
 
-    /// Scenario: a peer of a newer release sends 100,000 messages that this one does not know, in one read → they are
-    /// passed over in the stack of one, and the message behind them arrives.
+    /// A newer peer sends 100,000 unknown messages in one read. They are skipped without overflowing the stack, and the message
+    /// after them arrives.
     #[test]
-    fn any_number_of_unknown_messages_is_passed_over() {
+    fn any_number_of_unknown_messages_is_skipped() {
         let unknown = to_frame(FrameKind::Peer, &PeerMessage { body: None });
         let mut bytes = unknown.repeat(100_000);
         bytes.extend(encode(PeerBody::ReadIndexRequest(ReadIndexRequest { round: 7 })));

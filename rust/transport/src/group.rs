@@ -1,4 +1,4 @@
-//! [`NetGroup`]: many nets on one thread, for a process that hosts many observers.
+//! [`NetGroup`] runs many `Net` instances on one thread, for a process that hosts many observers.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -9,32 +9,37 @@ use mio::{Events, Interest, Poll, Token};
 
 use crate::net::Net;
 
-/// Waits for any of several nets: the poll of each is itself polled here.
+/// Waits for activity on any of several `Net` instances by polling their poll descriptors.
 pub struct NetGroup {
     poll: Poll,
     events: Events,
 }
 
 impl NetGroup {
+    /// Creates a group for up to `nets_max` instances.
+    ///
     /// # Errors
-    /// The process is out of descriptors.
+    /// Fails if the process has run out of file descriptors.
     pub fn new(nets_max: usize) -> io::Result<Self> {
         Ok(Self { poll: Poll::new()?, events: Events::with_capacity(nets_max.max(1)) })
     }
 
-    /// From now on `key` is ready when `net` has something to do. A net that is dropped leaves by itself.
+    /// Registers `net`, so that `wait` reports `key` when it has work to do. A dropped `Net` is removed automatically.
     ///
     /// # Errors
-    /// The poll refuses it.
+    /// Fails if the descriptor cannot be registered with the poll.
     pub fn add(&self, key: usize, net: &Net) -> io::Result<()> {
         self.poll.registry().register(&mut SourceFd(&net.poll.as_raw_fd()), Token(key), Interest::READABLE)
     }
 
-    /// Waits at most for `timeout`, and adds the keys of nets that want a [`Net::turn`] to `ready`. Each
-    /// is told once for what happened: a turn takes all of it, or is due again at once ([`Net::due_in`]).
+    /// Waits for up to `timeout`, and adds the key of each `Net` with pending I/O to `ready`. The caller must then call
+    /// [`Net::turn`] on each of them.
+    ///
+    /// Pending I/O is reported only once. If one call to `turn` does not handle all of it, [`Net::due_in`] returns zero, and the
+    /// caller must call `turn` again.
     ///
     /// # Errors
-    /// The poll itself failed.
+    /// Fails if polling fails.
     pub fn wait(&mut self, timeout: Duration, ready: &mut Vec<usize>) -> io::Result<()> {
         match self.poll.poll(&mut self.events, Some(timeout)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),

@@ -1,45 +1,62 @@
-//! What two nodes must agree on before they exchange anything else.
+//! The checks that two nodes apply to each other's `Hello` before they exchange other messages.
 
 use codec::peer::{Hello, Lane};
 use thiserror::Error;
 
-/// Of this release's frames and messages. A node takes any version from
-/// [`PROTOCOL_VERSION_MIN`] on: the newer of two releases decides whether it speaks the older's.
+/// The node protocol version of this release. A node accepts peers with any version from [`PROTOCOL_VERSION_MIN`] upward,
+/// including newer ones. It is up to the newer node to reject a peer that is too old.
 pub const PROTOCOL_VERSION: u32 = 1;
 pub const PROTOCOL_VERSION_MIN: u32 = 1;
 
-/// Why a stream was closed at its start.
+/// The reason why a connection was rejected during the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
-    #[error("node {node_id} belongs to cluster {theirs:016x}, this node to {ours:016x}: check the addresses in --cluster")]
+    #[error(
+        "node {node_id} belongs to cluster {theirs:016x}, but this node belongs to cluster {ours:016x}. Check the \
+         addresses in --cluster"
+    )]
     ForeignCluster { node_id: String, theirs: u64, ours: u64 },
-    #[error("node {node_id} speaks protocol version {theirs}, older than {PROTOCOL_VERSION_MIN}: upgrade it")]
+    #[error(
+        "node {node_id} uses protocol version {theirs}, which is older than the minimum of {PROTOCOL_VERSION_MIN}. \
+         Upgrade that node"
+    )]
     TooOld { node_id: String, theirs: u32 },
-    #[error("expected node {expected} at this address, found {found}: check the addresses in --cluster")]
+    #[error("expected node {expected} at this address, found {found}. Check the addresses in --cluster")]
     WrongNode { expected: String, found: String },
-    #[error("the address leads to this node itself: check the addresses in --cluster")]
+    #[error("the address leads to this node itself. Check the addresses in --cluster")]
     Itself,
-    #[error("another process calls itself {node_id} too (raft id {raft_id:016x}): node ids are unique in a cluster")]
+    #[error(
+        "another process calls itself {node_id} too (raft id {raft_id:016x}). Stop one of them, or give each node a unique id"
+    )]
     SameName { node_id: String, raft_id: u64 },
-    #[error("raft id {raft_id:016x} was removed from the cluster")]
+    #[error("raft id {raft_id:016x} was removed from the cluster. To add the node again, start it with an empty data directory")]
     Removed { raft_id: u64 },
-    #[error("node {node_id} sent a Hello with {what}")]
+    #[error("node {node_id} sent an invalid Hello message with {what}. If this repeats, restart that node and report a bug")]
     Malformed { node_id: String, what: &'static str },
-    #[error("a peer that calls itself {node_id} has a certificate of another name")]
+    #[error(
+        "a peer claims to be {node_id}, but its certificate was issued for another name. Give that node a certificate for \
+         its node id"
+    )]
     Unproved { node_id: String },
     #[error(
-        "{node_id} runs twice, with copies of one data directory: the process at {first} was first, the one at {later} must stop"
+        "{node_id} runs twice, with copies of one data directory. The process at {first} was first, so stop the one at {later}"
     )]
     Twin { node_id: String, first: String, later: String },
-    #[error("expected Hello as the first message")]
+    #[error(
+        "the peer sent an unexpected message instead of Hello. Check that the address is the --raft address of a \
+         taskquorum node"
+    )]
     NoHello,
 }
 
-/// Checks what a peer says of itself. `expected` is the node that was dialed. Clusters are compared
-/// only when both nodes belong to one: the driver decides about empty nodes.
+/// Validates a peer's `Hello` and returns the type of traffic (lane) that the connection will carry. For an outgoing connection,
+/// `expected` is the id of the node that this node meant to reach.
+///
+/// Cluster ids are compared only if both nodes already belong to a cluster. A node that has not joined one yet is accepted here,
+/// and the Raft driver decides how to treat it.
 ///
 /// # Errors
-/// [`Refused`], for the stream to be closed and the reason to be shown.
+/// Returns [`Refused`]. The caller must close the connection and report the reason.
 pub fn check(ours: &Hello, theirs: &Hello, expected: Option<&str>) -> Result<Lane, Refused> {
     let node_id = || theirs.node_id.clone();
     let malformed = |what| Err(Refused::Malformed { node_id: node_id(), what });
@@ -77,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_members_and_empty_nodes() {
+    fn members_and_empty_nodes_are_accepted() {
         let ours = hello("a", 1, 7);
         assert_eq!(check(&ours, &hello("b", 2, 7), Some("b")), Ok(Lane::Control));
         assert_eq!(check(&ours, &hello("b", 2, 0), None), Ok(Lane::Control));
@@ -87,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_the_reason() {
+    fn an_invalid_hello_is_rejected_with_the_reason() {
         let ours = hello("a", 1, 7);
         let cases = [
             (hello("b", 2, 8), "belongs to cluster"),

@@ -1,19 +1,19 @@
-//! Messages between nodes: frames over one TCP stream per peer and lane, all on one thread.
+//! Carries messages between nodes over TCP. There is one connection per peer for each type of traffic, called a lane: control
+//! messages, log appends, forwarded commands and snapshots. All connections run on one thread.
 //!
-//! What always holds:
-//! * a node sends on the streams it dialed and receives on those it accepted; only `Hello` also
-//!   travels the other way. Streams that a duplex peer dialed carry both ([`NetConfig::hello`]);
-//! * nothing but `Hello` is taken from, or given to, a stream before both sides said `Hello`, and
-//!   two nodes of different clusters never get further;
-//! * every queue and buffer has a bound in bytes; [`NetHandle::send`] never blocks and says what it
-//!   could not take;
-//! * when a stream of the lanes control, append or forward breaks, all of that peer's break and
-//!   [`NetEvent::PeerDown`] is told: what was queued is gone, and the protocols above send it again;
-//! * a malformed frame closes its stream;
-//! * with [`NetConfig::tls`] every stream is encrypted, and both ends have proved who they are.
+//! Invariants:
+//! * A node sends on the connections that it opened and receives on those that it accepted. Only `Hello` travels in both
+//!   directions. The exception is a peer that sets `duplex` in its `Hello` ([`NetConfig::hello`]), whose connections carry all
+//!   messages both ways.
+//! * No other message is sent or accepted until both sides have sent `Hello`. Nodes of different clusters never get past that
+//!   point.
+//! * Every queue and buffer has a size limit. [`NetHandle::send`] never blocks, and reports any message that it could not queue.
+//! * If a peer's control, append or forward connection breaks, all its connections are closed and [`NetEvent::PeerDown`] is
+//!   reported. Queued messages are dropped, and the higher-level protocols resend them.
+//! * A malformed frame closes its connection.
+//! * With [`NetConfig::tls`], every connection is encrypted and both ends are authenticated.
 //!
-//! [`framing`], [`queue`], [`handshake`] and [`backoff`] decide without touching a socket; [`Net`]
-//! acts.
+//! [`framing`], [`queue`], [`handshake`] and [`backoff`] contain the logic and do no I/O. [`Net`] does the I/O.
 
 pub mod backoff;
 mod conn;
@@ -40,8 +40,8 @@ pub use tls::{Tls, TlsError};
 
 use codec::peer::Lane;
 
-/// Most bytes of one frame on a lane. An append carries at most 1 MiB of commands and one batch
-/// body of 8 MiB, and so does a forward.
+/// Returns the maximum frame size for a type of connection. The limit for log appends and forwarded commands leaves room for 1
+/// MiB of ordinary commands plus one large request body of 8 MiB.
 pub fn frame_bytes_max(lane: Lane) -> usize {
     match lane {
         Lane::Control => 1 << 20,
@@ -50,7 +50,7 @@ pub fn frame_bytes_max(lane: Lane) -> usize {
     }
 }
 
-/// Most bytes that wait in one peer's queue of a lane. A single frame always fits into an empty one.
+/// Returns the size limit of one peer's send queue for a lane. An empty queue always accepts one frame.
 pub fn queue_bytes_max(lane: Lane) -> usize {
     match lane {
         Lane::Control => 2 << 20,

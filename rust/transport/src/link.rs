@@ -1,4 +1,4 @@
-//! A peer that this node dials: which streams it has, and when it is dialed again.
+//! The state of an outgoing link to a peer: its connections and the time of the next connection attempt.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
@@ -8,27 +8,27 @@ use codec::peer::{Hello, Lane};
 use crate::backoff::Backoff;
 
 pub(crate) enum Dial {
-    /// Not connected; dialed at this time.
+    /// The link is down, and the next attempt is due at this time.
     Waiting(Instant),
-    /// The name is being looked up on a thread of its own.
+    /// The host name is being resolved on a separate thread.
     Resolving,
-    /// The control stream is on its way or up.
+    /// The control connection is being established or is up.
     Active(SocketAddr),
 }
 
 pub(crate) struct Link {
     pub(crate) node_id: String,
-    /// `host:port`
+    /// The peer's address, as `host:port`.
     pub(crate) address: String,
     pub(crate) dial: Dial,
-    /// Dials that came to nothing: a name's addresses take turns.
+    /// Number of failed connection attempts. It selects which of the host name's addresses to try next.
     failed: usize,
     pub(crate) backoff: Backoff,
-    /// Streams by lane, as tokens.
+    /// The `mio` token of each open connection to the peer, indexed by `Lane` (the type of traffic).
     pub(crate) streams: [Option<usize>; 4],
-    /// Set while the peer is up.
+    /// The peer's `Hello`, while the link is up.
     pub(crate) peer: Option<Hello>,
-    /// The last failure, so that a standing one is told once.
+    /// The most recent failure, kept so that a repeated failure is reported only once.
     pub(crate) failure: String,
 }
 
@@ -50,22 +50,25 @@ impl Link {
         &mut self.streams[lane as usize]
     }
 
-    /// Ends all that stands and waits before the next dial.
+    /// Marks the link as down and schedules the next attempt. Returns the connections to close and the peer's `Hello`, if it was
+    /// up.
     pub(crate) fn down(&mut self, now: Instant) -> (Vec<usize>, Option<Hello>) {
         self.dial = Dial::Waiting(now + self.backoff.next_delay());
         let peer = self.peer.take();
-        // The address of one that was up is the first to be tried again.
+        // Move on to the host's next IP address only if this connection attempt failed. If the connection had been working, retry
+        // the same address.
         self.failed += usize::from(peer.is_none());
         (self.streams.iter_mut().filter_map(Option::take).collect(), peer)
     }
 
-    /// Finds one of the peer's addresses, the next one after a failed dial. To be called on a thread of its own: a name server may
-    /// take seconds.
+    /// Returns a closure that resolves the peer's host name, moving on to the next address after each failed attempt. Run it on a
+    /// separate thread, because DNS can take seconds.
     pub(crate) fn lookup(&self) -> impl FnOnce() -> Result<SocketAddr, String> + Send + use<> {
         let (name, failed) = (self.address.clone(), self.failed);
         move || {
             let found: Vec<SocketAddr> = name.to_socket_addrs().map_err(|error| error.to_string())?.collect();
-            pick(&found, failed).ok_or_else(|| "the name has no address".to_owned())
+            pick(&found, failed)
+                .ok_or_else(|| "the host name does not resolve to any address. Check the name in --cluster".to_owned())
         }
     }
 
@@ -85,9 +88,9 @@ fn pick(found: &[SocketAddr], failed: usize) -> Option<SocketAddr> {
 mod tests {
     use super::*;
 
-    /// A name with an IPv6 and an IPv4 address, whose node listens on the second.
+    /// The host name has an IPv6 and an IPv4 address, and the node listens only on the second.
     #[test]
-    fn addresses_of_a_name_take_turns_until_one_answers() {
+    fn the_addresses_of_a_host_are_tried_in_turn_until_one_connects() {
         let now = Instant::now();
         let found: Vec<SocketAddr> =
             ["[::1]:5000", "127.0.0.1:5000"].iter().map(|text| text.parse().expect("an address")).collect();
@@ -97,7 +100,7 @@ mod tests {
         assert_eq!(pick(&found, link.failed), Some(found[1]));
         link.peer = Some(Hello::default());
         link.down(now);
-        assert_eq!(pick(&found, link.failed), Some(found[1]), "it has worked");
+        assert_eq!(pick(&found, link.failed), Some(found[1]), "an address that worked should be tried again first");
         assert_eq!(pick(&[], 3), None);
     }
 }

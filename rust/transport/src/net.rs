@@ -1,6 +1,6 @@
-//! The net thread: one poll loop over the listener and all streams.
+//! The network thread, which runs one poll loop over the listener and all connections.
 //!
-//! The loop, its timers, requests and the listener; what goes over the streams is in `streams`.
+//! This file has the loop, its timers, the handling of requests and the listener. Message handling is in `streams`.
 
 mod streams;
 
@@ -26,16 +26,18 @@ use crate::twins::Twins;
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 const FIRST_STREAM: usize = 2;
-/// Streams accepted at a time beyond this are closed at once. 101 members use 4 each.
+/// Maximum number of incoming connections. Further connections are closed immediately. This allows for 101 members with 4
+/// connections each.
 const ACCEPTED_MAX: usize = 1_024;
 const EVENTS_MAX: usize = 256;
 const SCRATCH_BYTES: usize = 256 << 10;
-/// Removed raft ids that are remembered.
+/// Maximum number of removed Raft ids to remember.
 const REFUSED_MAX: usize = 1_024;
-/// A sink that pushed back is asked again after this time even if nobody calls `resume`.
+/// Interval between attempts to deliver a received message while the receiver's queue is full. It applies even if `resume` is
+/// never called.
 const PARKED_RETRY: Duration = Duration::from_millis(20);
 
-/// The poll loop, to be run on a thread of its own.
+/// The network poll loop. Run it on a dedicated thread.
 pub struct Net {
     pub(crate) poll: Poll,
     listener: TcpListener,
@@ -47,20 +49,21 @@ pub struct Net {
     pub(crate) accepted: usize,
     next_link: usize,
     pub(crate) next_token: usize,
-    /// Streams with more to read although the poll will not say so again.
+    /// Connections that still have unread data. The poll is edge-triggered and will not report them again.
     pub(crate) again: BTreeSet<usize>,
-    /// Closed in this turn: the reasons, told after their streams are gone.
+    /// Connection events, such as a peer going up or down, that have not been delivered yet. Queuing them ensures that a failure
+    /// is reported only after the failed connections have been removed.
     pub(crate) events: VecDeque<NetEvent>,
     scratch: Vec<u8>,
     /// Raft ids that were removed from the cluster.
     refused: BTreeSet<u64>,
     pub(crate) twins: Twins,
     stopping: bool,
-    /// Kept between turns.
+    /// The buffer for poll events, reused across iterations of the loop.
     polled: Option<Events>,
 }
 
-/// `[::]` takes IPv4 as well; on a system without IPv6 it is IPv4 alone.
+/// Binds the listener. `[::]` accepts IPv4 too, and falls back to IPv4 only on a system without IPv6.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     match TcpListener::bind(address) {
         Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != io::ErrorKind::AddrInUse => {
@@ -71,10 +74,10 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 impl Net {
-    /// Binds the listener. Nothing is accepted or dialed before [`Net::run`].
+    /// Binds the listener. No connection is accepted or opened until [`Net::run`] is called.
     ///
     /// # Errors
-    /// The address cannot be bound, or the process is out of descriptors.
+    /// Fails if the address cannot be bound or the process has run out of file descriptors.
     pub fn bind(config: NetConfig) -> io::Result<(Self, NetHandle, SocketAddr)> {
         let poll = Poll::new()?;
         let mut listener = listen(config.listen)?;
@@ -106,10 +109,11 @@ impl Net {
         Ok((net, handle, address))
     }
 
-    /// Runs until [`NetHandle::stop`]; what is queued then is written as far as the streams take it.
+    /// Runs the loop until [`NetHandle::stop`] is called. Messages still queued at that point are written as far as possible
+    /// without blocking.
     ///
     /// # Errors
-    /// The poll itself failed: the node is cut off and should stop.
+    /// Fails if polling fails. The node can then reach no peer and should stop.
     pub fn run(mut self, mut sink: impl Sink) -> io::Result<()> {
         while self.turn(&mut sink, None)? {}
         let up: Vec<u64> = self.shared.peers.lock().keys().copied().collect();
@@ -119,11 +123,11 @@ impl Net {
         Ok(())
     }
 
-    /// One turn of the loop, for a thread that drives several nets ([`crate::NetGroup`]): waits until
-    /// something happens or is due, at most for `longest`. False once it was stopped.
+    /// Runs one iteration of the loop, for a thread that drives several instances ([`crate::NetGroup`]). Waits for I/O or a timer
+    /// for at most `longest`. Returns false once the loop has been stopped.
     ///
     /// # Errors
-    /// As [`Net::run`].
+    /// Fails in the same cases as [`Net::run`].
     pub fn turn(&mut self, sink: &mut impl Sink, longest: Option<Duration>) -> io::Result<bool> {
         let due = self.timeout(Instant::now());
         let timeout = due.map_or(longest, |due| Some(longest.map_or(due, |longest| longest.min(due))));
@@ -164,7 +168,7 @@ impl Net {
         Ok(!self.stopping)
     }
 
-    /// When the next turn is due although nothing happens.
+    /// Returns the time until [`Net::turn`] must be called again even if no I/O happens, or `None` if no timer is pending.
     pub fn due_in(&self) -> Option<Duration> {
         self.timeout(Instant::now())
     }
@@ -176,13 +180,13 @@ impl Net {
         let dials = self.links.values().filter_map(|l| l.due_in(now));
         let hellos = self.conns.values().filter(|c| c.peer.is_none()).map(|c| c.deadline.saturating_duration_since(now));
         let parked = self.conns.values().any(|c| c.parked.is_some()).then_some(PARKED_RETRY);
-        // The poll rounds down to a millisecond: one more, so that it does not spin.
+        // The poll rounds timeouts down to whole milliseconds. Add one so that the loop does not spin.
         dials.chain(hellos).chain(parked).min().map(|d| if d.is_zero() { d } else { d + Duration::from_millis(1) })
     }
 
     fn notify(&mut self, sink: &mut impl Sink) {
         while let Some(event) = self.events.pop_front() {
-            assert!(sink.deliver(event).is_none(), "a sink pushed back what is not a message");
+            assert!(sink.deliver(event).is_none(), "bug: a sink may only return Received events");
         }
     }
 
@@ -228,7 +232,8 @@ impl Net {
 
     fn refuse(&mut self, raft_id: u64, now: Instant) {
         if self.refused.len() >= REFUSED_MAX {
-            // Which one is forgotten does not matter: its cluster refuses it again when it hears it.
+            // The list of removed nodes is full, so drop any one id. If that node connects again, the cluster rejects it and its
+            // id is added back.
             self.refused.pop_first();
         }
         self.refused.insert(raft_id);
@@ -247,7 +252,8 @@ impl Net {
                     self.take_in(stream, now);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // WouldBlock: all taken. Anything else (no descriptors): the next event tries again.
+                // `WouldBlock` means that no connections are pending. After any other error, such as too many open files, the
+                // next event retries.
                 Err(_) => return,
             }
         }

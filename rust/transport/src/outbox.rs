@@ -1,4 +1,4 @@
-//! What other threads give to the net thread: queues of the peers that are up, and requests.
+//! The data that other threads share with the network thread: the send queues of connected peers, and control requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,46 +16,46 @@ use crate::queue::{Class, SendQueue};
 use crate::tls::Tls;
 use crate::{frame_bytes_max, queue_bytes_max};
 
-/// How long a raft id that two processes had is shown.
+/// After two processes were seen using the same Raft id, the warning about it is shown for this long.
 const TWIN_SHOWN: Duration = Duration::from_secs(600);
 
-/// Why a message was not queued.
+/// The reason why a message was not queued.
 #[derive(Debug, PartialEq, Error)]
 pub enum SendError {
-    /// The peer is not connected. A `PeerUp` follows when it is.
-    #[error("the peer is not connected")]
+    /// The peer is not connected. A `PeerUp` event is reported when it connects.
+    #[error("the peer is not connected. Retry after it reconnects")]
     Unreachable,
-    /// The lane's queue is full: send again after a pause.
-    #[error("the peer's queue is full")]
+    /// The lane's queue is full. Retry after a short delay.
+    #[error("the peer's send queue is full. Retry after a short delay")]
     Full(Box<PeerBody>),
-    /// No lane takes a frame of this size: a bug at the caller.
-    #[error("a frame of {0} bytes is over the lane's limit")]
+    /// The frame exceeds the lane's size limit. This is a bug in the caller.
+    #[error("a frame of {0} bytes exceeds the lane's size limit. This is a bug; please report it")]
     TooLarge(usize),
 }
 
-/// Totals since the start.
+/// Network counters since the node started.
 #[derive(Debug, Default)]
 pub struct NetCounters {
     pub bytes_sent: AtomicU64,
     pub bytes_received: AtomicU64,
     pub messages_sent: AtomicU64,
     pub messages_received: AtomicU64,
-    /// Messages that found no room.
+    /// Number of messages dropped because the queue was full or the peer was not connected.
     pub messages_dropped: AtomicU64,
     pub dials: AtomicU64,
-    /// Streams refused at the handshake.
+    /// Number of connections rejected during the handshake.
     pub refused: AtomicU64,
-    /// Streams closed for a malformed frame.
+    /// Number of connections closed because of a malformed frame.
     pub malformed: AtomicU64,
-    /// Peers that are up now.
+    /// Number of peers that are currently connected.
     pub peers_up: AtomicU64,
 }
 
-/// The lanes' queues of one peer while it is up.
+/// The send queues of one connected peer, one for each lane.
 pub(crate) struct PeerQueues {
     lanes: [Mutex<SendQueue>; 4],
     room: Condvar,
-    /// The peer went down: nobody will empty the queues.
+    /// Whether the peer has disconnected, so that the queues will never be drained.
     closed: AtomicBool,
 }
 
@@ -75,7 +75,8 @@ impl PeerQueues {
 
     fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        // Whoever checked `closed` before it was set still holds its lane's lock until it waits.
+        // A sender may have just read `closed` as false and be about to wait. It holds its queue's lock until it is waiting.
+        // Taking each lock here ensures that such a sender receives the notification below.
         for lane in &self.lanes {
             drop(lane.lock());
         }
@@ -83,7 +84,7 @@ impl PeerQueues {
     }
 }
 
-/// What the net thread is asked to do.
+/// A control request for the network thread.
 pub(crate) enum Request {
     Peers(Vec<PeerAddress>),
     Cluster(u64),
@@ -97,10 +98,10 @@ pub(crate) struct Shared {
     pub(crate) peers: Mutex<BTreeMap<u64, Arc<PeerQueues>>>,
     pub(crate) requests: Mutex<Vec<Request>>,
     pub(crate) counters: NetCounters,
-    /// The newest raft id that two processes have had, in words, and when it was seen last.
+    /// The time at which a duplicate Raft id was last seen, and a description of that conflict.
     pub(crate) twin: Mutex<Option<(Instant, String)>>,
     waker: Waker,
-    /// The net thread has been woken and has not looked yet.
+    /// Whether a wakeup of the network thread is already pending.
     woken: AtomicBool,
 }
 
@@ -118,12 +119,12 @@ impl Shared {
 
     pub(crate) fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
-            // An eventfd write fails only when its counter is full, and then the thread is awake.
+            // Writing to an eventfd fails only if its counter is full, and in that case a wakeup is already pending.
             let _ = self.waker.wake();
         }
     }
 
-    /// Called by the net thread before it looks at queues and requests.
+    /// Clears the pending wakeup. The network thread calls this before it reads the queues and requests.
     pub(crate) fn awake(&self) {
         self.woken.store(false, Ordering::Release);
     }
@@ -152,22 +153,22 @@ impl Shared {
     }
 }
 
-/// Sends to peers from any thread.
+/// A handle for sending messages to peers from any thread.
 #[derive(Clone)]
 pub struct NetHandle {
     pub(crate) shared: Arc<Shared>,
 }
 
 impl NetHandle {
-    /// Queues a message for a peer; never blocks.
+    /// Queues a message for a peer without blocking.
     ///
     /// # Errors
-    /// See [`SendError`]; a message that comes back was not queued.
+    /// Returns a [`SendError`] if the message was not queued.
     pub fn send(&self, to: u64, lane: Lane, body: PeerBody) -> Result<(), SendError> {
         self.send_waiting(to, lane, body, Duration::ZERO)
     }
 
-    /// Like [`NetHandle::send`], but waits up to `timeout` for room: for threads that may block.
+    /// Works like [`NetHandle::send`], but blocks for up to `timeout` if the queue is full.
     pub fn send_waiting(&self, to: u64, lane: Lane, body: PeerBody, timeout: Duration) -> Result<(), SendError> {
         let counters = &self.shared.counters;
         let Some(queues) = self.shared.peers.lock().get(&to).cloned() else {
@@ -200,39 +201,41 @@ impl NetHandle {
         Ok(())
     }
 
-    /// Whether messages to this peer are queued now.
+    /// Returns whether the peer is connected, so that messages can be queued for it.
     pub fn is_up(&self, raft_id: u64) -> bool {
         self.shared.peers.lock().contains_key(&raft_id)
     }
 
-    /// Replaces the peers to dial. Streams of those that stay with the same address go on.
+    /// Replaces the list of peers to connect to. Connections to peers whose address is unchanged stay open.
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         self.shared.request(Request::Peers(peers));
     }
 
-    /// This node belongs to a cluster now: all peers are told by a new `Hello` on their streams.
+    /// Sets this node's cluster id, and sends a new `Hello` to all connected peers.
     pub fn set_cluster(&self, cluster_id: u64) {
         self.shared.request(Request::Cluster(cluster_id));
     }
 
-    /// The raft id was removed from the cluster: its streams are closed, and it is told so whenever it
-    /// comes back.
+    /// Rejects a Raft id that was removed from the cluster. Its connections are closed, and it is notified of its removal
+    /// whenever it reconnects.
     pub fn refuse(&self, raft_id: u64) {
         self.shared.request(Request::Refuse(raft_id));
     }
 
-    /// New streams prove this node by another certificate; those that stand go on. For a node that has had one since its start.
+    /// Replaces the TLS certificates for new connections. Existing connections stay open. Use this only on a node that was
+    /// started with TLS.
     pub fn set_tls(&self, tls: Tls) {
         self.shared.request(Request::Tls(Box::new(tls)));
     }
 
-    /// Which raft id two processes have had in the last ten minutes, in words; empty for none.
+    /// Returns a warning if two processes were seen using the same Raft id in the last ten minutes, and otherwise an empty
+    /// string.
     pub fn twin(&self) -> String {
         let twin = self.shared.twin.lock();
         twin.as_ref().filter(|(seen, _)| seen.elapsed() < TWIN_SHOWN).map(|(_, text)| text.clone()).unwrap_or_default()
     }
 
-    /// A sink that had pushed back has room again.
+    /// Notifies the network thread that the receiver of its events has room again, so that it retries undelivered messages.
     pub fn resume(&self) {
         self.shared.wake();
     }
@@ -241,7 +244,7 @@ impl NetHandle {
         &self.shared.counters
     }
 
-    /// Ends [`crate::Net::run`].
+    /// Makes [`crate::Net::run`] return.
     pub fn stop(&self) {
         self.shared.request(Request::Stop);
     }

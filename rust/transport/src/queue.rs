@@ -1,23 +1,21 @@
-//! What waits to be written to one stream, without a socket.
+//! Queues the frames that are waiting to be written to one connection. This module owns no socket.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 
-/// Most frames in one vectored write; the kernel's limit is 1,024.
+/// Maximum number of frames in one vectored write. The kernel's limit is 1,024.
 const SLICES_MAX: usize = 64;
 
-/// Whether a frame may be lost.
+/// Whether a frame may be dropped when the queue is filling up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// A Raft message: Raft sends again. It fills at most half of a queue, so that the other class
-    /// always finds room.
+    /// A Raft message, which Raft resends if it is lost. These may fill only half of a queue, which leaves room for other frames.
     Droppable,
-    /// Everything else.
+    /// Any other message. These may fill the whole queue.
     Kept,
 }
 
-/// Frames in the order in which they will be sent, at most `bytes_max` of them together, but always
-/// one.
+/// A FIFO queue of frames with a total size of at most `bytes_max`. An empty queue accepts a frame of any size.
 #[derive(Debug)]
 pub struct SendQueue {
     frames: VecDeque<Vec<u8>>,
@@ -30,7 +28,7 @@ impl SendQueue {
         Self { frames: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// Queues a frame; false when there is no room, and the queue is unchanged.
+    /// Queues a frame. Returns false and leaves the queue unchanged if there is no room.
     pub fn push(&mut self, frame: Vec<u8>, class: Class) -> bool {
         let bytes_max = match class {
             Class::Droppable => self.bytes_max / 2,
@@ -44,7 +42,7 @@ impl SendQueue {
         true
     }
 
-    /// Moves frames to `out`: whole ones, until it holds `bytes_max`.
+    /// Moves whole frames to `out` until it holds at least `bytes_max` bytes or the queue is empty.
     pub fn drain_to(&mut self, out: &mut Outgoing, bytes_max: usize) {
         while out.bytes < bytes_max {
             let Some(frame) = self.frames.pop_front() else { return };
@@ -62,11 +60,11 @@ impl SendQueue {
     }
 }
 
-/// Frames being written; the first one may be written in part.
+/// The frames that are being written to the socket. The first one may be partly written.
 #[derive(Debug, Default)]
 pub struct Outgoing {
     frames: VecDeque<Vec<u8>>,
-    /// Bytes of the first frame that are written.
+    /// Number of bytes of the first frame that have been written.
     at: usize,
     bytes: usize,
 }
@@ -81,11 +79,11 @@ impl Outgoing {
         self.frames.is_empty()
     }
 
-    /// Writes as much as the stream takes with vectored writes; returns the bytes written. All is
-    /// written when it is empty afterwards.
+    /// Writes as much as the stream accepts, using vectored writes, and returns the number of bytes written. Use `is_empty` to
+    /// check whether anything is left.
     ///
     /// # Errors
-    /// Those of the stream but `WouldBlock` and `Interrupted`.
+    /// Returns any I/O error except `WouldBlock` and `Interrupted`.
     pub fn write_to(&mut self, stream: &mut impl Write) -> io::Result<usize> {
         let mut total = 0;
         while !self.frames.is_empty() {
@@ -121,7 +119,7 @@ impl Outgoing {
             self.at = 0;
             self.frames.pop_front();
         }
-        assert_eq!(written, 0, "more was written than there was");
+        assert_eq!(written, 0, "bug: the stream reported more bytes written than it was given");
     }
 }
 
@@ -130,7 +128,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Takes as many bytes as the next number says; 0 stands for a full socket.
+    /// A writer that accepts the next number of bytes in `sizes` on each call. A size of 0 simulates a full socket.
     struct Choppy {
         got: Vec<u8>,
         sizes: VecDeque<usize>,
@@ -157,8 +155,8 @@ mod tests {
     }
 
     proptest! {
-        /// What was accepted arrives whole and in order, whatever the stream takes at a time, and
-        /// the queue never holds more than its bound.
+        /// Accepted frames arrive complete and in order, however few bytes each write takes, and the queue never exceeds its
+        /// limit.
         #[test]
         fn accepted_frames_arrive_in_order(
             frames in proptest::collection::vec((1usize..80, any::<bool>()), 0..150),
@@ -191,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn one_frame_larger_than_the_bound_still_passes() {
+    fn an_empty_queue_accepts_a_frame_over_the_limit() {
         let mut queue = SendQueue::new(10);
         assert!(queue.push(vec![0; 50], Class::Droppable));
         assert!(!queue.push(vec![0; 1], Class::Kept));

@@ -1,4 +1,4 @@
-//! A TCP stream, in clear or under TLS. Either way nothing here waits: what cannot be done now is `WouldBlock`.
+//! A non-blocking TCP stream with optional TLS. An operation that cannot proceed returns `WouldBlock`.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
@@ -29,13 +29,13 @@ impl Stream {
         &mut self.tcp
     }
 
-    /// Whether the peer may call itself so: in clear anybody may.
+    /// Returns whether the peer's certificate is valid for `node_id`. Without TLS this is always true.
     pub(crate) fn proves(&self, node_id: &str) -> bool {
         let Some(session) = &self.session else { return true };
         session.peer_certificates().and_then(<[_]>::first).is_some_and(|certificate| names(certificate, node_id))
     }
 
-    /// Sends what TLS has ready; false when the socket takes no more now.
+    /// Writes pending TLS data to the socket. Returns false if the socket is full.
     pub(crate) fn send_ready(&mut self) -> io::Result<bool> {
         let Some(session) = &mut self.session else { return Ok(true) };
         while session.wants_write() {
@@ -62,7 +62,7 @@ impl Read for Stream {
                 return Ok(0);
             }
             let taken = session.process_new_packets();
-            // The handshake's next part; or why it ends here, for the peer to know.
+            // Send the next handshake message, or the alert that explains a failure to the peer.
             let sent = self.send_ready();
             taken.map_err(|error| io::Error::new(ErrorKind::InvalidData, crate::tls::in_words(&error)))?;
             sent?;
@@ -83,7 +83,8 @@ impl Write for Stream {
         for slice in slices {
             let mut rest: &[u8] = slice;
             while !rest.is_empty() {
-                // TLS keeps little that is not sent: the socket says when to wait.
+                // Flush the encrypted data to the socket before adding more. If the socket is full, stop and report how much was
+                // written.
                 let room = self.send_ready()?;
                 let taken = match &mut self.session {
                     Some(session) if room => session.writer().write(rest)?,

@@ -1,7 +1,7 @@
-//! Mutual TLS between nodes: each shows a certificate of the cluster's own authority that names it.
+//! Mutual TLS between nodes. Each node presents a certificate for its node id, signed by the cluster's own CA.
 //!
-//! What always holds: with TLS no stream carries anything in clear, both sides have proved who they are before a message is
-//! taken, and nobody but a holder of such a certificate gets further than the handshake.
+//! With TLS enabled, no connection carries unencrypted data. Both sides are authenticated before any message is accepted, and a
+//! peer without such a certificate cannot get past the handshake.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use thiserror::Error;
 
 use crate::stream::Stream;
 
-/// Why a node's certificate, key and authority cannot be used together.
+/// The reason why a node's certificate, key and CA certificate cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
 pub struct TlsError(String);
@@ -28,14 +28,14 @@ fn wrong(what: &str, why: impl std::fmt::Display) -> TlsError {
     TlsError(format!("{what}: {why}"))
 }
 
-/// aws-lc, the other provider, also guards what is recorded today against the quantum computers of later years; it takes cmake and
-/// minutes of C, in every build of this project.
+/// Returns the `ring` crypto provider. The alternative, aws-lc, offers post-quantum key exchange, but it would add cmake and
+/// minutes of C compilation to every build.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
 fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// What a node needs to prove itself and to check others.
+/// The TLS configuration with which a node authenticates itself and verifies its peers.
 #[derive(Clone)]
 pub struct Tls {
     client: Arc<ClientConfig>,
@@ -43,40 +43,41 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// From PEM texts: the authority's certificate, and this node's with its key.
+    /// Builds the configuration from the CA certificate and this node's certificate and private key, all in PEM format.
     ///
     /// # Errors
-    /// A text that is no PEM of its kind, or a key that is not the certificate's.
+    /// Fails if an input is not valid PEM of the expected kind, or if the key does not match the certificate.
     pub fn new(authority: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for found in CertificateDer::pem_slice_iter(authority) {
-            let found = found.map_err(|error| wrong("the authority", error))?;
-            roots.add(found).map_err(|error| wrong("the authority", error))?;
+            let found = found.map_err(|error| wrong("the CA certificate must be a valid PEM certificate", error))?;
+            roots.add(found).map_err(|error| wrong("the CA certificate must be a valid X.509 certificate", error))?;
         }
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
-        let chain = chain.map_err(|error| wrong("the certificate", error))?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| wrong("the key", error))?;
+        let chain = chain.map_err(|error| wrong("the node's certificate must be a valid PEM certificate", error))?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| wrong("the key must be a valid PEM private key", error))?;
         let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
         let known = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let known = known.map_err(|error| wrong("the authority", error))?;
+        let known = known.map_err(|error| wrong("the CA file must contain at least one valid PEM certificate", error))?;
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| wrong("TLS", error))?
             .with_client_cert_verifier(known)
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(|error| wrong("the certificate and its key", error))?;
+            .map_err(|error| wrong("the node's certificate and its key must be valid and match each other", error))?;
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| wrong("TLS", error))?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
-            .map_err(|error| wrong("the certificate and its key", error))?;
+            .map_err(|error| wrong("the node's certificate and its key must be valid and match each other", error))?;
         Ok(Self { client: Arc::new(client), server: Arc::new(server) })
     }
 
-    /// A stream to the node of this name.
+    /// Starts TLS on an outgoing connection. The peer must present a certificate for `node_id`.
     pub(crate) fn dialed(&self, tcp: TcpStream, node_id: &str) -> Result<Stream, TlsError> {
-        let name = ServerName::try_from(node_id.to_owned()).map_err(|error| wrong("the node's id as a host name", error))?;
+        let name = ServerName::try_from(node_id.to_owned())
+            .map_err(|error| wrong("with TLS, a node id must be a valid host name", error))?;
         let session = ClientConnection::new(self.client.clone(), name).map_err(|error| wrong("TLS", error))?;
         Ok(Stream::under_tls(tcp, session.into()))
     }
@@ -87,25 +88,30 @@ impl Tls {
     }
 }
 
-/// Why a handshake failed, in words that stay the same while it fails for one reason: a standing failure is told once.
+/// Describes a TLS handshake failure. The text contains no timestamps, so that a repeated failure has the same text and is
+/// reported only once.
 pub(crate) fn in_words(error: &Error) -> String {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     match error {
-        Error::InvalidCertificate(Expired | ExpiredContext { .. }) => "its certificate has expired".to_owned(),
+        Error::InvalidCertificate(Expired | ExpiredContext { .. }) => "the peer's certificate has expired. Renew it".to_owned(),
         Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => {
-            "its certificate is not valid yet: is a clock wrong?".to_owned()
+            "the peer's certificate is not valid yet. Check the clocks of both nodes".to_owned()
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "it refuses this node's certificate, which has expired or is not valid yet".to_owned()
+            "the peer rejects this node's certificate, which has expired or is not valid yet. Renew it, or check the \
+             clocks of both nodes"
+                .to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "no TLS is spoken there: either this is its --http port, and --cluster takes --raft, or it has no --tls-ca".to_owned()
+            "the peer does not use TLS, but this node does. Set --tls-ca on both nodes or on neither, and check that \
+             --cluster has the peer's --raft address rather than its --http address"
+                .to_owned()
         }
         other => other.to_string(),
     }
 }
 
-/// Whether a certificate is this node's.
+/// Returns whether a certificate is valid for the name `node_id`.
 pub(crate) fn names(certificate: &CertificateDer<'_>, node_id: &str) -> bool {
     let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
     ServerName::try_from(node_id).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())

@@ -1,16 +1,19 @@
-//! Notices a raft id that two processes have: copies of one data directory, made with a machine's image say.
+//! Detects two running processes with the same Raft id. This happens when a data directory is copied, for example in a machine
+//! image.
 //!
-//! What always holds: a process that was started anew is no twin. The one before it has ended and never says `Hello` again; one
-//! that still does so [`RETURNS`] times runs. Of two that run, the one that was heard later has to stop.
+//! A normal restart also produces a second process with the same id, but the old process then never connects again. So an older
+//! process counts as still running only if it reconnects [`RETURNS`] times after a newer one has appeared. In that case the newer
+//! process must stop.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Raft ids that are remembered.
+/// Maximum number of Raft ids to track.
 const IDS_MAX: usize = 1_024;
-/// Processes of one raft id that are remembered: the newest.
+/// Maximum number of processes to track per Raft id. The most recent ones are kept.
 const PROCESSES_MAX: usize = 8;
-/// One `Hello` may come late, through a proxy say.
+/// Number of times that an older process must reconnect, after a newer one with the same Raft id has appeared, to count as still
+/// running. Once is not enough, because a `Hello` from a dead process may have been delayed, for example by a proxy.
 const RETURNS: u32 = 2;
 
 #[derive(Default)]
@@ -20,29 +23,32 @@ pub(crate) struct Twins {
 
 #[derive(Default)]
 struct Heard {
-    /// In the order in which they were first heard.
+    /// The processes with this Raft id, in the order in which they were first seen.
     processes: Vec<Process>,
-    /// The incarnation that was heard last.
+    /// The incarnation (a random id chosen at each process start) of the process that sent the most recent `Hello`.
     last: u64,
 }
 
 struct Process {
     incarnation: u64,
     from: SocketAddr,
-    /// How often it came back after another one, since the newest was first heard.
+    /// Number of times that this process has connected right after a different process with the same Raft id. The count restarts
+    /// when a new process appears.
     returns: u32,
 }
 
-/// A process whose raft id another one has, which was there first.
+/// A conflict in which an earlier process with the same Raft id is still running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Later {
-    /// Where the first one connects from, and this one: hosts, or with their ports where both are on one.
+    /// The address of the process that was seen first. The next field, `later`, is the address of the duplicate. Ports are
+    /// included only if both run on the same host.
     pub first: String,
     pub later: String,
 }
 
 impl Twins {
-    /// A process said `Hello`. Returns something if it has to stop.
+    /// Records a `Hello` from a process. If an older process with the same Raft id is still running, returns the addresses of
+    /// both, and the sender of this `Hello` must stop.
     pub fn heard(&mut self, raft_id: u64, incarnation: u64, from: SocketAddr) -> Option<Later> {
         if self.heard.len() >= IDS_MAX && !self.heard.contains_key(&raft_id) {
             self.heard.pop_first();
@@ -50,7 +56,8 @@ impl Twins {
         let Heard { processes, last } = self.heard.entry(raft_id).or_default();
         let changed = std::mem::replace(last, incarnation) != incarnation;
         let Some(at) = processes.iter().position(|p| p.incarnation == incarnation) else {
-            // Whether those before it have ended is to be seen.
+            // This is a new process, which usually means that the node has restarted. Reset the reconnect counts, so that older
+            // processes must show again that they are running.
             processes.iter_mut().for_each(|p| p.returns = 0);
             if processes.len() >= PROCESSES_MAX {
                 processes.remove(0);
@@ -78,21 +85,22 @@ mod tests {
     const A: &str = "10.0.0.2:50001";
     const B: &str = "10.0.0.7:50002";
 
-    /// A node restarts again and again; a `Hello` of the process before comes late, once → nobody has to stop.
+    /// A node restarts repeatedly, and each time one `Hello` from its previous process arrives late. No process has to stop.
     #[test]
-    fn a_node_that_starts_anew_has_no_twin() {
+    fn a_restarted_node_is_not_a_duplicate() {
         assert_eq!(run(&[(1, A), (1, A), (2, A), (1, A), (2, A), (2, A), (3, A), (2, A), (3, A)]), [false; 9]);
     }
 
-    /// Both come back again and again → the later one stops, the first one never; nor does it once it was started anew.
+    /// Two processes with the same Raft id keep reconnecting. The one that was seen second must stop. The first keeps running,
+    /// even after it restarts.
     #[test]
-    fn the_later_of_two_that_run_has_to_stop() {
+    fn the_later_of_two_running_processes_must_stop() {
         let said = [(1, A), (2, B), (1, A), (2, B), (1, A), (2, B), (1, A), (2, B), (3, A), (3, A)];
         assert_eq!(run(&said), [false, false, false, false, false, true, false, true, false, false]);
     }
 
     #[test]
-    fn both_are_named_apart() {
+    fn ports_are_shown_only_for_processes_on_the_same_host() {
         let name = |other: &str| {
             let mut twins = Twins::default();
             let said = [(1, A), (2, other), (1, A), (2, other), (1, A), (2, other)];

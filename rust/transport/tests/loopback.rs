@@ -1,5 +1,5 @@
-//! Real sockets on loopback: nodes find each other, exchange messages in order, notice each other's
-//! end and come back. Every wait is for an event.
+//! Tests the transport with real sockets on loopback: nodes connect, exchange messages in order, detect disconnects and
+//! reconnect.
 
 use std::net::SocketAddr;
 use std::thread::JoinHandle;
@@ -23,12 +23,12 @@ impl Node {
         Self::start_bounded(name, raft_id, cluster_id, listen, None)
     }
 
-    /// A node that nobody dials: its own streams carry both ways.
+    /// Starts a node that no peer dials. Its outgoing connections carry messages in both directions.
     fn start_duplex(name: &str, raft_id: u64, cluster_id: u64) -> Self {
         Self::start_with(name, raft_id, cluster_id, "127.0.0.1:0", None, true)
     }
 
-    /// With `room`, messages beyond that many wait at the sender.
+    /// Starts a node that buffers at most `room` events, if given. Further messages wait at the sender.
     fn start_bounded(name: &str, raft_id: u64, cluster_id: u64, listen: &str, room: Option<usize>) -> Self {
         Self::start_with(name, raft_id, cluster_id, listen, room, false)
     }
@@ -39,7 +39,7 @@ impl Node {
         Self::start_as(hello, listen, room, None)
     }
 
-    /// With the certificate of `proof`, whatever it calls itself.
+    /// Starts a node that uses TLS with the certificate named `proof`, which may differ from its own name.
     fn start_proved(name: &str, raft_id: u64, proof: &str) -> Self {
         let read = |file: &str| std::fs::read(format!("{}/testdata/{file}", env!("CARGO_MANIFEST_DIR"))).expect("a file");
         let tls = Tls::new(&read("ca.pem"), &read(&format!("{proof}.pem")), &read(&format!("{proof}.key"))).expect("they fit");
@@ -53,7 +53,7 @@ impl Node {
         let (sender, events) = room.map_or_else(unbounded, bounded);
         let sink = move |event| match event {
             NetEvent::Received { .. } => sender.try_send(event).err().map(|e| e.into_inner()),
-            // A test that has ended listens no longer.
+            // Ignore send errors, which only mean that the test has finished.
             event => {
                 let _ = sender.send(event);
                 None
@@ -113,7 +113,7 @@ fn read_index(round: u64) -> PeerBody {
     PeerBody::ReadIndexRequest(ReadIndexRequest { round })
 }
 
-/// a and b dial each other → both are up → messages of each lane arrive in order, with their sender.
+/// Two nodes dial each other. On every lane, messages arrive in order and with the sender's id.
 #[test]
 fn messages_arrive_in_order_on_every_lane() {
     let (a, b) = (Node::start("a", 1, 7, "127.0.0.1:0"), Node::start("b", 2, 7, "127.0.0.1:0"));
@@ -136,10 +136,9 @@ fn messages_arrive_in_order_on_every_lane() {
     assert!(matches!(a.net.send(2, Lane::Control, PeerBody::Raft(vec![5; 9 << 20].into())), Err(SendError::TooLarge(_))));
 }
 
-/// b stops → a is told → b comes back at the same address as a new incarnation → a is told, and
-/// messages flow again.
+/// Node a detects that b has stopped, and reconnects when b restarts at the same address.
 #[test]
-fn a_peer_that_ends_is_noticed_and_found_again() {
+fn a_stopped_peer_is_detected_and_reconnected() {
     let a = Node::start("a", 1, 7, "127.0.0.1:0");
     let b = Node::start("b", 2, 7, "127.0.0.1:0");
     let address = b.address;
@@ -154,7 +153,7 @@ fn a_peer_that_ends_is_noticed_and_found_again() {
     assert_eq!(b.wait_message(), (1, Lane::Control, read_index(1)));
 }
 
-/// Two clusters never exchange a message; both sides can say why.
+/// Nodes of different clusters never connect, and both report the reason.
 #[test]
 fn a_foreign_cluster_is_refused_with_the_reason() {
     let (a, b) = (Node::start("a", 1, 7, "127.0.0.1:0"), Node::start("b", 2, 8, "127.0.0.1:0"));
@@ -168,7 +167,7 @@ fn a_foreign_cluster_is_refused_with_the_reason() {
     assert!(a.net.counters().refused.load(std::sync::atomic::Ordering::Relaxed) > 0);
 }
 
-/// Both empty → up → b is told its cluster → a hears it on the same stream.
+/// Two nodes connect before they belong to a cluster. When b joins one, a learns its cluster id on the existing connection.
 #[test]
 fn an_empty_node_says_hello_again_when_it_joins_a_cluster() {
     let (a, b) = (Node::start("a", 1, 0, "127.0.0.1:0"), Node::start("b", 2, 0, "127.0.0.1:0"));
@@ -180,8 +179,7 @@ fn an_empty_node_says_hello_again_when_it_joins_a_cluster() {
     assert_eq!(b.wait_message().2, read_index(3));
 }
 
-/// b takes nothing for a while: a's queue fills to its bound, says so, and nothing is lost or
-/// reordered once b takes again.
+/// While b reads nothing, a's send queue fills up and rejects further messages. When b reads again, nothing is lost or reordered.
 #[test]
 fn a_slow_receiver_pushes_back_and_loses_nothing() {
     let (a, b) = (Node::start("a", 1, 7, "127.0.0.1:0"), Node::start_bounded("b", 2, 7, "127.0.0.1:0", Some(2)));
@@ -203,8 +201,8 @@ fn a_slow_receiver_pushes_back_and_loses_nothing() {
     sender.join().unwrap().unwrap();
 }
 
-/// an observer dials a voter, which does not dial it → both are up → messages go both ways on every
-/// lane → the observer ends → the voter is told → it comes back, and messages flow again.
+/// An observer dials a voter, which never dials back. Messages flow in both directions on every lane, including after the
+/// observer disconnects and returns.
 #[test]
 fn a_duplex_stream_carries_both_ways_and_is_not_dialed_back() {
     let voter = Node::start("voter", 1, 7, "127.0.0.1:0");
@@ -226,10 +224,10 @@ fn a_duplex_stream_carries_both_ways_and_is_not_dialed_back() {
     assert_eq!(voter.net.counters().dials.load(std::sync::atomic::Ordering::Relaxed), 0);
 }
 
-/// two observers dial each other (one feeds the other, and then the other way round) → each hears what
-/// the other sends, once → one lets go → both hear of it, and the other's streams work on.
+/// Two observers dial each other, as happens when parent and child swap roles. When one stops dialling, both switch to the
+/// remaining connections and can still exchange messages.
 #[test]
-fn two_duplex_nodes_that_dial_each_other_end_up_with_one_way_out() {
+fn two_duplex_nodes_stay_connected_when_one_stops_dialling() {
     let (a, b) = (Node::start_duplex("a", 1, 7), Node::start_duplex("b", 2, 7));
     a.peers(&[("b", b.address)]);
     a.wait_up("b");
@@ -248,7 +246,7 @@ fn two_duplex_nodes_that_dial_each_other_end_up_with_one_way_out() {
     assert_eq!(b.wait_message(), (1, Lane::Append, read_index(3)));
 }
 
-/// Bytes that are no frame close the stream, and a message before `Hello` does too.
+/// The connection is closed if the peer sends invalid frames, or sends a message before `Hello`.
 #[test]
 fn a_stream_of_garbage_is_closed() {
     use std::io::{Read, Write};
@@ -259,18 +257,18 @@ fn a_stream_of_garbage_is_closed() {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.write_all(&bytes).unwrap();
         let mut rest = Vec::new();
-        // The end of the stream or a reset, and not one byte of answer.
+        // Expect the connection to be closed or reset without any response.
         let _ = stream.read_to_end(&mut rest);
         assert!(rest.is_empty());
     }
     assert_eq!(a.net.counters().malformed.load(std::sync::atomic::Ordering::Relaxed), 2);
 }
 
-/// What a network that repeats and reorders whole frames can do to a stream: messages come as often and in the order in which
-/// the frames come (the protocols above allow for both), a repeated Hello changes nothing, a message ahead of Hello, another
-/// identity or another lane closes the stream.
+/// Simulates a network that duplicates and reorders whole frames. Messages are delivered as they arrive, because the higher
+/// layers tolerate both. A repeated `Hello` is ignored. The connection is closed if a message comes before `Hello`, or if a later
+/// `Hello` has a different identity or lane.
 #[test]
-fn repeated_and_reordered_frames_are_taken_as_they_come_or_the_stream_is_closed() {
+fn duplicated_and_reordered_frames_are_delivered_or_close_the_stream() {
     use std::io::{Read, Write};
     let a = Node::start("a", 1, 7, "127.0.0.1:0");
     let hello = Hello {
@@ -304,14 +302,14 @@ fn repeated_and_reordered_frames_are_taken_as_they_come_or_the_stream_is_closed(
         let closed = ended.as_ref().map_or_else(|error| error.kind() == std::io::ErrorKind::ConnectionReset, |_| true);
         assert!(closed, "the stream stays open: {ended:?}");
     }
-    // Nothing of it was delivered under either identity.
+    // No message from the rejected connections was delivered, so the next one received is this one.
     let mut stream = say(&[same, frame(read_index(3))]);
     assert_eq!(a.wait_message(), (2, Lane::Control, read_index(3)));
     stream.write_all(&[0xff; 64]).unwrap();
     let _ = stream.read_to_end(&mut Vec::new());
 }
 
-/// A name is looked up off the net thread.
+/// A peer's address can be a host name, which is resolved on a separate thread.
 #[test]
 fn names_are_resolved() {
     let (a, b) = (Node::start("a", 1, 7, "127.0.0.1:0"), Node::start("b", 2, 7, "127.0.0.1:0"));
@@ -319,10 +317,10 @@ fn names_are_resolved() {
     a.wait_up("b");
 }
 
-/// Both are up → a's cluster removes b → b's streams end, and each time it comes back it is told why;
-/// another directory of the same name is taken.
+/// After b is removed from the cluster, its connections close, and it is notified of the removal each time it reconnects. A node
+/// with the same name but a new Raft id is accepted.
 #[test]
-fn a_removed_peer_is_told_so_when_it_comes_back() {
+fn a_removed_peer_is_notified_when_it_reconnects() {
     let (a, b) = (Node::start("a", 1, 7, "127.0.0.1:0"), Node::start("b", 2, 7, "127.0.0.1:0"));
     a.peers(&[("b", b.address)]);
     b.peers(&[("a", a.address)]);
@@ -342,7 +340,7 @@ fn a_removed_peer_is_told_so_when_it_comes_back() {
     a.wait(|e| matches!(e, NetEvent::PeerUp { hello } if hello.raft_id == 22).then_some(()));
 }
 
-/// Three nets on this thread dial a voter → each hears what the voter sends it, and only that.
+/// Three `Net` instances on one thread dial a voter. Each receives only the message that is addressed to it.
 #[test]
 fn many_nets_are_driven_by_one_thread() {
     let voter = Node::start("voter", 1, 7, "127.0.0.1:0");
@@ -393,8 +391,8 @@ fn many_nets_are_driven_by_one_thread() {
     }
 }
 
-/// a and b prove themselves → messages larger than any buffer arrive whole, both ways → whoever has no certificate, or one of
-/// another name, gets no further than the handshake.
+/// With mutual TLS, messages larger than any buffer arrive intact. A peer with no certificate, or with another node's
+/// certificate, fails the handshake.
 #[test]
 fn with_tls_both_ends_prove_who_they_are() {
     let (a, b) = (Node::start_proved("a", 1, "a"), Node::start_proved("b", 2, "b"));
@@ -414,14 +412,15 @@ fn with_tls_both_ends_prove_who_they_are() {
     stranger.wait_failure();
     liar.peers(&[("a", a.address)]);
     liar.wait_failure();
-    // And a dials no one who cannot prove the name that it was given.
+    // Outgoing connections also fail if the peer's certificate does not match the name that was dialled.
     a.peers(&[("b", b.address), ("c", liar.address)]);
     assert!(a.wait_failure().contains("certificate"), "the reason names the certificate");
 }
 
-/// A data directory was copied, and both processes dial the same node → the later one is told to stop, and the first stays.
+/// A data directory was copied, and both processes dial the same node. The later process is instructed to stop, and the first
+/// stays connected.
 #[test]
-fn the_later_of_two_processes_with_one_raft_id_is_told_to_stop() {
+fn the_later_of_two_processes_with_one_raft_id_is_stopped() {
     let hub = Node::start("a", 1, 7, "127.0.0.1:0");
     let start = |incarnation| {
         let hello = Hello { cluster_id: 7, node_id: "b".into(), raft_id: 2, incarnation, ..Default::default() };
@@ -441,9 +440,9 @@ fn the_later_of_two_processes_with_one_raft_id_is_told_to_stop() {
     assert!(hub.net.twin().starts_with("b runs twice"), "{}", hub.net.twin());
 }
 
-/// The address in `--cluster` is a node's HTTP port → the reason says so, and no length of a frame.
+/// If an address in `--cluster` is a node's HTTP port, the error says so instead of reporting an invalid frame length.
 #[test]
-fn an_http_server_is_known_by_its_answer() {
+fn an_http_server_is_recognised_by_its_response() {
     let server = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
     let address = server.local_addr().expect("an address");
     let serving = std::thread::spawn(move || {
@@ -452,6 +451,6 @@ fn an_http_server_is_known_by_its_answer() {
     });
     let a = Node::start("a", 1, 7, "127.0.0.1:0");
     a.peers(&[("b", address)]);
-    assert!(a.wait_failure().contains("this is its --http port"));
+    assert!(a.wait_failure().contains("--http port"));
     serving.join().expect("no panic");
 }

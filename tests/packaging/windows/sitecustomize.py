@@ -1,6 +1,6 @@
-"""In the PYTHONPATH, takes from an interpreter what Windows lacks."""
+"""Simulates Windows. When this folder is on PYTHONPATH, it removes the modules and functions that Windows lacks."""
 
-# These have another implementation on Windows: here they keep what they have imported.
+# These modules have a separate implementation on Windows. Import them first, while their Unix dependencies still exist.
 import asyncio
 import os
 import selectors  # noqa: F401

@@ -1,1 +1,1 @@
-"""Durable work inside a task: steps, effects, sleeps and awaited children (docs/steps.md)."""
+"""Durable calls inside a task: steps, effects, sleeps and awaited child tasks (see docs/guides/steps.md)."""

@@ -1,26 +1,45 @@
-"""Steps for code that was not handed a context."""
+"""The `@step` decorator and `current()`, which give steps to code that does not receive `ctx` as an argument."""
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import inspect
+import logging
+import sys
+import threading
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast, overload
 
-from taskquorum.agent import context
+from taskquorum.agent import context, invocation
+from taskquorum.agent.callers import is_async, running_loop
 from taskquorum.agent.context import Context
-from taskquorum.agent.steps.calls import converted, converter_for, step_work
-from taskquorum.agent.steps.plans import is_async
+from taskquorum.agent.steps import recorded_inputs
+from taskquorum.agent.steps.call import Default
+from taskquorum.agent.steps.entries import make_work
+from taskquorum.agent.steps.retry import Retry
 
 F = TypeVar("F", bound=Callable[..., Any])
+_UNCHANGED = contextlib.nullcontext()
+
+log = logging.getLogger("taskquorum.agent")
 
 
 def current() -> Context:
-    """The context of the attempt that the calling code belongs to. Raises LookupError outside a task's function, and in a thread
-    that was started without its `contextvars`."""
+    """Returns the context of the task that the calling code belongs to.
+
+    Raises:
+        LookupError: The code runs outside a task, or in a thread that was started without the task's `contextvars`.
+    """
     found = context.current.get()
     if found is None:
-        raise LookupError("no task's function runs here")
+        raise LookupError("current() was called outside a task. Call it from a task function, or pass ctx as an argument.")
     return found
+
+
+def current_or_none() -> Context | None:
+    """Returns the context of the current task, like `current`, or None outside a task."""
+    return context.current.get()
 
 
 @overload
@@ -33,8 +52,12 @@ def step(
     *,
     key: Callable[..., str | int] | None = None,
     quota: str | None = None,
-    estimate: Mapping[str, int] | Callable[..., Mapping[str, int]] | None = None,
+    estimate: Mapping[str, int | str] | Callable[..., Mapping[str, int | str]] | None = None,
     typed: bool = False,
+    match: Callable[..., Any] | None = ...,
+    retry: Retry | int | None = None,
+    timeout: float | None = None,
+    record_inputs: bool | None = None,
 ) -> Callable[[F], F]: ...
 
 
@@ -43,42 +66,92 @@ def step(
     *,
     key: Callable[..., str | int] | None = None,
     quota: str | None = None,
-    estimate: Mapping[str, int] | Callable[..., Mapping[str, int]] | None = None,
+    estimate: Mapping[str, int | str] | Callable[..., Mapping[str, int | str]] | None = None,
     typed: bool = False,
+    match: Callable[..., Any] | Default | None = Default.AUTO,
+    retry: Retry | int | None = None,
+    timeout: float | None = None,
+    record_inputs: bool | None = None,
 ) -> F | Callable[[F], F]:
-    """Makes each call of the function a `Context.step`, by default under its name: `@step`, `@step("ask", quota="openai")`.
+    """Decorator that turns every call of a function into a durable step (see `Context.step`).
 
-    `key` and `estimate` may be functions of the same arguments. With `typed=True` the result has the type of the function's
-    return annotation, as with `returns=`. Outside a task the function is called as it is.
+    Use it as `@step` or as `@step("ask", quota="openai")`. Outside a task, the function is called normally and nothing is
+    recorded.
+
+    Args:
+        name: The name of the step. Defaults to the function's name.
+        key: A function that takes the same arguments and returns the step's key.
+        quota: The name of a quota. Each call waits until the quota has capacity.
+        estimate: The amounts to reserve from the task's budget, or a function that computes them from the arguments.
+        typed: Whether to convert the result to the function's return annotation, as `returns=` does.
+        match: A function that takes the same arguments and returns the value that identifies the call. With None, the call is
+            identified only by its position.
+        retry: The maximum number of times to call the function before its error is recorded, or a `Retry` policy.
+        timeout: The time in seconds after which one call of the function fails with TimeoutError.
+        record_inputs: Whether to record the arguments for the dashboard. By default, the agent's setting applies.
+
+    Returns:
+        The wrapped function, or a decorator if no function was passed.
     """
 
     def decorate(function: F) -> F:
-        step_name = name if isinstance(name, str) else function.__name__
+        step_name, awaited = name if isinstance(name, str) else function.__name__, is_async(function)
+        # Some provider clients wrap their async methods in plain functions, which look like blocking functions until unwrapped.
+        wraps_async = is_async(inspect.unwrap(function))
 
         @functools.cache
         def returns() -> Any:
-            """Read at the first call: the annotation may name a class that is defined below the function."""
+            """Resolves the return annotation at the first call, because it may refer to a class defined below the function."""
             from taskquorum.agent.typed_function import return_type
 
             return return_type(function)
 
-        def run(found: Context, arguments: tuple[Any, ...], named: dict[str, Any], blocking: bool) -> Any:
+        @functools.cache
+        def warn_about_thread() -> None:
+            log.warning(
+                "the step %r was called from a thread that does not have the task's context, so it is not recorded and runs "
+                "again in every attempt. Start the thread with asyncio.to_thread or contextvars.copy_context().run, or call "
+                "ctx.step from it",
+                step_name,
+            )
+
+        @functools.wraps(function)
+        def wrapper(*arguments: Any, **named: Any) -> Any:
+            found = context.current.get()
+            if found is None:
+                if _may_belong_to_a_task():
+                    warn_about_thread()
+                return function(*arguments, **named)
             amounts = estimate(*arguments, **named) if callable(estimate) else estimate
-            work = step_work(functools.partial(function, **named), arguments, quota, amounts)
-            steps, convert = found._steps, converter_for(returns() if typed else None)
-            drawn = steps.draw(step_name, None if key is None else key(*arguments, **named))
-            return steps.run(converted(steps.step(drawn, work), convert, step_name), blocking)
+            work = make_work(function, arguments, named, quota, amounts, retry, timeout, found.currency)
+            if key is not None and not callable(cast(object, key)):
+                raise TypeError(f"@step takes a function as key=, got {key!r:.100}. Write key=lambda *arguments: ... instead.")
+            own_key = None if key is None else key(*arguments, **named)
+            matched = match(*arguments, **named) if callable(match) else match
+            blocks = not awaited and not (wraps_async and running_loop() is found._state.calls.loop)
+            with _UNCHANGED if record_inputs is None else recorded_inputs.choosing(record_inputs):
+                return found._work("step", step_name, own_key, work, matched, returns() if typed else None, blocks=blocks)
 
-        @functools.wraps(function)
-        async def awaited(*arguments: Any, **named: Any) -> Any:
-            found = context.current.get()
-            return await (function(*arguments, **named) if found is None else run(found, arguments, named, False))
-
-        @functools.wraps(function)
-        def plain(*arguments: Any, **named: Any) -> Any:
-            found = context.current.get()
-            return function(*arguments, **named) if found is None else run(found, arguments, named, True)
-
-        return cast(F, awaited if is_async(function) else plain)
+        return cast(F, _marked_as_async(wrapper) if awaited else wrapper)
 
     return decorate(name) if callable(name) else decorate
+
+
+def _may_belong_to_a_task() -> bool:
+    """Whether a task is running in this process, and the caller is in a thread that the task may have started."""
+    loop = running_loop()
+    if threading.current_thread() is threading.main_thread():
+        return False
+    return any(one._state.calls.loop is not loop for one in list(invocation.running))
+
+
+def _marked_as_async(wrapper: Callable[..., Any]) -> Callable[..., Any]:
+    """Makes `inspect.iscoroutinefunction` return True for the wrapper, as frameworks expect.
+
+    The wrapper cannot be an `async def`, because it must assign the step's position when it is called, not when it is awaited.
+    """
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(wrapper)
+    # In Python 3.11, only `inspect` reads this flag. Setting it does not make the wrapper a real coroutine function.
+    wrapper.__code__ = wrapper.__code__.replace(co_flags=wrapper.__code__.co_flags | inspect.CO_COROUTINE)
+    return wrapper

@@ -1,25 +1,33 @@
-"""What an exception of a step's function means: a failure to record, a provider's rate limit, or neither."""
+"""Decides what an exception of a step's function means, and converts between exceptions and the errors of recorded steps."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import sys
-import time
-from email.utils import parsedate_to_datetime
+from collections.abc import Mapping
 from typing import Any, Final
 
+import orjson
+
 from taskquorum.agent.exceptions import BudgetExhausted, StepFailed, TaskFailed
-from taskquorum.agent.steps.history import Recorded, StepId
+from taskquorum.agent.steps.error_classes import name_of
+from taskquorum.agent.steps.error_details import DETAILS_BYTES_MAX, describe
+from taskquorum.agent.steps.error_http import without_credentials
+from taskquorum.agent.steps.error_rebuilding import rebuild, rebuild_from_text
+from taskquorum.agent.steps.recorded_inputs import masked
+from taskquorum.agent.tracebacks import traceback_of
 from taskquorum.common.json_values import NotJsonError, TooLargeError, printable, text_of
 
 RAISED: Final = "raised:"
-"""Begins the code of an exception that the task's function caught before it went on; module and class follow."""
-PAUSE_MS_MAX: Final = 86_400_000
+"""The prefix of the error code of a recorded exception. It is followed by the exception's module and class name."""
+TRACEBACK_BYTES_MAX: Final = 4_000
+_LINE_MAX: Final = 400
 
 
 def lasting(error: BaseException) -> dict[str, str] | None:
-    """The error to record, if no repetition mends it. A budget may be raised."""
+    """Returns the error to record if a retry cannot fix it, or None otherwise.
+
+    BudgetExhausted is not permanent, because the budget may be increased.
+    """
     if isinstance(error, TaskFailed) and not error.attempt_retryable and not isinstance(error, BudgetExhausted):
         return _error(str(error.code) or "failed", error.message)
     if isinstance(error, NotJsonError | TooLargeError) and error.what == "step":
@@ -27,55 +35,42 @@ def lasting(error: BaseException) -> dict[str, str] | None:
     return None
 
 
-def caught(error: BaseException) -> dict[str, str]:
-    """The error to record for an exception after which the function went on to the next step of the same name."""
-    # A step is cancelled by a timeout around it, which its caller sees as TimeoutError.
-    kind = TimeoutError if isinstance(error, asyncio.CancelledError) else type(error)
-    return _error(f"{RAISED}{kind.__module__}:{kind.__qualname__}", text_of(error))
+def encode_error(error: BaseException) -> dict[str, Any]:
+    """Returns the error to record for an exception of a step's function: its code, message and details. Never raises."""
+    if isinstance(error, asyncio.CancelledError):
+        # A step is cancelled when a timeout around it expires. Record TimeoutError, because that is what the caller sees.
+        error = TimeoutError()
+    recorded: dict[str, Any] = _error(RAISED + name_of(type(error)), without_credentials(text_of(error)))
+    if (details := describe(error)) is not None:
+        recorded["details"] = details
+    return recorded
 
 
-def replayed(step: StepId, recorded: Recorded) -> BaseException:
-    """What a step with a recorded error raises."""
-    if recorded.child_id is None and recorded.code.startswith(RAISED):
-        module, _, name = recorded.code.removeprefix(RAISED).partition(":")
-        kind: Any = sys.modules.get(module)
-        for part in name.split("."):
-            kind = getattr(kind, part, None)
-        if isinstance(kind, type) and issubclass(kind, Exception):
-            with contextlib.suppress(Exception):
-                return kind(recorded.message)
-            error = kind.__new__(kind)
-            error.args = (recorded.message,)
-            return error
-    return StepFailed(recorded.code, recorded.message, step=step.name, child_id=recorded.child_id)
+def with_traceback(recorded: Mapping[str, Any], error: BaseException) -> Mapping[str, Any]:
+    """Adds the exception's traceback to the details of an error. If there is too little room, its middle is left out."""
+    details = recorded.get("details", {})
+    if not details and recorded["code"].startswith(RAISED):
+        return recorded
+    room = min(TRACEBACK_BYTES_MAX, DETAILS_BYTES_MAX - len(orjson.dumps(details)) - len(',"traceback":'))
+    lines = traceback_of(error).splitlines()
+    for kept in (100, 40, 16, 6):
+        shown = lines if len(lines) <= kept else [*lines[: kept // 2], "  …", *lines[-kept // 2 :]]
+        text = "\n".join(printable(line, _LINE_MAX) for line in masked("\n".join(one[:5_000] for one in shown)).split("\n"))
+        if len(orjson.dumps(text)) <= room:
+            return {**recorded, "details": {**details, "traceback": text}}
+    return recorded
 
 
-def rate_limited_ms(error: BaseException, refused_before: int) -> int | None:
-    """How long the provider takes no call, if the error is its 429: as it says, else a second that doubles up to a minute.
-
-    Knows `TaskFailed("rate_limited")` and the errors of openai, anthropic, httpx, requests, aiohttp and urllib by their
-    attributes."""
-    said_ms: float | None
-    if isinstance(error, TaskFailed):
-        if str(error.code) not in ("429", "rate_limited") or not error.attempt_retryable:
-            return None
-        said_ms = error.retry_after_ms
-    else:
-        sources = (error, getattr(error, "response", None))
-        if not any(getattr(source, name, None) == 429 for source in sources for name in ("status_code", "status")):
-            return None
-        said_ms = next(filter(None, (_retry_after_ms(getattr(source, "headers", None)) for source in sources)), None)
-    return int(min(max(1, said_ms), PAUSE_MS_MAX)) if said_ms else min(60_000, 1_000 << refused_before)
-
-
-def _retry_after_ms(headers: Any) -> float | None:
-    with contextlib.suppress(AttributeError, TypeError, ValueError):
-        found = {str(name).lower(): str(value) for name, value in headers.items()}
-        if "retry-after-ms" in found:
-            return float(found["retry-after-ms"])
-        said = found.get("retry-after", "")
-        return 1000 * (float(said) if said[:1].isdigit() else parsedate_to_datetime(said).timestamp() - time.time())
-    return None
+def decode_error(error: Mapping[str, Any], step: str, child_id: str | None) -> BaseException:
+    """Returns the exception that a step or child with this recorded error raises. Never raises."""
+    code, message = error.get("code") or "", error.get("message") or ""
+    if child_id is None and code.startswith(RAISED):
+        rebuilt = rebuild(error.get("details"))
+        if rebuilt is None:
+            rebuilt = rebuild_from_text(code.removeprefix(RAISED), message)
+        if rebuilt is not None:
+            return rebuilt
+    return StepFailed(code, message, step=step, child_id=child_id)
 
 
 def _error(code: str, message: str) -> dict[str, str]:

@@ -1,209 +1,356 @@
-"""The requests by which one attempt reads and records its steps. Called from any thread; they run on the agent's event loop.
+"""Reads and writes the journal of one task. Runs on the agent's event loop.
 
-What always holds: every request may be repeated; records that come while one is in flight go together in the next, and one that
-is refused takes no other with it.
+Requests are sent one at a time and in order. Records that arrive in the meantime are batched into the next request. A request is
+retried through outages for as long as the agent holds the attempt, because the results in it have been paid for. `history`
+changes only after the cluster has confirmed a change.
 """
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from concurrent.futures import Future
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import orjson
 
+from taskquorum.agent.callers import EngineFuture, spawn
 from taskquorum.agent.exceptions import BudgetExhausted, Cancelled, LeaseLost, TaskFailed
-from taskquorum.agent.steps.history import History, HistoryCache
-from taskquorum.agent.steps.plans import new_future, running_loop
+from taskquorum.agent.persistence import persist
+from taskquorum.agent.steps.history import Entry, History, StepId
+from taskquorum.agent.steps.older_servers import OlderServer, is_refusal_of_older_server
+from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
 from taskquorum.common.json_values import encode
-from taskquorum.common.lease import Key
 from taskquorum.common.protocol import BATCH_ITEMS_MAX
-from taskquorum.errors import ProblemError, StaleEpochError
+from taskquorum.common.rewind import is_input_row
+from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt_state import AttemptState
 
 BATCH_BYTES_MAX: Final = 4 << 20
-"""Of the steps or children in one request, unless one alone has more."""
-ROOM_WAIT_MS: Final = 5_000
-"""How long one request waits at the server for a call of another agent to end."""
+"""Maximum size of the records or child tasks in one request. A single larger item is still sent."""
 
-Request = Callable[[str, str, bytes | None, Mapping[str, str]], Awaitable[Any]]
-"""Method, path, body and query of a request that may be repeated → its answer's body. Raises ProblemError."""
+_LASTING: Final = ("completed", "begun", "sleeping", "called")
+"""Journal rows with these statuses are kept when the task is retried."""
+_PREDICTABLE: Final = frozenset({*_LASTING, "failed", "open", "abandoned"})
+"""For records with these statuses, the agent knows which journal row the cluster will store, so it need not read the row back."""
 
 
-class _Record(NamedTuple):
+class ProxyLimitError(TaskFailed):
+    """Raised when a proxy between the agent and the cluster rejects a request as too large."""
+
+
+class Write(NamedTuple):
+    """A journal record that is waiting to be sent. The record of a child task has the status `called`."""
+
+    wire: Mapping[str, Any]
+    result: bytes | None
     encoded: bytes
-    lasts: bool
-    """It becomes a row that a retry keeps."""
-    answer: Future[Any]
+    done: asyncio.Future[None]
 
 
-class StepJournal:
-    """The cluster's side of one attempt's steps."""
+class Journal:
+    """The client for one task's journal in the cluster."""
 
-    def __init__(self, request: Request, loop: asyncio.AbstractEventLoop, agent_id: str, key: Key, cache: HistoryCache) -> None:
-        self.loop = loop
+    def __init__(self, state: AttemptState, on_change: Callable[[Sequence[Entry]], None]) -> None:
+        """`on_change` is called with the changed entries after each request, and with an empty list when no request is left."""
         self.history = History()
-        self.calls_ended = 0
-        """As the newest answer has it: if the history has fewer, reading it again is worth while."""
-        self.on_calls_ended: Callable[[], None] = lambda: None
-        self.reads: Callable[[], Mapping[str, int]] = dict
-        """The keys that the attempt has read."""
-        self._request, self._cache, self._task_id = request, cache, key[0]
-        self._attempt = {"agent_id": agent_id, "epoch": key[1]}
-        self._unsent: deque[_Record] = deque()
-        self._is_sending = False
+        self.older_server: OlderServer | None = None
+        """Set if the cluster runs an older release whose journal format needs translation."""
+        self.on_error: Callable[[Exception], None] = lambda error: None
+        """Receives the errors of requests that no caller waits for."""
+        self._state, self._calls, self._on_change = state, state.calls, on_change
+        self._loop = state.calls.loop
+        self._unsent: deque[Write] = deque()
+        self._extras: dict[str, Any] = {}
+        self._wants_page = False
+        self._sender: asyncio.Task[None] | None = None
+        self._last_abandoned: asyncio.Future[None] | None = None
+        self._sequence = 0
         self._reads_sent: set[str] = set()
-        self._reading = asyncio.Lock()
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._cluster_us, self._heard_at = 0, 0.0
+        self._cluster_us, self._heard_at = 0, self._loop.time()
+
+    @property
+    def is_busy(self) -> bool:
+        return self._sender is not None
 
     def cluster_us(self) -> int:
-        """The cluster's time, as far as it can be known here: rather earlier than it is."""
-        return self._cluster_us + int((time.monotonic() - self._heard_at) * 1e6)
+        """Estimates the cluster's time in microseconds. The estimate is never ahead of the real cluster time."""
+        return self._cluster_us + int((self._loop.time() - self._heard_at) * 1e6)
 
-    def load(self) -> Future[None]:
-        """Reads the steps of earlier attempts, or those that are newer than what was read."""
-        return self.start(self._load())
-
-    def record(self, step: Mapping[str, Any]) -> Future[Mapping[str, Any]]:
-        recorded = new_future()
-        self._unsent.append(_Record(encode(step, "step"), step.get("status") not in ("failed", "abandoned"), recorded))
-        self.start(self._send())
-        return recorded
-
-    def begin(self, step: Mapping[str, Any]) -> Future[Mapping[str, Any]]:
-        return self.start(self._post("/begin", step, {"wait_ms": str(ROOM_WAIT_MS)}))
-
-    def call(self, calls: Sequence[bytes]) -> Future[bool]:
-        """Adds children; whether one of them had been added before."""
-        return self.start(self._call(calls))
-
-    def forget(self, checkpoint: bytes) -> Future[None]:
-        return self.start(self._forget(checkpoint))
+    async def load(self) -> None:
+        """Reads the entries of earlier attempts."""
+        if self._calls.histories is not None:
+            self.history = self._calls.histories.take(self._state.key[0])
+        while await self._read(is_first=True) is None:
+            self.history = History()
+        self._reads_sent.update(self.history.reads)
 
     def keep_history(self) -> None:
-        """The attempt is over, and another will follow. On the agent's loop."""
-        if self.history.last_number and not self._reading.locked():
-            self._cache.keep(self._task_id, self.history)
+        if self._calls.histories is not None and self.history.last_number and self.older_server is None and not self.is_busy:
+            self._calls.histories.keep(self._state.key[0], self.history)
 
-    def start(self, work: Coroutine[Any, Any, Any]) -> Future[Any]:
-        """Runs it on the agent's loop; its errors are what a task's function gets."""
-        done = new_future()
+    def write(self, wire: Mapping[str, Any], result: bytes | None = None) -> asyncio.Future[None]:
+        """Queues a record. The future completes when `history` shows it. Cancelling the future does not stop the record."""
+        self._unsent.append(write := Write(wire, result, _encode_record(wire, result), EngineFuture(loop=self._loop)))
+        if wire["status"] == "abandoned":
+            self._last_abandoned = write.done
+        self._send_soon()
+        return write.done
 
-        async def run() -> None:
-            try:
-                done.set_result(await work)
-            except asyncio.CancelledError:
-                done.set_exception(LeaseLost("the agent has ended"))
-                raise
-            except Exception as error:  # noqa: BLE001 — the caller gets it.
-                done.set_exception(_for_function(error))
+    def mark(self, wire: Mapping[str, Any]) -> None:
+        """Queues a record that no caller waits for."""
+        self.write(wire).add_done_callback(self._report)
 
-        def spawn() -> None:
-            task = asyncio.Task(run(), loop=self.loop)
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+    def _report(self, done: asyncio.Future[None]) -> None:
+        if isinstance(error := done.exception(), Exception):
+            self.on_error(error)
 
-        if running_loop() is self.loop:
-            spawn()
-        else:
-            self.loop.call_soon_threadsafe(spawn)
-        return done
+    def note(self, **notes: Any) -> None:
+        """Updates the task's replay notes. The change is sent with the next request."""
+        self.history.notes = self._extras["notes"] = {**self.history.notes, **notes}
+        self._send_soon()
 
-    async def _load(self) -> None:
-        async with self._reading:
-            history = self.history if self.history.last_number else self._cache.take(self._task_id)
-            while True:
-                page = await self._request("GET", f"/tasks/{self._task_id}/steps", None, {"after": str(history.last_number)})
-                if not history.continues(page):
-                    history = History()
-                    continue
-                history.add(page)
-                if page["next_after"] is None:
-                    break
-            self.history = history
-            self._reads_sent.update(history.reads)
-            self._hear(page)
+    def warn(self, code: str, message: str) -> None:
+        self._extras.setdefault("warnings", []).append({"code": code, "message": message})
+        self._send_soon()
 
-    def _hear(self, answer: Mapping[str, Any]) -> None:
-        if answer["cluster_us"] >= self._cluster_us:
-            self._cluster_us, self._heard_at = answer["cluster_us"], time.monotonic()
-        if answer["calls_ended"] > self.calls_ended:
-            self.calls_ended = answer["calls_ended"]
-            self.on_calls_ended()
+    def refresh(self) -> None:
+        """Schedules a read of the journal, to pick up results of child tasks and answers to questions."""
+        self._wants_page = True
+        self._send_soon()
 
-    async def _post(self, path: str, fields: Mapping[str, Any], query: Mapping[str, str] = {}) -> Mapping[str, Any]:
-        body = orjson.dumps({**self._attempt, "generation": self.history.generation, **fields})
-        answer: Mapping[str, Any] = await self._request("POST", f"/tasks/{self._task_id}/steps{path}", body, query)
-        self._hear(answer)
-        return answer
+    async def flush(self) -> None:
+        while self._sender is not None:
+            await asyncio.wait([self._sender])
 
-    async def _post_items(self, path: str, name: str, items: Sequence[bytes], first_lasts: bool = True) -> Mapping[str, Any]:
-        """The cluster keeps new reads with the first row that it writes, so they are sent until that is one which lasts."""
-        fields: dict[str, Any] = {name: orjson.Fragment(b"[%b]" % b",".join(items))}
-        reads = {key: revision for key, revision in self.reads().items() if key not in self._reads_sent}
-        answer = await self._post(path, {**fields, "read_revisions": reads} if reads else fields)
-        if first_lasts and not answer["replayed"]:
-            self._reads_sent.update(reads)
-        return answer
+    async def flush_abandoned(self) -> None:
+        """Waits until the last unrecorded step execution has released its quota and budget.
+
+        The next step must not reserve any before then.
+        """
+        if (last := self._last_abandoned) is not None and not last.done():
+            await asyncio.wait([last])
+
+    async def begin(self, fields: Mapping[str, Any], wait_ms: int) -> Mapping[str, Any]:
+        """Reserves quota capacity and budget for a step. This adds no journal row, so it does not wait for queued writes."""
+        await self._prepare()
+        try:
+            return await self._post("/begin", fields, {"wait_ms": str(wait_ms)})
+        except ProblemError as error:
+            if "borrows" in fields and is_refusal_of_older_server(error):
+                return await self.begin({name: one for name, one in fields.items() if name != "borrows"}, wait_ms)
+            raise for_function(error) from error
+
+    async def forget(self, checkpoint: bytes) -> None:
+        await self.flush()
+        await self._prepare()
+        try:
+            send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(checkpoint)}
+            await persist(self._state, lambda: send_fitted(send, fields, lambda: self._state.blobs))
+        except ProblemError as error:
+            raise for_function(error) from error
+        self.history, self._reads_sent = History(), set()
+        self.older_server = self.older_server and OlderServer()
+        await self._read(is_first=True)
+
+    # ---- sending --------------------------------------------------------------------------------
+
+    def _send_soon(self) -> None:
+        if self._sender is None:
+            self._sender = spawn(self._loop, self._send())
 
     async def _send(self) -> None:
-        if self._is_sending:
-            return
-        self._is_sending = True
         try:
-            while self._unsent:
-                count = _fitting([self._unsent[at].encoded for at in range(min(len(self._unsent), BATCH_ITEMS_MAX))])
-                await self._send_batch([self._unsent.popleft() for _ in range(count)])
+            while self._unsent or self._extras or self._wants_page:
+                if self._unsent or self._extras:
+                    await self._send_batch(self._next_batch())
+                    continue
+                try:
+                    await self._read()
+                except Exception as error:  # noqa: BLE001 — it ends the attempt.
+                    self.on_error(for_function(error))
         finally:
-            self._is_sending = False
+            self._sender = None
+            self._on_change(())
 
-    async def _send_batch(self, batch: Sequence[_Record]) -> None:
-        batch = sorted(batch, key=lambda record: not record.lasts)
+    def _next_batch(self) -> list[Write]:
+        """Takes the next batch from the queue. A batch contains either step records or child tasks, never both."""
+        batch: list[Write] = []
+        size = 0
+        while self._unsent and len(batch) < BATCH_ITEMS_MAX:
+            size += len(self._unsent[0].encoded)
+            if batch and (size > BATCH_BYTES_MAX or ("task" in self._unsent[0].wire) != ("task" in batch[0].wire)):
+                break
+            batch.append(self._unsent.popleft())
+        return batch
+
+    async def _send_batch(self, batch: Sequence[Write]) -> None:
+        are_children = bool(batch) and "task" in batch[0].wire
+        extras, self._extras = ({}, self._extras) if are_children else (self._extras, {})
         try:
-            answer = await self._post_items("", "steps", [record.encoded for record in batch], batch[0].lasts)
-        except Exception as error:  # noqa: BLE001 — each waiter gets it.
-            if len(batch) > 1 and isinstance(error, ProblemError) and not isinstance(error, StaleEpochError):
-                for one in batch:
-                    await self._send_batch([one])
-                return
-            for record in batch:
-                record.answer.set_exception(_for_function(error))
+            await self._prepare()
+            if self.older_server is None:
+                await self._send_current(batch, are_children, extras)
+            else:
+                await self._send_older(self.older_server, batch)
+        except Exception as error:  # noqa: BLE001 — each caller receives it.
+            is_refusal = isinstance(error, ProblemError) and not isinstance(error, StaleEpochError)
+            if self._falls_back(error):
+                await self._send_batch(batch)
+            elif is_refusal and len(batch) > 1 and (not are_children or getattr(error, "status", 0) == 413):
+                # Split the batch and retry, so that one rejected record does not fail the others. A batch of child tasks must be
+                # added atomically, so it is split only if it is too large.
+                self._extras = extras | self._extras
+                await self._send_batch(batch[: len(batch) // 2])
+                await self._send_batch(batch[len(batch) // 2 :])
+            elif are_children and is_too_large_for_proxy(error) and (smaller := await self._with_offloaded_data(batch[0])):
+                await self._send_batch([smaller])
+            else:
+                for write in batch:
+                    if not write.done.done():
+                        write.done.set_exception(for_function(error))
         else:
-            for record in batch:
-                record.answer.set_result(answer)
+            for write in batch:
+                if not write.done.done():
+                    write.done.set_result(None)
 
-    async def _call(self, calls: Sequence[bytes]) -> bool:
-        replayed = False
-        while calls:
-            count = _fitting(calls[:BATCH_ITEMS_MAX])
-            replayed |= (await self._post_items("/call", "calls", calls[:count]))["replayed"]
-            calls = calls[count:]
-        return replayed
+    async def _with_offloaded_data(self, child: Write) -> Write | None:
+        """Returns the record of a child with its data in a blob, or None if that is not possible."""
+        try:
+            wire = await persist(self._state, lambda: shrink(self._state.blobs, child.wire))
+        except Exception:  # noqa: BLE001 — the caller receives the proxy's refusal instead.
+            return None
+        return None if wire is None else Write(wire, None, _encode_record(wire, None), child.done)
 
-    async def _forget(self, checkpoint: bytes) -> None:
-        async with self._reading:
-            await self._post("/forget", {"checkpoint": orjson.Fragment(checkpoint)})
-            history = History()
-            history.generation, history.calls_ended = (self.history.generation + 1) % (1 << 32), self.calls_ended
-            self.history = history
-            self._reads_sent.clear()
+    def _falls_back(self, error: Exception) -> bool:
+        if self.older_server or not is_refusal_of_older_server(error) or any(one.kind for one in self.history.entries.values()):
+            return False
+        self.older_server = OlderServer()
+        return True
+
+    async def _send_current(self, batch: Sequence[Write], are_children: bool, extras: Mapping[str, Any]) -> None:
+        self._sequence += 1
+        fields = {} if are_children else {**extras, "sequence": self._sequence}
+        first_lasts = bool(batch) and batch[0].wire["status"] in _LASTING
+        response = await self._post_items(are_children, [write.encoded for write in batch], fields, first_lasts)
+        rows = [write for write in batch if write.wire["status"] != "abandoned"]
+        is_predictable = all(write.wire["status"] in _PREDICTABLE and "until" not in write.wire for write in rows)
+        # If the task has read new keys, fetch the rows instead of predicting them. The cached history must include the keys'
+        # revisions, and only the cluster knows in which row it stored them.
+        is_predictable &= self._state.read_revisions().keys() <= self.history.reads.keys()
+        if response["replayed"] or not is_predictable or response["last_number"] != self.history.last_number + len(rows):
+            await self._read()
+            return
+        changed = []
+        for write in rows:
+            self.history.last_number += 1
+            if not is_input_row(write.wire):
+                changed.append(self._apply(write, self.history.last_number, response["cluster_us"]))
+        self._on_change(changed)
+
+    async def _send_older(self, server: OlderServer, batch: Sequence[Write]) -> None:
+        for are_children, items in server.translate([(write.wire, write.result) for write in batch]):
+            response = await self._post_items(are_children, items, {}, first_lasts=False)
+            self._wants_page |= response["replayed"] or response["calls_ended"] > self.history.calls_ended
+        rows = [write for write in batch if write.wire["status"] in (*_LASTING, "failed", "open", "asked")]
+        changed = [self._apply(write, server.next_number(), self._cluster_us) for write in rows]
+        if self._wants_page or any("until" in write.wire for write in rows):
+            await self._read()
+        self._on_change(changed)
+
+    def _apply(self, write: Write, number: int, cluster_us: int) -> Entry:
+        """Applies an accepted record to the local history, producing the same row as the cluster did."""
+        wire, history = write.wire, self.history
+        entry = history.entry(StepId.from_wire(wire))
+        if self.older_server is None:
+            entry.describe(wire)
+        entry.number, entry.status, entry.epoch = number, wire["status"], self._state.key[1]
+        if entry.has_outcome:
+            entry.order, entry.error, entry.is_reopened = number, wire.get("error"), False
+            history.set_result(entry, write.result or b"null")
+            if wire.get("advances"):
+                history.attempts_left = None
+        elif "sleep_ms" in wire:
+            entry.until_cluster_us = cluster_us + wire["sleep_ms"] * 1000
+        return entry
+
+    async def _prepare(self) -> None:
+        """Waits until the cluster has the attempt's start and latest checkpoint, which must arrive before any journal write."""
+        if (reported := self._state.pending_report()) is not None:
+            await asyncio.shield(asyncio.wrap_future(reported))
+
+    async def _read(self, *, is_first: bool = False) -> list[Entry] | None:
+        """Reads the rows that are newer than `history`. On the first read, returns None if the cached history is invalid."""
+        self._wants_page, changed = False, []
+        while True:
+            page = await self._request("GET", "", None, {"after": str(self.history.last_number)})
+            if not self.history.continues(page):
+                if is_first:
+                    return None
+                self._state.restart()
+                return []
+            changed += self.history.add(page)
+            if page["next_after"] is None:
+                break
+        if is_first:
+            self.history.notes = page.get("notes") or {}
+        else:
+            self._on_change(changed)
+        return changed
+
+    async def _post_items(
+        self, are_children: bool, items: Sequence[bytes], fields: Mapping[str, Any], first_lasts: bool
+    ) -> Mapping[str, Any]:
+        """Sends step records or child tasks, together with the revisions of the keys that the task has newly read.
+
+        The cluster stores the revisions in the first row of the request. Some rows are deleted when the task is retried, so the
+        revisions are sent again until they are in a row that is kept (`first_lasts`).
+        """
+        fields = {**fields, "calls" if are_children else "steps": orjson.Fragment(b"[%b]" % b",".join(items))}
+        reads = {key: revision for key, revision in self._state.read_revisions().items() if key not in self._reads_sent}
+        response = await self._post("/call" if are_children else "", {**fields, "read_revisions": reads} if reads else fields)
+        if first_lasts and not response["replayed"]:
+            self._reads_sent.update(reads)
+        return response
+
+    async def _post(self, path: str, fields: Mapping[str, Any], query: Mapping[str, str] = {}) -> Mapping[str, Any]:
+        attempt = {"agent_id": self._calls.agent_id, "epoch": self._state.key[1], "generation": self.history.generation}
+        return await self._request("POST", path, orjson.dumps({**attempt, **fields}), query)
+
+    async def _request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Mapping[str, Any]:
+        url = f"/tasks/{self._state.key[0]}/steps{path}"
+
+        async def once() -> Mapping[str, Any]:
+            response = await self._calls.request(method, url, body, query)
+            if not isinstance(response, Mapping):
+                raise ServerUnreachableError(
+                    f"the response to {method} {url} is not JSON. Check the proxy in front of the cluster."
+                )
+            return response
+
+        # Do not retry if the tenant has too many unfinished tasks. This task counts towards that limit, so it could wait forever
+        # for room for its child.
+        response = await persist(self._state, once, gives_up_on=_is_count_limit if path == "/call" else None)
+        if response["cluster_us"] >= self._cluster_us:
+            self._cluster_us, self._heard_at = response["cluster_us"], self._loop.time()
+        return response
 
 
-def _fitting(items: Sequence[bytes]) -> int:
-    """How many of them go in one request."""
-    size = 0
-    for count, item in enumerate(items):
-        size += len(item)
-        if count and size > BATCH_BYTES_MAX:
-            return count
-    return len(items)
+def _encode_record(wire: Mapping[str, Any], result: bytes | None) -> bytes:
+    sent = {name: value for name, value in wire.items() if (name, value) != ("status", "called")} if "task" in wire else wire
+    return encode(sent if result is None else {**sent, "result": orjson.Fragment(result)}, "step")
 
 
-def _for_function(error: Exception) -> Exception:
-    """What a task's function gets for a request that failed. A refusal would be the same in every attempt."""
+def _is_count_limit(error: Exception) -> bool:
+    refusal = error if isinstance(error, ProblemError) else error.__cause__
+    return isinstance(refusal, ProblemError) and refusal.code.startswith("too_many")
+
+
+def for_function(error: Exception) -> Exception:
+    """Converts a failed request into the exception that the task's function gets."""
     raised: Exception
     if isinstance(error, StaleEpochError):
         raised = LeaseLost(str(error))
@@ -214,7 +361,13 @@ def _for_function(error: Exception) -> Exception:
     elif error.extra.get("task_status") == "cancelling" and error.code == "wrong_state":
         raised = Cancelled("the task was cancelled")
     elif error.status == 404:
-        raised = TaskFailed("steps_unsupported", f"a server of an earlier release knows no steps, or the task is gone ({error})")
+        raised = TaskFailed(
+            "steps_unsupported",
+            f"the step could not be recorded, because the server is too old or the task was deleted ({error}). Upgrade the "
+            "cluster if the task still exists.",
+        )
+    elif error.code == "proxy_too_large":
+        raised = ProxyLimitError("payload_too_large", error.detail)
     else:
         raised = TaskFailed(error.code, str(error), retryable=False)
     raised.__cause__ = error

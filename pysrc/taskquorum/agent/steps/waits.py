@@ -1,211 +1,306 @@
-"""What an attempt waits for, and when it is suspended.
+"""Handles sleeps, child tasks, questions and signals, and decides when they suspend the task.
 
-What always holds: a task is suspended only while none of its steps runs, so nothing that is being paid for is cut off; until
-then a wait ends in memory as soon as its time has come or its children are known to have ended.
+A task is suspended only while none of its steps is running, so work that is being paid for is never cut off. Branches that await
+something other than a durable call delay the suspension for a limited time.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import threading
-from collections.abc import Collection
-from concurrent.futures import Future
-from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from taskquorum.agent.exceptions import Suspended
-from taskquorum.agent.steps.history import StepId
-from taskquorum.agent.steps.journal import StepJournal
-from taskquorum.agent.steps.plans import new_future
+from taskquorum.agent.branches import UNCLEAR_S, WORKING_S
+from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
+from taskquorum.agent.persistence import persist
+from taskquorum.agent.steps import failures
+from taskquorum.agent.steps.call import THREAD, Call, Outcome
+from taskquorum.agent.steps.history import Entry
+from taskquorum.agent.steps.journal import for_function
+from taskquorum.common.json_values import encode
+from taskquorum.common.offloading import offload_member
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 
-IN_MEMORY_S: Final = 1.0
-"""A sleep that ends sooner keeps its slot: running the function again would cost more."""
-IDLE_S: Final = 0.005
-"""So long no step must have run before the task is suspended: another branch may be between two of its steps."""
-IDLE_TURNS: Final = 5
-"""That time passes in so many turns of the loop: a branch needs three from step to step, however long the process stalls."""
+if TYPE_CHECKING:
+    from taskquorum.agent.steps.replay import Replay
 
+POLL_FIRST_S, POLL_MAX_S = 0.1, 2.0
+"""Shortest and longest interval for polling for child results and answers while other branches prevent suspension."""
+KEEP_FROM_ENTRIES = 16
+"""With at least this many journal entries, a waiting function is kept in memory, because replaying it would cost more."""
 
-@dataclass(eq=False, slots=True)
-class _Wait:
-    until_cluster_us: int = 0
-    calls: Collection[StepId] = ()
-    ended: Future[None] = field(default_factory=new_future)
-    timer: asyncio.TimerHandle | None = None
+_STATUS: Final = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
 
 
 class Waits:
-    """Of one attempt. Methods without an underscore are for any thread, the others run on the agent's loop."""
+    """Tracks the calls of a task function that are waiting for a time, a child task or an answer."""
 
-    def __init__(self, journal: StepJournal) -> None:
-        self.suspension: dict[str, Any] | None = None
-        """Once it is decided, how the attempt ends: the conditions of `POST /tasks/{id}/steps/await`."""
-        self._is_stopped = False
-        """No step may begin any more."""
-        self._journal, self._loop = journal, journal.loop
-        self._lock = threading.Lock()
-        self._running = 0
-        self._ended_steps = 0
-        self._settled: Future[None] | None = None
-        self._waits: set[_Wait] = set()
-        self._pauses: dict[Future[None], asyncio.TimerHandle] = {}
-        self._idle_timer: asyncio.TimerHandle | None = None
-        journal.on_calls_ended = self._read_ended_calls
+    def __init__(self, replay: Replay) -> None:
+        self._replay, self._state = replay, replay.state
+        self._sleeps: dict[Call, None] = {}
+        self._others: dict[Call, None] = {}
+        self._asked: set[Entry] = set()
+        self._used_old_answers: set[int] = set()
+        self._polled_at = 0.0
+        self.newest_answer: Entry | None = None
 
-    @property
-    def is_busy(self) -> bool:
-        return bool(self._running or self._waits)
-
-    def enter(self) -> None:
-        """A step, or a request, begins. Raises Suspended if the attempt is ending."""
-        with self._lock:
-            self.check()
-            self._running += 1
-
-    def check(self) -> None:
-        """Raises Suspended if the attempt is ending."""
-        if self._is_stopped:
-            raise self._suspended()
-
-    def leave(self) -> None:
-        with self._lock:
-            self._running -= 1
-            self._ended_steps += 1
-            is_idle, settled = not self._running, self._settled
-        if is_idle and settled is not None:
-            settled.set_result(None)
-        elif is_idle and self._waits:
-            self._soon(self._look_later)
-
-    def sleep(self, until_cluster_us: int) -> Future[None]:
-        return self._add(_Wait(until_cluster_us=until_cluster_us))
-
-    def await_calls(self, calls: Collection[StepId]) -> Future[None]:
-        """Done once the history has the ends of all of them."""
-        return self._add(_Wait(calls=calls))
-
-    def drop(self, ended: Future[None]) -> None:
-        """Nobody waits for it any more."""
-        self._soon(self._drop, ended)
-
-    def pause(self, seconds: float) -> Future[None]:
-        """For a step that waits with its slot: done after that time, or when the attempt ends."""
-        done = new_future()
-        self._soon(self._start_pause, done, seconds)
-        return done
-
-    def suspend(self, **conditions: Any) -> Suspended:
-        """Ends the attempt once the steps that run are recorded; what to raise."""
-        with self._lock:
-            if not self._is_stopped:
-                self._is_stopped, self.suspension = True, conditions
-        self._soon(self._end_all)
-        return self._suspended()
-
-    def close(self) -> Future[None] | None:
-        """The function has ended; on the agent's loop. Done when no step runs any more; None if none does."""
-        with self._lock:
-            self._is_stopped = True
-            self._settled = new_future() if self._running else None
-        if self._waits or self._pauses:
-            self._end_all()
-        return self._settled
-
-    def _suspended(self) -> Suspended:
-        return Suspended({"await": self.suspension or {}})
-
-    def _soon(self, function: Any, *arguments: Any) -> None:
-        with contextlib.suppress(RuntimeError):  # The loop has ended meanwhile.
-            self._loop.call_soon_threadsafe(function, *arguments)
-
-    def _add(self, wait: _Wait) -> Future[None]:
-        self._soon(self._register, wait)
-        return wait.ended
-
-    def _register(self, wait: _Wait) -> None:
-        self._waits.add(wait)
-        if self._is_stopped:
-            self._end_all()
+    def observe(self, entry: Entry) -> None:
+        """Keeps track of the journal's questions, whether or not the function has reached them."""
+        if entry.kind not in ("question", "signal"):
             return
-        if wait.calls:
-            self._end_calls()
-            self._read_ended_calls()
+        (self._asked.add if entry.status == "asked" else self._asked.discard)(entry)
+        if "old_answer" in entry.notes:
+            self._used_old_answers.add(entry.notes["old_answer"] - 1)
+        elif entry.status == "completed" and (self.newest_answer is None or entry.order > self.newest_answer.order):
+            self.newest_answer = entry
+
+    def add(self, call: Call) -> None:
+        (self._sleeps if call.kind == "sleep" else self._others)[call] = None
+
+    def discard(self, call: Call) -> None:
+        self._sleeps.pop(call, None)
+        self._others.pop(call, None)
+
+    def fits(self, call: Call, entry: Entry) -> bool:
+        """Returns whether a recorded entry can belong to this kind of call. A completed entry fits any kind, as in earlier
+        releases.
+        """
+        if entry.status == "begun":
+            return call.kind == "effect"
+        return entry.status not in _STATUS.values() or entry.status == _STATUS.get(call.kind)
+
+    def is_old_and_over(self, entry: Entry) -> bool:
+        """Returns whether the entry is an expired sleep from an earlier release, which did not record when sleeps finished."""
+        return not entry.kind and entry.status == "sleeping" and entry.until_cluster_us <= self._replay.journal.cluster_us()
+
+    # ---- starting -------------------------------------------------------------------------------
+
+    def start(self, call: Call) -> None:
+        wire = {**self._replay.execution.record_of(call, _STATUS[call.kind]), **call.request}
+        if call.kind == "child" and len(encode(wire["task"], "task")) > PAYLOAD_BYTES_MAX:
+            self._replay.execution.start_work(call, self._offload_and_write(call, wire))
         else:
-            wait.timer = self._loop.call_later(self._left_s(wait), self._end, wait)
-        self._look_later()
+            self._write(call, wire)
 
-    def _start_pause(self, done: Future[None], seconds: float) -> None:
-        self._pauses[done] = self._loop.call_later(0 if self._is_stopped else seconds, self._end_pause, done)
-
-    def _end_pause(self, done: Future[None]) -> None:
-        self._pauses.pop(done).cancel()
-        done.set_result(None)
-
-    def _left_s(self, wait: _Wait) -> float:
-        return (wait.until_cluster_us - self._journal.cluster_us()) / 1e6
-
-    def _open_calls(self, wait: _Wait) -> int:
-        steps = self._journal.history.steps
-        return sum(step not in steps or steps[step].status == "called" for step in wait.calls)
-
-    def _end(self, wait: _Wait, error: BaseException | None = None) -> None:
-        self._waits.discard(wait)
-        if wait.timer is not None:
-            wait.timer.cancel()
-        if error is None:
-            wait.ended.set_result(None)
-            self._look_later()
+    async def _offload_and_write(self, call: Call, wire: dict[str, Any]) -> None:
+        blobs = self._state.blobs
+        try:
+            task = await persist(self._state, lambda: offload_member(blobs, wire["task"], "task_data", PAYLOAD_BYTES_MAX))
+        except Exception as error:  # noqa: BLE001 — the caller receives it.
+            self._replay.deliver_unrecorded(call, for_function(error))
         else:
-            wait.ended.set_exception(error)
+            self._write(call, wire | {"task": task})
 
-    def _drop(self, ended: Future[None]) -> None:
-        for wait in [wait for wait in self._waits if wait.ended is ended]:
-            self._end(wait)
+    def _write(self, call: Call, wire: dict[str, Any]) -> None:
+        self._replay.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
 
-    def _end_all(self) -> None:
-        for wait in list(self._waits):
-            self._end(wait, self._suspended())
-        for done in list(self._pauses):
-            self._end_pause(done)
-
-    def _end_calls(self) -> None:
-        for wait in [wait for wait in self._waits if wait.calls and not self._open_calls(wait)]:
-            self._end(wait)
-
-    def _read_ended_calls(self) -> None:
-        """An answer has said that children have ended: a branch that waits for them goes on beside those that work."""
-        journal = self._journal
-        if self._running and journal.calls_ended > journal.history.calls_ended and any(wait.calls for wait in self._waits):
-            journal.load().add_done_callback(lambda _: self._soon(self._end_calls))
-
-    def _look_later(self) -> None:
-        if self._idle_timer is not None:
-            self._idle_timer.cancel()
-        self._count_down(IDLE_TURNS, self._ended_steps)
-
-    def _count_down(self, turns: int, ended_steps: int) -> None:
-        self._idle_timer = None
-        if not turns:
-            self._suspend_if_idle(ended_steps)
-        elif self._waits:
-            self._idle_timer = self._loop.call_later(IDLE_S / IDLE_TURNS, self._count_down, turns - 1, ended_steps)
-
-    def _suspend_if_idle(self, ended_steps: int) -> None:
-        """`ended_steps`: as it was when the count began. A step that has ended since begins another."""
-        self._end_calls()
-        sleeps = [wait for wait in self._waits if not wait.calls]
-        for wait in sleeps:
-            if wait.timer is not None and self._left_s(wait) < IN_MEMORY_S:  # Time may have been skipped since it was set.
-                wait.timer.cancel()
-                wait.timer = self._loop.call_later(self._left_s(wait), self._end, wait)
-        is_idle = not self._running and self._ended_steps == ended_steps and not self._idle_timer
-        if not is_idle or not self._waits or any(self._left_s(wait) < IN_MEMORY_S for wait in sleeps):
+    def _on_written(self, call: Call, status: str, done: asyncio.Future[None]) -> None:
+        """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
+        if (error := done.exception()) is None or call.is_over:
             return
-        conditions = {}
-        if sleeps:
-            conditions["until_cluster_us"] = min(wait.until_cluster_us for wait in sleeps)
-        if open_calls := [self._open_calls(wait) for wait in self._waits if wait.calls]:
-            # Before so many have ended, no branch can go on.
-            conditions["calls_ended"] = self._journal.history.calls_ended + min(open_calls)
-        self.suspend(**conditions)
+        if isinstance(error, Cancelled) and not self._state.is_cancelled:
+            # The cluster rejected the write because the task is cancelled, and the cancel command has not arrived yet. Interrupt
+            # the function now. Otherwise the late command would interrupt its cleanup code.
+            self._state.deliver_cancel()
+            if not self._state.watches_cancel:
+                return
+        is_recordable = status != "failed" and self._replay.journal.older_server is None
+        if is_recordable and isinstance(error, TaskFailed) and error.code not in ("too_many_steps", "steps_unsupported"):
+            call.raised = error
+            self._write(call, self._replay.execution.record_of(call, "failed") | {"error": failures.encode_error(error)})
+        else:
+            self._replay.deliver_unrecorded(call, call.raised if call.raised and not isinstance(error, LeaseLost) else error)
+
+    def answer_from_old(self, call: Call) -> bool:
+        """Answers a question with the next unused answer of the same name that an earlier release stored outside the journal.
+
+        Returns whether there was such an answer.
+        """
+        replay = self._replay
+        if call.kind not in ("question", "signal") or not self._state.old_answers:
+            return False
+        given = [index for index, answer in enumerate(self._state.old_answers) if answer["name"] == call.name]
+        if given and replay.match_loosely([call], lambda entry: "old_answer" in entry.notes):
+            return True
+        unused = [index for index in given if index not in self._used_old_answers]
+        if not unused or (len(unused) > 1 and self._may_belong_to_other_steps(call)):
+            return False
+        self._used_old_answers.add(unused[0])
+        call.fingerprint, call.is_ordered, call.is_started = None, False, True
+        call.extra_notes["old_answer"] = unused[0] + 1
+        replay.create(call)
+        result = encode(self._state.old_answers[unused[0]]["value"], "answer")
+        replay.write_first(replay.execution.record_of(call, "completed"), result)
+        assert call.id is not None
+        replay.deliver(call, Entry(call.id, number=replay.recorded_until + 1, status="completed", result=result))
+        return True
+
+    def _may_belong_to_other_steps(self, call: Call) -> bool:
+        """Returns whether an answer from an earlier release may already have been used by another step with the same name.
+
+        Such answers do not record which step asked for them, so it is safer to ask again.
+        """
+        if call.outer is None or self._replay.journal.older_server is not None:
+            return False
+        entries = self._replay.history.entries.values()
+        return any(not one.kind and one.has_outcome and one.id.name == call.outer.name for one in entries)
+
+    # ---- suspending -----------------------------------------------------------------------------
+
+    def rest(self, now: float) -> float | None:
+        """Called when nothing can be delivered or started. Suspends the task, or returns the seconds until the next check."""
+        replay, journal = self._replay, self._replay.journal
+        if not self._sleeps and not self._others:
+            return None
+        left_s = self._end_due_sleeps()
+        if journal.is_busy:
+            return None
+        if replay.is_working or (left_s is not None and left_s < self._state.in_memory_s):
+            return self._stay_awake(now, left_s)
+        if not self._others and all(call.is_time_limit for call in self._sleeps):
+            return left_s  # Do not suspend the task if the only thing it waits for is a `ctx.timeout` around running work.
+        if (awake_s := self._awake_s(now)) > 0:
+            return self._stay_awake(now, min(awake_s, left_s or awake_s))
+        if self._state.is_cancelled:
+            replay.cancel_waits()
+            return 0
+        replay.catch_up()
+        if not self._withdraw_unreached_questions() and not journal.is_busy and replay.ending is None:
+            self._suspend()
+        return None
+
+    def _end_due_sleeps(self) -> float | None:
+        """Records the completion of the sleeps that are due. Returns the seconds until the next sleep is due."""
+        replay, cluster_us = self._replay, self._replay.journal.cluster_us()
+        for call in sorted(self._sleeps, key=self._until_us):
+            if (left_us := self._until_us(call) - cluster_us) > 0:
+                return left_us / 1e6
+            replay.catch_up()
+            del self._sleeps[call]
+            if replay.ending is not None:
+                return None
+            if call.is_time_limit:
+                call.raised = TimeoutError(
+                    f"the block of ctx.timeout(name={call.name!r}) did not finish in time. Catch TimeoutError, or allow "
+                    "more time."
+                )
+                self._write(call, replay.execution.record_of(call, "failed") | {"error": failures.encode_error(call.raised)})
+            else:
+                self._write(call, replay.execution.record_of(call, "completed"))
+        return None
+
+    def _until_us(self, call: Call) -> int:
+        assert call.id is not None
+        return self._replay.history.entries[call.id].until_cluster_us
+
+    def _stay_awake(self, now: float, seconds: float | None) -> float | None:
+        if not self._others or self._replay.history.last_number == 0:
+            return seconds
+        interval_s = min(POLL_MAX_S, max(POLL_FIRST_S, (now - self._replay.moved_at) / 10))
+        self._polled_at = max(self._polled_at, self._replay.moved_at)
+        if now >= self._polled_at + interval_s:
+            self._polled_at = now
+            self._replay.journal.refresh()
+        return min(seconds or interval_s, self._polled_at + interval_s - now)
+
+    def _awake_s(self, now: float) -> float:
+        """Returns the seconds for which suspension is delayed by branches that await something other than a durable call."""
+        replay = self._replay
+        # Suspend sooner in two cases. A child task may need this task's slot. Or a thread is in a durable wait, and the coroutine
+        # that looks busy is probably just waiting for that thread.
+        needs_slot = any(call.kind == "child" for call in self._others) and not self._state.calls.has_free_slot()
+        has_threads = any(call.branch == THREAD for call in (*self._sleeps, *self._others))
+        latest = replay.moved_at + (UNCLEAR_S if needs_slot or has_threads else WORKING_S)
+        until = latest if has_threads else now
+        for _, blocked in replay.pace.blocked_branches():
+            if blocked.patience_s and (blocked.wakes_at is None or blocked.wakes_at <= latest):
+                until = max(until, min(latest, replay.moved_at + blocked.patience_s))
+            if blocked.patience_s == WORKING_S and blocked.wakes_at is not None and blocked.wakes_at <= latest:
+                until = max(until, blocked.wakes_at + 0.001)
+            if blocked.expires_at is not None and blocked.expires_at <= latest and not needs_slot:
+                is_imminent = blocked.expires_at < now + UNCLEAR_S
+                until = max(until, blocked.expires_at + 0.001) if is_imminent or self._question_to_show() is None else until
+        return until - now
+
+    def _question_to_show(self) -> Entry | None:
+        """Returns the newest open question if the task still has to be suspended to make it visible, or None.
+
+        People find questions by listing tasks with the status `input_required`, which only a suspended task has. However, an
+        asyncio timeout stops counting during a suspension. If a question is inside a short asyncio timeout, the task is therefore
+        first suspended for that long, and then resumed and kept running until the timeout expires.
+        """
+        history = self._replay.history
+        asked = [history.entries[call.id] for call in self._others if call.kind != "child" and call.id is not None]
+        newest = max(asked, key=lambda entry: entry.number, default=None)
+        number, until_us = history.notes.get("shown_question", (0, 0))
+        is_over = newest is not None and newest.number == number and until_us <= self._replay.journal.cluster_us()
+        return None if is_over else newest
+
+    def _withdraw_unreached_questions(self) -> bool:
+        """Withdraws the open questions that the function no longer waits for. Returns whether there were any."""
+        waited_for = {call.id for call in self._others}
+        unreached = [entry for entry in self._asked if entry.id not in waited_for]
+        for entry in sorted(unreached, key=lambda one: one.number):
+            self._asked.discard(entry)
+            self._replay.write_first({**entry.id.to_wire(), "status": "reopen"})
+        return bool(unreached)
+
+    def _suspend(self) -> None:
+        replay, blocked = self._replay, [one for _, one in self._replay.pace.blocked_branches()]
+        name = next(call for call in (*self._others, *self._sleeps) if not call.is_time_limit).title
+        limit_s = min((one.expires_at - replay.loop.time() for one in blocked if one.expires_at is not None), default=None)
+        ends_us = [self._until_us(call) for call in self._sleeps]
+        if limit_s is not None and limit_s <= WORKING_S and (question := self._question_to_show()) is not None:
+            if replay.history.notes.get("shown_question", (0, 0))[0] != question.number:
+                replay.history.notes["shown_question"] = question.number, replay.journal.cluster_us() + int(limit_s * 1e6)
+            ends_us.append(replay.history.notes["shown_question"][1])
+        elif limit_s is not None:
+            reason = f"an asyncio timeout stops counting while the task is suspended to wait for {name}"
+            self._state.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
+        if replay.journal.is_busy:
+            return
+        conditions: dict[str, Any] = {}
+        if ends_us:
+            conditions["until_cluster_us"] = min(ends_us)
+        if waiters := {call.waiter for call in self._others if call.kind == "child" and call.waiter is not None}:
+            # Wake the task only when enough child tasks have finished to complete at least one `ctx.call` or `ctx.gather`.
+            conditions["calls_ended"] = replay.history.calls_ended + min(waiter.left for waiter in waiters)
+        suspension = self.suspension(conditions)
+        has_timers = any(one.patience_s > UNCLEAR_S or one.wakes_at or one.expires_at for one in blocked)
+        is_worth_keeping = len(replay.history.entries) >= KEEP_FROM_ENTRIES and replay.journal.older_server is None
+        if not (is_worth_keeping and not has_timers and not replay.running and self._state.try_to_keep(suspension)):
+            replay.end(suspension)
+
+    def suspension(self, conditions: dict[str, Any]) -> Suspended:
+        """Returns the exception that suspends the task until one of the conditions is met or a question is answered."""
+        replay = self._replay
+        older_server = replay.journal.older_server
+        if older_server is None:
+            notes = {**replay.history.notes, "cost_counted_until": self._state.cost_counted_until()}
+            return Suspended({"await": {**conditions, "seen_number": replay.history.last_number, "notes": notes}})
+        if older_server.questions:
+            question = next(iter(older_server.questions.values()))
+            return Suspended({name: value for name, value in question.items() if value is not None or name == "otherwise"})
+        return Suspended({"await": conditions})
+
+    def pass_or_suspend(self, call: Call) -> None:
+        """Handles a question that is used as a bare statement without `await`.
+
+        Such a question acts as a gate: the function continues if it has been answered, and is suspended otherwise.
+        """
+        replay = self._replay
+        call.is_ordered = False
+        waiter = replay.register([call])
+        entry = replay.history.entries.get(call.id) if call.id else None
+        if entry is not None and entry.status == "completed":
+            replay.deliver(call, entry)
+        if call.is_over and isinstance(waiter.outcomes.get(call), Outcome):
+            return
+        if self._state.is_cancelled:
+            raise Cancelled(f"task {self._state.key[0]} was cancelled")
+        if not call.is_started:
+            if call.id is None:
+                replay.create(call)
+            self.start(call)
+        waiter.future.cancel()
+        replay.end(self.suspension({}))
+        raise replay.interruption()

@@ -1,1 +1,1 @@
-"""Agents: registration, assignments, reports, heartbeats."""
+"""The agent endpoints: registration, assignments, reports and heartbeats."""

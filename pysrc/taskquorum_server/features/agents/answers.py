@@ -1,4 +1,4 @@
-"""Answers about agents and to them, for OpenAPI: the bytes themselves are rendered by the node."""
+"""Response schemas of the agent endpoints. They are used only for OpenAPI; the native node renders the actual JSON."""
 
 from __future__ import annotations
 
@@ -31,19 +31,29 @@ class Assignment(Struct):
     deadline: datetime | None
     run_ms: int
     quota: str | None
-    """Whose allowance the attempt uses."""
+    """The quota that this attempt counts against."""
     traceparent: str | UnsetType = UNSET
-    """W3C Trace Context, where traces are exported."""
+    """The W3C Trace Context of the attempt. Present only if the node exports traces."""
+    tracestate: str | UnsetType = UNSET
     after: list[str] | UnsetType = UNSET
-    """Fetched ahead: it begins when one of these tasks has ended at the agent. Only for agents with `prefetch`."""
+    """Present if the task was prefetched. The agent starts it when one of the listed tasks finishes. Only agents that registered
+    with `prefetch` receive such assignments.
+    """
     answers: list[Answer] | UnsetType = UNSET
-    """To what earlier attempts asked, oldest first."""
+    """The answers to questions that earlier attempts asked, oldest first."""
     has_steps: bool | UnsetType = UNSET
-    """Earlier attempts have recorded steps: `GET /tasks/{id}/steps`."""
+    """True if earlier attempts recorded steps. Read them with `GET /tasks/{id}/steps`."""
+    cancel_requested: bool | UnsetType = UNSET
+    """The task was cancelled while it was suspended. This attempt replays it so that it can clean up."""
+    budget_units: list[str] | UnsetType = UNSET
+    """The units that the task's budgets and `max_cost` limit. Present only if there are any."""
+    currency: str | UnsetType = UNSET
+    """The cluster's currency. Present only if it is not USD."""
     clone_of: str | UnsetType = UNSET
     confirm_start: bool | UnsetType = UNSET
-    """The attempt before it ended without a word from its agent: this one's function is called once a report that lists it under
-    `begun` has been answered."""
+    """True if the previous attempt ended without a report from its agent. The agent must list this attempt under `begun` in a
+    report, and wait for the response, before it calls the task function.
+    """
 
 
 class AgentCommand(Struct):
@@ -54,14 +64,14 @@ class AgentCommand(Struct):
 
 
 class ResultAnswer(Struct):
-    """`accepted: true`, or the problem."""
+    """The outcome of one result: either `accepted` is true, or `problem` says why the result was rejected."""
 
     task_id: str
     epoch: int
     accepted: bool
     problem: Problem | UnsetType = UNSET
     conflict: str | UnsetType = UNSET
-    """The result was taken and does not count, as it rests on keys that have changed: the id of the conflict."""
+    """The id of a conflict. Present if the result was accepted but discarded because keys that the task read have changed."""
 
 
 class PollAnswer(Struct):
@@ -70,7 +80,7 @@ class PollAnswer(Struct):
     results: list[ResultAnswer]
     lease_ms: int
     calls: list[Call] | UnsetType = UNSET
-    """Tasks to bid for: answered with `bids` of a later poll."""
+    """Tasks that the agent is invited to bid for. The agent responds in the `bids` field of a later poll."""
 
 
 class HeldAnswer(Struct):
@@ -94,7 +104,7 @@ class Agent(Struct):
     node_id: str | None
     agent_epoch: int
     status: Literal["up", "suspect", "cordoned", "draining", "lost", "left"]
-    """`suspect` where the leader was asked about one agent."""
+    """The agent's status. `suspect` appears only when a single agent is read from the leader."""
     capabilities: dict[str, float]
     resources: dict[str, int]
     labels: dict[str, str]
@@ -107,16 +117,18 @@ class Agent(Struct):
     failed: int
     leases_lost: int
     cordoned_ms: int | None
-    """How long it still gets no work, for it has lost its lease three times within ten minutes; null for not."""
+    """Remaining time during which the agent gets no new tasks because it lost its lease three times within ten minutes. Null if
+    the agent is not cordoned.
+    """
     success: float | None
     bid_trust: float
-    """How far its bids are taken at their word: falls when awarded tasks end later than promised, or not at all."""
+    """How much the scheduler trusts the agent's bids. It falls when awarded tasks finish later than promised or do not finish."""
     held: list[HeldTask]
     fetched_ahead: list[HeldTask]
 
 
 class ClassLearned(Struct):
-    """How an agent does with one kind of task: type and hard needs."""
+    """An agent's track record for one class of tasks. A class is a task type together with its required capabilities."""
 
     task_type: str
     capabilities: dict[str, float]
@@ -127,19 +139,23 @@ class ClassLearned(Struct):
 
 
 class Learned(Struct):
-    """Levels as scores use them, and the chance of success, both moved by outcomes; `load` as reported lately."""
+    """The scheduler's estimates for an agent.
+
+    `capabilities` (the levels used in scoring) and `success` (the probability of success) are adjusted by the outcomes of its
+    tasks. `load` is the load that the agent reported recently.
+    """
 
     capabilities: dict[str, float]
     success: float
     outcomes: int
     load: dict[str, float]
     suspected: bool
-    """Its beats are late for this agent: it gets no new work until the next one."""
+    """True if the agent's heartbeat is unusually late. The agent gets no new tasks until its next heartbeat arrives."""
     classes: list[ClassLearned]
 
 
 class AgentLearned(Agent):
-    """`learned` is null where no leader was asked."""
+    """An agent with the scheduler's estimates. `learned` is null if the response did not come from the leader."""
 
     learned: Learned | None
 

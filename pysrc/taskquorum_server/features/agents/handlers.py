@@ -1,5 +1,8 @@
-"""Agents: drain, single attempts, and what was learned of them. Registration is in `registration.py`, heartbeats in
-`heartbeats.py`, assignments and reports in `stream.py` and `report.py`; for older SDKs in `polls.py`."""
+"""Handlers that list, drain, reset and remove agents, and that update a single attempt.
+
+Registration is in `registration.py`, heartbeats are in `heartbeats.py`, assignments in `stream.py` and reports in `report.py`.
+`polls.py` combines the last three in one request.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +12,10 @@ from typing import Any, Final
 import msgspec
 
 from taskquorum.common.protocol import TENANT_LABEL
-from taskquorum.errors import NotFoundError, StaleAgentError
+from taskquorum.errors import ProblemError
 from taskquorum_server.auth import tenancy
-from taskquorum_server.features.agents.polls import complete_command, fail_command, progress_command
+from taskquorum_server.features.agents.commands import complete_command, fail_command, progress_command
+from taskquorum_server.features.agents.registration import unknown_agent
 from taskquorum_server.features.agents.schema import (
     CompleteBody,
     FailBody,
@@ -19,28 +23,21 @@ from taskquorum_server.features.agents.schema import (
     StartBody,
 )
 from taskquorum_server.features.tasks import planning
-from taskquorum_server.features.tasks.handlers import change, show_state
 from taskquorum_server.features.tasks.planning import Result
+from taskquorum_server.features.tasks.planning_context import NodeContext
+from taskquorum_server.features.tasks.transitions import change, show_state
 from taskquorum_server.http import leader_proxy, lists, problems
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
+from taskquorum_server.policy_queries import PolicyQueries
 
 _start: Final = msgspec.json.Decoder(StartBody)
 _progress: Final = msgspec.json.Decoder(ProgressBody)
 _complete: Final = msgspec.json.Decoder(CompleteBody)
 _fail: Final = msgspec.json.Decoder(FailBody)
 _empty: Final = msgspec.json.Decoder(EmptyBody)
-
-
-def unknown_agent() -> NotFoundError:
-    return NotFoundError("there is no such agent: register", code="unknown_agent", field="id")
-
-
-def stale_agent(holder_epoch: int | None = None) -> StaleAgentError:
-    holder = None if holder_epoch is None else {"agent_epoch": holder_epoch}
-    return StaleAgentError("the agent has a newer registration", field="/agent_epoch", holder=holder)
 
 
 def start(call: Call) -> None:
@@ -53,16 +50,16 @@ def progress(call: Call) -> None:
     change(call, task_id, progress_command(body.agent_id, task_id, body, ""))
 
 
-def complete(call: Call) -> None:
+def complete(call: Call, context: NodeContext) -> None:
     task_id, body = call.task_id(), call.decode(_complete)
     completion = complete_command(body.agent_id, task_id, body, "/result")
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
-        planning.complete_plans(call, outcomes, lambda _: (completion, "/result"), on_complete, call.fail)
+        planning.complete_plans(call, context, outcomes, lambda _: (completion, "/result"), on_complete, call.fail)
 
     def on_complete(results: Sequence[Result]) -> None:
         [outcome] = results
-        if not isinstance(outcome, Outcome):
+        if isinstance(outcome, ProblemError):
             raise outcome
         if outcome.refusal:
             raise problems.from_outcome(outcome)
@@ -77,9 +74,9 @@ def fail(call: Call) -> None:
 
 
 def listing(call: Call) -> None:
-    """Agents by id."""
+    """Lists agents, ordered by id."""
     filters = {name: call.query[name] for name in ("status", "node_id", "label") if name in call.query}
-    read = call.services.state.agents
+    read = call.state.agents
     if call.tenant is not None:
         label = filters.pop("label", None)
         filters["label"] = (TENANT_LABEL, call.tenant)
@@ -89,13 +86,16 @@ def listing(call: Call) -> None:
     lists.answer(call, read, filters)
 
 
-def get(call: Call) -> None:
-    """One agent. What was learned of it is on the leader, to which the request is forwarded; a local read elsewhere answers
-    null."""
+def get(call: Call, policy: PolicyQueries) -> None:
+    """Returns one agent.
+
+    Only the leader has the scheduler's estimates, so the request is forwarded to it. A local read on another node returns null
+    for `learned`.
+    """
     agent_id = call.name("id")
 
     def show() -> None:
-        revision, agent = call.services.state.agent(agent_id)
+        revision, agent = call.state.agent(agent_id)
         if agent is None:
             raise unknown_agent()
 
@@ -105,19 +105,18 @@ def get(call: Call) -> None:
                 shown["status"] = "suspect"
             call.object({**shown, "learned": learned}, revision)
 
-        services = call.services
-        if services.policy_queries is None or not services.node.is_leader:
-            alone = call.query.get("consistency") == "local" or leader_proxy.FORWARDED in call.request.headers
-            if alone or leader_proxy.leader_address(services) is None:
+        if not policy.is_ready:
+            alone = call.is_local or leader_proxy.FORWARDED in call.request.headers
+            if alone or leader_proxy.leader_address(call.node) is None:
                 answer(None)
             else:
                 leader_proxy.forward_to_leader(call)
             return
-        # Only a process with a policy has its packages loaded.
-        from taskquorum_server.scheduling.feedback import learned
+        # Imported here because only a process that runs the placement policy has loaded the scheduling packages.
+        from taskquorum_server.scheduling.learned import learned
         from taskquorum_server.scheduling.query_queue import for_json
 
-        services.query_policy(for_json(learned(agent_id)), answer, lambda problem: answer(None))
+        policy.submit(for_json(learned(agent_id)), answer, lambda problem: answer(None))
 
     call.read(show)
 
@@ -130,7 +129,7 @@ def _change_status(call: Call, agent_id: str, status: str, command: cmd.Command)
 
 
 def leave(call: Call) -> None:
-    """The agent leaves: its tasks are requeued at once."""
+    """Unregisters the agent and requeues its tasks immediately."""
     agent_id = call.name("id")
     _change_status(call, agent_id, "left", cmd.LeaveAgent(agent_id))
 
@@ -142,7 +141,7 @@ def drain(call: Call) -> None:
 
 
 def reset(call: Call) -> None:
-    """Forgets what was learned of the agent; its counters stay."""
+    """Discards the scheduler's estimates for the agent. The agent's counters are kept."""
     agent_id = call.name("id")
     call.decode(_empty)
 

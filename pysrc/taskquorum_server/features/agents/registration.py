@@ -1,23 +1,23 @@
-"""Registration of agents, and the check that a request comes from the newest registration.
+"""Registers agents, and checks that a request comes from an agent's newest registration.
 
-An id belongs to one process at a time. An SDK that names its `process` is refused while the lease of another one holds. Older
-SDKs name none: two of them under one id invalidate each other's registration endlessly, so those are rate-limited here.
+An agent id belongs to one process at a time. A registration that includes `process` is rejected while another process holds the
+lease. Older SDKs do not send `process`, so two of them with the same id would keep replacing each other's registration. Their
+registrations are therefore rate-limited.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id
-from taskquorum.errors import BusyError, ProblemError
-from taskquorum_server.auth import tenancy
-from taskquorum_server.features.agents.handlers import stale_agent, unknown_agent
-from taskquorum_server.features.agents.schema import AgentRegister
+from taskquorum.errors import BusyError, NotFoundError, ProblemError, StaleAgentError
+from taskquorum_server.auth import tenancy, work_limits
+from taskquorum_server.features.agents.schema import AgentRegister, Held
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Heartbeat, Outcome
@@ -26,7 +26,7 @@ from taskquorum_server.node.units import basis_points
 LEASE_MS: Final = 4_000
 HEARTBEAT_MS: Final = 500
 REGISTRATIONS_MAX: Final = 3
-"""Of one id by agents that do not name their process, within `REGISTRATIONS_S`."""
+"""Maximum number of registrations of one agent id within `REGISTRATIONS_S`, for agents that do not send `process`."""
 REGISTRATIONS_S: Final = 10.0
 IDS_KEPT_MAX: Final = 20_000
 
@@ -34,21 +34,22 @@ _register: Final = msgspec.json.Decoder(AgentRegister)
 
 
 class RegistrationRate:
-    """Bounds registrations that name no process; belongs to the event loop's thread."""
+    """Rate-limits registrations that do not include `process`. Use it only from the event loop's thread."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._times: dict[str, deque[float]] = {}
 
     def check(self, agent_id: str) -> None:
-        """Counts a registration. Raises BusyError for one too many."""
+        """Counts a registration. Raises BusyError if it exceeds the limit."""
         now = self._clock()
         if agent_id not in self._times and len(self._times) >= IDS_KEPT_MAX:
             self._times = {name: times for name, times in self._times.items() if times[-1] + REGISTRATIONS_S > now}
         times = self._times.setdefault(agent_id, deque(maxlen=REGISTRATIONS_MAX))
         if len(times) == REGISTRATIONS_MAX and times[0] + REGISTRATIONS_S > now:
             raise BusyError(
-                f"{agent_id} registered {REGISTRATIONS_MAX} times within {REGISTRATIONS_S:.0f} s: do two agents run under it?",
+                f"the agent {agent_id} registered {REGISTRATIONS_MAX} times within {REGISTRATIONS_S:.0f} s. Two agents may "
+                "be using this id; give each its own id",
                 code="too_many_registrations",
                 field="/id",
                 retry_after_s=int(times[0] + REGISTRATIONS_S - now) + 1,
@@ -56,9 +57,41 @@ class RegistrationRate:
         times.append(now)
 
 
+def unknown_agent() -> NotFoundError:
+    return NotFoundError(
+        "the agent is not registered. Check the id, or register the agent with POST /api/v1/agents",
+        code="unknown_agent",
+        field="id",
+    )
+
+
+def stale_agent(holder_epoch: int | None = None) -> StaleAgentError:
+    holder = None if holder_epoch is None else {"agent_epoch": holder_epoch}
+    return StaleAgentError(
+        "the agent has registered again since this agent_epoch was issued. Use the newest agent_epoch, and check that no "
+        "other process runs under the same id",
+        field="/agent_epoch",
+        holder=holder,
+    )
+
+
+def check_held(call: Call, held: Sequence[Held], then: Callable[[], None]) -> None:
+    """Calls `then` after checking that the tasks that an agent claims to hold are all visible to its token.
+
+    Otherwise the request fails with 404, because a normal response would reveal that another tenant's task exists.
+    """
+
+    def check(hidden: Collection[str]) -> None:
+        if hidden:
+            raise tenancy.hidden_error(tenancy.Reference("task", next(iter(hidden))))
+        then()
+
+    tenancy.find_hidden_tasks(call, () if call.token_entry is None else [item.task_id for item in held], check)
+
+
 def check_registered(call: Call, agent_id: str, agent_epoch: int, then: Callable[[], None]) -> None:
     """Calls `then` if this is the agent's newest registration. Fails with 404 `unknown_agent` or 409 `stale_agent`."""
-    native = call.services.state
+    native = call.state
     if native.agent_epoch(agent_id)[1] == agent_epoch != 0:
         then()
         return
@@ -71,16 +104,16 @@ def check_registered(call: Call, agent_id: str, agent_epoch: int, then: Callable
             raise stale_agent(epoch)
         then()
 
-    # This node may only be a little behind the registration.
-    call.services.node.await_read_index(check_again, call.fail)
+    # This node may not have applied the registration yet.
+    call.node.await_read_index(check_again, call.fail)
 
 
-def register(call: Call) -> None:
+def register(call: Call, rate: RegistrationRate) -> None:
     """Registers an agent under a new `agent_epoch`, and sends its first heartbeat."""
-    body, node = call.decode(_register), call.services.node
+    body, node = call.decode(_register), call.node
     agent_id = body.id if isinstance(body.id, str) else f"agent-{new_task_id()}"
     if body.process is UNSET:
-        call.services.registration_rate.check(agent_id)
+        rate.check(agent_id)
     is_new = node.native.agent_epoch(agent_id)[1] == 0
     command = cmd.RegisterAgent(
         agent_id,
@@ -88,7 +121,7 @@ def register(call: Call) -> None:
         capabilities={name: basis_points(level) for name, level in body.capabilities.items()},
         resources=body.resources,
         labels=tenancy.agent_labels(call, body.labels),
-        task_types=sorted(set(body.task_types)),
+        task_types=work_limits.agent_task_types(call.principal, body.task_types),
         version=body.version,
         via_node_id=node.node_id,
         prefetch=body.prefetch,

@@ -1,168 +1,61 @@
-"""What an agent did, in one request: started attempts, progress, results and bids, each accepted or refused alone.
+"""Applies the starts, progress, results and bids that an agent sends in a report or in a poll.
 
-What always holds:
-
-* An item that is malformed, too large or refused is answered with its own problem, and does not affect the others.
-* All others are proposed together, and each has its outcome in the answer: an agent repeats a report without an answer.
-* Of one attempt the start comes before its progress, and that before its result. A prefetched one follows the result that freed
-  its slot.
+Invariants:
+* In a report, an item that is malformed, too large or rejected gets its own error and does not affect the other items.
+* All other items are proposed together, and the response has an outcome for each. If the agent gets no response, it resends them.
+* An attempt's start is applied before its progress, and its progress before its result. A prefetched attempt is started after the
+  result that freed its slot.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
-from typing import Annotated, Any, Final, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property, partial
+from typing import Any, TypeVar
 
-import msgspec
-from msgspec import Meta, Struct
+from msgspec import Struct
 
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.protocol import BATCH_ITEMS_MAX
 from taskquorum.errors import ProblemError
-from taskquorum_server._http import json_parts, pack_uuids
 from taskquorum_server._native import TaskStatus
 from taskquorum_server.auth import tenancy
-from taskquorum_server.features.agents.polls import (
-    bid_of,
-    complete_command,
-    progress_command,
-    result_command,
-)
+from taskquorum_server.features.agents import report_body
+from taskquorum_server.features.agents.commands import bid_of, complete_command, progress_command, result_command
 from taskquorum_server.features.agents.registration import check_registered
-from taskquorum_server.features.agents.schema import Bid, Held, TaskFinished
-from taskquorum_server.features.agents.stream_schema import ReportBody, ReportedProgress
+from taskquorum_server.features.agents.report_body import Refused, Report
+from taskquorum_server.features.agents.schema import Bid, Held, TaskFinished, TaskProgress
+from taskquorum_server.features.agents.stream_schema import ReportedProgress
 from taskquorum_server.features.tasks import planning
 from taskquorum_server.features.tasks.planning import Result
+from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.http import problems
-from taskquorum_server.http.bodies import check_text, decode
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.field_types import AgentEpoch
 from taskquorum_server.node import commands as cmd
-from taskquorum_server.node.node import Outcome
+from taskquorum_server.node.node import Failed, Outcome
 from taskquorum_server.node.protocol import Native
+from taskquorum_server.turns import paced, paced_runs
 
 T = TypeVar("T")
 Key = tuple[str | None, int | None]
 Position = int | ProblemError
-"""Where an item's command stands among the proposed ones, or why it has none."""
+"""The index of an item's command in the list of proposed commands, or the error that prevented the command."""
 
 
-class _Finished(TaskFinished, forbid_unknown_fields=True):
-    task_id: str
-
-
-class _ReportBody(ReportBody, forbid_unknown_fields=True):
-    results: Annotated[list[_Finished], Meta(max_length=BATCH_ITEMS_MAX)] = msgspec.field(default_factory=list)  # type: ignore[assignment]
-
-
-_report: Final = msgspec.json.Decoder(_ReportBody)
-_strict: Final = msgspec.json.Decoder(ReportBody)
-"""Says what is wrong with a result's task id; `pack_uuids` takes a tenth of its time."""
-
-
-# ---- reading -----------------------------------------------------------------------------------
-
-
-class Refused(Struct):
-    """An item that could not be read; its names as far as they could."""
+class ItemAnswer(Struct, omit_defaults=True, gc=False):
+    """The response to one item of a report."""
 
     task_id: str | None
     epoch: int | None
-    problem: ProblemError
-
-
-class Report(Struct):
-    agent_epoch: int
-    begun: Sequence[Held | Refused]
-    results: Sequence[TaskFinished | Refused]
-    progress: Sequence[ReportedProgress | Refused]
-    bids: Sequence[Bid | Refused]
-
-
-class _Frame(Struct, forbid_unknown_fields=True):
-    """A report without its items."""
-
-    agent_epoch: AgentEpoch
-
-
-class _ItemIds(Struct):
-    task_id: str | None = None
-    epoch: int | None = None
-
-
-_frame: Final = msgspec.json.Decoder(_Frame)
-_ids_decoder: Final = msgspec.json.Decoder(_ItemIds)
-_ITEMS: Final[dict[str, msgspec.json.Decoder[Any]]] = {
-    "begun": msgspec.json.Decoder(Held),
-    "results": msgspec.json.Decoder(TaskFinished),
-    "progress": msgspec.json.Decoder(ReportedProgress),
-    "bids": msgspec.json.Decoder(Bid),
-}
-_MEMBER = re.compile(rb'\s*"(\w*)"\s*:')
-
-
-def read(call: Call) -> Report:
-    """The body, whole if it is as it should be, else item by item. Raises ProblemError when not even its frame can be read."""
-    try:
-        body: ReportBody = call.decode(_report)
-        if pack_uuids([item.task_id for item in body.results]) is None:
-            body = call.decode(_strict)
-    except ProblemError:
-        report = _read_parts(call.request.body)
-        if report is None:
-            raise
-        return report
-    return Report(body.agent_epoch, body.begun, body.results, body.progress, body.bids)
-
-
-def _read_parts(body: bytes) -> Report | None:
-    """None when the report as a whole is to blame."""
-    items: dict[str, list[Any]] = {name: [] for name in _ITEMS}
-    frame = []
-    for member in json_parts(body) or ():
-        matched = _MEMBER.match(member)
-        name = matched[1].decode() if matched else ""
-        if matched is None or name not in _ITEMS:
-            frame.append(member)
-            continue
-        value = member[matched.end() :]
-        parts = json_parts(value)
-        if parts is None or len(parts) > BATCH_ITEMS_MAX or not value.lstrip().startswith(b"["):
-            return None
-        items[name] = [_read_item(part, _ITEMS[name], f"/{name}/{index}") for index, part in enumerate(parts)]
-    text = b"{" + b",".join(frame) + b"}"
-    try:
-        check_text(text)
-        return Report(decode(_frame, text).agent_epoch, **items)
-    except ProblemError:
-        return None
-
-
-def _read_item(text: bytes, decoder: msgspec.json.Decoder[Any], where: str) -> Any:
-    try:
-        check_text(text, where)
-        return decode(decoder, text, where)
-    except ProblemError as problem:
-        read_problem = problem
-    try:
-        ids = _ids_decoder.decode(text)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        ids = _ItemIds()
-    return Refused(ids.task_id, ids.epoch, read_problem)
-
-
-# ---- commands ----------------------------------------------------------------------------------
+    accepted: bool
+    conflict: str = ""
+    problem: dict[str, Any] | None = None
 
 
 class Commands:
-    """A report's commands in the order in which they are to be applied, and where each item's stands."""
+    """The commands of one report in the order in which they must be applied, with the index of each item's command."""
 
     def __init__(self, native: Native, agent_id: str, report: Report) -> None:
         self.proposed: list[cmd.Command] = []
-        self.results_at: dict[int, int] = {}
-        """Position of a result by that of its command."""
         self.begun: dict[int, Position] = {}
         self.progress: dict[int, Position] = {}
         self.results: dict[int, Position] = {}
@@ -171,29 +64,72 @@ class Commands:
         self._agent_id = agent_id
         self._report = report
         prefetched = self._add_running()
-        self._add_bids()
-        for index, item in enumerate(report.results):
-            if prefetched:
-                for add in prefetched.pop((item.task_id, item.epoch), ()):
-                    add()
-            self._add_result(index, item)
+        if report.bids:
+            self._add_bids()
+        self._add_results(prefetched)
         for deferred in prefetched.values():
             for add in deferred:
                 add()
 
+    @cached_property
+    def _results_at(self) -> dict[int, int]:
+        """Maps the index of a command to the index of its result in the report."""
+        return {position: index for index, position in self.results.items() if isinstance(position, int)}
+
+    def first_problem(self) -> ProblemError | None:
+        """Returns the error of the first item that could not be converted to a command."""
+        positions = (*self.progress.values(), *self.bids.values(), *self.results.values())
+        return next((position for position in positions if isinstance(position, ProblemError)), None)
+
+    def apply(
+        self,
+        call: Call,
+        context: NodeContext,
+        refusals: Sequence[ProblemError | None],
+        then: Callable[[Sequence[Result]], None],
+        failed: Failed,
+    ) -> None:
+        """Proposes the commands whose entry in `refusals` is None, and calls `then` with a result for every command."""
+        allowed: Sequence[int] = range(len(refusals))
+        commands, are_all_allowed = self.proposed, not any(refusals)
+        if not are_all_allowed:
+            allowed = [position for position in allowed if refusals[position] is None]
+            commands = [commands[position] for position in allowed]
+
+        def on_applied(outcomes: Sequence[Outcome]) -> None:
+            planning.complete_plans(call, context, outcomes, completion, on_complete, failed)
+
+        def completion(member: int) -> planning.Completion:
+            index = self._results_at[allowed[member]]
+            item, where = self._report.results[index], f"/results/{index}/result"
+            assert isinstance(item, TaskFinished)
+            return complete_command(self._agent_id, item.task_id, item, where), where
+
+        def on_complete(results: Sequence[Result]) -> None:
+            results_left = iter(results)
+            then(results if are_all_allowed else [problem or next(results_left) for problem in refusals])
+
+        if allowed:
+            call.node.propose(commands, on_applied, failed)
+        else:
+            on_complete(())
+
     def _add_running(self) -> dict[Key, list[Callable[[], None]]]:
-        """Adds starts and progress; returns functions that add those of prefetched attempts, which follow the result that
-        freed their slot."""
+        """Adds the commands that record the start and progress of running attempts.
+
+        A prefetched attempt can only start after the result of the previous task in its slot. Its commands are therefore not
+        added yet. Instead, this returns functions that add them, keyed by (task id, epoch).
+        """
         prefetched: dict[Key, list[Callable[[], None]]] = {}
         for items, add_item in ((self._report.begun, self._add_start), (self._report.progress, self._add_progress)):
-            for index, item in enumerate(items):
+            for index, item in enumerate(paced(items)):
                 if isinstance(item, Refused) or not self._is_prefetched(item):
                     add_item(index)
                 else:
                     prefetched.setdefault((item.task_id, item.epoch), []).append(partial(add_item, index))
         return prefetched
 
-    def _is_prefetched(self, item: Held | ReportedProgress) -> bool:
+    def _is_prefetched(self, item: Held | TaskProgress) -> bool:
         _, status, epoch = self._native.task_status(uuid_bytes(item.task_id))
         return status == TaskStatus.READY and epoch + 1 == item.epoch
 
@@ -211,19 +147,34 @@ class Commands:
         self.begun[index] = self._add(self._report.begun[index], lambda item: cmd.Start(item.task_id, item.epoch, self._agent_id))
 
     def _add_progress(self, index: int) -> None:
-        def make(item: ReportedProgress) -> cmd.Command:
+        def make(item: TaskProgress) -> cmd.Command:
             command = progress_command(self._agent_id, item.task_id, item, f"/progress/{index}")
-            command.sequence = item.sequence
+            item.log = []  # Free the log lines now. Freeing them all at the end of a large request would block the event loop.
+            if isinstance(item, ReportedProgress):
+                command.sequence = item.sequence
             return command
 
         self.progress[index] = self._add(self._report.progress[index], make)
 
-    def _add_result(self, index: int, item: TaskFinished | Refused) -> None:
-        self.results_at[len(self.proposed)] = index
-        self.results[index] = self._add(item, lambda item: result_command(self._agent_id, item, f"/results/{index}"))
+    def _add_results(self, prefetched: dict[Key, list[Callable[[], None]]]) -> None:
+        """Adds the results. The commands in `prefetched` for an attempt are removed from it, and added before its result."""
+        items, proposed, positions = self._report.results, self.proposed, self.results
+        for indexes in paced_runs(range(len(items))):
+            for index in indexes:
+                item = items[index]
+                if prefetched:
+                    for add in prefetched.pop((item.task_id, item.epoch), ()):
+                        add()
+                try:
+                    if isinstance(item, Refused):
+                        raise item.problem
+                    proposed.append(result_command(self._agent_id, item, index))
+                    positions[index] = len(proposed) - 1
+                except ProblemError as problem:
+                    positions[index] = problem.with_traceback(None)
 
     def _add_bids(self) -> None:
-        """One command for all: they are weighed together."""
+        """Adds all bids as a single command, because they are evaluated together."""
         bids = []
         for index, item in enumerate(self._report.bids):
             try:
@@ -237,63 +188,46 @@ class Commands:
             self.proposed.append(cmd.PlaceBids(self._agent_id, self._report.agent_epoch, bids))
 
 
-# ---- the request -------------------------------------------------------------------------------
+def report(call: Call, context: NodeContext) -> None:
+    """The handler of `POST /agents/{id}/report`."""
+    agent_id, body = call.name("id"), report_body.read(call)
 
+    def propose() -> None:
+        commands = Commands(call.state, agent_id, body)
+        answer = partial(_answer, call, body, commands)
+        tenancy.authorize_commands(
+            call, commands.proposed, lambda refusals: commands.apply(call, context, refusals, answer, call.fail)
+        )
 
-def report(call: Call) -> None:
-    """The handler of `POST /agents/{id}/report`: one proposal for all that is good, one answer."""
-    agent_id, body = call.name("id"), read(call)
-    check_registered(call, agent_id, body.agent_epoch, lambda: _propose(call, agent_id, body))
-
-
-def _propose(call: Call, agent_id: str, body: Report) -> None:
-    commands = Commands(call.services.state, agent_id, body)
-
-    def propose(refusals: Sequence[ProblemError | None]) -> None:
-        allowed = [index for index, problem in enumerate(refusals) if problem is None]
-
-        def on_applied(outcomes: Sequence[Outcome]) -> None:
-            planning.complete_plans(call, outcomes, completion, on_complete, call.fail)
-
-        def completion(index: int) -> planning.Completion:
-            result = commands.results_at[allowed[index]]
-            item, where = body.results[result], f"/results/{result}/result"
-            assert isinstance(item, TaskFinished)
-            return complete_command(agent_id, item.task_id, item, where), where
-
-        def on_complete(results: Sequence[Result]) -> None:
-            results_left = iter(results)
-            _answer(call, body, commands, [problem or next(results_left) for problem in refusals])
-
-        if allowed:
-            call.services.node.propose([commands.proposed[index] for index in allowed], on_applied, call.fail)
-        else:
-            on_complete(())
-
-    tenancy.authorize_commands(call, commands.proposed, propose)
+    check_registered(call, agent_id, body.agent_epoch, propose)
 
 
 def _answer(call: Call, body: Report, commands: Commands, results: Sequence[Result]) -> None:
-    def items_answer(items: Sequence[Any], positions: Mapping[int, Position]) -> Iterator[dict[str, Any]]:
-        for index, item in enumerate(items):
-            position = positions[index]
-            epoch = item.round if isinstance(item, Bid) else item.epoch
-            result = position if isinstance(position, ProblemError) else results[position]
-            if isinstance(result, Outcome) and not result.refusal:
-                answer_item = {"task_id": item.task_id, "epoch": epoch, "accepted": True}
-                if result.conflict:
-                    answer_item["conflict"] = result.conflict
-            else:
-                problem = problems.from_outcome(result) if isinstance(result, Outcome) else result
-                answer_item = {"task_id": item.task_id, "epoch": epoch, "accepted": False, "problem": problems.document(problem)}
-            yield answer_item
-
     answer = {
-        "begun": list(items_answer(body.begun, commands.begun)),
-        "results": list(items_answer(body.results, commands.results)),
-        "progress": list(items_answer(body.progress, commands.progress)),
+        "begun": item_answers(body.begun, commands.begun, results),
+        "results": item_answers(body.results, commands.results, results),
+        "progress": item_answers(body.progress, commands.progress, results),
     }
     if body.bids:
-        answer["bids"] = list(items_answer(body.bids, commands.bids))
-    revision = max((result.revision for result in results if isinstance(result, Outcome)), default=0)
-    call.object(answer, revision or None)
+        answer["bids"] = item_answers(body.bids, commands.bids, results)
+    call.object(answer, newest_revision(results))
+
+
+def item_answers(items: Sequence[Any], positions: Mapping[int, Position], results: Sequence[Result]) -> list[ItemAnswer]:
+    """Returns a response entry for each item in one list of an agent's report, saying whether the item was accepted."""
+    answers = []
+    for indexes in paced_runs(range(len(items))):
+        for index in indexes:
+            item, position = items[index], positions[index]
+            epoch = item.round if type(item) is Bid else item.epoch
+            result = results[position] if isinstance(position, int) else position
+            if not isinstance(result, ProblemError) and not result.refusal:
+                answers.append(ItemAnswer(item.task_id, epoch, True, result.conflict))
+            else:
+                problem = result if isinstance(result, ProblemError) else problems.from_outcome(result)
+                answers.append(ItemAnswer(item.task_id, epoch, False, problem=problems.document(problem)))
+    return answers
+
+
+def newest_revision(results: Sequence[Result]) -> int | None:
+    return max([result.revision for result in results if not isinstance(result, ProblemError)], default=0) or None

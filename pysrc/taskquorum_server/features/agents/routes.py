@@ -1,4 +1,4 @@
-"""Calls of agents and on them: register, get work, report it."""
+"""Routes for registering and managing agents, receiving assignments and reporting results."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import Final
 from taskquorum.common.protocol import AGENT_STATUSES, BATCH_BODY_BYTES_MAX, BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import OPERATES, READS, WORKS, own_tenant
 from taskquorum_server.features.agents import answers, handlers, heartbeats, registration, report, schema, stream_schema
+from taskquorum_server.features.agents.polls import Polls
+from taskquorum_server.features.agents.stream import AgentStreams
 from taskquorum_server.features.tasks.answers import TaskState
 from taskquorum_server.http import query
 from taskquorum_server.http.call import Call
@@ -15,15 +17,17 @@ from taskquorum_server.http.route_table import LOCAL, PAGE, queries, route
 from taskquorum_server.http.routing import Lines
 
 REPORT_BYTES_MAX: Final = 2 * BATCH_BODY_BYTES_MAX
-"""More than an agent sends at once, so that an item that is too large is refused alone."""
+"""Size limit for the body of an agent's report. It is larger than any report that the SDK sends, so that a single oversized
+result is rejected on its own instead of failing the whole request.
+"""
 
 
-def _poll(call: Call) -> None:
-    call.services.polls.handle(call)
+def _poll(call: Call, polls: Polls) -> None:
+    polls.handle(call)
 
 
-def _stream(call: Call) -> None:
-    call.services.agent_streams.handle(call)
+def _stream(call: Call, streams: AgentStreams) -> None:
+    streams.handle(call)
 
 
 ROUTES: Final = (
@@ -33,14 +37,14 @@ ROUTES: Final = (
         permission=WORKS,
     ),
     route(
-        "list_agents", "GET", "/agents", handlers.listing, "List agents by id", "agents", {200: answers.AgentList},
+        "list_agents", "GET", "/agents", handlers.listing, "List agents, ordered by id", "agents", {200: answers.AgentList},
         query=queries(
             query.choice("status", AGENT_STATUSES), query.text("node_id", 255), query.LABEL,
             *PAGE,
         ), permission=READS,
     ),
     route(
-        "get_agent", "GET", "/agents/{id}", handlers.get, "One agent",
+        "get_agent", "GET", "/agents/{id}", handlers.get, "Get an agent",
         "agents", {200: answers.AgentLearned}, query=LOCAL, permission=own_tenant("read", "work"),
     ),
     route(
@@ -48,7 +52,8 @@ ROUTES: Final = (
         "agents", {200: answers.AgentState}, permission=own_tenant("work", "operate"),
     ),
     route(
-        "stream_assignments", "POST", "/agents/{id}/stream", _stream, "Stream of assignments, commands and calls for bids",
+        "stream_assignments", "POST", "/agents/{id}/stream", _stream,
+        "Stream an agent's assignments, commands and calls for bids",
         "agents", {200: Lines(stream_schema.StreamLine)}, body=stream_schema.StreamBody, body_required=True, permission=WORKS,
     ),
     route(
@@ -57,24 +62,25 @@ ROUTES: Final = (
         body_bytes_max=REPORT_BYTES_MAX, permission=WORKS,
     ),
     route(
-        "poll_assignments", "POST", "/agents/{id}/poll", _poll, "Heartbeat, results and progress; returns assignments", "agents",
+        "poll_assignments", "POST", "/agents/{id}/poll", _poll,
+        "Send a heartbeat, results and progress, and receive assignments", "agents",
         {200: answers.PollAnswer}, body=schema.PollBody, body_required=True, body_bytes_max=BATCH_BODY_BYTES_MAX,
         permission=WORKS,
     ),
     route(
-        "send_heartbeat", "POST", "/agents/{id}/heartbeat", heartbeats.heartbeat, "Extend the agent's lease", "agents",
+        "send_heartbeat", "POST", "/agents/{id}/heartbeat", heartbeats.heartbeat, "Renew an agent's lease", "agents",
         {200: answers.HeartbeatAnswer}, body=schema.HeartbeatBody, body_required=True, permission=WORKS,
     ),
     route(
-        "drain_agent", "POST", "/agents/{id}/drain", handlers.drain, "Drain an agent: it gets no new tasks", "agents",
+        "drain_agent", "POST", "/agents/{id}/drain", handlers.drain, "Drain an agent so that it gets no new tasks", "agents",
         {200: answers.AgentState}, body=EmptyBody, permission=own_tenant("work", "operate"),
     ),
     route(
-        "reset_agent", "POST", "/agents/{id}/reset", handlers.reset, "Reset what the scheduler has learned of an agent", "agents",
+        "reset_agent", "POST", "/agents/{id}/reset", handlers.reset, "Reset the scheduler's estimates for an agent", "agents",
         {200: answers.AgentReset}, body=EmptyBody, permission=OPERATES,
     ),
     route(
-        "resume_agent", "DELETE", "/agents/{id}/drain", handlers.resume, "End the agent's drain",
+        "resume_agent", "DELETE", "/agents/{id}/drain", handlers.resume, "Stop draining an agent",
         "agents", {200: answers.AgentState}, permission=own_tenant("work", "operate"),
     ),
     route(

@@ -1,4 +1,4 @@
-"""Bodies of the calls by which agents register, report and poll."""
+"""Request bodies that agents use to register, report and poll."""
 
 from __future__ import annotations
 
@@ -32,10 +32,12 @@ from taskquorum_server.http.field_types import (
 
 
 class AgentRegister(Struct, forbid_unknown_fields=True):
-    """Capabilities are levels 0..1. `node_id` is the node whose failure domain the agent shares.
+    """Registers an agent.
 
-    `process` tells apart who registers one id: while one process has it, another is refused (`agent_id_in_use`). The same
-    `request` again gets the same answer."""
+    `capabilities` maps names to levels from 0 to 1. `node_id` is the node that shares the agent's failure domain. `process`
+    identifies the registering process: while one process holds the agent id, any other is rejected with `agent_id_in_use`. A
+    retry with the same `request` value gets the same response.
+    """
 
     id: Name | UnsetType = UNSET
     node_id: Name | UnsetType = UNSET
@@ -45,7 +47,7 @@ class AgentRegister(Struct, forbid_unknown_fields=True):
     task_types: Annotated[list[TaskType], Meta(max_length=1000)] = []
     version: Annotated[str, Meta(max_length=255)] = ""
     prefetch: Annotated[int, Meta(ge=0, le=1)] = 0
-    """Tasks that the agent can keep beyond its room, and begin by itself when one that it runs has ended."""
+    """Number of tasks that the agent can hold beyond its capacity and start on its own when a running task finishes."""
     process: Random128 | UnsetType = UNSET
     request: Random128 | UnsetType = UNSET
 
@@ -56,7 +58,7 @@ class Held(Struct, forbid_unknown_fields=True):
 
 
 class Load(Struct, forbid_unknown_fields=True):
-    """Utilisation 0..1."""
+    """The agent's utilisation, as fractions from 0 to 1."""
 
     cpu: Level = 0.0
     memory: Level = 0.0
@@ -77,7 +79,7 @@ class LogLine(Struct, forbid_unknown_fields=True):
 
 
 class TaskFinished(Struct, forbid_unknown_fields=True):
-    """How an attempt ended: `result` with `completed`, `error` with `failed`."""
+    """The outcome of an attempt. Send `result` with the status `completed`, or `error` with the status `failed`."""
 
     task_id: Uuid
     epoch: Epoch
@@ -99,8 +101,12 @@ class TaskProgress(Struct, forbid_unknown_fields=True):
 
 
 class Bid(Struct, forbid_unknown_fields=True):
-    """An answer to a call: what the task would cost, when it would start and how long it would take in nine of ten cases, and how
-    long that stands; or why the agent refuses. A refusal also gives an awarded task back that is not held yet."""
+    """An agent's response to a call for bids.
+
+    A bid gives the task's `cost`, the delay until it would start (`start_ms`), its 90th-percentile run time (`p90_ms`) and how
+    long the bid is valid (`valid_ms`). To decline, set `refuse` to the reason. Declining also returns an awarded task that the
+    agent does not hold yet.
+    """
 
     task_id: Uuid
     round: Annotated[int, Meta(ge=1, le=3)]
@@ -112,13 +118,13 @@ class Bid(Struct, forbid_unknown_fields=True):
 
 
 class PollBody(Struct, forbid_unknown_fields=True):
-    """A newer `poll_seq` ends the poll before it."""
+    """An agent's poll. A poll with a higher `poll_seq` ends the agent's previous poll."""
 
     agent_epoch: AgentEpoch
     poll_seq: Annotated[int, Meta(ge=0, le=INTEGER_MAX)] = 0
     held: Annotated[list[Held], Meta(max_length=HELD_MAX)] = []
     ahead: Annotated[list[Held], Meta(max_length=1000)] = []
-    """What was fetched ahead and has not begun."""
+    """Prefetched attempts that have not started yet."""
     load: Load | None = None
     results: Annotated[list[TaskFinished], Meta(max_length=BATCH_ITEMS_MAX)] = []
     progress: Annotated[list[TaskProgress], Meta(max_length=BATCH_ITEMS_MAX)] = []

@@ -1,39 +1,34 @@
-"""An agent's stream: assignments, commands and calls for bids, each sent as soon as it is applied here.
+"""Streams assignments, commands and calls for bids to an agent as soon as this node applies them.
 
-What always holds:
-
-* Nothing is queued: state is read when the socket is writable, so a slow agent costs no memory and a broken connection loses
-  nothing. The next one gets all that it does not list as held.
-* Each assignment and command is sent once a connection (`rust/runtime/src/query/agent_stream.rs` tracks which).
-* An agent has one stream here; one with a newer `seq` ends the one before it.
+Invariants:
+* Nothing is queued. The state is read when the socket is writable, so a slow agent uses no extra memory and a broken connection
+  loses nothing. A new connection receives every assignment that the agent does not list as held.
+* Each assignment and command is sent once per connection. `rust/loops/src/agent_stream.rs` tracks which have been sent.
+* An agent has at most one stream per node. A stream with a higher `seq` ends the previous stream.
 """
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from taskquorum.errors import ProblemError
-from taskquorum_server.auth import tenancy
-from taskquorum_server.features.agents.handlers import stale_agent, unknown_agent
-from taskquorum_server.features.agents.polls import held_json, reschedule_foreign_tasks
-from taskquorum_server.features.agents.registration import check_registered
+from taskquorum_server.features.agents import delivery
+from taskquorum_server.features.agents.registration import check_held, check_registered, stale_agent, unknown_agent
 from taskquorum_server.features.agents.stream_schema import StreamBody
 from taskquorum_server.http import problems
 from taskquorum_server.http.call import NDJSON, Call
 from taskquorum_server.http.streams import EventStream, Framing
-
-if TYPE_CHECKING:
-    from taskquorum_server.services import Services
+from taskquorum_server.http.tracing import Tracing
 
 KEEPALIVE_S: Final = 5.0
-"""After so long without a line a stream sends `ping`; an agent that receives nothing for twice as long reconnects to another
-node."""
+"""A stream sends `ping` after this many idle seconds. An agent that receives nothing for twice as long reconnects to another
+node.
+"""
 PIECE_BYTES: Final = 1 << 18
-"""A chunk that has reached so many bytes takes no further line, so that other requests are served in between."""
+"""No more lines are added to a chunk once it reaches this size, so that other requests can be served between chunks."""
 _ASSIGN: Final = b'{"assign":'
 
 _body: Final = msgspec.json.Decoder(StreamBody)
@@ -44,7 +39,7 @@ def _end(reason: str) -> bytes:
 
 
 def _failed(problem: ProblemError) -> bytes:
-    """Whatever else went wrong here: another node may do better."""
+    """Returns the last line of a failed stream. Most errors are sent as `stopping`, which makes the agent try another node."""
     return _end(problem.code if problem.code in ("unknown_agent", "stale_agent") else "stopping")
 
 
@@ -52,16 +47,16 @@ _LINES: Final = Framing(b'{"ping":1}\n', _failed, KEEPALIVE_S)
 
 
 class AgentStreams:
-    """The agent streams of one node."""
+    """Tracks the agent streams that are open on one node."""
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
+    def __init__(self, tracing: Tracing) -> None:
+        self._tracing = tracing
         self._streams: dict[str, AgentStream] = {}
 
     def handle(self, call: Call) -> None:
         """The handler of `POST /agents/{id}/stream`."""
         agent_id, body = call.name("id"), call.decode(_body)
-        if self._services.node.is_leaderless:
+        if call.node.is_leaderless:
             raise problems.no_leader()
 
         def begin() -> None:
@@ -69,29 +64,30 @@ class AgentStreams:
             if previous is not None and previous.sequence > (body.agent_epoch, body.seq):
                 call.answer(200, _end("superseded"), NDJSON)  # A newer stream arrived first.
                 return
-            stream = AgentStream(call, agent_id, body, self._remove)
+            stream = AgentStream(call, self._tracing, agent_id, body, self._remove)
             if previous is not None:
                 previous.finish("superseded")
             self._streams[agent_id] = stream
             stream.begin()
 
-        tenancy.check_held(call, body.held, lambda: check_registered(call, agent_id, body.agent_epoch, begin))
+        check_held(call, body.held, lambda: check_registered(call, agent_id, body.agent_epoch, begin))
 
     def _remove(self, agent_id: str, stream: AgentStream) -> None:
         if self._streams.get(agent_id) is stream:
             del self._streams[agent_id]
 
     def end_all(self) -> None:
-        """For a node without a leader: the agents reconnect to another one."""
+        """Ends all streams so that the agents reconnect to another node. Called when this node has no leader."""
         for stream in list(self._streams.values()):
             stream.finish("stopping")
 
 
 class AgentStream(EventStream):
-    """One connection of an agent."""
+    """One agent's open stream."""
 
-    def __init__(self, call: Call, agent_id: str, body: StreamBody, forget: Callable[[str, AgentStream], None]) -> None:
-        services = call.services
+    def __init__(
+        self, call: Call, tracing: Tracing, agent_id: str, body: StreamBody, forget: Callable[[str, AgentStream], None]
+    ) -> None:
         super().__init__(
             call,
             NDJSON,
@@ -102,11 +98,9 @@ class AgentStream(EventStream):
             framing=_LINES,
         )
         self.sequence = (body.agent_epoch, body.seq)
-        self._services = services
+        self._tracing = tracing
         self._agent_id = agent_id
-        # Without access control only the scheduler uses the tenant of an agent.
-        tenant = "" if services.authenticator is None else services.tenancy.tenant_of_agent(agent_id) or ""
-        self._unsent = services.state.agent_stream(agent_id, body.agent_epoch, held_json(body.held), tenant)
+        self._unsent = delivery.open_stream(call, agent_id, body.agent_epoch, body.held)
 
     def finish(self, reason: str) -> None:
         """Ends the stream with a reason."""
@@ -120,22 +114,21 @@ class AgentStream(EventStream):
             self._unsent.note(agent, tasks)
             wake(0)
 
-        return self._services.node.watch_agent(self._agent_id, note)
+        return self._call.node.watch_agent(self._agent_id, note)
 
     def _read_lines(self) -> tuple[list[bytes], bool]:
         lines, more, foreign, over = self._unsent.read(PIECE_BYTES)
         if over:
             raise unknown_agent() if over == "unknown_agent" else stale_agent()
         if foreign:
-            # Assigned before the scheduler had seen the agent's tenant label.
-            reschedule_foreign_tasks(self._services.node, self._agent_id, [str(uuid.UUID(bytes=task_id)) for task_id in foreign])
-        if self._services.tracing is not None and _ASSIGN in lines:
+            delivery.requeue_foreign(self._call.node, self._agent_id, foreign)
+        if self._tracing.is_on and _ASSIGN in lines:
             return [self._traced(line + b"\n") for line in lines.split(b"\n")[:-1]], more
         return [lines], more
 
     def _traced(self, line: bytes) -> bytes:
-        if not line.startswith(_ASSIGN) or self._services.tracing is None:
+        if not line.startswith(_ASSIGN):
             return line
         assignment = line[len(_ASSIGN) : -2]
-        traced = self._services.tracing.trace_assignments(b"[" + assignment + b"]", self._services.state)
+        traced = self._tracing.trace_assignments(b"[" + assignment + b"]", self._call.state)
         return _ASSIGN + traced[1:-1] + b"}\n"

@@ -1,4 +1,4 @@
-"""What agents send and get on their stream and with their reports."""
+"""Request and response schemas of the agent stream and of agent reports."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from taskquorum_server.http.problem_answers import Problem
 
 
 class StreamBody(Struct, forbid_unknown_fields=True):
-    """A newer `seq` ends the stream before it. What is `held` is not sent again."""
+    """Opens an agent's stream. A higher `seq` ends the previous stream. Attempts listed in `held` are not sent again."""
 
     agent_epoch: AgentEpoch
     seq: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 0
@@ -28,14 +28,19 @@ class StreamBody(Struct, forbid_unknown_fields=True):
 
 
 class ReportedProgress(TaskProgress, forbid_unknown_fields=True):
-    """`sequence` counts an attempt's reports from 1: one that is not newer than the last changes nothing."""
+    """Progress of an attempt. `sequence` numbers the attempt's reports from 1, and a report that is not newer than the last is
+    ignored.
+    """
 
     sequence: Annotated[int, Meta(ge=0, le=(1 << 32) - 1)] = 0
 
 
 class ReportBody(Struct, forbid_unknown_fields=True):
-    """`begun` lists attempts that run for some time already, or that wait for the word that they may begin; a result implies its
-    start. Each item is judged alone."""
+    """An agent's report. Each item is accepted or rejected independently.
+
+    `begun` lists attempts that have been running for a while, or that are waiting for confirmation before they start. A result
+    implies that its attempt started.
+    """
 
     agent_epoch: AgentEpoch
     begun: Annotated[list[Held], Meta(max_length=BATCH_ITEMS_MAX)] = []
@@ -45,8 +50,12 @@ class ReportBody(Struct, forbid_unknown_fields=True):
 
 
 class StreamLine(Struct):
-    """A line has one of these. `ping` comes first, and when nothing else came for 5 s; after `end` the agent opens its stream at
-    another node (`stopping`), registers again (`stale_agent`, `unknown_agent`), or has a newer one (`superseded`)."""
+    """One line of an agent's stream. Exactly one field is set.
+
+    `ping` is the first line, and is sent again after 5 s without other lines. `end` gives the reason why the stream closes. After
+    `stopping`, connect to another node. After `stale_agent` or `unknown_agent`, register again. `superseded` means that the agent
+    has opened a newer stream.
+    """
 
     assign: agents_answers.Assignment | UnsetType = UNSET
     command: agents_answers.AgentCommand | UnsetType = UNSET
@@ -57,11 +66,14 @@ class StreamLine(Struct):
 
 class Registered(agents_answers.Registered):
     stream: bool = True
-    """The server has `/agents/{id}/stream` and `/agents/{id}/report`."""
+    """True if the server supports `/agents/{id}/stream` and `/agents/{id}/report`."""
 
 
 class ReportedItem(Struct):
-    """`accepted: true`, or the problem. What could not be read has neither `task_id` nor `epoch`."""
+    """The outcome of one reported item: either `accepted` is true, or `problem` says why the item was rejected.
+
+    `task_id` and `epoch` are null if the item could not be parsed.
+    """
 
     task_id: str | None
     epoch: int | None
@@ -71,11 +83,11 @@ class ReportedItem(Struct):
 
 class ReportedResult(ReportedItem):
     conflict: str | UnsetType = UNSET
-    """The result was taken and does not count, as it rests on keys that have changed: the id of the conflict."""
+    """The id of a conflict. Present if the result was accepted but discarded because keys that the task read have changed."""
 
 
 class ReportAnswer(Struct):
-    """Each list in the order of the request."""
+    """The outcomes of a report. Each list has the same order as in the request."""
 
     begun: list[ReportedItem]
     results: list[ReportedResult]

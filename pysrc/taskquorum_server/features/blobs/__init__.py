@@ -1,1 +1,1 @@
-"""Blobs: values too large for the log, kept as files of the nodes or in a bucket (docs/blobs.md)."""
+"""Blobs are values too large for the Raft log. They are stored as files on the nodes or in a bucket (docs/guides/files.md)."""

@@ -1,35 +1,62 @@
-"""Blobs in an S3-compatible bucket. Every method waits for the network: they are for worker threads, and raise OSError.
+"""Stores blobs in an S3-compatible bucket. Every method blocks on the network and may raise OSError, so use worker threads.
 
-Objects lie below the cluster's id, so clusters may share a bucket. Credentials, region and endpoint are found as all of AWS's
-tools find them (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL_S3`, profiles, roles).
+Object keys are prefixed with the cluster id, so several clusters can share a bucket. Credentials, region and endpoint come from
+the standard AWS sources (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL_S3`, profiles and roles).
 """
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from taskquorum.errors import ConfigError
 from taskquorum_server._native import BLOB_CHUNK_BYTES_MAX
 
 CONNECT_S: Final = 5
 ANSWER_S: Final = 30
 PARTS_AT_ONCE: Final = 4
-"""Of one upload, 8 MiB each."""
+"""Number of 8 MiB parts that one upload sends concurrently."""
+CONNECTIONS_MAX: Final = 32
+DELETIONS_MAX: Final = 1_000
+"""Maximum number of keys that S3 accepts in one DeleteObjects request."""
+_CHECKSUM_SETTINGS: Final = ("request_checksum_calculation", "response_checksum_validation")
+
+
+class ObjectMissingError(OSError):
+    """The bucket confirmed that the object does not exist. A 403 does not count, although S3 may send it for a missing object."""
+
+
+class ObjectDamagedError(OSError):
+    """The object in the bucket is shorter than the blob's recorded size."""
+
+
+def check_settings() -> None:
+    """Checks the bucket's endpoint in the environment, without using the network. Raises ConfigError."""
+    name = next((name for name in ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL") if os.environ.get(name)), None)
+    if name is not None and not os.environ[name].lower().startswith(("http://", "https://")):
+        raise ConfigError(f"--blob-bucket: {name} must be a URL such as https://s3.example.org, got {os.environ[name]!r}")
 
 
 class Bucket:
-    """`url` is `s3://bucket/prefix`. The client is made on first use: it takes a second to load."""
+    """A bucket at the URL `s3://bucket/prefix`. The S3 client is created on first use, because it takes a second to load."""
 
     def __init__(self, url: str, cluster_id: Callable[[], int]) -> None:
         self.is_closed = False
-        """Uploads end at their next part."""
+        """When set, running uploads stop before their next part."""
         self._url, self._cluster_id = url, cluster_id
         self._bucket, _, self._prefix = url.removeprefix("s3://").partition("/")
         self._lock = threading.Lock()
         self._made: Any = None
+
+    def check(self) -> None:
+        """Checks the endpoint, the credentials and the bucket name with one small request."""
+        with self._client() as client:
+            client.list_objects_v2(Bucket=self._bucket, Prefix=self._key(""), MaxKeys=1)
 
     def put(self, path: Path, name: str) -> None:
         with self._client() as client:
@@ -43,8 +70,27 @@ class Bucket:
             answer = client.get_object(Bucket=self._bucket, Key=self._key(name), Range=f"bytes={start}-{stop - 1}")
             with contextlib.closing(answer["Body"]) as body:
                 if answer["ContentLength"] != stop - start:
-                    raise OSError(f"{self._url}: {name} is shorter than {stop} bytes")
+                    raise ObjectDamagedError(
+                        f"the object {name} in {self._url} is damaged: it is shorter than {stop} bytes. Upload the blob again"
+                    )
                 yield from body.iter_chunks(BLOB_CHUNK_BYTES_MAX)
+
+    def has(self, name: str, size: int, sha256: str | None = None) -> bool:
+        """Returns whether the object exists and has this size. If `sha256` is given, the content is also read and verified."""
+        try:
+            # The response to HEAD has no error code, so it cannot tell a missing object from a missing bucket.
+            with self._client() as client:
+                answer = client.get_object(Bucket=self._bucket, Key=self._key(name))
+                with contextlib.closing(answer["Body"]) as body:
+                    if sha256 is None or answer["ContentLength"] != size:
+                        return bool(answer["ContentLength"] == size)
+                    digest = hashlib.sha256()
+                    for chunk in body.iter_chunks(BLOB_CHUNK_BYTES_MAX):
+                        self._check_open(len(chunk))
+                        digest.update(chunk)
+                    return digest.hexdigest() == sha256
+        except ObjectMissingError:
+            return False
 
     def names(self) -> set[str]:
         with self._client() as client:
@@ -52,28 +98,68 @@ class Bucket:
             return {item["Key"].removeprefix(self._key("")) for page in pages for item in page.get("Contents", ())}
 
     def delete(self, name: str) -> None:
-        with self._client() as client:
+        with contextlib.suppress(ObjectMissingError), self._client() as client:
             client.delete_object(Bucket=self._bucket, Key=self._key(name))
+
+    def delete_many(self, names: Sequence[str]) -> list[str]:
+        """Deletes up to DELETIONS_MAX objects with one request. Returns the names that must be deleted one by one instead."""
+        from botocore.exceptions import ClientError
+
+        with self._client() as client:
+            objects = [{"Key": self._key(name)} for name in names]
+            try:
+                answer = client.delete_objects(Bucket=self._bucket, Delete={"Objects": objects, "Quiet": True})
+            # Some stores do not support DeleteObjects, and others reject the checksum that boto3 sends with it.
+            except ClientError:
+                return list(names)
+            return [error["Key"].removeprefix(self._key("")) for error in answer.get("Errors", ())]
 
     def _key(self, name: str) -> str:
         return f"{self._prefix.strip('/')}/{self._cluster_id():016x}/{name}".lstrip("/")
 
     def _check_open(self, _: int) -> None:
         if self.is_closed:
-            raise InterruptedError("the node is stopping")
+            raise InterruptedError("the transfer was interrupted because the node is stopping. Retry on another node")
 
     @contextlib.contextmanager
     def _client(self) -> Iterator[Any]:
-        import boto3
         from boto3.exceptions import Boto3Error
-        from botocore.config import Config
         from botocore.exceptions import BotoCoreError, ClientError
 
         try:
             with self._lock:
                 if self._made is None:
-                    limits = Config(connect_timeout=CONNECT_S, read_timeout=ANSWER_S, retries={"mode": "standard"})
-                    self._made = boto3.session.Session().client("s3", config=limits)
+                    self._made = self._make_client()
             yield self._made
         except (Boto3Error, BotoCoreError, ClientError) as error:
-            raise OSError(f"{self._url}: {error}") from error
+            code = error.response.get("Error", {}).get("Code") if isinstance(error, ClientError) else ""
+            kind = {"NoSuchKey": ObjectMissingError, "InvalidRange": ObjectDamagedError}.get(code, OSError)
+            raise kind(f"{self._url}: {error}") from error
+
+    def _make_client(self) -> Any:
+        import boto3
+        import botocore.session
+        from botocore.config import Config
+
+        session = botocore.session.Session()
+        # Many compatible stores refuse boto3's default checksums. Whole reads are compared with their SHA-256 anyway.
+        profile = session.get_scoped_config()
+        checksums = {
+            name: "when_required" for name in _CHECKSUM_SETTINGS if not (os.environ.get(name.upper()) or name in profile)
+        }
+        config = Config(
+            connect_timeout=CONNECT_S,
+            read_timeout=ANSWER_S,
+            retries={"mode": "standard"},
+            max_pool_connections=CONNECTIONS_MAX,
+            **checksums,
+        )
+        # AWS's other tools read AWS_REGION, but boto3 does not.
+        region = os.environ.get("AWS_DEFAULT_REGION") or os.environ.get("AWS_REGION") or None
+        try:
+            return boto3.session.Session(botocore_session=session, region_name=region).client("s3", config=config)
+        except ValueError as error:
+            raise OSError(
+                f"cannot connect to {self._url} because the AWS settings are not valid: {error}. Check the node's AWS_* "
+                "variables and profile"
+            ) from error

@@ -1,7 +1,7 @@
-"""The files of blobs in a node's data directory. Every function waits for the disk: they are for worker threads.
+"""Stores blobs as files in a node's data directory. Every function blocks on the disk, so use worker threads.
 
-What always holds: a file in the folder itself was whole, compared with its SHA-256 and synced before it got its name; parts lie
-in `incoming/`, which a start empties; a damaged file is moved to `damaged/` and belongs to the operator.
+A file gets its final name only after it is complete, verified against its SHA-256 and synced. Partial files are kept in
+`incoming/`, which is emptied at startup. Damaged files are moved to `damaged/` and left for the operator.
 """
 
 from __future__ import annotations
@@ -21,31 +21,36 @@ from taskquorum_server.fsync import fsync_path
 from taskquorum_server.http.disk import FREE_SHARE_MIN
 
 RESERVE_BYTES_MAX: Final = 1 << 30
-"""Blobs leave a hundredth of the disk, and at most this, above the share at which submits are refused."""
+"""Disk space that blobs leave free in addition to the minimum needed for submits, so that uploads are rejected before submits
+are. The reserve is 1 % of the disk, but at most this many bytes.
+"""
 SYNC_BYTES: Final = 4 << 20
-"""Written between two syncs: a sync of the log must not wait for gigabytes of another file."""
+"""Number of bytes written between two syncs, so that a sync of the Raft log never waits behind gigabytes of blob data."""
 _NAME: Final = re.compile(r"[0-9a-f]{64}-([0-9]{1,20})")
 
 
 class DamagedFileError(OSError):
-    """The disk does not have the bytes that were written."""
+    """The file on disk does not contain the bytes that were written."""
 
 
 def create_revision(name: str) -> int | None:
-    """The revision in the name of a blob's file; None for any other name."""
+    """Returns the revision in a blob's file name, or None if the name is not a blob's."""
     found = _NAME.fullmatch(name)
     return None if found is None else int(found[1])
 
 
 class BlobFiles:
-    """The folder is made with the first file."""
+    """The folder of a node's blob files. It is created when the first file is written."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         shutil.rmtree(folder / "incoming", ignore_errors=True)
 
     def names(self) -> set[str]:
-        """Of all files, once their names are synced: the process before may have died between a rename and its sync."""
+        """Returns the names of all blob files.
+
+        The folder is synced first, because the previous process may have crashed between a rename and its sync.
+        """
         if not self.folder.is_dir():
             return set()
         names = {name for name in os.listdir(self.folder) if create_revision(name) is not None}
@@ -56,14 +61,21 @@ class BlobFiles:
         return (self.folder / name).exists()
 
     def check_room(self, size: int) -> None:
-        """Raises StorageFullError if so many more bytes would come near the share of the disk that the log needs."""
+        """Raises StorageFullError if `size` more bytes would leave too little disk space for the Raft log."""
         usage = shutil.disk_usage(self.folder.parent)
         room = usage.free - int(usage.total * FREE_SHARE_MIN) - min(RESERVE_BYTES_MAX, usage.total // 100)
         if size > room:
-            raise StorageFullError(f"the disk has room for {max(0, room)} bytes of blobs, not for {size}", retry_after_s=30)
+            raise StorageFullError(
+                f"the node's disk has room for only {max(0, room)} more bytes of blobs, but {size} are needed. Add space, "
+                "or delete unused blobs with `taskquorum blob delete`",
+                retry_after_s=30,
+            )
 
     def read(self, name: str, start: int, stop: int) -> Iterator[bytes]:
-        """Holds no descriptor between two chunks. Raises OSError, and DamagedFileError where trying again is of no use."""
+        """Yields a range of a file in chunks, without keeping the file open between them.
+
+        Raises OSError, or DamagedFileError if a retry would not help.
+        """
         for offset in range(start, stop, BLOB_CHUNK_BYTES_MAX):
             length = min(BLOB_CHUNK_BYTES_MAX, stop - offset)
             with (self.folder / name).open("rb", buffering=0) as file:
@@ -72,11 +84,14 @@ class BlobFiles:
                 except OSError as error:
                     raise DamagedFileError(f"{self.folder / name}: {error}") from error
             if len(chunk) != length:
-                raise DamagedFileError(f"{self.folder / name} ends after {offset + len(chunk)} bytes")
+                raise DamagedFileError(
+                    f"the blob file {self.folder / name} is damaged: it ends after {offset + len(chunk)} bytes. The node "
+                    "fetches a new copy if another node has one. Otherwise, upload the blob again"
+                )
             yield chunk
 
     def keep(self, incoming: IncomingFile, name: str) -> None:
-        """Gives a whole file its name, durably."""
+        """Syncs a complete file and durably renames it to its final name."""
         fsync_path(incoming.path)
         incoming.path.replace(self.folder / name)
         fsync_path(self.folder)
@@ -92,7 +107,7 @@ class BlobFiles:
 
 
 class IncomingFile:
-    """A file that grows at its end; for one thread at a time."""
+    """A blob file that is being received. It is append-only and not thread-safe."""
 
     def __init__(self, files: BlobFiles) -> None:
         self.path = files.folder / "incoming" / secrets.token_hex(16)
@@ -106,7 +121,7 @@ class IncomingFile:
         return self._digest.hexdigest()
 
     def append(self, data: bytes) -> None:
-        """Raises StorageFullError with nothing done; after an OSError the file is of no more use."""
+        """Appends data. A StorageFullError leaves the file unchanged, but after an OSError the file must be discarded."""
         self._files.check_room(len(data))
         if not self.received:
             self.path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,8 +1,12 @@
-"""Keeps a node's files what the state says: fetches those that it lacks, reports those that it has, deletes what is deleted.
+"""Keeps a node's blob files in line with the replicated state: fetches missing files, reports present ones and removes deleted
+ones.
 
-What always holds: every voter and learner ends up with every blob that is not in a bucket; a file is deleted only when this
-node has applied the revision in its name and finds no such blob (`machine::blobs::copies`). Nothing but state and folder says
-what is to be done, so a start or a snapshot needs one comparison of the two.
+Invariants:
+* Every voter and learner eventually has every blob that is not in a bucket.
+* A file is deleted only if this node has applied the revision in the file's name and the state has no such blob (see
+  `machine::blobs::copies`).
+* The pending work is derived only from the state and the folder, so one comparison of the two is enough after a restart or a
+  snapshot.
 """
 
 from __future__ import annotations
@@ -19,6 +23,8 @@ import msgspec
 
 from taskquorum.errors import NotFoundError, ProblemError
 from taskquorum_server._native import PAGE_ITEMS_MAX, NativeError
+from taskquorum_server.features.blobs.bucket import Bucket
+from taskquorum_server.features.blobs.bucket_deletions import BucketDeletions
 from taskquorum_server.features.blobs.files import DamagedFileError, IncomingFile, create_revision
 from taskquorum_server.features.blobs.schema import BlobShown, file_name
 from taskquorum_server.features.blobs.store import BlobStore
@@ -26,21 +32,23 @@ from taskquorum_server.features.blobs.store import BlobStore
 LOG = logging.getLogger("taskquorum.blobs")
 
 UPLOADS_AT_ONCE: Final = 32
-"""Fetches of blobs for which an upload waits."""
+"""Maximum number of concurrent fetches of blobs that an upload is waiting for."""
 BACKLOG_AT_ONCE: Final = 4
 RETRY_S: Final = 1.0
 SCAN_RETRY_S: Final = 60.0
+BUCKET_SCAN_S: Final = 3600.0
+"""How often the leader checks that every blob is still in the bucket. Other programs can delete objects from it at any time."""
 VERIFY_BYTES_PER_S: Final = 64 << 20
 _FAILURES: Final = (OSError, ProblemError, NativeError)
 _decode_page: Final = msgspec.json.Decoder(list[BlobShown]).decode
 
 Key = tuple[str, str]
-"""Tenant and SHA-256."""
+"""Identifies a blob by tenant and SHA-256."""
 
 
 @dataclass(slots=True)
 class _Lane:
-    """Blobs that wait for one of a few workers, oldest first."""
+    """A first-in, first-out queue of blobs, served by a limited number of workers."""
 
     workers_max: int
     workers: int = 0
@@ -49,15 +57,16 @@ class _Lane:
 
 
 class Replicator:
-    """Belongs to the event loop."""
+    """Replicates blob files to this node. Use it only from the event loop."""
 
     def __init__(self, store: BlobStore) -> None:
         self.missing: set[Key] = set()
         """Stored blobs whose files this node lacks."""
         self._store = store
+        self._deletions = None if store.bucket is None else BucketDeletions(store, store.bucket)
         self._uploads, self._backlog = _Lane(UPLOADS_AT_ONCE), _Lane(BACKLOG_AT_ONCE)
         self._active: dict[Key, bool] = {}
-        """What a worker has, and whether it has changed meanwhile."""
+        """The blobs that workers are processing, each with a flag that is set if the blob changed in the meantime."""
         self._doubted: set[Key] = set()
         self._failed: set[Key] = set()
         self._backups = 0
@@ -73,17 +82,21 @@ class Replicator:
             task.cancel()
 
     def on_blob(self, tenant: str, sha256: str, revision: int) -> None:
-        """It has other copies than before, or was deleted."""
+        """Handles a change to a blob: its list of copies changed, or it was deleted."""
         blob = self._store.find(tenant, sha256)
         if blob is not None and blob.create_revision == revision:
             self._enqueue(blob)
         else:
             self.missing.discard((tenant, sha256))
             self._failed.discard((tenant, sha256))
+            self._doubted.discard((tenant, sha256))
             self._spawn(self._delete(file_name(sha256, revision)))
 
     def scan(self, verify: bool = False) -> None:
-        """Compares all of the state with the folder, and on the leader with the bucket. `verify` reads every file too."""
+        """Compares all blobs in the state with the folder and, on the leader, with the bucket.
+
+        `verify` also hashes every file.
+        """
         if not self._scan_waits:
             self._scan_waits = True
             self._spawn(self._scan())
@@ -91,15 +104,36 @@ class Replicator:
             self._verifies = True
             self._spawn(self._verify_all())
 
+    def watch_bucket(self) -> None:
+        """Checks the bucket's settings now, and its objects at intervals."""
+        if self._store.bucket is not None:
+            self._spawn(self._watch_bucket(self._store.bucket))
+
+    async def _watch_bucket(self, bucket: Bucket) -> None:
+        try:
+            await self._store.in_background(bucket.check)
+        except OSError as error:
+            LOG.error(
+                "cannot use the bucket in --blob-bucket, so blob requests may fail. Check its name, the endpoint and the "
+                "credentials: %s",
+                error,
+            )
+        while not self._is_closed:
+            await asyncio.sleep(BUCKET_SCAN_S)
+            if self._store.node.is_leader:
+                self.scan()
+
     def doubt(self, blob: BlobShown) -> None:
-        """Reads this node's file, and replaces it if it is damaged."""
-        if self._store.is_holder(blob):
+        """Schedules a check of a blob's file or bucket object. A damaged file is replaced, and a damaged object marks the blob as
+        lost.
+        """
+        if self._store.is_holder(blob) or blob.in_bucket:
             self._doubted.add((blob.tenant, blob.sha256))
             self._enqueue(blob)
 
     @contextlib.contextmanager
     def keeping_files(self) -> Iterator[None]:
-        """No file is deleted meanwhile: a backup may still name it."""
+        """Postpones file deletions while the context is active, because a running backup may still need the files."""
         self._backups += 1
         try:
             yield
@@ -149,7 +183,10 @@ class Replicator:
             lane.workers -= 1
 
     async def _try(self, key: Key) -> bool:
-        """False, after a pause, if it is to be tried again."""
+        """Brings this node's copy of one blob in line with the replicated state.
+
+        After a failure, pauses and returns False so that the caller retries.
+        """
         try:
             await self._reconcile(key)
         except _FAILURES as error:
@@ -163,7 +200,11 @@ class Replicator:
     async def _reconcile(self, key: Key) -> None:
         store = self._store
         blob = None if store.node.native.is_fenced else store.find(*key)
-        if blob is None or blob.in_bucket:
+        if blob is None:
+            return
+        if store.bucket is not None and not blob.copies:
+            await self._reconcile_object(store.bucket, blob)
+        if blob.in_bucket:
             return
         if key in self._doubted:
             self._doubted.discard(key)
@@ -173,12 +214,30 @@ class Replicator:
             if has_file and not is_holder:
                 await store.report(blob, "on_node")
             elif is_holder and not has_file:
-                await store.report(blob, "missing")  # The change brings it here again.
+                # Once the missing copy is recorded, the blob is queued again and its file is fetched.
+                await store.report(blob, "missing")
             elif not has_file and blob.copies:
                 await self._fetch(blob)
                 await store.report(blob, "on_node")
         except NotFoundError:
             await self._delete(blob.file_name)
+
+    async def _reconcile_object(self, bucket: Bucket, blob: BlobShown) -> None:
+        """Checks a blob's object in the bucket, and updates the replicated state if it disagrees.
+
+        An object that a read found suspicious is recorded as lost if it is missing or damaged. On the leader, a blob that is
+        marked as lost is recorded as stored again if its object is intact. That happens if the object was restored, or if the
+        loss was reported late or by a node with a wrong bucket prefix.
+        """
+        store, key = self._store, (blob.tenant, blob.sha256)
+        if key in self._doubted if blob.in_bucket else blob.status == "lost" and store.node.is_leader:
+            is_sound = await store.in_background(bucket.has, blob.file_name, blob.bytes, blob.sha256)
+            if is_sound != blob.in_bucket:
+                if not is_sound:
+                    LOG.error("the blob %s is missing from the bucket or damaged. Upload it again", blob.sha256)
+                with contextlib.suppress(NotFoundError):
+                    await store.report(blob, "in_bucket" if is_sound else "not_in_bucket")
+            self._doubted.discard(key)
 
     async def _fetch(self, blob: BlobShown) -> None:
         store, incoming = self._store, IncomingFile(self._store.files)
@@ -193,7 +252,7 @@ class Replicator:
             raise
 
     async def _verify(self, blob: BlobShown) -> bool:
-        """Sets a damaged file aside; whether a sound one is there."""
+        """Returns whether this node has an intact file for the blob. A damaged file is moved aside."""
         store, digest = self._store, hashlib.sha256()
         chunks = store.files.read(blob.file_name, 0, blob.bytes)
 
@@ -211,7 +270,12 @@ class Replicator:
         if digest.hexdigest() == blob.sha256:
             return True
         aside = await store.on_disk(store.files.set_aside, blob.file_name)
-        LOG.error("the file of the blob %s is damaged: it was moved to %s, and is fetched from another node", blob.sha256, aside)
+        LOG.error(
+            "the file of the blob %s is damaged and was moved to %s. A new copy will be fetched from another node; check "
+            "this node's disk",
+            blob.sha256,
+            aside,
+        )
         return False
 
     async def _delete(self, name: str) -> None:
@@ -221,15 +285,21 @@ class Replicator:
             return
         try:
             await store.on_disk(store.files.delete, name)
-            if store.bucket is not None and store.node.is_leader:
-                await store.in_bucket(store.bucket.delete, name)
+        except OSError as error:
+            self._scan_later(error)
+        if self._deletions is not None and store.node.is_leader:
+            self._spawn(self._delete_object(self._deletions, name))
+
+    async def _delete_object(self, deletions: BucketDeletions, name: str) -> None:
+        try:
+            await deletions.delete(name)
         except OSError as error:
             self._scan_later(error)
 
     # ---- all blobs ------------------------------------------------------------------------------
 
     async def _blobs(self, seen: Callable[[int], None] = lambda revision: None) -> AsyncIterator[BlobShown]:
-        """All that the state has; `seen` gets the revision of each page."""
+        """Yields every blob in the state, and calls `seen` with the revision of each page."""
         cursor = None
         while True:
             revision, items, cursor, _ = self._store.native.page(msgspec.json.encode({"limit": PAGE_ITEMS_MAX, "cursor": cursor}))
@@ -249,13 +319,15 @@ class Replicator:
                 for name in await self._garbage(files, self._compare):
                     await self._delete(name)
                 if store.bucket is not None and store.node.is_leader:
-                    for name in await self._garbage(await store.in_bucket(store.bucket.names), lambda blob, has_file: None):
+                    for name in await self._garbage(await store.in_background(store.bucket.names), self._compare_object):
                         await self._delete(name)
             except _FAILURES as error:
                 self._scan_later(error)
 
     async def _garbage(self, names: set[str], visit: Callable[[BlobShown, bool], None]) -> list[str]:
-        """Those of the names whose blobs were deleted. `visit` gets each blob, and whether it is among them."""
+        """Returns the entries of `names` whose blobs were deleted. Calls `visit` with each blob and whether its name is in
+        `names`.
+        """
         revisions: list[int] = []
         async for blob in self._blobs(revisions.append):
             visit(blob, blob.file_name in names)
@@ -269,11 +341,16 @@ class Replicator:
         if not blob.in_bucket and not (has_file and self._store.is_holder(blob)):
             self._enqueue(blob)
 
+    def _compare_object(self, blob: BlobShown, is_listed: bool) -> None:
+        # The blob may have been stored after the bucket was listed, so check the object again before recording it as missing.
+        if blob.in_bucket and not is_listed:
+            self.doubt(blob)
+
     def _scan_later(self, error: Exception) -> None:
         loop = asyncio.get_running_loop()
         if loop.time() >= self._scans_again_at:
             self._scans_again_at = loop.time() + SCAN_RETRY_S
-            LOG.warning("files of deleted blobs may be left: %s; retrying in %.0f s", error, SCAN_RETRY_S)
+            LOG.warning("could not clean up the files of deleted blobs: %s; retrying in %.0f s", error, SCAN_RETRY_S)
             loop.call_at(self._scans_again_at + RETRY_S, self.scan)
 
     async def _verify_all(self) -> None:
@@ -282,6 +359,6 @@ class Replicator:
                 if self._store.is_holder(blob) and not await self._verify(blob):
                     self._enqueue(blob)
         except _FAILURES as error:
-            LOG.error("the files of blobs could not all be verified: %s", error)
+            LOG.error("verification of the blob files stopped early. Fix the cause and run it again: %s", error)
         finally:
             self._verifies = False

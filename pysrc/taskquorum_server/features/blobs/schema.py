@@ -1,4 +1,4 @@
-"""Bodies and answers of the calls on blobs."""
+"""Request and response schemas for blobs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Sha256 = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", min_length=64, max_length
 
 
 class BlobBegin(Struct, forbid_unknown_fields=True):
-    """What is about to be uploaded."""
+    """The hash and size of the blob to upload."""
 
     sha256: Sha256
     bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)]
@@ -28,13 +28,13 @@ class BlobShown(Struct):
     sha256: str
     bytes: int
     status: Literal["uploading", "copying", "stored", "lost"]
-    """Values may refer to one that is `stored`. One that is `lost` has no copy any more, and can be uploaded again."""
+    """Values may refer to a blob once it is `stored`. A `lost` blob has no copies left and can be uploaded again."""
     references: int
-    """Stored values that refer to it."""
+    """Number of stored values that refer to the blob."""
     create_revision: int
     in_bucket: bool
     copies: list[BlobCopy]
-    """The nodes that have its file."""
+    """The nodes that have the blob's file."""
 
     @property
     def file_name(self) -> str:
@@ -47,16 +47,21 @@ class BlobShown(Struct):
 
 class BlobUpload(BlobShown):
     received: int
-    """The offset of the next part; `bytes` once none is needed."""
+    """The offset of the next part to upload. Equals `bytes` when no more parts are needed."""
+
+
+class BlobDeleted(Struct):
+    sha256: str
+    revision: int
 
 
 class BlobTotals(Struct):
     count: int
     bytes: int
     missing: int
-    """Stored blobs whose files this node lacks."""
+    """Number of stored blobs whose files are missing on this node."""
 
 
 def file_name(sha256: str, create_revision: int) -> str:
-    """As `codec::command::BlobId::file_name`."""
+    """Returns a blob's file name. Must match `codec::command::BlobId::file_name`."""
     return f"{sha256}-{create_revision}"

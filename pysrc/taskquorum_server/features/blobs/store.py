@@ -1,7 +1,7 @@
-"""Where a node finds a blob: its row in the state, and its bytes on the disk, in the bucket or on another node.
+"""Finds a blob's row in the state, and reads its content from the disk, the bucket or another node.
 
-Its methods belong to the event loop; what waits for a disk or a network runs on threads, a chunk at a time, so that a large blob
-takes turns with the others and costs no more memory than they do.
+Call the methods from the event loop. Disk and network I/O runs on threads, one chunk at a time, so a large blob neither starves
+other blobs nor uses more memory than they do.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgspec
 
 from taskquorum.errors import ProblemError
 from taskquorum_server._native import BLOB_CHUNK_BYTES_MAX, BLOBS_DIR, Blobs, NativeError
-from taskquorum_server.features.blobs.bucket import Bucket
+from taskquorum_server.features.blobs.bucket import Bucket, ObjectDamagedError, ObjectMissingError
 from taskquorum_server.features.blobs.files import BlobFiles
 from taskquorum_server.features.blobs.schema import BlobShown
 from taskquorum_server.http import problems
@@ -29,12 +29,14 @@ from taskquorum_server.node.node import Node, Outcome
 T = TypeVar("T")
 
 THREADS: Final = 4
-"""Of each pool. A member that does not answer holds up no read of the disk, nor a long upload to the bucket a read of that."""
+"""Threads per pool. The pools are separate so that an unresponsive node cannot delay disk reads, and a long upload to the bucket
+cannot delay reads from it.
+"""
 _decode: Final = msgspec.json.Decoder(BlobShown).decode
 
 
 class BlobStore:
-    """One node's."""
+    """Gives one node access to blob rows and blob content."""
 
     def __init__(self, node: Node, native: Blobs, data_dir: Path, bucket_url: str) -> None:
         self.node, self.native = node, native
@@ -42,8 +44,8 @@ class BlobStore:
         self.files = BlobFiles(data_dir / BLOBS_DIR)
         self.bucket = Bucket(bucket_url, lambda: native.identity()[0]) if bucket_url else None
         self.on_doubt: Callable[[BlobShown], None] = lambda blob: None
-        """A read has given reason to check this node's file."""
-        self._pools = {name: ThreadPoolExecutor(THREADS, f"blobs-{name}") for name in ("disk", "network", "bucket")}
+        """Called when a read suggests that this node's copy of a blob is missing or damaged."""
+        self._pools = {name: ThreadPoolExecutor(THREADS, f"blobs-{name}") for name in ("disk", "network", "bucket", "background")}
 
     def close(self) -> None:
         if self.bucket is not None:
@@ -57,17 +59,23 @@ class BlobStore:
     async def in_bucket(self, function: Callable[..., T], *arguments: Any) -> T:
         return await asyncio.wrap_future(self._pools["bucket"].submit(function, *arguments))
 
+    async def in_background(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Runs work on the bucket that no request waits for."""
+        return await asyncio.wrap_future(self._pools["background"].submit(function, *arguments))
+
     def find(self, tenant: str, sha256: str) -> BlobShown | None:
-        """As this node's state has it."""
+        """Returns the blob's row in this node's state, or None."""
         _, text = self.native.get(tenant, sha256)
         return None if text is None else _decode(text)
 
     def is_holder(self, blob: BlobShown) -> bool:
-        """Whether the state says that this node has the file."""
+        """Returns whether the state lists this node as having the blob's file."""
         return any(int(copy.raft_id, 16) == self.raft_id for copy in blob.copies)
 
     async def report(self, blob: BlobShown, copy: str) -> None:
-        """Says in the log what became of this node's copy. Raises ProblemError: NotFoundError when the blob was deleted."""
+        """Records the status of this node's copy in the Raft log. Raises ProblemError, which is NotFoundError if the blob was
+        deleted.
+        """
         applied: asyncio.Future[Outcome | ProblemError] = asyncio.get_running_loop().create_future()
 
         def ended(outcome: Outcome | ProblemError) -> None:
@@ -83,11 +91,12 @@ class BlobStore:
             raise problems.from_outcome(outcome)
 
     async def read(self, blob: BlobShown, start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """The bytes from the first source that has them, and from the next where that fails. Raises OSError.
+        """Yields a range of a blob from the first available source, and falls back to the next source on failure. Raises OSError.
 
-        A whole blob is compared with its SHA-256 before its last chunk is given."""
+        When the whole blob is read, its SHA-256 is verified before the last chunk is yielded.
+        """
         digest = hashlib.sha256() if (start, stop) == (0, blob.bytes) else None
-        failures = []
+        failures, is_missing = [], False
         for name, pool, source in self._sources(blob) if start < stop else ():
             chunks = source(start, stop)
             try:
@@ -98,18 +107,29 @@ class BlobStore:
                         yield chunk
             except (OSError, NativeError) as error:
                 failures.append(f"{name}: {error}")
-                if pool == "disk":
+                is_missing = isinstance(error, ObjectMissingError)
+                if pool == "disk" or isinstance(error, ObjectMissingError | ObjectDamagedError):
                     self.on_doubt(blob)
             else:
                 break
+        if start < stop and is_missing:
+            raise ObjectMissingError(f"the blob {blob.sha256} is missing from the bucket. Upload it again")
         if start < stop:
-            raise OSError(f"no copy of the blob {blob.sha256} can be read ({'; '.join(failures) or _why_none(blob)})")
+            raise OSError(
+                f"no copy of the blob {blob.sha256} can be read ({'; '.join(failures) or _why_none(blob)}). Retry, and "
+                "check the nodes or the bucket if this persists"
+            )
         if digest is not None and digest.hexdigest() != blob.sha256:
             self.on_doubt(blob)
-            raise OSError(f"a copy of the blob {blob.sha256} is damaged: its bytes have another SHA-256")
+            raise OSError(
+                f"a copy of the blob {blob.sha256} is damaged: its content does not match its SHA-256. Retry, or upload "
+                "the blob again if this persists"
+            )
 
     def _sources(self, blob: BlobShown) -> Iterator[tuple[str, str, Callable[[int, int], Iterator[bytes]]]]:
-        """Name, pool and reader of each. Other nodes come in any order, so that a damaged copy is not asked for ever."""
+        """Yields the name, thread pool and reader of each source. Other nodes are shuffled so that retries do not always hit a
+        damaged copy.
+        """
         if self.is_holder(blob):
             yield "this node", "disk", partial(self.files.read, blob.file_name)
         if blob.in_bucket and self.bucket is not None:
@@ -127,7 +147,7 @@ class BlobStore:
 def _next(chunks: Iterator[bytes], digest: hashlib._Hash | None) -> bytes:
     chunk = next(chunks, b"")
     if not chunk:
-        raise OSError("it ends too early")
+        raise OSError("a stored copy of the blob is damaged: it is shorter than the blob. Retry, or upload the blob again")
     if digest is not None:
         digest.update(chunk)
     return chunk

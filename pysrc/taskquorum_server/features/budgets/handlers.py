@@ -1,4 +1,4 @@
-"""Budgets and quotas: written, read, deleted and listed alike; and what a running attempt adds to its reservation."""
+"""Handlers for budgets and quotas, for the cost of a task, and for increasing the reservation of a running attempt."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from typing import Any, Final
 
 import msgspec
 
+from taskquorum.common.ids import uuid_bytes
 from taskquorum.errors import NotFoundError
 from taskquorum_server.features.budgets.schema import BudgetAnswer, BudgetPut, QuotaPut, SpendBody
 from taskquorum_server.features.state.keys import condition, show
-from taskquorum_server.features.tasks.handlers import change, idempotency_key
-from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT, body_hash
-from taskquorum_server.http import lists
+from taskquorum_server.features.tasks import idempotency
+from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
+from taskquorum_server.features.tasks.transitions import show_state
+from taskquorum_server.features.tasks.wait import unknown_task
+from taskquorum_server.http import lists, reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
@@ -23,7 +26,7 @@ _answer: Final = msgspec.json.Decoder(BudgetAnswer)
 
 @dataclass(frozen=True, slots=True)
 class SpendingLimits:
-    """The calls on budgets, or on quotas."""
+    """The handlers for either budgets or quotas, which are written, read, deleted and listed in the same way."""
 
     kind: str
     decoder: msgspec.json.Decoder[Any]
@@ -32,7 +35,7 @@ class SpendingLimits:
     scoped: bool = True
 
     def put(self, call: Call) -> None:
-        """Writes the bounds whole; the answer shows them with what is used."""
+        """Creates or replaces a budget or quota, and responds with its limits and current usage."""
         tenant, name, body = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.decode(self.decoder)
 
         def applied(outcome: Outcome) -> None:
@@ -44,20 +47,24 @@ class SpendingLimits:
         call.propose(self.put_command(tenant, name, **fields, condition=condition(call)), applied)
 
     def get(self, call: Call) -> None:
-        """One, with its revision as entity tag."""
+        """Returns one budget or quota, with its revision as the ETag."""
         call.name("id")
         call.read(lambda: self.show(call, 200))
 
     def show(self, call: Call, status: int) -> None:
-        """Answers with the one that the path names."""
+        """Responds with the budget or quota named in the path."""
         tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.params["id"]
-        revision, text, own_revision = call.services.state.budget_or_quota(self.kind, tenant, name)
+        revision, text, own_revision = call.state.budget_or_quota(self.kind, tenant, name)
         if text is None:
-            raise NotFoundError(f"there is no {self.kind} {name[:100]!r}", field="id", revision=revision)
+            raise NotFoundError(
+                f"the {self.kind} {name[:100]!r} was not found. Check the name and the tenant, or create the {self.kind}",
+                field="id",
+                revision=revision,
+            )
         show(call, text, revision, own_revision, status)
 
     def delete(self, call: Call) -> None:
-        """Deletes one; tasks that cannot run without it end."""
+        """Deletes a budget or quota. Tasks that cannot run without it are ended."""
 
         def applied(outcome: Outcome) -> None:
             call.object({"revision": outcome.revision}, outcome.revision)
@@ -66,22 +73,33 @@ class SpendingLimits:
         call.propose(self.delete_command(tenant, name, condition(call)), applied)
 
     def listing(self, call: Call) -> None:
-        """All of a tenant, by name."""
+        """Lists a tenant's budgets or quotas, ordered by name."""
         tenant = call.query.get("tenant", DEFAULT_TENANT)
-        lists.answer(call, call.services.state.budgets_or_quotas, {"kind": self.kind, "tenant": tenant})
+        lists.answer(call, call.state.budgets_or_quotas, {"kind": self.kind, "tenant": tenant})
 
 
 def spend(call: Call) -> None:
-    """Adds to what a running attempt has reserved."""
-    task_id, key, body = call.task_id(), idempotency_key(call), call.decode(_spend)
-    command = cmd.Spend(task_id, body.epoch, body.agent_id, body.cost)
-    if key:
-        command.idempotency_key, command.body_hash = key, body_hash(call.request.body)
-    change(call, task_id, command)
+    """Increases the budget reservation of a running attempt."""
+    task_id, key, text, body = call.task_id(), idempotency.idempotency_key(call), call.request.body, call.decode(_spend)
+    command = cmd.Spend(task_id, body.epoch, body.agent_id, body.cost, idempotency_key=key)
+    idempotency.propose(call, idempotency.Hashed(command, text), lambda outcome: show_state(call, task_id, outcome))
+
+
+def cost(call: Call) -> None:
+    """Returns the cost of a task, both alone and together with its descendants."""
+    raw = uuid_bytes(call.task_id())
+
+    def read() -> tuple[bytes, int]:
+        revision, text = call.state.task_cost(raw)
+        if text is None:
+            raise unknown_task()
+        return text, revision
+
+    call.read(lambda: reads.run(call, read, lambda found: call.json(*found)))
 
 
 def answer(call: Call) -> None:
-    """The owner's answer to a budget that is exhausted: the tasks that wait go on in their order, or fail."""
+    """Applies the owner's answer to an exhausted budget's question. The waiting tasks then continue in order, or fail."""
     tenant, name, body = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.decode(_answer)
     call.propose(cmd.AnswerBudget(tenant, name, body.question, body.raise_by), lambda _: BUDGETS.show(call, 200))
 

@@ -1,4 +1,4 @@
-"""Calls on budgets and quotas."""
+"""Routes for budgets and quotas."""
 
 from __future__ import annotations
 
@@ -7,15 +7,19 @@ from typing import Final
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, WORKS
 from taskquorum_server.features.budgets import handlers, schema
 from taskquorum_server.features.tasks.answers import TaskState
-from taskquorum_server.http.route_table import IDEMPOTENCY, OF_TENANT, document_routes, route
+from taskquorum_server.http.route_table import IDEMPOTENCY, LOCAL, OF_TENANT, document_routes, route
 
 ROUTES: Final = (
     route(
         "reserve_budget", "POST", "/tasks/{id}/spend", handlers.spend, "Reserve more of the task's budget", "agents",
         {200: TaskState}, headers=IDEMPOTENCY, body=schema.SpendBody, body_required=True, permission=WORKS,
     ),
+    route(
+        "get_task_cost", "GET", "/tasks/{id}/cost", handlers.cost, "Get the total cost of a task and its children", "tasks",
+        {200: schema.TaskCost}, query=LOCAL, permission=LOOKS,
+    ),
     *document_routes(
-        "/budgets", handlers.BUDGETS, schema.BudgetPut, schema.BudgetShown, "budget (docs/budgets.md)", read=LOOKS,
+        "/budgets", handlers.BUDGETS, schema.BudgetPut, schema.BudgetShown, "budget (docs/guides/budgets.md)", read=LOOKS,
         write=OPERATES,
     ),
     route(

@@ -1,4 +1,4 @@
-"""Shapes of budgets and quotas: what a `PUT` takes, and what answers show."""
+"""Request and response schemas for budgets and quotas."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from taskquorum_server._native import BUDGET_UNITS_MAX, QUOTA_RATE_MAX
 from taskquorum_server.http.field_types import (
+    MONEY_AS_TEXT,
     Amount,
     Costs,
     Epoch,
+    Limits,
     Name,
 )
 
@@ -19,23 +21,31 @@ Rate = Annotated[int, Meta(ge=0, le=QUOTA_RATE_MAX)]
 
 
 class BudgetPut(Struct, forbid_unknown_fields=True):
-    """Most that may be spent, by unit: `tokens`, `money` in millionths, `calls` or any other name. What is spent of a budget is
-    spent of its `parent` too. `when_exhausted`: tasks that do not fit fail, or wait while the budget asks for more."""
+    """A budget's spending limits.
 
-    limits: Annotated[dict[Name, Amount], Meta(min_length=1, max_length=BUDGET_UNITS_MAX)]
+    `limits` maps a unit to its maximum. A unit is `tokens`, `money`, `calls` or any other name. Money is an amount such as
+    `"5.00 USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides
+    whether tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
+    """
+
+    limits: Limits
     parent: Name | UnsetType = UNSET
     when_exhausted: Literal["fail", "ask"] = "fail"
 
 
 class BudgetAnswer(Struct, forbid_unknown_fields=True):
-    """`raise_by` is added to the limits; with `{}` the tasks that wait fail. With the question's id, a repeat raises nothing."""
+    """The answer to an exhausted budget's question.
 
-    raise_by: Annotated[dict[Name, Amount], Meta(max_length=BUDGET_UNITS_MAX)]
+    `raise_by` is added to the limits; with `{}` the waiting tasks fail. Set `question` to the question's id so that a retry does
+    not raise the limits twice.
+    """
+
+    raise_by: Annotated[dict[Name, Amount], Meta(max_length=BUDGET_UNITS_MAX), MONEY_AS_TEXT]
     question: Amount = 0
 
 
 class QuotaPut(Struct, forbid_unknown_fields=True):
-    """What a provider allows to all agents together; 0 is no bound."""
+    """A provider's rate limits, shared by all agents. 0 means no limit."""
 
     requests_per_minute: Rate = 0
     tokens_per_minute: Rate = 0
@@ -43,18 +53,18 @@ class QuotaPut(Struct, forbid_unknown_fields=True):
 
 
 class SpendBody(Struct, forbid_unknown_fields=True):
-    """What the attempt (agent_id, epoch) needs on top of what is reserved for it."""
+    """The additional cost to reserve for the attempt identified by `agent_id` and `epoch`."""
 
     agent_id: Name
     epoch: Epoch
     cost: Annotated[Costs, Meta(min_length=1)]
 
 
-# ---- answers -------------------------------------------------------------------------------------
+# ---- responses ----
 
 
 class BudgetUnit(Struct):
-    """`left` is below zero when more was spent than there was."""
+    """A budget's usage of one unit. `left` is negative if the budget was overspent."""
 
     limit: int
     reserved: int
@@ -63,7 +73,7 @@ class BudgetUnit(Struct):
 
 
 class BudgetQuestion(Struct):
-    """The first task that waits lacks `missing` of `unit`."""
+    """An exhausted budget's request for more. The first waiting task needs `missing` more of `unit`."""
 
     id: int
     unit: str
@@ -76,21 +86,44 @@ class BudgetShown(Struct, kw_only=True):
     tenant: str
     parent: str | None
     units: dict[str, BudgetUnit]
+    currency: str | UnsetType = UNSET
+    """The cluster's currency. Present only if the budget limits money."""
     when_exhausted: Literal["fail", "ask"]
     question: BudgetQuestion | UnsetType = UNSET
     version: int
     revision: int
 
 
+class TaskCost(Struct, kw_only=True):
+    """The cost of a task by unit, including all of its attempts and steps. Money is in millionths of `currency`.
+
+    `own` is the cost of the task alone, and `total` includes the descendants that retention has not deleted. `tasks` is the
+    number of tasks that were added up. If there are more than 20,000, `complete` is false and `total` covers only a part of them.
+    `max_cost` is the state of the task's limit, if it has one.
+    """
+
+    task_id: str
+    currency: str
+    total: dict[str, int]
+    own: dict[str, int]
+    tasks: int
+    complete: bool
+    max_cost: dict[str, BudgetUnit] | UnsetType = UNSET
+
+
 class QuotaUse(Struct):
-    """Of the calls that have ended in this minute."""
+    """Usage by the model calls that finished in the current minute."""
 
     requests: int
     tokens: int
 
 
 class QuotaShown(QuotaPut, kw_only=True):
-    """`running` tasks and steps have it; its provider takes nothing before `closed_until`."""
+    """A quota and its usage.
+
+    `running` is the number of tasks and steps that currently hold the quota. The provider accepts no requests before
+    `closed_until`.
+    """
 
     id: str
     tenant: str

@@ -1,1 +1,1 @@
-"""The cluster, its members and this process."""
+"""Endpoints for the cluster, its members and the health of this process."""

@@ -1,4 +1,4 @@
-"""Shapes of what the API answers about the cluster and its nodes, for OpenAPI; see answers.py."""
+"""Response schemas of the cluster and node endpoints, used for OpenAPI."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Node(Struct):
     role: str | None
     state: str | None
     parent: str | None
-    """Whom an observer follows."""
+    """For an observer, the node that it replicates from."""
     address: str | None
     http_address: str | None
     load_factor: float | None
@@ -29,12 +29,12 @@ class Node(Struct):
     lag: int | None
     agents: int
     drain: Literal["draining", "drained"] | None
-    """Also of a node that is down, whose status does not say so."""
+    """The node's drain state. It is also set for a node that is down, whose `status` does not show the drain."""
     drain_deadline: datetime | None
-    """While it is being drained: until when its agents may finish."""
+    """While the node is draining, the time by which its agents must finish their tasks."""
     version: str | None
     clock_skew_us: int | None
-    """How far its clock is ahead of this node's."""
+    """How far the node's clock is ahead of the responding node's clock, in microseconds."""
 
 
 class MemberProgress(Struct):
@@ -64,7 +64,7 @@ class Quorum(Struct):
 
 
 class NodeHash(Struct):
-    """The newest state hash of a node that could be compared with this node's at an equal index."""
+    """A node's newest state hash that could be compared with the responding node's hash at the same log index."""
 
     node_id: str
     index: int | None
@@ -80,7 +80,10 @@ class StateHash(Struct):
 
 
 class VerifiedNode(Struct):
-    """What a node's rows add up to (`computed`), and what apply had kept (`kept`); null until it has answered."""
+    """One node's verification result. The fields are null until the node has responded.
+
+    `computed` is the hash recomputed from all rows, and `kept` is the hash that the node maintained while applying the log.
+    """
 
     node_id: str
     kept: str | None
@@ -99,12 +102,12 @@ class Verification(Struct):
 
 
 class SnapshotTransfer(Struct, omit_defaults=True):
-    """A snapshot on its way: `to` and `bytes_sent` where it leaves, `from` and `bytes_received` where it arrives."""
+    """A snapshot transfer in progress. The sender shows `to` and `bytes_sent`; the receiver shows `from` and `bytes_received`."""
 
     index: int
     bytes_total: int
     rate: int
-    """Bytes a second since this attempt began."""
+    """Average bytes per second since this transfer attempt started."""
     phase: Literal["checking", "sending", "receiving", "installing"]
     to: str | None = None
     from_: str | None = msgspec.field(default=None, name="from")
@@ -130,24 +133,24 @@ class ClusterStatus(Struct):
     verification: Verification | None
     version: str
     machine_version: int
-    """Behaviour of the replicated state that all nodes share: an upgrade raises it once every member knows the next one."""
+    """The state machine version that all nodes use. An upgrade raises it once every member supports the next version."""
     snapshot: SnapshotTransfer | None
     snapshot_in: SnapshotTransfer | None
     observed_by: str
     observed_at: datetime
     access: Literal["tokens", "insecure", "loopback"]
-    """`insecure`: whoever reaches this node may do everything."""
+    """The node's access mode. With `insecure`, anyone who can reach the node has full access."""
     node_id: str
-    """Of the node that answers, as all that follows."""
+    """The id of the responding node. The fields after this one also describe that node."""
     node_role: str
     leader_is_self: bool
     waiting: str | None
-    """What it waits for before it can take part."""
+    """The condition that the node is waiting for before it can take part in the cluster."""
     removed: bool
     revision: int
     last_index: int
     base_index: int
-    """The newest entry that its log has no more."""
+    """The index of the newest entry that has been compacted out of the node's log."""
     cluster_us: int
     live_agents: int
     live_tasks: int
@@ -155,11 +158,11 @@ class ClusterStatus(Struct):
     elections: int
     leader_changes: int
     tasks: dict[str, int]
-    """How many there are, by status."""
+    """Number of tasks per status."""
     tasks_submitted: int
     tasks_forgotten: int
     events_first_revision: int
-    """The oldest that a watch can begin with."""
+    """The oldest revision from which a watch can start."""
 
 
 class NodeList(Struct):
@@ -171,7 +174,7 @@ class NodeList(Struct):
 
 
 class NodeView(Struct):
-    """What a node says of the others (node → status); `problem`: why it said nothing."""
+    """One node's view of the cluster. `sees` maps node ids to statuses, and `problem` is set if the node did not respond."""
 
     node_id: str
     problem: str | None
@@ -191,7 +194,7 @@ class DrainProgress(Struct):
     state: str
     """`draining`, `drained`, or the node's status when it is not being drained."""
     remaining: int | None
-    """Tasks that the node's agents still hold; null when there are too many agents to look at."""
+    """Number of tasks that the node's agents still hold. Null if the node has too many agents to count them."""
     deadline: datetime | None
 
 
@@ -231,7 +234,7 @@ class Health(Struct):
 
 
 class Percentiles(Struct):
-    """Of what was measured since the node's start; null while nothing was."""
+    """Statistics of the samples taken since the node started. The mean and percentiles are null if there are no samples."""
 
     count: int
     mean: float | None
@@ -243,7 +246,9 @@ class Percentiles(Struct):
 
 
 class Utilisation(Struct):
-    """`offered_load` also counts the slots that tasks wait for; both are null without agents."""
+    """Slot usage of all agents. `offered_load` also counts the slots that waiting tasks need. Both ratios are null without
+    agents.
+    """
 
     slots_total: int
     slots_taken: int
@@ -252,7 +257,11 @@ class Utilisation(Struct):
 
 
 class Prediction(Struct):
-    """`coverage`: the share of attempts that ended within their bound of 90 %; `factor`: how far predictions are off."""
+    """Accuracy of run time predictions.
+
+    `coverage` is the fraction of attempts that finished within their predicted 90th percentile. `factor` is the factor by which
+    the predictions are off.
+    """
 
     judged: int
     coverage: float | None
@@ -266,7 +275,11 @@ class CacheUse(Struct):
 
 
 class Stats(Struct):
-    """`latency_us` by stage (consensus, assignment, propagation, recovery), `recovery_us` by step; null: not measured."""
+    """A node's counters and percentiles.
+
+    `latency_us` has an entry per stage (consensus, assignment, propagation, recovery), and `recovery_us` an entry per recovery
+    step. An entry is null if nothing was measured.
+    """
 
     observed_by: str
     observed_at: datetime

@@ -1,6 +1,6 @@
-"""The cluster and this node: status, drain, leadership, snapshot, the Raft log, health, counters.
+"""Handlers for cluster status, node drains, leadership, snapshots, the Raft log and counters.
 
-What only shows this node's view never waits for a quorum.
+Requests that only show this node's view never wait for a quorum.
 """
 
 from __future__ import annotations
@@ -11,14 +11,17 @@ from typing import Any, Final
 import msgspec
 
 from taskquorum.errors import ConflictError, GoneError, InvalidError, NotFoundError, UnavailableError
+from taskquorum_server.alerts.monitor import AlertMonitor
 from taskquorum_server.alerts.rules import WITHOUT_NAMES
 from taskquorum_server.features.cluster.leadership import transfer_leadership
 from taskquorum_server.features.cluster.schema import DrainBody, TransferBody, VerifyBody
+from taskquorum_server.features.cluster.status import ClusterStatus
 from taskquorum_server.features.state.watch import last_event
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.leader_proxy import cluster_status
 from taskquorum_server.http.streams import EventStream
+from taskquorum_server.metrics import Metrics
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 
@@ -31,9 +34,9 @@ _empty: Final = msgspec.json.Decoder(EmptyBody)
 _verify: Final = msgspec.json.Decoder(VerifyBody)
 
 
-def status(call: Call) -> None:
-    """This node's view of the cluster."""
-    shown = call.services.status()
+def status(call: Call, cluster: ClusterStatus) -> None:
+    """Returns this node's view of the cluster."""
+    shown = cluster.text()
     if call.tenant is None:
         call.json(shown)
     else:
@@ -41,8 +44,11 @@ def status(call: Call) -> None:
 
 
 def _for_caller(call: Call, view: dict[str, Any]) -> dict[str, Any]:
-    """Capabilities of agents belong to their tenants: a caller of one tenant reads those of its own in `/agents`. So do the
-    task types and schedules that alerts name."""
+    """Removes other tenants' data from a cluster view if the caller is bound to a tenant.
+
+    This hides agent capabilities, and the task types and schedules named in alerts. The caller can read its own agents'
+    capabilities from `/agents`.
+    """
     if call.tenant is not None:
         for node in view.get("nodes", ()):
             node["capabilities"] = {}
@@ -52,21 +58,21 @@ def _for_caller(call: Call, view: dict[str, Any]) -> dict[str, Any]:
 
 
 def nodes(call: Call) -> None:
-    """The nodes, as this one sees them."""
-    view = _for_caller(call, cluster_status(call.services))
+    """Lists the nodes as this node sees them."""
+    view = _for_caller(call, cluster_status(call.node))
     call.object({name: view.get(name) for name in ("nodes", "snapshot", "snapshot_in", "observed_by", "observed_at")})
 
 
-def stats(call: Call) -> None:
-    """Counters and percentiles of this node."""
-    status_text = call.services.state.status()
+def stats(call: Call, alerts: AlertMonitor, metrics: Metrics) -> None:
+    """Returns this node's counters and percentiles."""
+    status_text = call.state.status()
     view = msgspec.json.decode(status_text)
     shown = {
         "observed_by": view.get("observed_by"),
         "observed_at": view.get("observed_at"),
         "tasks": view.get("tasks", {}),
-        "alerts": call.services.alerts.shown(status_text),
-        **call.services.metrics.stats(),
+        "alerts": alerts.shown(status_text),
+        **metrics.stats(),
     }
     call.object(shown)
 
@@ -75,9 +81,9 @@ def stats(call: Call) -> None:
 
 
 def _remaining(call: Call, node_id: str) -> int | None:
-    """Tasks that agents of the node still hold; null when there are too many agents to read."""
+    """Returns the number of tasks that the node's agents still hold, or None if there are too many agents to read."""
     query = msgspec.json.encode({"node_id": node_id, "limit": 1000})
-    _, items, cursor, _ = call.services.state.agents(query)
+    _, items, cursor, _ = call.state.agents(query)
     if cursor is not None:
         return None
     return sum(len(agent.get("held", ())) for agent in msgspec.json.decode(items))
@@ -99,18 +105,18 @@ def drain(call: Call) -> None:
             "revision": outcome.revision,
         }
         call.object(shown, outcome.revision, 202)
-        if call.services.node.leader == node_id:
+        if call.node.leader == node_id:
             transfer_leadership(call, None, lambda on_done, detail: None, lambda problem: None)
 
     call.propose(cmd.DrainNode(node_id, True, body.deadline_ms), applied)
 
 
 def drained(call: Call) -> None:
-    """How far a node's drain is, as this node sees it."""
+    """Returns the progress of a node's drain, as this node sees it."""
     node_id = call.name("id")
-    node = next((node for node in cluster_status(call.services).get("nodes", []) if node["node_id"] == node_id), None)
+    node = next((node for node in cluster_status(call.node).get("nodes", []) if node["node_id"] == node_id), None)
     if node is None:
-        raise NotFoundError("there is no such node")
+        raise NotFoundError(f"the node {node_id!r} was not found. GET /api/v1/cluster/nodes lists the cluster's nodes")
     shown = {
         "node_id": node_id,
         "state": node["drain"] or node["status"],
@@ -135,17 +141,22 @@ def resume(call: Call) -> None:
 
 
 def transfer_leader(call: Call) -> None:
-    """Hands leadership to the node named, or to the most caught-up one."""
+    """Transfers leadership to the requested node, or by default to the most up-to-date node."""
     body = call.decode(_transfer)
-    if body.to is not None and body.to not in {node["node_id"] for node in cluster_status(call.services).get("nodes", [])}:
-        raise NotFoundError("there is no such node", field="/to")
+    if body.to is not None and body.to not in {node["node_id"] for node in cluster_status(call.node).get("nodes", [])}:
+        raise NotFoundError(
+            f"the node {body.to!r} was not found. GET /api/v1/cluster/nodes lists the cluster's nodes", field="/to"
+        )
 
     def on_done(ok: bool, detail: str) -> None:
         if not ok:
-            raise ConflictError(detail or "leadership was not transferred", code="not_transferred")
+            raise ConflictError(
+                detail or "leadership was not transferred. Check that the target node is healthy, then retry",
+                code="not_transferred",
+            )
         call.object({"done": True, "detail": detail})
 
-    if call.services.node.is_leader:
+    if call.node.is_leader:
         call.audit(lambda: transfer_leadership(call, body.to, on_done, call.fail))
     else:  # The request is forwarded with the caller's token, and the leader audits it.
         transfer_leadership(call, body.to, on_done, call.fail)
@@ -157,45 +168,51 @@ def snapshot(call: Call) -> None:
 
     def on_done(ok: bool, detail: str) -> None:
         if not ok:
-            raise UnavailableError(detail or "snapshot failed", code="no_snapshot")
+            raise UnavailableError(detail or "the snapshot failed. Check the node's log for the cause", code="no_snapshot")
         call.object({"done": True, "detail": detail})
 
-    call.services.node.snapshot(on_done, call.fail)
+    call.node.snapshot(on_done, call.fail)
 
 
 def verify(call: Call) -> None:
-    """Has every node recompute its state hash over all rows at one applied index, and compares."""
+    """Makes every node recompute its state hash from all rows at the same applied index, and compares the hashes."""
     body = call.decode(_verify)
 
     def on_done(ok: bool, detail: str) -> None:
-        view = cluster_status(call.services).get("verification")
+        view = cluster_status(call.node).get("verification")
         if not ok or view is None:
-            raise UnavailableError(detail or "no node has verified its state", code="no_verification")
+            raise UnavailableError(
+                detail or "no node finished verifying its state. Retry with a higher timeout_ms", code="no_verification"
+            )
         call.object(view)
 
-    call.services.node.verify(body.timeout_ms, on_done, call.fail)
+    call.node.verify(body.timeout_ms, on_done, call.fail)
 
 
 # ---- the Raft log --------------------------------------------------------------------------------
 
 
 def raft_log(call: Call) -> None:
-    """Rows of this node's log; with `follow` a stream of them."""
-    native = call.services.state
+    """Returns entries of this node's Raft log, or streams them if `follow` is set."""
+    native = call.state
     limit = call.query.get("limit", LOG_ROWS)
     follow = call.query.get("follow", False)
     last = last_event(call) if follow else None
     start = call.query.get("from", 0) if last is None else last + 1
     first, commit, rows = native.raft_log(start, limit)
     if start and start < first:
-        raise GoneError(f"the log begins at {first}", field="from", oldest=first)
+        raise GoneError(
+            f"the log entry {start} has been compacted. Start from the oldest available index, {first}",
+            field="from",
+            oldest=first,
+        )
     if not start:
         first, commit, rows = native.raft_log(first, limit)
     if follow:
         if start <= commit + 1:
             _follow(call, start or max(first, commit))
-        else:  # This node may be behind the one that the caller was connected to.
-            call.services.node.await_read_index(lambda: _follow(call, _check_stored(call, start)), call.fail)
+        else:  # This node may be behind the node that the caller was connected to before.
+            call.node.await_read_index(lambda: _follow(call, _check_stored(call, start)), call.fail)
         return
     start = start or first
     shown = {
@@ -208,27 +225,39 @@ def raft_log(call: Call) -> None:
 
 
 def _check_stored(call: Call, start: int) -> int:
-    """The first index of a stream. Raises InvalidError when the log ends before it, as of a read index: the index is another
-    cluster's."""
-    _, commit, _ = call.services.state.raft_log(start, 1)
-    _, _, open_rows = call.services.state.raft_log(commit + 1, LOG_ROWS_READ_MAX)
+    """Checks that the Raft log can be streamed from index `start`, and returns that index.
+
+    Call it after this node has caught up with the leader. Raises InvalidError if the log ends before `start`, which means that
+    the index came from another cluster.
+    """
+    _, commit, _ = call.state.raft_log(start, 1)
+    _, _, open_rows = call.state.raft_log(commit + 1, LOG_ROWS_READ_MAX)
     newest = commit + len(open_rows)
     if start > newest + 1:
         field = "Last-Event-ID" if "last-event-id" in call.request.headers else "from"
-        raise InvalidError(f"the newest index is {newest}", field=field, newest=newest)
+        raise InvalidError(
+            f"cannot stream from the index {start}, because the log ends at {newest}. The index may be from another "
+            "cluster; start from a lower one",
+            field=field,
+            newest=newest,
+        )
     return start
 
 
 def _follow(call: Call, start: int) -> None:
-    """Committed rows from `start` on, one message each with the index as its id."""
-    native = call.services.state
+    """Streams committed log entries from `start`, one message per entry, with the index as the message id."""
+    native = call.state
     next_index = start
 
     def read() -> tuple[list[bytes], bool]:
         nonlocal next_index
         first, commit, rows = native.raft_log(next_index, LOG_ROWS_READ_MAX)
         if next_index < first:
-            raise GoneError(f"the log begins at {first}", field="from", oldest=first)
+            raise GoneError(
+                f"the log entry {next_index} has been compacted. Start from the oldest available index, {first}",
+                field="from",
+                oldest=first,
+            )
         pieces = []
         for row in rows:
             if next_index > commit:

@@ -1,7 +1,7 @@
-"""Members of the cluster: add, replace and remove a node.
+"""Handlers that add, replace and remove cluster members.
 
-Each call answers when the change is applied on this node (200), or at its deadline with the progress (202): the cluster then
-completes it in the background, and `/cluster/nodes` and `/cluster/status` show it. Repeating a call is safe.
+Each returns 200 once this node has applied the change, or 202 with the progress if the wait times out. After a 202 the cluster
+completes the change in the background, and `/cluster/nodes` and `/cluster/status` show it. Requests are safe to retry.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ from typing import Final
 import msgspec
 
 from taskquorum.errors import InvalidError
+from taskquorum_server import node_ids
+from taskquorum_server.auth.authenticator import AccessControl
 from taskquorum_server.features.cluster.schema import MEMBER_WAIT_MS, MemberAdd
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
@@ -19,21 +21,29 @@ from taskquorum_server.node.node import Outcome
 _add: Final = msgspec.json.Decoder(MemberAdd)
 
 
-def add(call: Call) -> None:
-    """Adds a node under a role, changes a member's role or address, or replaces a lost node by one with an empty directory."""
+def add(call: Call, access: AccessControl) -> None:
+    """Adds a node, changes a member's role or address, or replaces a lost node with a new one that has an empty data
+    directory.
+    """
     body = call.decode(_add)
+    if access.has_mutual_tls and (problem := node_ids.tls_problem(body.node_id)):
+        raise InvalidError(problem, field="/node_id")
     address = body.address or ""
     if body.replace is None:
         command: cmd.Command = cmd.AddMember(body.node_id, address, body.role)
     elif body.replace == body.node_id:
         command = cmd.ReplaceMember(body.node_id, address)
     else:
-        raise InvalidError("a node is replaced by an empty directory of the same name", field="/replace")
+        raise InvalidError(
+            f"the field 'replace' must equal node_id ({body.node_id!r}), got {body.replace!r}. Start the replacement "
+            "under the same name, with an empty data directory",
+            field="/replace",
+        )
     _change(call, command, body.node_id, body.wait_ms)
 
 
 def remove(call: Call) -> None:
-    """Removes a node, after a leadership transfer if it leads."""
+    """Removes a node. If the node is the leader, leadership is transferred first."""
     node_id = call.name("id")
     _change(call, cmd.RemoveMember(node_id), node_id, call.query.get("wait_ms", MEMBER_WAIT_MS))
 
@@ -44,6 +54,6 @@ def _change(call: Call, command: cmd.Command, node_id: str, wait_ms: int) -> Non
             shown = {"node_id": node_id, "done": done, "progress": detail, "revision": outcome.revision}
             call.object(shown, outcome.revision, 200 if done else 202)
 
-        call.services.node.await_member(node_id, wait_ms, ended, call.fail)
+        call.node.await_member(node_id, wait_ms, ended, call.fail)
 
     call.propose(command, applied)

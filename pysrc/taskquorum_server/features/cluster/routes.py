@@ -1,4 +1,4 @@
-"""Calls on the cluster and its members, and the probes of a process."""
+"""Routes for the cluster and its members."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from taskquorum_server.http.route_table import EVENTS, RESUMES, queries, route
 
 ROUTES: Final = (
     route(
-        "get_cluster_status", "GET", "/cluster/status", handlers.status, "Cluster status as this node sees it", "cluster",
+        "get_cluster_status", "GET", "/cluster/status", handlers.status, "Get the cluster's status as this node sees it",
+        "cluster",
         {200: answers.ClusterStatus}, process_only=True, permission=READS,
     ),
     route(
@@ -20,15 +21,15 @@ ROUTES: Final = (
         "cluster", {200: answers.NodeList}, process_only=True, permission=READS,
     ),
     route(
-        "drain_node", "POST", "/cluster/nodes/{id}/drain", handlers.drain, "Drain a node: its agents get no new tasks",
+        "drain_node", "POST", "/cluster/nodes/{id}/drain", handlers.drain, "Drain a node so that its agents get no new tasks",
         "cluster", {202: answers.NodeDrain}, body=schema.DrainBody, permission=all_tenants("operate"),
     ),
     route(
-        "get_node_drain", "GET", "/cluster/nodes/{id}/drain", handlers.drained, "Progress of a node's drain", "cluster",
+        "get_node_drain", "GET", "/cluster/nodes/{id}/drain", handlers.drained, "Get the progress of a node's drain", "cluster",
         {200: answers.DrainProgress}, permission=READS,
     ),
     route(
-        "resume_node", "DELETE", "/cluster/nodes/{id}/drain", handlers.resume, "End a node's drain", "cluster",
+        "resume_node", "DELETE", "/cluster/nodes/{id}/drain", handlers.resume, "Stop draining a node", "cluster",
         {200: answers.NodeDrain}, permission=all_tenants("operate"),
     ),
     route(
@@ -54,23 +55,24 @@ ROUTES: Final = (
         "cluster", {200: answers.Verification}, body=schema.VerifyBody, process_only=True, permission=all_tenants("operate"),
     ),
     route(
-        "skip_time", "POST", "/cluster/skip-time", skip_time.refuse, "Move cluster time forward, for tests (docs/unit-tests.md)",
+        "skip_time", "POST", "/cluster/skip-time", skip_time.refuse,
+        "Move cluster time forward, for tests (docs/guides/unit-tests.md)",
         "cluster", {200: answers.TimeSkipped}, body=schema.SkipTimeBody, body_required=True, permission=all_tenants("admin"),
     ),
     route(
         "download_backup", "GET", "/cluster/backup", backup.backup,
-        "The state at one revision as one file (docs/backup.md)", "cluster", {200: "application/octet-stream"},
+        "Download a backup of the state as one file (docs/operations/backup.md)", "cluster", {200: "application/octet-stream"},
         permission=all_tenants("admin"),
     ),
     route(
-        "list_log_rows", "GET", "/cluster/raft-log", handlers.raft_log, "Rows of the Raft log",
+        "list_log_rows", "GET", "/cluster/raft-log", handlers.raft_log, "List entries of the Raft log",
         "cluster", {200: answers.LogRows}, media=EVENTS, headers=RESUMES, query=queries(
             query.integer("from", 0, (1 << 62) - 1), query.integer("limit", 1, handlers.LOG_ROWS_READ_MAX),
-            query.boolean("follow", "Stream committed rows as server-sent events."),
+            query.boolean("follow", "Stream committed entries as server-sent events."),
         ), permission=all_tenants("read"),
     ),
     route(
-        "get_stats", "GET", "/coordination/stats", handlers.stats, "Counters and percentiles",
+        "get_stats", "GET", "/coordination/stats", handlers.stats, "Get this node's counters and percentiles",
         "cluster", {200: answers.Stats}, process_only=True, permission=all_tenants("read"),
     ),
 )  # fmt: skip

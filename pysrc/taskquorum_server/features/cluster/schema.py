@@ -1,4 +1,4 @@
-"""Bodies of the calls that change the cluster and its members."""
+"""Request bodies for changing the cluster and its members."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NodeId = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]{1,255}$")]
 RaftAddress = Annotated[str, Meta(pattern="^.+:[0-9]{1,5}$", max_length=512)]
 MemberRole = Literal["voter", "learner", "observer"]
 MEMBER_WAIT_MS = 5_000
-"""How long a change of the members is waited for unless the call says otherwise."""
+"""Default time that a request waits for a membership change to complete."""
 
 
 class DrainBody(Struct, forbid_unknown_fields=True):
@@ -21,7 +21,7 @@ class DrainBody(Struct, forbid_unknown_fields=True):
 
 
 class VerifyBody(Struct, forbid_unknown_fields=True):
-    """`timeout_ms`: how long to wait for the nodes; what is there by then is answered."""
+    """`timeout_ms` is how long to wait for the nodes. The response contains the results that have arrived by then."""
 
     timeout_ms: Annotated[int, Meta(ge=100, le=3_600_000)] = 60_000
 
@@ -35,7 +35,9 @@ class MemberAdd(Struct, forbid_unknown_fields=True):
 
 
 class SkipTimeBody(Struct, forbid_unknown_fields=True):
-    """Sleeps, backoffs, timeouts, rates and leases move by `skip_ms`; dates and schedules follow the wall clock and stay."""
+    """Advances sleeps, backoffs, timeouts, rate limits and leases by `skip_ms`. Dates and schedules use the wall clock and are
+    not affected.
+    """
 
     skip_ms: Annotated[int, Meta(ge=0, le=SKIP_MS_MAX)]
 

@@ -1,5 +1,7 @@
-"""Moving cluster time forward, for tests of what sleeps or waits. It cannot be undone, so a node refuses unless it was started
-with `allow_skip_time`."""
+"""Moves cluster time forward, for testing tasks that sleep or wait.
+
+This cannot be undone, so a node rejects the request unless it was started with `allow_skip_time`.
+"""
 
 from __future__ import annotations
 
@@ -20,17 +22,19 @@ _skip: Final = msgspec.json.Decoder(SkipTimeBody)
 
 
 def refuse(call: Call) -> None:
-    """The route's handler, unless `allowed` has replaced it."""
-    raise ForbiddenError("time is skipped only in tests: start the node with --allow-skip-time", code="skip_not_allowed")
+    """Rejects the request. This is the route's handler unless `allowed` has replaced it."""
+    raise ForbiddenError(
+        "skipping time is disabled on this node. For tests, start the node with --allow-skip-time", code="skip_not_allowed"
+    )
 
 
 def allowed(routes: Sequence[Route]) -> list[Route]:
-    """The routes of a node that skips time."""
+    """Returns the routes with time skipping enabled."""
     return [replace(route, handler=_skip_time) if route.handler is refuse else route for route in routes]
 
 
 def _skip_time(call: Call) -> None:
-    """Answers once the time has moved; the leader then ends what has become due."""
+    """Responds once the time has advanced. The leader then fires the timers that have become due."""
     body = call.decode(_skip)
 
     def applied(outcome: Outcome) -> None:

@@ -1,1 +1,1 @@
-"""Conflicts over what tasks read and write."""
+"""Endpoints for conflicts between tasks that read and write the same resources."""

@@ -1,4 +1,4 @@
-"""Conflicts: read, list, and decide."""
+"""Handlers that read, list and resolve conflicts."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import msgspec
 from taskquorum.common.ids import is_uuid
 from taskquorum.errors import InvalidError, NotFoundError
 from taskquorum_server.features.conflicts.schema import ResolveBody
+from taskquorum_server.features.state.event_tail import EventTail
 from taskquorum_server.features.state.watch import watch
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.http import lists
@@ -22,42 +23,49 @@ _ID: Final = re.compile(r"(\d{1,18})-(\d{1,9})")
 
 
 def _unknown() -> NotFoundError:
-    return NotFoundError("there is no such conflict", field="id")
+    return NotFoundError(
+        "the conflict was not found. Check the id and the tenant; GET /api/v1/conflicts lists the conflicts", field="id"
+    )
 
 
-def listing(call: Call) -> None:
-    """Conflicts, newest first; or each as it is found or settled from now on."""
+def listing(call: Call, tail: EventTail) -> None:
+    """Lists conflicts, newest first. With `follow`, streams conflicts as they are detected or resolved."""
     params = call.query
     tenant = params.get("tenant", DEFAULT_TENANT)
     if params.get("follow"):
         if unexpected := next((name for name in params if name not in ("follow", "tenant", "consistency")), None):
-            raise InvalidError("not together with follow, which streams all conflicts of the tenant", field=unexpected)
+            raise InvalidError(
+                f"the parameter {unexpected} cannot be combined with 'follow', which streams all of the tenant's "
+                "conflicts. Remove one of the two",
+                field=unexpected,
+            )
         call.query = {"kinds": frozenset({"conflict"}), "tenant": tenant}
-        watch(call)
+        watch(call, tail)
         return
     filters = {"tenant": tenant, **{name: params[name] for name in ("kind", "task", "open") if name in params}}
-    lists.answer(call, call.services.state.conflicts, filters)
+    lists.answer(call, call.state.conflicts, filters)
 
 
 def get(call: Call) -> None:
-    """One conflict."""
     call.read(lambda: _show(call))
 
 
 def _show(call: Call) -> None:
-    revision, found = call.services.state.conflict(call.query.get("tenant", DEFAULT_TENANT), call.name("id"))
+    revision, found = call.state.conflict(call.query.get("tenant", DEFAULT_TENANT), call.name("id"))
     if found is None:
         raise _unknown()
     call.json(found, revision)
 
 
 def resolve(call: Call) -> None:
-    """An operator decides which party of an open conflict continues."""
+    """Resolves an open conflict between tasks, letting the task that the operator chose continue."""
     found, body = _ID.fullmatch(call.name("id")), call.decode(_resolve)
     if found is None:
         raise _unknown()
     if not is_uuid(body.winner):
-        raise InvalidError("the id of one of the conflict's tasks", field="/winner")
+        raise InvalidError(
+            f"the field 'winner' must be the id of one of the conflict's tasks, got {body.winner!r}", field="/winner"
+        )
     tenant = call.query.get("tenant", DEFAULT_TENANT)
     revision, position = map(int, found.groups())
 

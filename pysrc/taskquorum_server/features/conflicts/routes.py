@@ -1,4 +1,4 @@
-"""Calls on conflicts."""
+"""Routes for conflicts."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ ROUTES: Final = (
         "list_conflicts", "GET", "/conflicts", handlers.listing, "List conflicts, newest first", "conflicts",
         {200: schema.ConflictList}, media=EVENTS, headers=RESUMES,
         query=queries(
-            query.choice("kind", schema.CONFLICT_KINDS), query.uuid("task", "Those in which it took part."),
-            query.boolean("open", "Those in which a party still waits, or all others."),
-            query.boolean("follow", "Stream each as it is found or settled from now on."), query.TENANT, *PAGE,
+            query.choice("kind", schema.CONFLICT_KINDS), query.uuid("task", "Return only conflicts that involve this task."),
+            query.boolean(
+                "open", "If true, return only conflicts in which a party is still waiting. If false, return only the others.",
+            ),
+            query.boolean("follow", "Stream conflicts as they are detected or resolved."), query.TENANT, *PAGE,
         ), permission=READS,
     ),
     route(
-        "get_conflict", "GET", "/conflicts/{id}", handlers.get, "Get a conflict: tasks, winner and reason", "conflicts",
+        "get_conflict", "GET", "/conflicts/{id}", handlers.get, "Get a conflict with its tasks, winner and reason", "conflicts",
         {200: schema.Conflict}, query=queries(query.TENANT, query.CONSISTENCY), permission=LOOKS,
     ),
     route(

@@ -1,6 +1,6 @@
-"""Conflicts as the API shows them: rules and patterns that a submit carries, and records that are read.
+"""Schemas for conflicts: the rules and resource patterns in a submit, and the conflict records in responses.
 
-The machine settles conflicts; here is checked only what needs no state.
+The state machine resolves conflicts. This module does only the validation that needs no state.
 """
 
 from __future__ import annotations
@@ -22,12 +22,17 @@ Pattern = Annotated[str, Meta(min_length=1, max_length=RESOURCE_BYTES_MAX)]
 Patterns = Annotated[list[Pattern], Meta(max_length=CLAIMS_MAX)]
 ReadRevisions = Annotated[
     dict[Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)], Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]],
-    Meta(max_length=READS_MAX, description="Keys that the result rests on, with the revision at which each was read; 0: none."),
+    Meta(
+        max_length=READS_MAX,
+        description="The keys that the result depends on, each with the revision that was read, or 0 for a missing key.",
+    ),
 ]
 
 
 class ConflictRule(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """`rule` (`priority` or `timestamp`) or `prefer` says who wins, `loser` what becomes of the other."""
+    """A conflict policy. Either `rule` (such as `priority` or `timestamp`) or `prefer` picks the winner, and `loser` sets what
+    happens to the other task.
+    """
 
     rule: PolicyName | UnsetType = UNSET
     prefer: Literal["oldest", "newest"] | UnsetType = UNSET
@@ -35,37 +40,42 @@ class ConflictRule(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
     def __post_init__(self) -> None:
         if (self.rule is UNSET) == (self.prefer is UNSET):
-            raise ValueError("either `rule` or `prefer` says who wins")
+            raise ValueError("a conflict policy must have exactly one of `rule` and `prefer`")
         if self.loser is not UNSET and self.rule not in (UNSET, "priority", "timestamp"):
-            raise ValueError("`loser` goes with `prefer`, or with the rule priority or timestamp")
+            raise ValueError(
+                f"`loser` cannot be used with the rule {self.rule}. Remove it, or use `prefer` or the rule priority or timestamp"
+            )
 
 
 ConflictPolicy = PolicyName | ConflictRule
 
 
 def check_patterns(patterns: Sequence[str], at: str) -> Sequence[str]:
-    """Raises InvalidError, with the field, for a pattern that could stand for resources of every kind."""
+    """Validates resource patterns. Raises InvalidError for a pattern that is too long or starts with a wildcard."""
     for position, pattern in enumerate(patterns):
         if pattern.startswith("*"):
-            detail = f"{pattern[:100]!r} would stand for resources of every kind: begin with a name, as in doc:*"
+            detail = f"the pattern {pattern[:100]!r} would match every kind of resource. Start it with a name, as in doc:*"
             raise InvalidError(detail, field=f"{at}/{position}")
         if len(pattern.encode()) > RESOURCE_BYTES_MAX:
-            raise InvalidError(f"at most {RESOURCE_BYTES_MAX} bytes", field=f"{at}/{position}")
+            raise InvalidError(
+                f"a resource pattern must have at most {RESOURCE_BYTES_MAX} bytes, got {len(pattern.encode())}",
+                field=f"{at}/{position}",
+            )
     return patterns
 
 
 class ResolveBody(Struct, forbid_unknown_fields=True):
-    """`winner` is the party that goes on, `loser` what becomes of the others."""
+    """`winner` is the id of the task that continues. `loser` sets what happens to the other tasks."""
 
     winner: Annotated[str, Meta(min_length=36, max_length=36)]
     loser: Literal["wait", "cancel", "rollback"] = "wait"
 
 
-# ---- answers -------------------------------------------------------------------------------------
+# ---- responses ----
 
 
 class Party(Struct):
-    """A task's attempt with the agent that had it, or somebody else by name."""
+    """A party to a conflict: either an attempt of a task, or another actor identified by `name`."""
 
     task_id: str | None
     epoch: int
@@ -73,7 +83,9 @@ class Party(Struct):
 
 
 class Conflict(Struct):
-    """`winner` is a task's id, or a party's name. An `open` one still waits; an operator may decide it."""
+    """A conflict record. `winner` is a task id or a party's name. While `open` is true, a party is waiting and an operator can
+    resolve it.
+    """
 
     id: str
     kind: Literal["resource", "dependency", "timing", "state"]

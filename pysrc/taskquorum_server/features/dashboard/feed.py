@@ -1,11 +1,10 @@
-"""Data of the live page: a sample of the node twice a second, rendered once for all open pages.
+"""Feeds the dashboard. The node is sampled twice a second, and each sample is rendered once for all open pages.
 
-What always holds:
-
-* No samples are taken while no page is open, but for LINGER_S after the last one has closed.
-* Sampling takes at most 1 % of the loop's time: a node with very many agents is sampled less often.
-* A slow page gets the newest sample, never a backlog, with the note that anything may have changed.
-* Changes are reported by kind and, up to a bound, by task, never one message a change.
+Invariants:
+* Sampling stops LINGER_S after the last page closes.
+* Sampling uses at most 1 % of the event loop's time, so a node with very many agents is sampled less often.
+* A slow page gets the newest sample instead of a backlog, with a flag that anything may have changed.
+* Changes are summarized by object kind and, up to a limit, by task. There is never one message per change.
 """
 
 from __future__ import annotations
@@ -26,16 +25,18 @@ TICK_S: Final = 0.5
 LOOP_SHARE: Final = 0.01
 HISTORY_TICKS: Final = 600
 LINGER_S: Final = 300.0
-"""Sampling continues so long without a page: one that is reopened has its history."""
+"""How long sampling continues after the last page closes, so that a reopened page still has its history."""
 WINDOW_TICKS: Final = 6
-"""Rates and percentiles are those of so many turns together: one alone has too few values."""
+"""Number of recent samples over which the dashboard's rates and percentiles are computed. A single sample has too few values."""
 REVISIONS_READ_MAX: Final = 64
 BYTES_READ_MAX: Final = 256 << 10
-"""With more changes in one tick the page is told only that anything may have changed, and reloads what it shows."""
+"""If more bytes of events than this arrive between two samples, they are not parsed. The dashboard is told to reload all its data
+instead.
+"""
 TASKS_LISTED_MAX: Final = 200
 
 TIMES: Final = {"assignment": "assignment_us", "propagation": "propagation_us", "fsync": "fsync_us"}
-"""Histograms of the node whose p50 and p99 are shown; followers have them too."""
+"""The node's histograms whose p50 and p99 the dashboard shows. Followers record them too."""
 COLUMNS: Final = (
     "at_ms", "submitted_per_s", "ended_per_s", "waiting", "running", "slots",
     *(f"{name}_p{share}_us" for name in TIMES for share in (50, 99)),
@@ -55,7 +56,7 @@ class _Event(Struct):
 
 
 class _Status(Struct):
-    """What is counted of a node's status."""
+    """The task counts in a node's status."""
 
     tasks: dict[str, int] = {}
     tasks_submitted: int = 0
@@ -63,7 +64,7 @@ class _Status(Struct):
 
 
 class _Sample(NamedTuple):
-    """What the node reported at one time (monotonic seconds)."""
+    """The node's counters at one point in time. `at` is in monotonic seconds."""
 
     at: float
     submitted: int
@@ -77,10 +78,13 @@ _counters: Final = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 class DashboardFeed:
-    """Belongs to the loop's thread. `tick` counts the samples; a page keeps the number of the last one that it got."""
+    """Samples the node for the dashboard. Use it only from the event loop's thread.
+
+    `tick` counts the samples, and each page remembers the last tick that it received.
+    """
 
     def __init__(self, node: Node, loop: AbstractEventLoop, status: Callable[[], bytes]) -> None:
-        """`status` is what `/cluster/status` shows."""
+        """`status` returns the body of `/cluster/status`."""
         self.tick = 0
         self._node = node
         self._loop = loop
@@ -94,7 +98,9 @@ class DashboardFeed:
         self._shown = b"{}"
         self._changed: dict[str, Any] | None = None
         self._messages: dict[int, bytes] = {}
-        """Of the last sample, by the previous tick of the page: most pages have the same."""
+        """Cached messages for the latest sample, keyed by the number of the sample that a browser received last. Most browsers
+        need the same message.
+        """
 
     def follow(self, page: Callable[[int], None]) -> Callable[[], None]:
         """Calls `page` after every sample until the returned function is called."""
@@ -111,13 +117,14 @@ class DashboardFeed:
         return unfollow
 
     def stop(self) -> None:
-        """Stops sampling."""
         if self._cancel is not None:
             self._cancel()
             self._cancel = None
 
     def message_since(self, tick: int) -> bytes | None:
-        """The message for a page that got `tick` last (0: nothing yet); None when there is nothing new."""
+        """Returns the next message for a browser that last received sample number `tick` (0 if none), or None if there is nothing
+        new.
+        """
         if tick == self.tick:
             return None
         message = self._messages.get(tick)
@@ -161,8 +168,11 @@ class DashboardFeed:
         self.tick += 1
 
     def _changes(self) -> dict[str, Any] | None:
-        """Kinds of objects that changed since the last sample, and the tasks with their parents (null: too many); None when
-        there were more changes than are read: anything may have changed."""
+        """Returns the object kinds that changed since the last sample, and the ids of the changed tasks and their parents.
+
+        The task list is None if it would be too long. Returns None if there were too many events to read, in which case anything
+        may have changed.
+        """
         newest, _, rows = self._node.native.events(self._revision + 1, REVISIONS_READ_MAX)
         initialized, self._revision = self._revision > 0, newest
         if not initialized or len(rows) == REVISIONS_READ_MAX or sum(len(text) for _, text in rows) > BYTES_READ_MAX:
@@ -174,7 +184,7 @@ class DashboardFeed:
 
 
 def _row(before: _Sample, sample: _Sample, tasks: Mapping[str, int], counters: Mapping[str, Any]) -> list[float | None]:
-    """One point of the page's charts, see `COLUMNS`."""
+    """Returns one data point for the dashboard's charts, in the order of `COLUMNS`."""
     seconds = sample.at - before.at
     row: list[float | None] = [
         time.time_ns() // 1_000_000,
@@ -191,19 +201,25 @@ def _row(before: _Sample, sample: _Sample, tasks: Mapping[str, int], counters: M
 
 
 def _rate(count: int, seconds: float) -> float | None:
-    """None until there are two samples. A retried task ends twice: the rate is never negative."""
+    """Returns `count` per second, or None if no time has passed.
+
+    A negative count is treated as 0. It occurs because retrying a finished task lowers the number of finished tasks.
+    """
     return round(max(0, count) / seconds, 1) if seconds > 0 else None
 
 
 def _difference(before: Buckets, after: Buckets) -> list[tuple[int | None, int]]:
-    """The histogram of the values between two samples."""
+    """Returns the histogram of the values recorded between two samples."""
     if len(before) != len(after):
         return []
     return [(bound, count - earlier) for (_, earlier), (bound, count) in zip(before, after, strict=True)]
 
 
 def percentile(buckets: Buckets, share: float) -> float | None:
-    """A percentile of cumulative buckets, taken as evenly filled; above the last bound that bound, None without any value."""
+    """Estimates a percentile from cumulative buckets by linear interpolation.
+
+    Returns the last bound if the percentile lies above it, and None if the histogram is empty.
+    """
     if not buckets or buckets[-1][1] == 0:
         return None
     target, low, below = share * buckets[-1][1], 0, 0

@@ -1,6 +1,6 @@
-"""The live page at `/ui/` (docs/live-page.md): its files, the stream that feeds it, and how each node sees the others.
+"""Serves the dashboard at `/ui/` (docs/operations/dashboard.md): its static files, its event stream and each node's cluster view.
 
-The files need no token, so that the page can ask for one. They are read when the process starts.
+The files are served without a token so that the page can prompt for one. They are loaded when the process starts.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ import msgspec
 
 from taskquorum.common.protocol import API_BASE
 from taskquorum.errors import NotFoundError, ProblemError
+from taskquorum_server.features.dashboard.feed import DashboardFeed
 from taskquorum_server.http.call import SSE, Call
-from taskquorum_server.http.leader_proxy import cluster_status, request_node, run_in_background
+from taskquorum_server.http.leader_proxy import cluster_status, request_node
 from taskquorum_server.http.streams import EventStream
 
 FOLDER: Final = Path(__file__).parent / "ui"
@@ -30,11 +31,11 @@ POLICY: Final = (
     b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'\r\n"
     b"X-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\nCache-Control: no-cache\r\n"
 )
-"""All from this node and nothing inline, so that a text which got into the page could not run."""
+"""Security headers that allow only resources from this node and no inline code, so that injected text cannot run as a script."""
 VIEW_S: Final = 1.0
-"""Longest wait for another node's view."""
+"""Timeout for fetching another node's view of the cluster."""
 VIEWS_MAX: Final = 16
-"""Nodes whose view is requested."""
+"""Maximum number of other nodes whose view is fetched."""
 
 
 class _File(NamedTuple):
@@ -57,15 +58,17 @@ _FILES: Final = _read()
 
 
 def folder(call: Call) -> None:
-    """`/ui` as people type it."""
-    call.answer(308, b"", b"text/plain", None, b"Location: /ui/\r\n")
+    """Redirects `/ui` to `/ui/`."""
+    call.answer(308, b"", b"text/plain", None, b"Location: ui/\r\n")
 
 
 def file(call: Call) -> None:
-    """A file of the page; `/ui/` itself is the page."""
+    """Serves one of the dashboard's files. `/ui/` serves `index.html`."""
     found = _FILES.get(call.params["file"] or "index.html")
     if found is None:
-        raise NotFoundError("the live page has no such file: it is at /ui/", field="file")
+        raise NotFoundError(
+            f"the dashboard has no file {call.params['file'][:100]!r}. Open /ui/ to see the dashboard", field="file"
+        )
     known = call.request.headers.get("if-none-match", "")
     headers = POLICY + b"ETag: %b\r\n" % found.tag.encode()
     if found.tag in known:
@@ -74,9 +77,8 @@ def file(call: Call) -> None:
         call.answer(200, found.content, found.content_type, None, headers)
 
 
-def stream(call: Call) -> None:
-    """First `hello` with the whole picture, then a `tick` at most twice a second (docs/live-page.md)."""
-    feed = call.services.dashboard
+def stream(call: Call, feed: DashboardFeed) -> None:
+    """Streams a `hello` event with the full state, then a `tick` event at most twice a second (docs/operations/dashboard.md)."""
     tick = 0
 
     def read() -> tuple[list[bytes], bool]:
@@ -92,19 +94,19 @@ def stream(call: Call) -> None:
 
 
 def views(call: Call) -> None:
-    """Every node's own view of the others: where they differ, the network is cut or a node has just changed."""
-    run_in_background(call.services, _views(call))
+    """Returns every node's own view of the cluster. Views that differ indicate a network partition or a very recent change."""
+    call.lifetime.run(_views(call))
 
 
 async def _views(call: Call) -> None:
-    seen = cluster_status(call.services)
-    others = [node for node in seen.get("nodes", ()) if node["node_id"] != call.services.node.node_id][:VIEWS_MAX]
+    seen = cluster_status(call.node)
+    others = [node for node in seen.get("nodes", ()) if node["node_id"] != call.node.node_id][:VIEWS_MAX]
     asked = await asyncio.gather(*(_request_view(call, node) for node in others))
-    call.object({"views": [_shown(call.services.node.node_id, seen), *asked], "observed_at": seen.get("observed_at")})
+    call.object({"views": [_shown(call.node.node_id, seen), *asked], "observed_at": seen.get("observed_at")})
 
 
 async def _request_view(call: Call, node: dict[str, Any]) -> dict[str, Any]:
-    """One node's view, or why there is none."""
+    """Fetches one node's view of the cluster. On failure, the result's `problem` gives the reason."""
     node_id, address = node["node_id"], node.get("http_address")
     if address is None:
         return _shown(node_id, None, "its HTTP address is not known")
@@ -113,9 +115,9 @@ async def _request_view(call: Call, node: dict[str, Any]) -> dict[str, Any]:
             status, _, body = await request_node(call, address, "GET", f"{API_BASE}/cluster/status")
         if status == 200:
             return _shown(node_id, msgspec.json.decode(body, type=dict[str, Any]))
-        return _shown(node_id, None, f"it answered {status}")
+        return _shown(node_id, None, f"it responded with HTTP status {status}")
     except (ProblemError, TimeoutError, msgspec.DecodeError):
-        return _shown(node_id, None, "it did not answer")
+        return _shown(node_id, None, "it did not respond")
 
 
 def _shown(node_id: str, status: dict[str, Any] | None, problem: str | None = None) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The live page and what feeds it."""
+"""Routes for the dashboard and its data."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from taskquorum_server.http.routing import Route
 
 ROUTES: Final = (
     route(
-        "get_cluster_views", "GET", "/cluster/views", handlers.views, "How each node sees the others", "cluster",
+        "get_cluster_views", "GET", "/cluster/views", handlers.views, "Get each node's view of the other nodes", "cluster",
         {200: ClusterViews}, process_only=True, permission=all_tenants("read"),
     ),
     route(
-        "stream_live_page", "GET", "/ui/stream", handlers.stream, "Event stream of the live page",
+        "stream_live_page", "GET", "/ui/stream", handlers.stream, "Stream the dashboard's data",
         "cluster", {200: "text/event-stream"}, permission=all_tenants("read"),
     ),
-    Route("open_live_page", "GET", "/ui", handlers.folder, "Redirect to the live page", "process", answers={308: "text/plain"},
+    Route("open_live_page", "GET", "/ui", handlers.folder, "Redirect to the dashboard", "process", answers={308: "text/plain"},
         process_only=True, permission=OPEN,
     ),
     Route(
-        "get_live_page", "GET", "/ui/{file:path}", handlers.file, "The live page (docs/live-page.md)",
+        "get_live_page", "GET", "/ui/{file:path}", handlers.file, "Get the dashboard (docs/operations/dashboard.md)",
         "process", answers={200: "text/html"},
         media=("text/css", "text/javascript", "image/svg+xml"), headers=SEEN, process_only=True, permission=OPEN,
     ),

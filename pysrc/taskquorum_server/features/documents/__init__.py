@@ -1,1 +1,1 @@
-"""What operators write: settings, tenants, pauses, templates and schedules."""
+"""Configuration documents that operators write: settings, tenants, pauses, templates and schedules."""

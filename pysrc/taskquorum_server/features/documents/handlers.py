@@ -1,6 +1,7 @@
-"""The operator's documents: settings, tenants, pauses, templates and schedules.
+"""Handlers for configuration documents: settings, tenants, pauses, templates and schedules.
 
-All are read, listed and deleted alike; what differs is how a body is checked. A document is written whole.
+All kinds are read, listed and deleted in the same way, and differ only in how a body is validated. A write replaces the whole
+document.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
@@ -19,49 +20,52 @@ from taskquorum_server.features.documents.schema import (
     Pause,
     Schedule,
     Settings,
-    TemplateShown,
     Tenant,
 )
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.state.keys import condition, show
 from taskquorum_server.features.tasks import normalize
+from taskquorum_server.features.tasks.decompose import PlanningContext
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
+from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.http import lists
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 from taskquorum_server.node.protocol import Native
-
-if TYPE_CHECKING:
-    from taskquorum_server.features.tasks.decompose import PlanningContext
-    from taskquorum_server.services import Services
-
-_decode_template: Final = msgspec.json.Decoder(TemplateShown).decode
+from taskquorum_server.turns import paced
 
 Check = Callable[[Any, str], int]
-"""Raises ProblemError for a body that is invalid for its tenant; returns when it is due next, wall time in µs, 0 for never."""
-CheckReferences = Callable[["Services", Any, str], None]
-"""Raises ProblemError for a body that refers to what its tenant does not have. Called when the node is up to date."""
+"""Callback that validates a request body for a tenant and raises ProblemError if it is invalid. For a schedule it returns the
+next due time (wall clock, µs). For other documents it returns 0.
+"""
+CheckReferences = Callable[[Native, NodeContext, Any, str], None]
+"""Callback that raises ProblemError if a request body refers to an object that the tenant does not have. It is called after this
+node has caught up with the leader.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Documents:
-    """The calls on one kind of document."""
+    """The handlers for one kind of document."""
 
     kind: str
     decoder: msgspec.json.Decoder[Any]
     check: Check = lambda body, tenant: 0
     scoped: bool = False
-    """Each tenant has its own."""
+    """True if each tenant has its own documents of this kind."""
     check_references: CheckReferences | None = None
 
     def _key(self, call: Call) -> tuple[str, str]:
-        """Tenant and name; a kind without names has one document."""
+        """Returns the document's tenant and name.
+
+        The name is empty for a kind that has only one document, such as the settings.
+        """
         tenant = call.query.get("tenant", DEFAULT_TENANT) if self.scoped else ""
         return tenant, call.name("id") if "id" in call.params else ""
 
-    def put(self, call: Call) -> None:
-        """Writes a document whole; the answer shows it."""
+    def put(self, call: Call, planning: NodeContext) -> None:
+        """Creates or replaces a document, and responds with the stored version."""
         body = call.decode(self.decoder)
         tenant, name = self._key(call)
         command = cmd.PutDocument(self.kind, body, tenant, name, self.check(body, tenant), condition(call))
@@ -71,27 +75,30 @@ class Documents:
 
         def put() -> None:
             if self.check_references is not None:
-                self.check_references(call.services, body, tenant)
+                self.check_references(call.state, planning, body, tenant)
             call.propose(command, applied)
 
         if self.check_references is None:
             put()
         else:
-            call.services.node.await_read_index(put, call.fail)
+            call.node.await_read_index(put, call.fail)
 
     def get(self, call: Call) -> None:
-        """A document, with its revision as entity tag."""
+        """Returns a document, with its revision as the ETag."""
         tenant, name = self._key(call)
         call.read(lambda: self._show(call, tenant, name, 200))
 
     def _show(self, call: Call, tenant: str, name: str, status: int) -> None:
-        revision, text, own_revision = call.services.state.document(self.kind, tenant, name)
+        revision, text, own_revision = call.state.document(self.kind, tenant, name)
         if text is None:
-            raise NotFoundError(f"there is no {self.kind} {name[:100]!r}", field="id", revision=revision)
+            raise NotFoundError(
+                f"the {self.kind} {name[:100]!r} was not found. Check the name and the tenant, or create it with PUT",
+                field="id",
+                revision=revision,
+            )
         show(call, text, revision, own_revision, status)
 
     def delete(self, call: Call) -> None:
-        """Deletes a document."""
         tenant, name = self._key(call)
 
         def applied(outcome: Outcome) -> None:
@@ -100,23 +107,17 @@ class Documents:
         call.propose(cmd.DeleteDocument(self.kind, tenant, name, condition(call)), applied)
 
     def listing(self, call: Call) -> None:
-        """The documents of this kind, by name."""
+        """Lists the documents of this kind, ordered by name."""
         tenant = call.query.get("tenant", DEFAULT_TENANT) if self.scoped else ""
-        lists.answer(call, call.services.state.documents, {"kind": self.kind, "tenant": tenant})
-
-
-def stored_template(native: Native, tenant: str, name: str, pointer: str) -> TemplateShown:
-    """A template as this node has it. Raises InvalidError `unknown_template` with the field `pointer`."""
-    _, text, _ = native.document("template", tenant, name)
-    if text is None:
-        raise InvalidError(f"the tenant has no template {name[:100]!r}", code="unknown_template", field=pointer)
-    return _decode_template(text)
+        lists.answer(call, call.state.documents, {"kind": self.kind, "tenant": tenant})
 
 
 def _check_pause(body: Pause, tenant: str) -> int:
     targets = [value for value in (body.task_type, body.tenant, body.label) if value is not UNSET]
     if len(targets) + body.all != 1:
-        raise InvalidError("exactly one of task_type, tenant, label and all says what is paused", code="missing_field", field="")
+        raise InvalidError(
+            "a pause must set exactly one of the fields 'task_type', 'tenant', 'label' or 'all'", code="missing_field", field=""
+        )
     return 0
 
 
@@ -128,28 +129,41 @@ def _check_template(body: templates.Template, tenant: str) -> int:
 
 def _check_schedule(body: Schedule, tenant: str) -> int:
     if (body.cron is None) == (body.every_ms is None):
-        raise InvalidError("either cron or every_ms says when", code="missing_field", field="/cron")
+        raise InvalidError(
+            "a schedule must set exactly one of the fields 'cron' or 'every_ms'", code="missing_field", field="/cron"
+        )
     if _check_submit(calendars.task_body(body, tenant, None), "/task").tenant != tenant:
-        raise InvalidError("a schedule submits for its own tenant", field="/task/tenant")
+        raise InvalidError(
+            f"the task must belong to the schedule's tenant, {tenant!r}. Remove the task's tenant field", field="/task/tenant"
+        )
     if body.cron is not None:
-        body.cron = calendars.expression(body.cron)  # Stored as fields, which every release reads.
+        # Aliases such as @daily are stored as five fields, which all releases can read.
+        body.cron = calendars.expression(body.cron)
     next_us = calendars.next_due_us(body, time.time_ns() // 1000)
     if next_us == 0:
-        raise InvalidError("there is no such time", field="/cron")
+        raise InvalidError(
+            f"the cron expression {body.cron!r} matches no time in the next 50 years. Check its day and month", field="/cron"
+        )
     return next_us
 
 
-def _check_schedule_references(services: Services, body: Schedule, tenant: str) -> None:
-    """A template, budget or quota that is not there would cost every due time its task."""
-    submit = _check_submit(calendars.task_body(body, tenant, None), "/task", services.planning)
-    for sharing in filter(None, (spec.sharing for spec in submit.command.tasks)):
-        for kind, name in (("budget", sharing.budget), *(("quota", name) for name in sharing.quotas)):
-            if name and services.state.budget_or_quota(kind, tenant, name)[1] is None:
-                raise InvalidError(f"there is no {kind} {name[:100]}", code=f"unknown_{kind}", field="/task")
+def _check_schedule_references(state: Native, planning: NodeContext, body: Schedule, tenant: str) -> None:
+    """Checks that the schedule's template, budgets and quotas exist. Otherwise every run of the schedule would fail to submit."""
+    submit = _check_submit(calendars.task_body(body, tenant, None), "/task", planning)
+    named: dict[tuple[str, str], None] = {}
+    for sharing in filter(None, (spec.sharing for spec in paced(submit.command.tasks))):
+        named |= dict.fromkeys([("budget", sharing.budget), *(("quota", name) for name in sharing.quotas)])
+    for kind, name in paced(named):
+        if name and state.budget_or_quota(kind, tenant, name)[1] is None:
+            raise InvalidError(
+                f"the {kind} {name[:100]!r} was not found. Create it before the schedule that uses it",
+                code=f"unknown_{kind}",
+                field="/task",
+            )
 
 
 def _check_submit(body: bytes, pointer: str, context: PlanningContext | None = None) -> normalize.Submit:
-    """Raises what a submit of this body would be refused with before it is proposed, with the field below `pointer`."""
+    """Validates a submit body without proposing it. The field of any error is prefixed with `pointer`."""
     try:
         return normalize.submit(body, "", context)
     except ProblemError as problem:

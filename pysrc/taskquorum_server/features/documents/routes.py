@@ -1,4 +1,4 @@
-"""Calls on the operator's documents: settings, tenants, pauses, templates and schedules."""
+"""Routes for configuration documents: settings, tenants, pauses, templates and schedules."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from taskquorum_server.http.route_table import CONDITIONS, LOCAL, SEEN, document
 
 ROUTES: Final = (
     route(
-        "put_settings", "PUT", "/settings", handlers.SETTINGS.put, "Write the settings of the cluster", "operator",
+        "put_settings", "PUT", "/settings", handlers.SETTINGS.put, "Replace the cluster's settings", "operator",
         {200: schema.SettingsShown, 201: schema.SettingsShown}, headers=CONDITIONS, body=schema.Settings,
         body_required=True, permission=all_tenants("operate"),
     ),
     route(
-        "get_settings", "GET", "/settings", handlers.SETTINGS.get, "Get the settings of the cluster", "operator",
+        "get_settings", "GET", "/settings", handlers.SETTINGS.get, "Get the cluster's settings", "operator",
         {200: schema.SettingsShown}, query=LOCAL, headers=SEEN, permission=READS,
     ),
-    # These say something about all tenants.
+    # Tenant and pause documents reveal information about all tenants, so they need a token for all tenants.
     *document_routes(
         "/tenants", handlers.TENANTS, schema.Tenant, schema.TenantShown, "tenant's weight and limits",
         read=all_tenants("read"), write=all_tenants("operate"),
@@ -30,7 +30,7 @@ ROUTES: Final = (
     *document_routes(
         "/templates", handlers.TEMPLATES, templates.Template, schema.TemplateShown, "template", read=LOOKS, write=OPERATES,
     ),
-    # A schedule submits tasks: who writes one must be allowed to.
+    # A schedule submits tasks, so writing one needs the `submit` scope.
     *document_routes(
         "/schedules", handlers.SCHEDULES, schema.Schedule, schema.ScheduleShown, "schedule",
         read=own_tenant("read", "submit"), write=SUBMITS, list_all=READS,

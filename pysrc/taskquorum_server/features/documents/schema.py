@@ -1,7 +1,7 @@
-"""Shapes of the operator's documents: what a `PUT` takes, and what every answer shows of it.
+"""Request and response schemas for configuration documents.
 
-What is stored is what was put, with a member left out where it was; defaults of settings are the machine's
-(`codec::document`). Templates have a module of their own.
+A document is stored as it was sent, without filling in omitted fields. The defaults of the settings are defined by the state
+machine (`codec::document`). Template schemas are in `templates.py`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Age = Annotated[int, Meta(ge=0, le=TEN_YEARS_MS)]
 
 
 class Weights(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """What each term of a placement's score counts, in basis points; together 10,000."""
+    """The weight of each term in the placement score, in basis points. The weights must add up to 10,000."""
 
     match: Share | UnsetType = UNSET
     success: Share | UnsetType = UNSET
@@ -39,8 +39,12 @@ class Weights(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Retention(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """How long, how many and how large: whichever bound comes first deletes. `tasks` have ended, `keys` are idempotency
-    keys, `events` are what watch replays, `agents` are lost or have left, `audits` are records of operators' calls."""
+    """Retention limits by age (`_ms`), count (`_max`) and size (`_bytes_max`). Records are deleted as soon as any limit is
+    reached.
+
+    `tasks` are finished tasks, `keys` are idempotency keys, `events` are the history that a watch can replay, `agents` are agents
+    that were lost or have left, and `audits` are records of operators' requests.
+    """
 
     tasks_ms: Age | UnsetType = UNSET
     tasks_max: Amount | UnsetType = UNSET
@@ -55,41 +59,79 @@ class Retention(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Limits(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """Beyond these, submits and registrations are refused."""
+    """Limits for all tenants together, beyond which submits and registrations are rejected. Tenants that each use at most 1 % of
+    a limit may together exceed it by 10 %.
+    """
 
     live_tasks: Annotated[int, Meta(ge=1, le=LIVE_TASKS_MAX)] | UnsetType = UNSET
     agents: Annotated[int, Meta(ge=1, le=AGENTS_MAX)] | UnsetType = UNSET
 
 
+class Shares(Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """The maximum amount of each kind of object that one tenant may have.
+
+    `locks` counts held locks, `signals` the signal names used in the last day, `agents` the agents that work only for the tenant,
+    and `label_bytes` the size of the labels of its live tasks.
+    """
+
+    schedules: Amount | UnsetType = UNSET
+    templates: Amount | UnsetType = UNSET
+    quotas: Amount | UnsetType = UNSET
+    budgets: Amount | UnsetType = UNSET
+    leases: Amount | UnsetType = UNSET
+    locks: Amount | UnsetType = UNSET
+    signals: Amount | UnsetType = UNSET
+    negotiations: Amount | UnsetType = UNSET
+    blobs: Amount | UnsetType = UNSET
+    agents: Amount | UnsetType = UNSET
+    live_tasks: Amount | UnsetType = UNSET
+    label_bytes: Amount | UnsetType = UNSET
+
+
 class Conflicts(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """How conflicts are settled where a task says nothing itself: by pattern over resources (the longest that meets counts),
-    then by task type."""
+    """Default conflict policies for tasks that set none. The longest matching resource pattern in `keys` applies first, then
+    `task_types`.
+    """
 
     keys: Annotated[dict[Pattern, ConflictPolicy], Meta(max_length=256)] | UnsetType = UNSET
     task_types: Annotated[dict[TaskType, ConflictPolicy], Meta(max_length=1000)] | UnsetType = UNSET
 
 
 class Settings(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """What is left out has its default."""
+    """The cluster's settings. Omitted fields take their default values.
+
+    `currency` is the code of the currency in which the cluster counts money. The default is `USD`. Changing it does not convert
+    existing limits or costs.
+    """
 
     weights: Weights | UnsetType = UNSET
     retention: Retention | UnsetType = UNSET
     limits: Limits | UnsetType = UNSET
+    shares: Shares | UnsetType = UNSET
     conflicts: Conflicts | UnsetType = UNSET
+    currency: Annotated[str, Meta(pattern="^[A-Z]{3}$", max_length=3)] | UnsetType = UNSET
 
 
 class Tenant(Struct, forbid_unknown_fields=True):
-    """`weight` is its share of the agents against other tenants' weights; `max_live` bounds its tasks that have not ended,
-    `max_bytes` their `task_data`, `max_blob_bytes` its blobs; null is no bound."""
+    """A tenant's weight and limits. A limit of null means unlimited.
+
+    `weight` sets the tenant's share of the agents relative to other tenants. `max_live` limits its unfinished tasks, `max_bytes`
+    the total size of their `task_data`, and `max_blob_bytes` the total size of its blobs. Each field of `shares` overrides the
+    field of the same name in the settings.
+    """
 
     weight: Annotated[int, Meta(ge=1, le=1000)] = 1
     max_live: Amount | None = None
     max_bytes: Amount | None = None
     max_blob_bytes: Amount | None = None
+    shares: Shares | UnsetType = UNSET
 
 
 class Pause(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """Tasks that are accepted and not assigned: exactly one of `task_type`, `tenant`, `label` (`key=value`) and `all`."""
+    """Pauses matching tasks, which are still accepted but not assigned to agents.
+
+    Set exactly one of `task_type`, `tenant`, `label` (as `key=value`) and `all`.
+    """
 
     task_type: TaskType | UnsetType = UNSET
     tenant: Name | UnsetType = UNSET
@@ -99,8 +141,11 @@ class Pause(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Schedule(Struct, forbid_unknown_fields=True):
-    """Exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from 1970). `overlap` says what
-    happens when the last task is still alive; `catch_up_ms` how late a due time may still be fired."""
+    """Submits a task at recurring times.
+
+    Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). `overlap`
+    sets what happens if the previous task has not finished. `catch_up_ms` sets how late a missed run may still be started.
+    """
 
     task: Raw
     cron: Annotated[str, Meta(min_length=1, max_length=255)] | None = None
@@ -110,7 +155,7 @@ class Schedule(Struct, forbid_unknown_fields=True):
     catch_up_ms: Age = 60_000
 
 
-# ---- answers -------------------------------------------------------------------------------------
+# ---- responses ----
 
 
 class SettingsShown(Settings, kw_only=True):
@@ -144,6 +189,6 @@ class ScheduleShown(Schedule, kw_only=True):
     last_at: datetime | None
     last_task_id: str | None
     last_error: str | None
-    """Why the due time `last_at` submitted nothing."""
+    """The reason why no task was submitted at `last_at`, or null."""
     version: int
     revision: int

@@ -1,148 +1,191 @@
-"""Templates: stored graphs with parameters, and the DAG that one becomes with its arguments.
+"""Validates templates, which are stored graphs with parameters, and expands them into graph submits.
 
-A placeholder is an object whose only member is `$param`: it stands for one whole JSON value inside `task_data`, and for a number,
-text or boolean anywhere else in the graph. Pure: storage and submission are elsewhere.
+A placeholder is an object whose only field is `$param`. Inside `task_data` it can stand for any JSON value; elsewhere in the
+graph only for a number, string or boolean. The graph and the arguments are handled as JSON text, so every value arrives exactly
+as it was written.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Final, Literal
+from collections import Counter
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal
 
 import msgspec
-from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server import turns
+from taskquorum_server.http import bodies, json_pieces
+from taskquorum_server.http.large_requests import memory_estimate
+from taskquorum_server.http.problems import step
 
 PARAMETERS_MAX: Final = 64
-PLACEHOLDER: Final = "$param"
 
-_TYPES: Final[dict[str, tuple[type, ...]]] = {
-    "string": (str,), "integer": (int,), "number": (int, float), "boolean": (bool,), "object": (dict,), "array": (list,),
-}  # fmt: skip
-"""What msgspec decodes each type to; `any` is all of them and null."""
-
-
-_LEFT_OUT: Final = object()
+_FIRST_BYTES: Final = {"string": b'"', "number": b"-0123456789", "boolean": b"tf", "object": b"{", "array": b"["}
+"""The bytes with which a JSON value of each type can start."""
+_SAMPLES: Final = {"integer": b"1", "number": b"1", "boolean": b"true"}
+_MEMBER: Final = b"".join(rb"(?:%b|\\u(?i:%04x))" % (re.escape(letter.encode()), ord(letter)) for letter in "$param")
+# Matches a `{"$param": "name"}` placeholder. It cannot match text inside a JSON string, because quotes there are escaped with a
+# backslash.
+_PLACEHOLDER: Final = re.compile(rb'\{\s*+"%b"\s*+:\s*+("(?:[^"\\]++|\\.)*+")\s*+\}' % _MEMBER)
 _IN_TASK_DATA: Final = re.compile(r"/tasks/\d+/task_data(/|$)")
+_TASK_TYPE: Final = re.compile(r"/tasks/\d+/task_type")
+_decode_name: Final = msgspec.json.Decoder(str).decode
 
 
 class Parameter(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """One without a default must be given."""
+    """A template parameter. It is required unless it has a default."""
 
     type: Literal["any", "string", "integer", "number", "boolean", "object", "array"] = "any"
-    default: Any = UNSET
+    default: Raw | UnsetType = UNSET
     description: Annotated[str, Meta(max_length=4096)] = ""
 
 
 class Template(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """`graph` is the body of a DAG submit with placeholders; `task_type` is the type of its parent."""
+    """A stored graph. `graph` is the body of a graph submit with placeholders, and `task_type` is the type of the parent task."""
 
-    graph: dict[str, Any]
+    graph: Annotated[Raw, Meta(extra_json_schema={"type": "object"})]
     parameters: Annotated[
         dict[Annotated[str, Meta(min_length=1, max_length=255)], Parameter], Meta(max_length=PARAMETERS_MAX)
     ] = {}
     task_type: Annotated[str, Meta(min_length=1, max_length=50)] | UnsetType = UNSET
 
 
-def instantiate(template: Template, args: Mapping[str, Any], pointer: str = "/args") -> bytes:
-    """The body of the DAG submit that the template becomes with these arguments.
+def instantiate(template: Template, args: Mapping[str, Raw], pointer: str = "/args") -> bytes:
+    """Returns the body of the DAG submit that the template becomes with these arguments.
 
     Raises InvalidError (`missing_argument`, `unknown_argument`, `invalid`) that names the argument below the JSON pointer
     `pointer`, and ProblemError 413 for a graph that would be longer than a submit may be.
     """
     for name in args:
         if name not in template.parameters:
-            raise InvalidError("the template has no such parameter", code="unknown_argument", field=f"{pointer}/{_step(name)}")
-    values: dict[str, msgspec.Raw] = {}
+            raise InvalidError(
+                f"the template has no parameter {name[:200]!r}. Remove the argument, or check its spelling",
+                code="unknown_argument",
+                field=_below(pointer, name),
+            )
+    values: dict[str, bytes] = {}
     for name, parameter in template.parameters.items():
         value = args.get(name, parameter.default)
         if value is UNSET:
-            detail = f"the template needs the parameter {name!r} ({parameter.type})"
-            raise InvalidError(detail, code="missing_argument", field=f"{pointer}/{_step(name)}")
-        if not fits(parameter, value):
-            raise InvalidError(f"expected {parameter.type}", field=f"{pointer}/{_step(name)}")
-        values[name] = msgspec.Raw(msgspec.json.encode(value))
-    # Counted before it is written: an argument can stand in thousands of places.
-    size = sum(len(bytes(values[name])) for _, name in placeholders(template.graph) if name in values)
-    if size > BATCH_BODY_BYTES_MAX:
-        detail = f"with these arguments the graph is longer than {BATCH_BODY_BYTES_MAX} bytes"
-        raise ProblemError(detail, status=413, code="payload_too_large", field=pointer)
-    graph = fill(template.graph, values)
-    if template.task_type is not UNSET:
-        graph = {"task_type": template.task_type, **graph}
-    return msgspec.json.encode(graph)
+            detail = f"the template needs the parameter {name!r} ({parameter.type}). Add it to args"
+            raise InvalidError(detail, code="missing_argument", field=_below(pointer, name))
+        values[name] = _checked(parameter, value, _below(pointer, name))
+    graph = bytes(template.graph)
+    pieces: list[bytes] = []
+    end = 0
+    for start, stop, name in _placeholders(graph, values, pointer):
+        if name not in values:
+            raise InvalidError(
+                f"the template uses the parameter {name!r} but does not declare it. Add it to the template's parameters",
+                field=pointer,
+            )
+        pieces += graph[end:start], values[name]
+        end = stop
+    text = b"".join([*pieces, graph[end:]])
+    if template.task_type is UNSET:
+        return text
+    # If the graph has its own task_type, that field comes later in the object and takes precedence.
+    return b'{"task_type":%b,%b' % (msgspec.json.encode(template.task_type), text[1:])
 
 
 def check(template: Template) -> None:
-    """Raises InvalidError for a placeholder without a parameter or where it cannot stand, and for a default of another type."""
-    for name, parameter in template.parameters.items():
-        if parameter.default is not UNSET and not fits(parameter, parameter.default):
-            raise InvalidError(f"expected {parameter.type}", field=f"/parameters/{_step(name)}/default")
-    for pointer, name in placeholders(template.graph):
-        field = f"/graph{pointer}"
-        if name not in template.parameters:
-            raise InvalidError(f"the template has no parameter {name!r}", code="unknown_parameter", field=field)
-        if not _IN_TASK_DATA.match(pointer) and template.parameters[name].type in ("any", "object", "array"):
-            raise InvalidError("only a string, number or boolean can stand outside task_data", field=field)
+    """Raises InvalidError if the graph is not an object or a default has the wrong type."""
+    if not bytes(template.graph).startswith(b"{"):
+        raise InvalidError("the graph must be an object with a list of tasks", field="/graph")
+    _samples(template)
 
 
 def rehearse(template: Template) -> bytes:
-    """The submit with something in each place, so that the graph can be checked before there are arguments: defaults, 1 for
-    a number, and nothing for a text that could be any."""
-    values: dict[str, Any] = {}
-    for name, parameter in template.parameters.items():
-        sample = {"integer": 1, "number": 1, "boolean": True}.get(parameter.type, _LEFT_OUT)
-        values[name] = sample if parameter.default is UNSET else parameter.default
-    graph = fill(template.graph, values)
-    tasks = graph.get("tasks")
-    for task in tasks if isinstance(tasks, list) else ():
-        if isinstance(task, dict):
-            task.setdefault("task_type", "any")
-    return msgspec.json.encode(graph)
+    """Expands a template with sample arguments, so that its graph can be validated before the real arguments are known.
+
+    Fields that use a string parameter without a default are left out, because no sample would be valid for every field. Raises
+    InvalidError for a placeholder that names no parameter, or whose type is not allowed in that position.
+    """
+    graph, samples = bytes(template.graph), _samples(template)
+    _placeholders(graph, samples, "/graph")
+    return _with_samples(graph, "", template, samples) or b"{}"
 
 
-def fits(parameter: Parameter, value: Any) -> bool:
-    """Whether a decoded JSON value is of the parameter's type."""
+def _placeholders(graph: bytes, values: Mapping[str, bytes], pointer: str) -> list[tuple[int, int, str]]:
+    """Returns the start offset, end offset and parameter name of each placeholder in a template's graph.
+
+    Raises ProblemError 413 if substituting `values` would make the graph too large.
+    """
+    turns.reserve(memory_estimate(graph))
+    found = [(*match.span(), _decode_name(match[1])) for match in turns.paced(_PLACEHOLDER.finditer(graph))]
+    uses = Counter(name for _, _, name in found)
+    # An argument can be used thousands of times, so check the size of the result before building it.
+    if sum(uses[name] * len(value) for name, value in values.items()) > BATCH_BODY_BYTES_MAX:
+        detail = (
+            f"with these arguments the graph is larger than the limit of {BATCH_BODY_BYTES_MAX} bytes. Pass smaller arguments"
+        )
+        raise ProblemError(detail, status=413, code="payload_too_large", field=pointer)
+    turns.reserve(sum(uses[name] * memory_estimate(value) for name, value in values.items()))
+    return found
+
+
+def _checked(parameter: Parameter, value: Raw, pointer: str) -> bytes:
+    """Returns the text that replaces a placeholder. Raises InvalidError if the value is not of the parameter's type."""
+    text = bytes(value)
     if parameter.type == "any":
-        return True
-    return isinstance(value, _TYPES[parameter.type]) and (parameter.type == "boolean" or not isinstance(value, bool))
+        return text
+    if parameter.type != "integer":
+        if text[:1] in _FIRST_BYTES[parameter.type]:
+            return text
+    elif text.removeprefix(b"-").isdigit():
+        return text
+    elif text[:1] in _FIRST_BYTES["number"] and (whole := bodies.as_integer(text)) != text:
+        return whole  # Some languages write 3 as 3.0.
+    raise InvalidError(f"the value must be of type {parameter.type}, got {text[:100].decode(errors='ignore')}", field=pointer)
 
 
-def placeholders(value: Any, pointer: str = "") -> Iterator[tuple[str, str]]:
-    """(JSON pointer, parameter's name) of every placeholder, in the order they stand."""
-    name = _named(value)
-    if name is not None:
-        yield pointer, name
-    elif isinstance(value, dict):
-        for key, item in value.items():
-            yield from placeholders(item, f"{pointer}/{_step(key)}")
-    elif isinstance(value, list):
-        for position, item in enumerate(value):
-            yield from placeholders(item, f"{pointer}/{position}")
+def _samples(template: Template) -> dict[str, bytes]:
+    samples = {}
+    for name, parameter in template.parameters.items():
+        if parameter.default is not UNSET:
+            samples[name] = _checked(parameter, parameter.default, _below("/parameters", name) + "/default")
+        elif parameter.type in _SAMPLES:
+            samples[name] = _SAMPLES[parameter.type]
+    return samples
 
 
-def fill(value: Any, values: Mapping[str, Any]) -> Any:
-    """The graph with values in the place of its placeholders. Raises KeyError for one without a value."""
-    name = _named(value)
-    if name is not None:
-        return values[name]
-    if isinstance(value, dict):
-        filled = ((key, fill(item, values)) for key, item in value.items())
-        return {key: item for key, item in filled if item is not _LEFT_OUT}
-    if isinstance(value, list):
-        return [item for item in (fill(item, values) for item in value) if item is not _LEFT_OUT]
-    return value
+def _with_samples(text: bytes, pointer: str, template: Template, samples: Mapping[str, bytes]) -> bytes | None:
+    """Replaces the placeholders in one JSON value of a template's graph with sample values.
+
+    `pointer` is the value's location in the graph. Returns None if the value is a placeholder that has no sample.
+    """
+    match = _PLACEHOLDER.search(text)
+    if match is None:
+        return text
+    if match.start() == 0:
+        name, field = _decode_name(match[1]), f"/graph{pointer}"
+        if name not in template.parameters:
+            raise InvalidError(
+                f"the graph uses the undeclared parameter {name[:200]!r}. Add it to the template's parameters",
+                code="unknown_parameter",
+                field=field,
+            )
+        if not _IN_TASK_DATA.match(pointer) and template.parameters[name].type in ("any", "object", "array"):
+            raise InvalidError(
+                f"the parameter {name[:200]!r} is used outside task_data, so it must be declared as string, integer, "
+                "number or boolean",
+                field=field,
+            )
+        return samples.get(name, b'"any"' if _TASK_TYPE.fullmatch(pointer) else None)
+    if text.startswith(b"["):
+        items = enumerate(json_pieces.items(text))
+        filled = (_with_samples(bytes(item), f"{pointer}/{position}", template, samples) for position, item in items)
+        return b"[%b]" % b",".join([item for item in filled if item is not None])
+    members = []
+    for name, raw in turns.paced(json_pieces.members(text).items()):
+        if (value := _with_samples(bytes(raw), _below(pointer, name), template, samples)) is not None:
+            members.append(b"%b:%b" % (msgspec.json.encode(name), value))
+    return b"{%b}" % b",".join(members)
 
 
-def _named(value: Any) -> str | None:
-    if isinstance(value, dict) and len(value) == 1 and isinstance(name := value.get(PLACEHOLDER), str):
-        return name
-    return None
-
-
-def _step(name: str) -> str:
-    """A name as a step of a JSON pointer."""
-    return name.replace("~", "~0").replace("/", "~1")
+def _below(pointer: str, name: str) -> str:
+    return f"{pointer}/{step(name[:255])}"

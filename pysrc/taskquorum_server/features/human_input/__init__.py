@@ -1,1 +1,1 @@
-"""Questions to people, signals and negotiations."""
+"""Endpoints for questions to people, signals and negotiations."""

@@ -1,4 +1,4 @@
-"""Shapes of questions and negotiations, for OpenAPI."""
+"""Response schemas for questions and negotiations, used for OpenAPI."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 
 class Question(Struct):
-    """What a task in `input_required` waits for. `otherwise` counts when nobody has answered by the deadline."""
+    """A question for a person, or a wait for a signal. `otherwise` is used as the answer if nobody answers by the deadline."""
 
     name: str
     prompt: str | None
@@ -18,6 +18,10 @@ class Question(Struct):
     asked_at: datetime
     deadline: datetime | None
     otherwise: Any = UNSET
+    id: int | UnsetType = UNSET
+    """The question's id, which is unique within the task. It is absent only in `waits_for`, for a question asked through
+    `/suspend`.
+    """
 
 
 class Answer(Struct, rename={"source": "from"}):
@@ -32,7 +36,7 @@ class SignalSent(Struct):
 
 
 class Call(Struct):
-    """A task that the agent could do and is asked to bid for. `task_data` is null when it is larger than 64 KiB."""
+    """A call for bids on a task that the agent could run. `task_data` is null if it is larger than 64 KiB."""
 
     task_id: str
     round: int
@@ -47,7 +51,9 @@ class Call(Struct):
 
 
 class BidShown(Struct):
-    """`trust` is what the bid was weighed with; `forfeited` why the award passed on from it."""
+    """An agent's bid. `trust` is the weight given to the bid, and `forfeited` is the reason why the bid lost an award that it had
+    won.
+    """
 
     agent_id: str
     round: int
@@ -60,7 +66,7 @@ class BidShown(Struct):
 
 
 class Negotiation(Struct):
-    """Bids of a round that goes on are sealed: only their number is shown."""
+    """A task's negotiation. Bids in the current round are sealed, so only their number is shown."""
 
     task_id: str
     state: Literal["bidding", "offer_wanted", "awarded", "ended"]

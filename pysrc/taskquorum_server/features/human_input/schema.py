@@ -1,4 +1,4 @@
-"""Bodies of the calls by which a task asks a person, and a person offers another deadline."""
+"""Request bodies for asking a person a question and for offering a new deadline."""
 
 from __future__ import annotations
 
@@ -9,18 +9,26 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 from taskquorum_server.http.field_types import Costs, Epoch, Moment, Name, Text
 
 
-class SuspendBody(Struct, forbid_unknown_fields=True):
-    """A question for a person (`prompt`, and `schema` for the answer: docs/people.md), or a `signal` to wait for. Answers are
-    kept under `name`. Without one by the `deadline` the task fails (`input_timeout`), or goes on with `otherwise`."""
+class QuestionBody(Struct, forbid_unknown_fields=True, kw_only=True):
+    """A question for a person, or a wait for a signal (docs/guides/approvals.md).
 
-    agent_id: Name
-    epoch: Epoch
+    A question has a `prompt` and optionally a `schema` for the answer. A wait has a `signal`. If there is no answer by the
+    `deadline`, the task continues with the value of `otherwise`, or fails with `input_timeout` if that is not set.
+    """
+
     name: Annotated[str, Meta(max_length=255)] = ""
     prompt: Text = ""
     schema: Raw | UnsetType = UNSET
     deadline: Moment | UnsetType = UNSET
     otherwise: Raw | UnsetType = UNSET
     signal: Annotated[str, Meta(max_length=255)] = ""
+
+
+class SuspendBody(QuestionBody):
+    """A question that ends the attempt, sent by an agent that does not record steps. The answer is stored under `name`."""
+
+    agent_id: Name
+    epoch: Epoch
     checkpoint: Raw | UnsetType = UNSET
     cost: Costs = {}
 

@@ -1,1 +1,1 @@
-"""Locks."""
+"""Endpoints for distributed locks."""

@@ -1,4 +1,4 @@
-"""Calls on locks."""
+"""Routes for locks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from taskquorum_server.http.route_table import OF_TENANT, PAGE, queries, route
 
 ROUTES: Final = (
     route(
-        "acquire_lock", "POST", "/locks/{name}/acquire", handlers.acquire, "Acquire a lock, or wait for it (docs/locks.md)",
+        "acquire_lock", "POST", "/locks/{name}/acquire", handlers.acquire,
+        "Acquire a lock, or wait for it (docs/guides/locks.md)",
         "state", {200: schema.LockGranted}, query=OF_TENANT, body=schema.LockAcquire, body_required=True, permission=SHARES,
     ),
     route(
@@ -20,10 +21,10 @@ ROUTES: Final = (
     ),
     route(
         "release_lock", "POST", "/locks/{name}/release", handlers.release, "Release a lock", "state",
-        {200: schema.LockReleased}, query=OF_TENANT, body=schema.LockToken, body_required=True, permission=SHARES,
+        {200: schema.LockReleased}, query=OF_TENANT, body=schema.LockRelease, body_required=True, permission=SHARES,
     ),
     route(
-        "get_lock", "GET", "/locks/{name}", handlers.get, "Get a lock: its holders and waiters",
+        "get_lock", "GET", "/locks/{name}", handlers.get, "Get a lock with its holders and waiters",
         "state", {200: schema.Lock}, query=queries(query.TENANT, query.CONSISTENCY), permission=LOOKS,
     ),
     route(

@@ -1,4 +1,4 @@
-"""Shapes of what the calls on locks carry and answer."""
+"""Request and response schemas for locks."""
 
 from __future__ import annotations
 
@@ -18,16 +18,23 @@ from taskquorum_server.http.field_types import (
 )
 
 TTL_MS_DEFAULT = 30_000
-"""How long a lock is held without being renewed, if its owner has a name and says nothing else."""
+"""Default time to live of a lock that has a named owner."""
 
 TtlMs = Annotated[int, Meta(ge=LOCK_TTL_MS_MIN, le=LOCK_TTL_MS_MAX)]
 Token = AgentEpoch
+Keep = Literal["attempt", "waits", "retries"]
 
 
 class LockAcquire(Struct, forbid_unknown_fields=True):
-    """Who asks: `owner`, a name that nobody else uses, or a task's attempt (`task_id`, `epoch`), whose lock ends with it and
-    needs no `ttl_ms`. With `order: priority` those of a higher one go first: a task's own, or `priority`. With `policy:
-    wound` the lock is taken from younger owners."""
+    """A request for a lock.
+
+    The owner is either a unique name in `owner`, or an attempt of a task (`task_id` and `epoch`). An attempt's lock is released
+    when the attempt ends and needs no `ttl_ms`. With `order: priority`, waiters with a higher priority go first, using the task's
+    priority or the `priority` field. With `policy: wound`, the lock is taken away from younger owners.
+
+    With `keep: waits`, a task keeps the lock while it is suspended between attempts. With `keep: retries`, it also keeps it after
+    a failed or lost attempt. `yields` allows the server to revoke a waiting attempt when its slot is needed.
+    """
 
     owner: Name | UnsetType = UNSET
     task_id: Uuid | UnsetType = UNSET
@@ -38,10 +45,15 @@ class LockAcquire(Struct, forbid_unknown_fields=True):
     order: Literal["fifo", "priority"] = "fifo"
     priority: Priority = 0
     policy: Literal["wait", "wound"] = "wait"
+    keep: Keep = "attempt"
+    yields: bool = False
 
 
 class LockToken(Struct, forbid_unknown_fields=True):
-    """`owner` (or `task_id` and `epoch`) is only needed where several share the lock under one token."""
+    """Identifies a held lock by its token.
+
+    `owner` (or `task_id` and `epoch`) is needed only if several holders share the token.
+    """
 
     token: Token
     owner: Name | UnsetType = UNSET
@@ -49,12 +61,25 @@ class LockToken(Struct, forbid_unknown_fields=True):
     epoch: Epoch | UnsetType = UNSET
 
 
+class LockRelease(LockToken, forbid_unknown_fields=True):
+    """With `keep`, a lock that was acquired with `keep` stays reserved for the task until it is acquired or released again."""
+
+    keep: bool = False
+
+
 class LockGranted(Struct):
-    """The token is larger than that of every grant before. `expires_in_ms` is null for as long as the attempt."""
+    """A granted lock.
+
+    `token` is larger than the token of every earlier grant. `expires_in_ms` is null if the lock lasts as long as the attempt. If
+    the request asked to keep the lock and the cluster supports that, `keep` is the mode in effect, which is `attempt` for a task
+    that has opted out. `kept` is true if the task has held the lock continuously since an earlier attempt.
+    """
 
     token: int
     expires_in_ms: int | None
     revision: int
+    keep: Keep | UnsetType = UNSET
+    kept: bool | UnsetType = UNSET
 
 
 class LockReleased(Struct):
@@ -69,10 +94,18 @@ class _Owner(Struct):
 
 
 class LockHolder(_Owner, kw_only=True):
+    """A holder of a lock.
+
+    `keep` and `kept` are as in the grant. `suspended` is true if the task holds the lock between attempts.
+    """
+
     token: int
     mode: Literal["exclusive", "shared"]
     granted_at: datetime
     expires_in_ms: int | None
+    keep: Keep | UnsetType = UNSET
+    kept: bool | UnsetType = UNSET
+    suspended: bool | UnsetType = UNSET
 
 
 class LockWaiting(_Owner, kw_only=True):
@@ -82,7 +115,7 @@ class LockWaiting(_Owner, kw_only=True):
 
 
 class Lock(Struct):
-    """Without holders: free. The queue is in the order of turns."""
+    """A lock. It is free if it has no holders. `queue` lists the waiters in the order in which they will get it."""
 
     name: str
     tenant: str
@@ -92,7 +125,7 @@ class Lock(Struct):
 
 
 class LockList(Struct):
-    """Locks that somebody has, by name."""
+    """Held locks, ordered by name."""
 
     items: list[Lock]
     next_cursor: str | None

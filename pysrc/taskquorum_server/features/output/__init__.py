@@ -1,1 +1,1 @@
-"""Output that attempts stream to watchers, in the memory of the leader and beside the log (docs/output.md)."""
+"""Streams task output to watchers. Output is kept in the leader's memory, not in the Raft log (docs/guides/streaming.md)."""

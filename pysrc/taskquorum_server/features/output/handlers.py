@@ -1,70 +1,144 @@
-"""A task's output: written by the attempt that holds it, watched by anybody who may read its logs. Other nodes than the leader
-pass both on."""
+"""Handlers that write and watch a task's output, and that follow a task.
+
+Only the attempt that holds the task can write. Anyone who may read the task's logs can watch. Nodes other than the leader forward
+both kinds of request.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.output import WRITE_BYTES_MAX
+from taskquorum.common.output import EVENT_BYTES_MAX, WRITE_BYTES_MAX
 from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
 from taskquorum.errors import InvalidError, UnavailableError
 from taskquorum_server.features.output.cursor import CHUNK_BYTES_MAX, Cursor
-from taskquorum_server.features.output.schema import OutputAnswer, OutputBody
-from taskquorum_server.features.output.service import HELD, STALE, TaskFacts
-from taskquorum_server.features.tasks.waits import unknown_task
+from taskquorum_server.features.output.follow_cursor import FollowCursor
+from taskquorum_server.features.output.schema import CustomEvent, OutputAnswer, OutputBody, OutputEvent, OutputWrite, StepWait
+from taskquorum_server.features.output.service import HELD, STALE, OutputService, TaskFacts
+from taskquorum_server.features.output.store import TaskOutput
+from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http import leader_proxy
+from taskquorum_server.http.blob_references import shown
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.streams import EventStream
+from taskquorum_server.turns import paced
 
 _body: Final = msgspec.json.Decoder(OutputBody)
+_SKIPPED_BYTES: Final = 64
+"""Output that is skipped without producing a message counts as this many bytes of the chunk size limit. Otherwise, skipping a lot
+of output could block the event loop.
+"""
 
 
-def write(call: Call) -> None:
-    """Each write is answered by itself; none is a command."""
-    if not call.services.node.is_leader:
+def write(call: Call, output: OutputService) -> None:
+    """Stores a batch of output writes and returns a separate outcome for each. Writes do not go through the Raft log."""
+    if not call.node.is_leader:
         leader_proxy.forward_to_leader(call, keep_alive=True)
         return
     agent_id, writes = call.name("id"), call.decode(_body).writes
     for position, one in enumerate(writes):
-        if len(one.text.encode()) > WRITE_BYTES_MAX:
-            raise InvalidError(f"at most {WRITE_BYTES_MAX} bytes", field=f"/writes/{position}/text")
-    node, term = call.services.node, call.services.node.term
-    take = partial(call.services.output.write, call.tenant, agent_id)
+        _check(one, f"/writes/{position}")
+    node, term = call.node, call.node.term
+    take = partial(output.write, call.tenant, agent_id)
     written = [take(one) for one in writes]
 
     def answer() -> None:
         if not node.is_leader or node.term != term:
-            raise UnavailableError("this node no longer leads", code="no_leader", retry_after_s=1)
+            raise UnavailableError(
+                "the output was not accepted because this node is no longer the leader. Retry the request",
+                code="no_leader",
+                retry_after_s=1,
+            )
         items = [take(one) if first is STALE else first for one, first in zip(writes, written, strict=True)]
-        call.services.output.writes_refused += items.count(STALE)
+        output.writes_refused += items.count(STALE)
         call.object(OutputAnswer(items))
 
     if STALE in written or any(one.last for one in writes):
-        # Nothing is sent again after either answer. A deposed leader may not know yet that it is; and one that leads may not
-        # have applied the task yet, which the agent has from a follower.
+        # The agent never resends a write that was its last or was rejected as stale, so this response must be right. Confirm with
+        # a read index first. This node may have lost leadership without noticing, or may not yet have applied an assignment that
+        # the agent received from a follower.
         node.await_read_index(answer, call.fail)
     else:
         answer()
 
 
-def watch(call: Call) -> None:
-    """Streams what is kept, or what follows `Last-Event-ID`, until the task has settled; the last event is `end`."""
+def _check(write: OutputWrite, place: str) -> None:
+    text = write.text.encode()
+    if len(text) > WRITE_BYTES_MAX:
+        raise InvalidError(
+            f"the text of one write must have at most {WRITE_BYTES_MAX} bytes, got {len(text)}", field=f"{place}/text"
+        )
+    before = -1
+    for position, span in enumerate(write.spans):
+        index = span.offset - write.offset
+        if not before < index < len(text) or text[index] & 0xC0 == 0x80:
+            detail = (
+                "spans must be in ascending order and start at a character boundary within the text, got the offset "
+                f"{span.offset}"
+            )
+            raise InvalidError(detail, field=f"{place}/spans/{position}/offset")
+        before = index
+    for position, event in enumerate(paced(write.events)):
+        _check_event(event, f"{place}/events/{position}/data")
+
+
+def _check_event(event: OutputEvent, field: str) -> None:
+    if len(data := event.data.encode()) > EVENT_BYTES_MAX:
+        raise InvalidError(f"the data of an event must have at most {EVENT_BYTES_MAX} bytes, got {len(data)}", field=field)
+    try:
+        msgspec.json.decode(data, type=CustomEvent if event.type == "custom" else StepWait)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidError(f"the data does not fit an event of the type {event.type}: {error}", field=field) from None
+
+
+def watch(call: Call, output: OutputService) -> None:
+    """Streams a task's retained output, or the output after `Last-Event-ID`, until the task has settled.
+
+    The last event is `end`.
+    """
     task_id, cursor = call.task_id(), Cursor.after(call.request.headers.get("last-event-id"))
-    output = call.services.output
+    _stream(
+        call, output, task_id, cursor, "Last-Event-ID", lambda facts: _Watcher(call, output, uuid_bytes(task_id), facts, cursor)
+    )
+
+
+def follow(call: Call, output: OutputService) -> None:
+    """Streams a task's text, custom events, questions and waits, and finally its result, as server-sent events.
+
+    The stream resumes after `Last-Event-ID`, or else after `after`. The last event is `end`.
+    """
+    task_id, header = call.task_id(), call.request.headers.get("last-event-id")
+    field = "Last-Event-ID" if header else "after"
+    cursor = FollowCursor.resuming(header or call.query.get("after"), field)
+    _stream(call, output, task_id, cursor, field, lambda facts: _Follower(call, output, uuid_bytes(task_id), facts, cursor))
+
+
+def _stream(
+    call: Call, output: OutputService, task_id: str, cursor: Cursor, field: str, watcher: Callable[[TaskFacts], _Watcher]
+) -> None:
+    """Starts an output stream if this node is the leader, and otherwise relays the stream from the leader.
+
+    `field` is the header or parameter that gave the start position. It is used in error messages.
+    """
 
     def begin() -> None:
         facts = output.facts(uuid_bytes(task_id))
         if facts is None or call.tenant not in (None, facts.tenant):
             raise unknown_task()
         if cursor.attempt > facts.attempts + 1:
-            raise InvalidError(f"the task has had {facts.attempts} attempts", field="Last-Event-ID")
-        if call.services.node.is_leader:
+            raise InvalidError(
+                f"{field} refers to attempt {cursor.attempt}, but the task has had only {facts.attempts} attempts. "
+                f"Reconnect without the {'parameter' if field == 'after' else 'header'}",
+                field=field,
+            )
+        if call.node.is_leader:
             output.note_caught_up()
-            _Watcher(call, uuid_bytes(task_id), facts, cursor).begin()
+            watcher(facts).begin()
         else:
             leader_proxy.relay_from_leader(call, lambda stream: output.add_stream(stream, facts.tenant), output.remove_stream)
 
@@ -72,12 +146,15 @@ def watch(call: Call) -> None:
 
 
 class _Watcher:
-    """One stream at the leader. It has a position and no queue: a slow one falls behind what is kept, and gets a gap."""
+    """Streams a task's output to one client. It runs on the leader.
 
-    def __init__(self, call: Call, task_id: bytes, facts: TaskFacts, cursor: Cursor) -> None:
-        self._node, self._term = call.services.node, call.services.node.term
-        self._state = call.services.state
-        self._output = call.services.output
+    Nothing is queued per client. If a client is so slow that its next text has been evicted, it receives a gap message instead.
+    """
+
+    def __init__(self, call: Call, output: OutputService, task_id: bytes, facts: TaskFacts, cursor: Cursor) -> None:
+        self._node, self._term = call.node, call.node.term
+        self._state = call.state
+        self._output = output
         self._task_id = task_id
         self._facts = facts
         self._cursor = cursor
@@ -87,35 +164,48 @@ class _Watcher:
             SSE,
             self._read,
             ended=lambda: self._output.remove_stream(self._stream),
-            subscribe=lambda wake: self._output.subscribe(task_id, wake),
+            subscribe=self._subscribe,
         )
 
     def begin(self) -> None:
         self._output.add_stream(self._stream, self._facts.tenant)
         self._stream.begin()
 
+    def _subscribe(self, wake: Callable[[int], None]) -> Callable[[], None]:
+        return self._output.subscribe(self._task_id, wake)
+
     def _read(self) -> tuple[list[bytes], bool]:
         if not self._node.is_leader or self._node.term != self._term:
-            self._stream.end()  # The state goes on under another leader, which has the rest of the output.
+            self._stream.end()  # Another node is now the leader and has the rest of the output.
             return [], False
         facts = self._current_facts()
         task = self._output.store.task(self._task_id)
         if task is not None and (task.tenant, task.created_at) != (facts.tenant, facts.created_at):
             task = None
-        ended = facts.attempts - (STATUSES.index(facts.status) in HELD)
-        messages, self._first, size = self._first, [], 0
-        while (message := self._cursor.advance(task, ended, self._sent_nothing)) is not None:
-            messages.append(message)
-            size += len(message)
-            if size >= CHUNK_BYTES_MAX:
-                return messages, True
-        if facts.status not in SETTLED_STATUSES:
+        messages, self._first = self._first, []
+        return self._read_task(task, messages)
+
+    def _read_task(self, task: TaskOutput | None, messages: list[bytes]) -> tuple[list[bytes], bool]:
+        if not self._read_output(task, messages):
+            return messages, True
+        if self._facts.status not in SETTLED_STATUSES:
             return messages, False
-        self._stream.end(b"".join([*messages, self._cursor.end(facts.status)]))
+        self._stream.end(b"".join([*messages, self._cursor.end(self._facts.status)]))
         return [], False
 
+    def _read_output(self, task: TaskOutput | None, messages: list[bytes]) -> bool:
+        """Appends output messages up to CHUNK_BYTES_MAX. Returns True if no more output is available for now."""
+        ended, size = self._facts.attempts - (STATUSES.index(self._facts.status) in HELD), 0
+        while (message := self._cursor.advance(task, ended, self._sent_nothing)) is not None:
+            if message:
+                messages.append(message)
+            size += len(message) or _SKIPPED_BYTES
+            if size >= CHUNK_BYTES_MAX:
+                return False
+        return True
+
     def _current_facts(self) -> TaskFacts:
-        """Raises NotFoundError when retention has deleted the task."""
+        """Returns the task's current status and attempts. Raises NotFoundError if retention has deleted the task."""
         _, status, epoch = self._state.task_status(self._task_id)
         if status < 0 or (STATUSES[status], epoch) != (self._facts.status, self._facts.epoch):
             facts = self._output.facts(self._task_id)
@@ -125,9 +215,42 @@ class _Watcher:
         return self._facts
 
     def _sent_nothing(self, attempt: int) -> bool:
-        """Whether the attempt was assigned while this node led and had forgotten nothing. Where the timeline has lost
-        assignments an earlier event stands in, which errs towards a gap."""
+        """Returns whether an attempt that is missing from the output store certainly wrote no output.
+
+        That is certain if the attempt was assigned after this node became the leader and after the store last dropped a task. Any
+        output would then still be stored. If the task's history no longer includes the assignment, an earlier event is used
+        instead, which may report a gap unnecessarily.
+        """
         events = self._output.timeline(self._task_id)
         assigned = [event.revision for event in events if event.type == "assigned"]
         index = len(assigned) - 1 - (self._facts.attempts - attempt)
         return bool(events) and (assigned[index] if index >= 0 else events[0].revision) > self._output.store.complete_after
+
+
+class _Follower(_Watcher):
+    """Streams a task's output to one client, together with the task's questions, waits and result. It runs on the leader."""
+
+    _cursor: FollowCursor
+
+    def _subscribe(self, wake: Callable[[int], None]) -> Callable[[], None]:
+        ends = (super()._subscribe(wake), self._output.states.subscribe(self._task_id, wake))
+
+        def unsubscribe() -> None:
+            for end in ends:
+                end()
+
+        return unsubscribe
+
+    def _read_task(self, task: TaskOutput | None, messages: list[bytes]) -> tuple[list[bytes], bool]:
+        if (state := self._output.states.get(self._task_id)) is None:
+            raise unknown_task()
+        if (state.status, state.epoch) != (self._facts.status, self._facts.epoch):
+            return messages, True  # The task changed since its status was read, so ask to be called again.
+        messages += self._cursor.before_output(state, task)
+        if not self._read_output(task, messages):
+            return messages, True
+        messages += self._cursor.after_output(state, task)
+        if state.end is None or (cost := self._output.states.cost(self._task_id)) is None:
+            return messages, False
+        self._stream.end(shown(b"".join([*messages, self._cursor.last({**state.end, **cost})]), {}))
+        return [], False

@@ -1,7 +1,9 @@
-"""Output at one node: fenced writes into the store, and the watchers that they wake. Belongs to the event loop's thread.
+"""Accepts output writes on one node and wakes their watchers. Use it only from the event loop's thread.
 
-What always holds: a write is taken only while this node's state says that its attempt holds the task. Watchers read the same
-state, so nothing is written behind the end of a stream. A stream lasts no longer than the term in which it began.
+Invariants:
+* A write is accepted only while this node's state shows that its attempt holds the task. Watchers read the same state, so no
+  output is written after a stream has ended.
+* A stream never outlives the Raft term in which it started.
 """
 
 from __future__ import annotations
@@ -15,25 +17,30 @@ from typing import Final
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.output import NO_STEP, REPLAYED, Event, Run
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import BusyError
 from taskquorum_server.features.output.schema import OutputWrite, OutputWritten
 from taskquorum_server.features.output.store import AttemptOutput, OutputStore, TaskOutput
-from taskquorum_server.http.streams import Endable
+from taskquorum_server.features.output.task_states import HELD_STATUSES, TaskStates
+from taskquorum_server.http.lifetime import Endable
 from taskquorum_server.node.node import Node
 
-HELD: Final = frozenset(map(STATUSES.index, ("assigned", "running", "cancelling")))
+HELD: Final = frozenset(map(STATUSES.index, HELD_STATUSES))
 EARLY_MS: Final = 20
-"""Pause for an attempt that has begun before its assignment is applied here, as one that was fetched ahead has."""
+"""Retry delay for a write that arrives before this node has applied the attempt's assignment, as happens with prefetched tasks.
+"""
 TENANT_WATCHERS_MAX: Final = 1_000
 NODE_WATCHERS_MAX: Final = 4_000
-"""Streams at one node, which at the leader includes those that others relay; beyond either 429."""
+"""Maximum number of output streams per node. On the leader this includes streams relayed by other nodes. Further watchers get a
+429.
+"""
 TERM_CHECK_S: Final = 0.5
 STALE: Final = OutputWritten("stale_epoch")
 
 
 class TaskFacts(msgspec.Struct):
-    """What output needs of a task's object."""
+    """The fields of a task that output streaming needs."""
 
     tenant: str
     created_at: str
@@ -58,18 +65,23 @@ _decode_timeline: Final = msgspec.json.Decoder(list[TimelineEvent]).decode
 _decode_holder: Final = msgspec.json.Decoder(_Holder).decode
 
 
+def _run(step: str, start: int) -> Run:
+    return Run(step, start) if step or (step, start) == REPLAYED else NO_STEP
+
+
 class OutputService:
-    """Only the leader's store is written; every node counts its streams."""
+    """The output store and streams of one node. Only the leader's store receives writes, but every node limits its streams."""
 
     def __init__(self, node: Node, loop: AbstractEventLoop) -> None:
         self.store = OutputStore()
         self._node = node
         self._loop = loop
+        self.states = TaskStates(node, loop)
         self._wakers: dict[bytes, set[Callable[[int], None]]] = {}
         self._written: set[bytes] = set()
-        """Tasks whose watchers are woken, once, at the end of this iteration of the loop."""
+        """Tasks with new output. Their watchers are woken once, at the end of the current event loop iteration."""
         self._streams: dict[Endable, tuple[str, tuple[str | None, int]]] = {}
-        """With their tenant, and the leader and term in which they began."""
+        """The open streams, each with its tenant and with the leader and term under which it started."""
         self._tenant_streams: Counter[str] = Counter()
         self._timer: TimerHandle | None = None
         self.writes_refused = self._deferred = 0
@@ -85,31 +97,38 @@ class OutputService:
         }
 
     def on_elected(self) -> None:
-        """Attempts that were assigned until now may have written to another node."""
+        """Records that output may be missing after this node was elected, because running attempts sent their earlier output to
+        the previous leader.
+        """
         self.store.complete_after = math.inf
-        if self._node.term == 1:  # It has no predecessor.
+        if self._node.term == 1:  # The first leader has no predecessor.
             self.note_caught_up()
         else:
-            self._node.await_read_index(self.note_caught_up, lambda _: None)  # After a failure the first watcher does it.
+            # A failed read index can be ignored, because `note_caught_up` is also called whenever a client opens an output
+            # stream.
+            self._node.await_read_index(self.note_caught_up, lambda _: None)
 
     def note_caught_up(self) -> None:
-        """This node leads, and has applied all that its predecessors committed."""
+        """Records that this node is the leader and has applied every entry that earlier leaders committed."""
         if self.store.complete_after == math.inf:
             self.store.complete_after = self._node.native.task_status(bytes(16))[0]
 
     def facts(self, task_id: bytes) -> TaskFacts | None:
-        """Reads the whole task with its data: once an attempt, not once a write."""
+        """Returns a task's tenant, creation time, status, epoch and number of attempts.
+
+        This reads the whole task including its data, so call it once per attempt and not for every write.
+        """
         _, text = self._node.native.task(task_id, False, False)
         return None if text is None else _decode_facts(text)
 
     def timeline(self, task_id: bytes) -> list[TimelineEvent]:
-        """The submit is its first event; empty for an unknown task."""
+        """Returns the task's events, starting with its submit. The list is empty for an unknown task."""
         return _decode_timeline(self._node.native.task_events(task_id)[1] or b"[]")
 
     # ---- writes ---------------------------------------------------------------------------------
 
     def write(self, tenant: str | None, agent_id: str, write: OutputWrite) -> OutputWritten:
-        """`tenant` is the caller's, None for all: another tenant's task is answered as one that does not exist."""
+        """Stores one write. `tenant` is the caller's tenant, or None for all. Another tenant's task is treated as nonexistent."""
         task_id = uuid_bytes(write.task_id)
         revision, status, epoch = self._node.native.task_status(task_id)
         owner = self._node.native.task_budget(task_id)[0]
@@ -120,23 +139,32 @@ class OutputService:
         if task is None or write.epoch != epoch:
             return STALE
         attempt, now = next(reversed(task.attempts.values())), self._loop.time()
-        if write.size > attempt.size or write.last:  # A request that was overtaken takes nothing back.
+        if write.size > attempt.size or write.last:  # A request that arrives out of order must not shrink the size.
             attempt.size, attempt.is_final = max(attempt.size, write.size), write.last
-        if write.text and write.offset <= max(attempt.tail.end, write.oldest):
+        attempt.event_count = max(attempt.event_count, write.event_count)
+        tail = attempt.tail
+        continues = write.offset <= max(tail.end, write.oldest) and write.first_event <= max(tail.events.end, write.oldest_event)
+        if continues and (write.text or write.events or write.first_event > tail.events.end):
             if wait_s := self.store.wait_s(task, now):
                 return self._defer(math.ceil(wait_s * 1000))
-            self.store.write(task, attempt, write.offset, write.text.encode(), now)
+            spans = [(span.offset, _run(span.step, span.run)) for span in write.spans]
+            events = [Event(one.type, one.data.encode(), one.offset, _run(one.step, one.run)) for one in write.events]
+            self.store.write(task, attempt, write.offset, write.text.encode(), now, spans, write.first_event, events)
         if task_id in self._wakers and task_id not in self._written:
             self._written.add(task_id)
             self._loop.call_soon(self._wake, task_id)
-        return OutputWritten("ok", attempt.tail.end)
+        return OutputWritten("ok", tail.end, event_count=tail.events.end if write.event_count else msgspec.UNSET)
 
     def _held(self, task_id: bytes, tenant: str, agent_id: str, write: OutputWrite, revision: int) -> TaskOutput | None:
-        """The task's output, whose newest attempt is the writer's; None when that is another."""
+        """Checks that the agent that sent `write` holds the task, and returns the task's stored output, or None if it does not.
+
+        The agent's attempt is added to the stored output if it is new.
+        """
         task = self.store.task(task_id)
         if task is not None and task.tenant == tenant:
             newest = next(reversed(task.attempts.values()))
-            # What is kept may be of an earlier task with this id: the first write of an attempt finds that out.
+            # A task id can be reused after the task is deleted, so the stored output may be from an earlier task. On an attempt's
+            # first write, compare the creation times to rule that out.
             if (newest.epoch, newest.agent_id) == (write.epoch, agent_id) and (
                 write.offset > write.oldest or any(first.at == task.created_at for first in self.timeline(task_id)[:1])
             ):
@@ -162,7 +190,7 @@ class OutputService:
     # ---- watchers -------------------------------------------------------------------------------
 
     def subscribe(self, task_id: bytes, wake: Callable[[int], None]) -> Callable[[], None]:
-        """Calls back after each write and each change of the task, until the returned function is called."""
+        """Calls `wake` after each write and each change of the task, until the returned function is called."""
         unwatch = self._node.watch_task(task_id, wake)
         self._wakers.setdefault(task_id, set()).add(wake)
 
@@ -176,9 +204,13 @@ class OutputService:
         return unsubscribe
 
     def add_stream(self, stream: Endable, tenant: str) -> None:
-        """Raises BusyError beyond the limits."""
+        """Registers a stream. Raises BusyError if the node or the tenant has too many."""
         if len(self._streams) >= NODE_WATCHERS_MAX or self._tenant_streams[tenant] >= TENANT_WATCHERS_MAX:
-            raise BusyError("as many watch output as this node or the tenant may have", retry_after_s=1)
+            raise BusyError(
+                f"too many output streams are open (at most {TENANT_WATCHERS_MAX} per tenant and {NODE_WATCHERS_MAX} per "
+                "node). Close some streams, or retry later",
+                retry_after_s=1,
+            )
         self._streams[stream] = (tenant, (self._node.leader, self._node.term))
         self._tenant_streams[tenant] += 1
         self._timer = self._timer or self._loop.call_later(TERM_CHECK_S, self._check_term)
@@ -190,7 +222,10 @@ class OutputService:
                 del self._tenant_streams[known[0]]
 
     def _check_term(self) -> None:
-        """A leader that is deposed or hangs closes no connection: its watchers resume at the next one."""
+        """Closes the output streams that were opened under an earlier leader or term, so that their clients reconnect.
+
+        A former leader that is hung or partitioned would not close them itself.
+        """
         for stream, (_, began) in list(self._streams.items()):
             if began != (self._node.leader, self._node.term):
                 stream.end()

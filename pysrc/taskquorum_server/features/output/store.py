@@ -1,26 +1,31 @@
-"""The output that a node keeps in memory. Pure bookkeeping: times and revisions come in as arguments.
+"""Keeps task output in memory. This module does no I/O; times and revisions are passed in as arguments.
 
-What always holds:
+Invariants:
 
-* A task, a tenant and the node keep at most their bytes. A full tenant evicts its own text, of the task that was written longest
-  ago first; a full node evicts that of the tenant that has most.
-* The sizes of an attempt outlive its text, so that a gap has a size. When they are forgotten too, `complete_after` or the task's
-  `forgotten_attempt` says so.
+* Each task, each tenant and the node stay within their byte limits. A tenant over its limit evicts text from its least recently
+  written task. A node over its limit evicts from the tenant that has the most text.
+* The records of which step wrote which text count against the limits of the tenant and the node, but not of the task. A task
+  therefore keeps the same amount of text with or without steps.
+* An attempt's output size is kept after its text is evicted, so that clients can be told how many bytes they missed. When the
+  size is dropped too, `complete_after` or the task's `forgotten_attempt` records that.
 """
 
 from __future__ import annotations
 
 import math
 from collections import OrderedDict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from taskquorum.common.output import OUTPUT_BYTES_MAX, Tail
+from taskquorum.common.output import OUTPUT_BYTES_MAX, Event, Span, Tail
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Beyond a rate a write is deferred; beyond a size the oldest is dropped. A second's bytes may come at once."""
+    """Output limits. A write over a rate limit is deferred, with a burst of one second. Over a size limit, the oldest output is
+    dropped.
+    """
 
     task_bytes: int = OUTPUT_BYTES_MAX
     tenant_bytes: int = 16 << 20
@@ -42,9 +47,11 @@ class AttemptOutput:
     agent_id: str
     tail: Tail = field(default_factory=Tail)
     size: int = 0
-    """Bytes that the agent has said it has; not all may have come."""
+    """Number of bytes that the agent reports having emitted. Some may not have arrived."""
+    event_count: int = 0
+    """Number of events that the agent reports having emitted."""
     is_final: bool = False
-    """`size` is all that the attempt emitted."""
+    """True once the attempt has stopped emitting, so that `size` is final."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,22 +59,24 @@ class TaskOutput:
     task_id: bytes
     tenant: str
     created_at: str
-    """Tells it from a later task with the same id."""
+    """The task's creation time, which distinguishes it from a later task with the same id."""
     attempts: dict[int, AttemptOutput] = field(default_factory=dict)
-    """By number, in order."""
+    """The attempts by number, in ascending order."""
     forgotten_attempt: int = 0
-    """The newest whose sizes were dropped."""
+    """The number of the newest attempt that has been dropped from the store entirely, or 0 if none has."""
     revision: int = 0
-    """Of the state when its newest attempt first wrote."""
+    """The state's revision at the first write of the task's newest attempt."""
     bytes: int = 0
     paid_until: float = 0.0
-    """The time by which its rate allows what was written (GCRA)."""
+    """State of the task's output rate limit (GCRA): the time by which all bytes written so far would have been sent at the
+    allowed rate.
+    """
 
 
 @dataclass(slots=True)
 class _Tenant:
     tasks: OrderedDict[bytes, TaskOutput] = field(default_factory=OrderedDict)
-    """Written longest ago first."""
+    """The tenant's tasks, least recently written first."""
     with_text: OrderedDict[bytes, TaskOutput] = field(default_factory=OrderedDict)
     bytes: int = 0
     attempts: int = 0
@@ -75,7 +84,7 @@ class _Tenant:
 
 
 class OutputStore:
-    """All tasks' output at one node."""
+    """The output of all tasks on one node."""
 
     def __init__(self, limits: Limits = Limits()) -> None:
         self._limits = limits
@@ -85,7 +94,9 @@ class OutputStore:
         self._paid_until = 0.0
         self.bytes = self.bytes_received = self.bytes_evicted = 0
         self.complete_after: float = math.inf
-        """An attempt that was assigned after this revision and is not here has sent nothing."""
+        """Revision after which the store is complete. If an attempt was assigned later and is not in the store, it has written no
+        output.
+        """
 
     def task(self, task_id: bytes) -> TaskOutput | None:
         return self._tasks.get(task_id)
@@ -93,7 +104,7 @@ class OutputStore:
     def open(
         self, task_id: bytes, tenant: str, created_at: str, number: int, attempt: AttemptOutput, revision: int
     ) -> TaskOutput:
-        """Adds the task's newest attempt, unless it is here."""
+        """Adds the task's newest attempt to the store, unless it is already there."""
         task = self._tasks.get(task_id)
         if task is not None and (task.tenant, task.created_at) != (tenant, created_at):
             self._forget(task)
@@ -119,20 +130,31 @@ class OutputStore:
         return task
 
     def wait_s(self, task: TaskOutput, now: float) -> float:
-        """After how long the task may write more; 0 for now."""
+        """Returns the number of seconds until the rate limits allow the task to write again, or 0."""
         return max(0.0, max(task.paid_until, self._tenants[task.tenant].paid_until, self._paid_until) - now - BURST_S)
 
-    def write(self, task: TaskOutput, attempt: AttemptOutput, offset: int, text: bytes, now: float) -> None:
-        """Adds text; what is here already is passed over."""
-        owner, limits = self._tenants[task.tenant], self._limits
-        task.paid_until = max(task.paid_until, now) + len(text) / limits.task_bytes_per_s
-        owner.paid_until = max(owner.paid_until, now) + len(text) / limits.tenant_bytes_per_s
-        self._paid_until = max(self._paid_until, now) + len(text) / limits.node_bytes_per_s
-        before = len(attempt.tail)
-        attempt.tail.write(offset, text)
+    def write(
+        self,
+        task: TaskOutput,
+        attempt: AttemptOutput,
+        offset: int,
+        text: bytes,
+        now: float,
+        spans: Sequence[Span] = (),
+        first_event: int = 0,
+        events: Sequence[Event] = (),
+    ) -> None:
+        """Appends text and events to an attempt's output, skipping those that are already stored."""
+        owner, limits, size = self._tenants[task.tenant], self._limits, len(text) + sum(event.size for event in events)
+        task.paid_until = max(task.paid_until, now) + size / limits.task_bytes_per_s
+        owner.paid_until = max(owner.paid_until, now) + size / limits.tenant_bytes_per_s
+        self._paid_until = max(self._paid_until, now) + size / limits.node_bytes_per_s
+        before, spans_before = len(attempt.tail), attempt.tail.span_bytes
+        attempt.tail.write(offset, text, spans)
+        attempt.tail.events.write(first_event, events)
         attempt.size = max(attempt.size, attempt.tail.end)
-        self.bytes_received += len(text)
-        self._count(task, size=len(attempt.tail) - before)
+        self.bytes_received += size
+        self._count(task, size=len(attempt.tail) - before, span_bytes=attempt.tail.span_bytes - spans_before)
         owner.tasks.move_to_end(task.task_id)
         owner.with_text[task.task_id] = task
         owner.with_text.move_to_end(task.task_id)
@@ -142,25 +164,25 @@ class OutputStore:
         while (over := self.bytes - limits.node_bytes) > 0:
             self._evict(next(iter(max(self._tenants.values(), key=lambda one: one.bytes).with_text.values())), over)
 
-    def _count(self, task: TaskOutput, size: int = 0, attempts: int = 0) -> None:
+    def _count(self, task: TaskOutput, size: int = 0, attempts: int = 0, span_bytes: int = 0) -> None:
         owner = self._tenants[task.tenant]
         task.bytes += size
-        owner.bytes += size
-        self.bytes += size
+        owner.bytes += size + span_bytes
+        self.bytes += size + span_bytes
         owner.attempts += attempts
         self._attempts += attempts
 
     def _evict(self, task: TaskOutput, size: int) -> None:
-        """Drops so many of the task's oldest bytes, or all that it has."""
+        """Drops up to `size` of the task's oldest bytes."""
         for attempt in task.attempts.values():
             if size <= 0:
                 break
-            before = len(attempt.tail)
+            before, spans_before = len(attempt.tail), attempt.tail.span_bytes
             attempt.tail.trim(max(0, before - size))
             evicted = before - len(attempt.tail)
             size -= evicted
             self.bytes_evicted += evicted
-            self._count(task, size=-evicted)
+            self._count(task, size=-evicted, span_bytes=attempt.tail.span_bytes - spans_before)
         if not task.bytes:
             self._tenants[task.tenant].with_text.pop(task.task_id, None)
 

@@ -1,1 +1,1 @@
-"""Tasks that are submitted at due times."""
+"""Schedules, which submit tasks at recurring times."""

@@ -1,11 +1,11 @@
-"""When schedules are due, and what they submit.
+"""Computes when schedules are due and which task they submit.
 
-What always holds: a due time depends only on the schedule and the previous due time, so every leader computes the same ones; the
-task's id depends on schedule and due time, unless that id is taken.
+A due time depends only on the schedule and the previous due time, so every leader computes the same times. The task's id is
+derived from the schedule and the due time, unless that id is already taken.
 
-Cron expressions are those of Debian's cron, its treatment of daylight saving included: a job at a fixed time that falls into the
-skipped hour runs right after it, one in the repeated hour runs once; with `*` as minute or hour it follows the wall clock, in
-both repeated hours.
+Cron expressions follow Debian's cron, including its handling of daylight saving time. A job at a fixed time in the skipped hour
+runs right after that hour, and a job in the repeated hour runs once. A job with `*` as its minute or hour follows the wall clock
+and runs in both repeated hours.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from taskquorum.errors import InvalidError
 from taskquorum_server.features.documents.schema import Schedule
 from taskquorum_server.http.problems import from_decode
 from taskquorum_server.node.units import wall_us
+from taskquorum_server.turns import paced
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NAMESPACE: Final = uuid.UUID("6f0f5bd2-6c0b-5d67-9c4e-2f2f2f0b6a11")
-"""Of ids made from a schedule and a due time; it never changes."""
+"""The UUID namespace of task ids derived from a schedule and a due time. It must never change."""
 _SINGLE_USE_MEMBERS: Final = ("id", "idempotency_key", "not_before", "deadline")
-"""Members of a submit that can hold for one task only."""
+"""Submit fields that are valid for only one task, and therefore not allowed in a schedule."""
 
 _ALIASES: Final = {
     "@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *", "@monthly": "0 0 1 * *", "@weekly": "0 0 * * 0", "@daily": "0 0 * * *",
@@ -44,14 +45,14 @@ def expression(cron: str) -> str:
     if not text.startswith("@"):
         return text
     if text.lower() not in _ALIASES:
-        raise InvalidError(f"{text[:100]!r} is none of {', '.join(_ALIASES)}", field="/cron")
+        raise InvalidError(f"the cron alias must be one of {', '.join(_ALIASES)}, got {text[:100]!r}", field="/cron")
     return _ALIASES[text.lower()]
 
 
 def next_due_us(schedule: Schedule, after_us: int) -> int:
-    """The first due time after a moment, both in microseconds of wall time; 0 when there is none in the next 50 years.
+    """Returns the first due time after `after_us`, or 0 if there is none in the next 50 years. Times are wall-clock microseconds.
 
-    Raises InvalidError for an invalid expression or an unknown time zone.
+    Raises InvalidError for an invalid cron expression or an unknown time zone.
     """
     if schedule.every_ms is not None:
         step = schedule.every_ms * 1000
@@ -59,34 +60,48 @@ def next_due_us(schedule: Schedule, after_us: int) -> int:
     try:
         zone = ZoneInfo(schedule.timezone)
     except (KeyError, ValueError, OSError):
-        raise InvalidError("not a time zone of the IANA database", field="/timezone") from None
+        raise InvalidError(
+            f"timezone must be an IANA time zone name such as Europe/Berlin, got {schedule.timezone!r}", field="/timezone"
+        ) from None
     after = (_EPOCH + timedelta(microseconds=after_us)).astimezone(zone)
     try:
-        # In a repeated hour the first time found can be the one that has passed.
+        # When clocks go back for daylight saving time, an hour repeats and the first match may be in the past. Skip such matches.
         moments = (wall_us(moment) for moment in CronSim(schedule.cron or "", after))
         return next((at for at in moments if at > after_us), 0)
     except CronSimError as error:
-        raise InvalidError(f"not a cron expression: {error}", field="/cron") from None
+        raise InvalidError(
+            f"{schedule.cron!r} is not a cron expression: {error}. Use five fields (minute, hour, day, month, weekday), "
+            "such as '30 2 * * *'",
+            field="/cron",
+        ) from None
 
 
 def task_id(tenant: str, name: str, due_us: int) -> str:
-    """The id of the task that a schedule submits at a due time: a UUIDv5."""
+    """Returns the UUIDv5 of the task that a schedule submits at a due time."""
     return str(uuid.uuid5(_NAMESPACE, f"{tenant}/{name}/{due_us}"))
 
 
 def task_body(schedule: Schedule, tenant: str, own_id: str | None) -> bytes:
-    """The submit's body of one firing. Raises InvalidError for a member that can hold for one task only."""
+    """Returns the submit body for one run of a schedule. Raises InvalidError for a field that is valid for only one task."""
     try:
         task: dict[str, Any] = _decode_task(schedule.task)
         children = _decode_tasks(task["tasks"]) if "tasks" in task else []
     except msgspec.DecodeError as error:
         raise from_decode(error, "/task") from error
-    for at, item in (("", task), *((f"/tasks/{position}", child) for position, child in enumerate(children))):
+    for position, item in enumerate(paced([task, *children]), -1):
         forbidden = next((name for name in _SINGLE_USE_MEMBERS if name in item), None)
         if forbidden is not None:
-            raise InvalidError("it would hold for the first firing only", field=f"/task{at}/{forbidden}")
+            at = "" if position < 0 else f"/tasks/{position}"
+            raise InvalidError(
+                f"a schedule's task cannot set {forbidden}, because the value would be valid for the first run only. "
+                "Remove the field",
+                field=f"/task{at}/{forbidden}",
+            )
     if "dependencies" in task:
-        raise InvalidError("a schedule's task waits for nothing but its time", field="/task/dependencies")
+        raise InvalidError(
+            "a schedule's task cannot have dependencies. Remove the field, or schedule a graph that contains them",
+            field="/task/dependencies",
+        )
     task.setdefault("tenant", tenant)
     if own_id is not None:
         task["id"] = own_id

@@ -1,29 +1,32 @@
-"""Due times in the replicated state, and the correction of those that were computed while the clock was ahead.
+"""Reads schedules' due times from the replicated state, and corrects times that were computed while the clock was ahead.
 
-What always holds: a due time is moved back only if the schedule has an earlier one that was not fired, and if the clocks of the
-other nodes agree with this one: else this clock may be the wrong one.
+A schedule's next due time is only moved earlier if, by the current clock, it should run before then and has not already done so.
+The other nodes' clocks must also agree with this node's, because otherwise this node's clock may be the wrong one.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Final
 
 import msgspec
 
 from taskquorum.errors import ProblemError
-from taskquorum_server.features.documents.schema import Schedule
+from taskquorum_server.features.documents.schema import Schedule, ScheduleShown
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.protocol import Native
 from taskquorum_server.node.units import wall_us
 
-SCHEDULES_MAX: Final = 10_000
-"""All there can be (`machine::limits::DOCUMENTS_MAX`)."""
+SCHEDULES_MAX: Final = 44_000
+"""Maximum number of schedules in a cluster. It is four times the default limit per tenant, plus a reserve for small tenants."""
 CLOCK_AHEAD_US: Final = 60_000_000
-"""A last due time that is less far in the future was fired by a slightly fast clock, and counts as fired."""
+"""A schedule's last run can appear to be in the future if the previous leader's clock was fast. Up to this far ahead, the run
+still counts as done and is not repeated.
+"""
 CLOCK_SKEW_MAX_US: Final = 10_000_000
-"""Clocks that are further apart than this do not agree."""
+"""Maximum difference between two nodes' clocks for them to count as agreeing."""
 _NO_LIMIT_US: Final = 1 << 62
 
 
@@ -35,6 +38,15 @@ class Due(msgspec.Struct):
     revision: int
     due_us: int
     schedule: Schedule
+
+
+class _Listed(msgspec.Struct):
+    tenant: str
+    name: str
+    revision: int
+    due_us: int
+    schedule: Schedule | None = None
+    """None for a large schedule, which is listed without its content and must be read separately."""
 
 
 class _Stored(msgspec.Struct):
@@ -50,21 +62,36 @@ class _Cluster(msgspec.Struct):
     nodes: list[_Member] = []
 
 
-decode: Final = msgspec.json.Decoder(list[Due]).decode
+_decode_list: Final = msgspec.json.Decoder(list[_Listed]).decode
+_decode_schedule: Final = msgspec.json.Decoder(ScheduleShown).decode
+
+
+def read_listed(native: Native, text: bytes) -> Iterator[Due]:
+    """Yields the schedules in a list from `due_schedules`. A large schedule is read only when the iteration reaches it."""
+    for item in _decode_list(text):
+        schedule = item.schedule
+        if schedule is None:
+            _, stored, _ = native.document("schedule", item.tenant, item.name)
+            if stored is None:
+                continue
+            schedule = _decode_schedule(stored)
+        yield Due(item.tenant, item.name, item.revision, item.due_us, schedule)
 
 
 def correct_due_times(native: Native, now_us: int) -> list[cmd.FireSchedule]:
-    """Commands that reset the next due times of schedules by the current clock. Takes up to a second: not for the loop's
-    thread."""
+    """Returns commands that recompute the schedules' next due times from the current clock.
+
+    This can take up to a second, so do not call it on the event loop's thread.
+    """
     corrections: list[cmd.FireSchedule] = []
-    for item in decode(native.due_schedules(_NO_LIMIT_US, SCHEDULES_MAX)[0]):
+    for item in read_listed(native, native.due_schedules(_NO_LIMIT_US, SCHEDULES_MAX)[0]):
         if item.due_us <= now_us:
             continue
         try:
             correct_us = calendars.next_due_us(item.schedule, now_us)
             if 0 < correct_us < item.due_us:
                 correct_us = calendars.next_due_us(item.schedule, max(now_us, _last_fired_us(native, item, now_us)))
-        except ProblemError:  # `ScheduleRunner` reports it when the schedule is due.
+        except ProblemError:  # `ScheduleRunner` reports the error when the schedule is due.
             continue
         if 0 < correct_us < item.due_us:
             corrections.append(
@@ -74,19 +101,19 @@ def correct_due_times(native: Native, now_us: int) -> list[cmd.FireSchedule]:
 
 
 def last_error(native: Native, tenant: str, name: str) -> tuple[int, str]:
-    """Why a schedule submitted nothing when it was due last, or ""; with the revision of the schedule."""
+    """Returns a schedule's revision and the reason why its last run submitted no task, which is "" if there was no error."""
     _, text, revision = native.document("schedule", tenant, name)
     return revision, (msgspec.json.decode(text, type=_Stored).last_error or "") if text is not None else ""
 
 
 def failing_schedules(native: Native) -> list[tuple[str, str]]:
-    """Tenant and name of each schedule with an error. As slow as `correct_due_times`."""
-    keys = [(item.tenant, item.name) for item in decode(native.due_schedules(_NO_LIMIT_US, SCHEDULES_MAX)[0])]
+    """Returns the tenant and name of each schedule whose last run failed. This can take up to a second."""
+    keys = [(item.tenant, item.name) for item in _decode_list(native.due_schedules(_NO_LIMIT_US, SCHEDULES_MAX)[0])]
     return [key for key in keys if last_error(native, *key)[1]]
 
 
 def _last_fired_us(native: Native, item: Due, now_us: int) -> int:
-    """The last due time, unless it has not come yet."""
+    """Returns the time of the schedule's last run, or 0 if there was none or it lies more than CLOCK_AHEAD_US in the future."""
     _, text, _ = native.document("schedule", item.tenant, item.name)
     last_at = msgspec.json.decode(text, type=_Stored).last_at if text is not None else None
     last_us = 0 if last_at is None else wall_us(last_at)
@@ -94,7 +121,7 @@ def _last_fired_us(native: Native, item: Due, now_us: int) -> int:
 
 
 def _clock_agrees(native: Native) -> bool:
-    """Whether at least half of the clocks of other nodes that are known are close to this node's."""
+    """Returns whether at least half of the other nodes with a known clock skew are close to this node's clock."""
     skews = [node.clock_skew_us for node in msgspec.json.decode(native.status(), type=_Cluster).nodes]
     others = [abs(skew) <= CLOCK_SKEW_MAX_US for skew in skews if skew is not None]
     return 2 * sum(others) >= len(others)

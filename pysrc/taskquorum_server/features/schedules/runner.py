@@ -1,12 +1,12 @@
-"""Fires schedules while this node leads.
+"""Fires schedules while this node is the leader.
 
-What always holds: the next due time is part of the state, and a firing advances it in the same command, so a due time that two
-leaders propose is fired once. One timer waits for the earliest due time; an election, a changed schedule and the end of a firing
-reset it. A due time that submits nothing leaves the reason in the state, and here for the alerts; a new leader reads it from the
-state.
+The next due time is part of the replicated state, and the command that fires a schedule also advances it. A due time therefore
+fires only once, even if two leaders propose it. A single timer waits for the earliest due time. It is reset after an election, a
+change to a schedule and each firing. If a firing submits no task, the reason is stored in the state, where a new leader can read
+it, and kept here for alerts.
 
-Due times are wall time. Those that were computed while the clock was ahead lie too far in the future; once it is right again, the
-leader moves them back (`due_times.py`).
+Due times use the wall clock. Times computed while the clock was ahead lie too far in the future, so the leader moves them back
+once the clock is corrected (see `due_times.py`).
 """
 
 from __future__ import annotations
@@ -14,19 +14,22 @@ from __future__ import annotations
 import logging
 import time
 from asyncio import AbstractEventLoop, Future, TimerHandle
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
+
+import msgspec
 
 from taskquorum.common.ids import new_task_id
 from taskquorum.errors import ProblemError
+from taskquorum_server import turns
 from taskquorum_server._native import Refusal
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.schedules.due_times import (
     Due,
     correct_due_times,
-    decode,
     failing_schedules,
     last_error,
+    read_listed,
 )
 from taskquorum_server.features.tasks import normalize
 from taskquorum_server.features.tasks.decompose import PlanningContext
@@ -37,24 +40,31 @@ from taskquorum_server.node.node import Node, Outcome
 LOG = logging.getLogger("taskquorum.schedules")
 
 SCHEDULES_FIRED_MAX: Final = 100
-"""Schedules fired with one proposal."""
+"""Maximum number of schedules fired in one proposal."""
+FIRED_TASKS_MAX: Final = 2_000
+FIRED_BYTES_MAX: Final = 2 << 20
+"""No more schedules are added to a proposal once it has FIRED_TASKS_MAX tasks, or this many bytes of schedules and commands."""
 LATE_MS: Final = 10_000
-"""A due time that is less late than this is never skipped: a change of leader takes that long."""
+"""A scheduled run that is less than this late is always started, whatever its `catch_up_ms`, because a leader change can take
+that long.
+"""
 CLOCK_CHECK_S: Final = 60.0
-"""The timer counts monotonic time: the wall clock, which may have been set, is read again after so long."""
+"""Maximum time between reads of the wall clock. The timer uses monotonic time and would not notice that the clock was changed."""
 RETRY_S: Final = 1.0
-"""Pause after a failed proposal."""
+"""Delay before a failed proposal is retried."""
 CLOCK_SET_US: Final = 1_000_000
-"""A clock that fell behind the monotonic one by so much was set."""
+"""If the wall clock falls this far behind the monotonic clock, it is assumed to have been set back."""
 ERROR_MAX: Final = 1_000
-"""Characters of a reason that are kept."""
+"""Maximum length, in characters, of a schedule's stored error."""
 _STALE: Final = (Refusal.STALE_TERM, Refusal.STALE_READ)
-"""The schedule was changed or fired meanwhile."""
+"""Rejections which mean that the schedule was changed or fired in the meantime."""
 
 
 class ScheduleRunner:
-    """Runs on the loop's thread, except for the scan for due times that lie too far ahead. `clock` returns wall time in
-    microseconds, `context` is for strategies of decomposition."""
+    """Fires due schedules. It runs on the event loop's thread, except for its scans of all schedules.
+
+    `clock` returns the wall time in microseconds. `context` is passed to the decomposition strategies.
+    """
 
     def __init__(
         self, node: Node, loop: AbstractEventLoop, clock: Callable[[], int] | None = None, context: PlanningContext | None = None
@@ -62,32 +72,33 @@ class ScheduleRunner:
         self._node = node
         self._context = context
         self._loop = loop
+        self._turns = turns.Turns(loop)
         self._now_us = clock or (lambda: time.time_ns() // 1000)
         self._timer: TimerHandle | None = None
         self._proposed = False
         self._stopped = False
         self._failing: dict[tuple[str, str], tuple[int, str]] = {}
-        """By tenant and name: schedules that submitted nothing when they were due last, with their revision and why."""
+        """The revision and error of each schedule whose last run submitted no task, keyed by tenant and name."""
         self._clock_us: int | None = None
-        """Wall minus monotonic time at the last check; None when this node has not led since."""
+        """Wall time minus monotonic time at the last check. None if there has been no check since this node became the leader."""
 
     def failures(self) -> list[str]:
-        """Schedules that submit nothing, with the reasons; only while this node leads."""
+        """Describes the schedules whose last run submitted no task. The list is empty unless this node is the leader."""
         if not self._node.is_leader:
             self._failing.clear()
         for key, (revision, _) in list(self._failing.items()):
-            # One that was deleted or put again has no fault until it is due.
+            # A schedule that was deleted or replaced no longer counts as failing.
             if self._node.native.document("schedule", *key)[2] != revision:
                 del self._failing[key]
         return [f"{name} of {tenant}: {reason}" for (tenant, name), (_, reason) in self._failing.items()]
 
     def on_elected(self) -> None:
-        """To be called when this node begins to lead."""
+        """Starts firing schedules. Call it when this node becomes the leader."""
         self._clock_us = None
         self.wake()
 
     def wake(self) -> None:
-        """Fires what is due, and sets the timer to the next due time. To be called when a schedule has changed."""
+        """Fires the due schedules and sets the timer to the next due time. Call it whenever a schedule has changed."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -98,14 +109,12 @@ class ScheduleRunner:
         now_us = self._now_us()
         self._check_clock(now_us)
         text, next_us = self._node.native.due_schedules(now_us, SCHEDULES_FIRED_MAX)
-        due = decode(text)
-        if due:
-            self._propose(due, [_fire(item, now_us, True, self._context) for item in due])
+        if text != b"[]":
+            self._fire_in_turns((item, _fire(item, now_us, True, self._context)) for item in read_listed(self._node.native, text))
         elif next_us:
             self._wait(min(CLOCK_CHECK_S, (next_us - now_us) / 1e6))
 
     def stop(self) -> None:
-        """Fires nothing more."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -114,8 +123,10 @@ class ScheduleRunner:
         self._timer = self._loop.call_later(delay_s, self.wake)
 
     def _check_clock(self, now_us: int) -> None:
-        """For a new leader, and when the clock was set back, scans for due times that lie too far ahead; for a new leader also
-        for schedules that submit nothing. The scans run on another thread."""
+        """Scans for due times that are too far ahead, after an election or after the clock was set back.
+
+        After an election it also scans for schedules whose last run failed. The scans run on another thread.
+        """
         before, self._clock_us = self._clock_us, now_us - time.monotonic_ns() // 1000
         if before is not None and self._clock_us > before - CLOCK_SET_US:
             return
@@ -124,12 +135,17 @@ class ScheduleRunner:
             if self._stopped or not self._node.is_leader or scan.cancelled():
                 return
             if scan.exception() is not None:
-                LOG.error("comparing due times with the clock failed", exc_info=scan.exception())
+                LOG.error(
+                    "could not check the schedules' due times against the clock. This is probably a bug; please report it",
+                    exc_info=scan.exception(),
+                )
             elif commands := scan.result():
                 LOG.warning(
-                    "the clock was ahead and has been set back: moved the next due time of %d schedules back", len(commands)
+                    "the system clock was ahead and has been set back, so the next due time of %d schedules was moved earlier",
+                    len(commands),
                 )
-                # Applied, they wake this again. What is refused was changed or fired meanwhile.
+                # Applying these commands wakes the runner. A command is rejected only if its schedule was changed or fired in the
+                # meantime.
                 self._node.propose(commands, lambda outcomes: None, lambda problem: None)
 
         self._loop.run_in_executor(None, correct_due_times, self._node.native, now_us).add_done_callback(on_corrected)
@@ -141,16 +157,41 @@ class ScheduleRunner:
         if self._stopped or scan.cancelled():
             return
         if scan.exception() is not None:
-            LOG.error("reading the errors of schedules failed", exc_info=scan.exception())
+            LOG.error(
+                "could not read the schedules' last errors, so alerts about them may be missing. This is probably a bug; "
+                "please report it",
+                exc_info=scan.exception(),
+            )
             return
         for key in scan.result():
             revision, error = last_error(self._node.native, *key)
             if error:
                 self._failing[key] = (revision, error)
 
-    def _propose(self, due: Sequence[Due], firings: Sequence[cmd.FireSchedule], is_first: bool = True) -> None:
+    def _fire_in_turns(self, prepared: Iterable[tuple[Due, cmd.FireSchedule]], is_first: bool = True) -> None:
+        """Proposes the commands of as many due schedules as fit into one proposal. The other schedules stay due.
+
+        Building a command (by iterating over `prepared`) can expand a large graph, so the work pauses regularly to let the node
+        serve requests.
+        """
         self._proposed = True
 
+        def fire() -> None:
+            try:
+                due, firings = _one_proposal(prepared)
+            except Exception:
+                self._proposed = False
+                self._wait(RETRY_S)
+                raise
+            if firings and not self._stopped:
+                self._propose(due, firings, is_first)
+            else:
+                self._proposed = False
+                self._wait(0)
+
+        self._turns.start(fire)
+
+    def _propose(self, due: Sequence[Due], firings: Sequence[cmd.FireSchedule], is_first: bool) -> None:
         def on_outcomes(outcomes: Sequence[Outcome]) -> None:
             self._proposed = False
             refused = [(item, outcome) for item, outcome in zip(due, outcomes, strict=True) if _refused(item, outcome)]
@@ -158,27 +199,20 @@ class ScheduleRunner:
                 if not outcome.refusal:
                     self._record_result(item, firing)
             if refused:
-                now_us = self._now_us()
-                # The id is derived from schedule and due time, so another client can take it first.
-                retries = [
-                    _fire(
-                        item,
-                        now_us,
-                        is_first and outcome.refusal == Refusal.EXISTS,
-                        self._context,
-                        new_task_id(),
-                        _reason(outcome),
-                    )
-                    for item, outcome in refused
-                ]
-                self._propose([item for item, _ in refused], retries, False)
+                self._fire_in_turns(((item, fire_again(item, outcome)) for item, outcome in refused), False)
             else:
                 self.wake()
+
+        def fire_again(item: Due, outcome: Outcome) -> cmd.FireSchedule:
+            # The task's id is derived from the schedule and the due time, so a client may already have used it. In that case,
+            # submit once more with a random id. After any other rejection, skip this run.
+            submit = is_first and outcome.refusal == Refusal.EXISTS
+            return _fire(item, self._now_us(), submit, self._context, new_task_id(), _reason(outcome))
 
         def failed(problem: ProblemError) -> None:
             self._proposed = False
             if not self._stopped:
-                LOG.warning("schedules not fired, retrying in %g s: %s", RETRY_S, problem)
+                LOG.warning("could not fire the due schedules, retrying in %g s: %s", RETRY_S, problem)
                 self._wait(RETRY_S)
 
         self._node.propose(firings, on_outcomes, failed)
@@ -190,11 +224,30 @@ class ScheduleRunner:
             self._failing.pop((item.tenant, item.name), None)
 
 
+def _one_proposal(prepared: Iterable[tuple[Due, cmd.FireSchedule]]) -> tuple[list[Due], list[cmd.FireSchedule]]:
+    """Takes schedules and their commands from `prepared` until one proposal's limit on tasks or bytes is reached."""
+    due: list[Due] = []
+    firings: list[cmd.FireSchedule] = []
+    tasks = size = 0
+    for item, firing in turns.paced(prepared):
+        due.append(item)
+        firings.append(firing)
+        specs = () if firing.submit is None else firing.submit.tasks
+        tasks += len(specs)
+        size += len(item.schedule.task) + sum(len(msgspec.json.encode(spec)) for spec in turns.paced(specs))
+        if tasks >= FIRED_TASKS_MAX or size >= FIRED_BYTES_MAX:
+            break
+    return due, firings
+
+
 def _refused(item: Due, outcome: Outcome) -> bool:
-    """Whether the task was refused: its due time is then skipped, unless only its id was taken."""
+    """Returns whether the state machine rejected the task that a schedule submitted, and logs the rejection.
+
+    It does not count as a rejection if the schedule was changed or fired in the meantime.
+    """
     if not outcome.refusal or outcome.refusal in _STALE:
         return False
-    LOG.warning("schedule %s of tenant %s: submit refused: %s", item.name, item.tenant, _reason(outcome))
+    LOG.warning("submit refused for schedule %s (tenant %s): %s", item.name, item.tenant, _reason(outcome))
     return True
 
 
@@ -209,8 +262,11 @@ def _describe(problem: ProblemError) -> str:
 def _fire(
     item: Due, now_us: int, submit: bool, context: PlanningContext | None, task_id: str | None = None, refusal: str = ""
 ) -> cmd.FireSchedule:
-    """Fires a due time, or passes over it and all others that are too late. `task_id` instead of the one that follows from it;
-    `refusal` is why its task was refused before."""
+    """Builds the command that runs a schedule for its current due time and sets the next one.
+
+    Due times that are too far in the past are skipped without submitting a task. `task_id` overrides the id derived from the due
+    time. `refusal` is the reason why an earlier try to submit the task was rejected.
+    """
     schedule = item.schedule
     oldest_us = now_us - max(schedule.catch_up_ms, LATE_MS) * 1000
     command = cmd.FireSchedule(
@@ -223,7 +279,11 @@ def _fire(
             submit_command = normalize.submit(calendars.task_body(schedule, item.tenant, own_id), "", context).command
             assert isinstance(submit_command, cmd.Submit)
             command.submit = submit_command
-    except ProblemError as problem:  # A template that is gone; or what an earlier release or another time zone database took.
+    # The stored schedule can become invalid, for example if its template was deleted, or if it was validated by an earlier
+    # release or against another time zone database.
+    except ProblemError as problem:
         command.error = _describe(problem)
-        LOG.error("schedule %s of tenant %s: due time skipped, nothing submitted: %s", item.name, item.tenant, command.error)
+        LOG.error(
+            "schedule %s (tenant %s) skipped a run because its task could not be built: %s", item.name, item.tenant, command.error
+        )
     return command

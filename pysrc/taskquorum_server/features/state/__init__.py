@@ -1,1 +1,1 @@
-"""Keys, leases, transactions and the watch."""
+"""Endpoints for keys, leases, transactions and the watch stream."""

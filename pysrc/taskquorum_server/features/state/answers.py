@@ -1,4 +1,4 @@
-"""Shapes of answers on keys, leases and transactions, for OpenAPI."""
+"""Response schemas for keys, leases and transactions, used for OpenAPI."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Key(Struct):
 
 
 class KeyList(Struct):
-    """Keys by name."""
+    """Keys, ordered by name."""
 
     items: list[Key]
     next_cursor: str | None
@@ -44,7 +44,7 @@ class Lease(Struct):
 
 
 class LeaseShown(Lease):
-    """`keys`: the first 1,000 by name."""
+    """A lease. `keys` lists the first 1,000 keys attached to it, ordered by name."""
 
     expires_in_ms: int
     keys: list[str]
@@ -56,8 +56,11 @@ class LeaseChanged(Struct):
 
 
 class TransactionDone(Struct):
-    """`succeeded`: `then` was done, else `else`. One result for each operation, as its own call would answer; a `get` of a
-    key that does not exist has revision 0."""
+    """The outcome of a transaction.
+
+    `succeeded` is true if the `then` operations ran, and false if the `else` operations ran. `results` has one entry per
+    operation, in the form that the equivalent single request returns. A `get` of a missing key has revision 0.
+    """
 
     succeeded: bool
     results: list[dict[str, Any]]

@@ -1,7 +1,7 @@
-"""The newest events, read from the node and rendered once for all watchers.
+"""Caches the newest events so that they are read and rendered once for all watchers.
 
-What always holds: the tail holds every revision with events from `_first` on to `_next`, in order; a watcher that is further
-behind reads from the node. Each filter is applied once to a revision, however many watchers share it.
+The cache holds, in order, every revision with events from `_first` up to `_next`. A watcher that is further behind reads from the
+node instead. Each filter is applied once per revision, however many watchers share it.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ REVISIONS_READ_MAX: Final = 256
 REVISIONS_CACHED_MAX: Final = 4_096
 BYTES_CACHED_MAX: Final = 8 << 20
 MESSAGES_CACHED_MAX: Final = 16
-"""Renderings of one revision, by what watchers keep; further ones are made again."""
+"""Maximum number of filters for which one revision's rendered message is cached."""
 
 
 class EventFilter(NamedTuple):
-    """The filter of a watcher; None for all."""
+    """A watcher's filter. A field that is None matches everything."""
 
     kinds: frozenset[str] | None
     task: str | None
@@ -32,7 +32,7 @@ class EventFilter(NamedTuple):
     prefix: str | None
     tenant: str | None
     tenant_only: bool = False
-    """Only objects of the tenant: no agents or nodes either, which belong to no tenant."""
+    """If true, only the tenant's own objects match. This excludes agents and nodes, which belong to no tenant."""
 
     @classmethod
     def of(cls, query: Mapping[str, Any]) -> EventFilter:
@@ -49,7 +49,7 @@ class _Event(Struct):
 
 
 class _Object(Struct):
-    """Of tasks and keys."""
+    """The fields of a task or key that filters use."""
 
     parent_task_id: str | None = None
     labels: dict[str, str] = {}
@@ -77,7 +77,7 @@ def _matches(event: _Event, shown: _Object, event_filter: EventFilter) -> bool:
 
 
 class Row:
-    """All events of one revision, as messages of the stream."""
+    """All events of one revision, with their rendered stream messages."""
 
     __slots__ = ("_events", "_messages", "_parsed", "revision")
 
@@ -92,7 +92,7 @@ class Row:
         return len(self._events)
 
     def message(self, event_filter: EventFilter) -> bytes | None:
-        """The message for a watcher with this filter; None for none."""
+        """Returns the message for a watcher with this filter, or None if no event matches."""
         if event_filter not in self._messages:
             if len(self._messages) == MESSAGES_CACHED_MAX:
                 self._messages.clear()
@@ -115,7 +115,7 @@ class Row:
 
 
 class Chunk(NamedTuple):
-    """Rows from a revision on, and where to go on reading."""
+    """Consecutive rows, and the revision at which to continue reading."""
 
     rows: list[Row]
     next: int
@@ -123,7 +123,7 @@ class Chunk(NamedTuple):
 
 
 class EventTail:
-    """Belongs to the loop's thread."""
+    """The cache of the newest events. Use it only from the event loop's thread."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -133,11 +133,13 @@ class EventTail:
         self._bytes = 0
         self._first = self._next = 0
         self._last_read: tuple[int, Chunk] | None = None
-        """The last answer and the revision where it began: most watchers are at the same one."""
+        """The start revision and result of the last read. Most watchers are at the same revision and can reuse it."""
 
     def follow(self) -> Callable[[], None]:
-        """Registers a watcher: events from now on are cached before any stream is notified of them, until the returned
-        function is called."""
+        """Registers a watcher, and returns a function that unregisters it.
+
+        While any watcher is registered, new events are cached before streams are notified of them.
+        """
         self._followers += 1
         if self._followers == 1:
             self._unwatch = self._node.watch_events(self._advance)
@@ -154,11 +156,13 @@ class EventTail:
         return call_once(unfollow)
 
     def _advance(self, revision: int) -> None:
-        """There are events up to `revision`."""
+        """Reads the new events up to `revision` into the cache."""
         self._last_read = None
         while self._next <= revision:
             newest, oldest, rows = self._node.native.events(self._next, REVISIONS_READ_MAX)
-            if self._next < oldest:  # A snapshot took the node past the oldest event: watchers that are behind get GoneError.
+            # This node installed a snapshot and never saw these events. Drop the cache, so that clients that need them get
+            # GoneError.
+            if self._next < oldest:
                 self._rows.clear()
                 self._bytes, self._first = 0, oldest
             for row in rows:
@@ -171,14 +175,14 @@ class EventTail:
                 self._first = dropped.revision + 1
 
     def read_from(self, revision: int) -> Chunk | None:
-        """Cached events from `revision` on, at most 256 revisions; None when it is older than the cache."""
+        """Returns up to 256 cached revisions starting at `revision`, or None if that revision is older than the cache."""
         if revision < self._first:
             return None
         if revision >= self._next:
             return Chunk([], revision, False)
         if self._last_read is not None and self._last_read[0] == revision:
             return self._last_read[1]
-        # Most reads want the newest rows: the deque is searched from its end.
+        # Most reads want the newest rows, so search the deque from its end.
         count = 0
         for row in reversed(self._rows):
             if row.revision < revision:

@@ -1,4 +1,6 @@
-"""Replicated keys: one JSON value each, with conditions on the revision, in ranges, and as they were."""
+"""Handlers for replicated keys, which each hold one JSON value. They support conditional writes, listing by prefix and historical
+reads.
+"""
 
 from __future__ import annotations
 
@@ -11,35 +13,42 @@ from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.errors import GoneError, InvalidError, NotFoundError, ProblemError
 from taskquorum_server.features.state.schema import KeyPut
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
-from taskquorum_server.http import lists
+from taskquorum_server.http import lists, reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 
 _put: Final = msgspec.json.Decoder(KeyPut)
 _ETAG: Final = re.compile(r'(?:W/)?"(\d{1,19})"')
-"""Proxies that compress answers mark tags as weak."""
+"""Matches weak ETags too, because proxies that compress responses mark ETags as weak."""
 
 
 def condition(call: Call) -> cmd.KeyCondition | None:
-    """What the headers demand of the key or document."""
+    """Returns the condition in the request's If-Match or If-None-Match header, or None."""
     match, none_match = call.request.headers.get("if-match"), call.request.headers.get("if-none-match")
     if match is not None and none_match is not None:
-        raise InvalidError("only one of If-Match and If-None-Match", field="If-None-Match")
+        raise InvalidError("If-Match and If-None-Match cannot be combined. Send only one of them", field="If-None-Match")
     if none_match is not None:
         if none_match.strip() != "*":
-            raise InvalidError("only If-None-Match: *", field="If-None-Match")
+            raise InvalidError(
+                f"If-None-Match must be * in a write, got {none_match[:100]!r}. To require a revision, use If-Match",
+                field="If-None-Match",
+            )
         return cmd.KeyCondition(absent=True)
     if match is None:
         return None
+    if match.strip() == "*":
+        # Commands have no "exists" condition. Use revision 0, which always fails, and `Call.propose` then retries with the
+        # object's current revision.
+        return cmd.KeyCondition(revision=0)
     tag = _ETAG.fullmatch(match.strip())
     if tag is None or int(tag.group(1)) >= 1 << 63:
-        raise InvalidError('only one revision in quotes, as in If-Match: "7"', field="If-Match")
+        raise InvalidError(f'If-Match must be * or one revision in quotes, such as "7", got {match[:100]!r}', field="If-Match")
     return cmd.KeyCondition(revision=int(tag.group(1)))
 
 
 def show(call: Call, text: bytes, revision: int, own_revision: int, status: int = 200) -> None:
-    """Answers with a key or document, and its revision as entity tag; 304 when the client has that revision already."""
+    """Responds with a key or document and its revision as the ETag, or with 304 if the client already has that revision."""
     known_tags = call.request.headers.get("if-none-match", "") if status == 200 and call.request.route.method == "GET" else ""
     if known_tags and (known_tags.strip() == "*" or str(own_revision) in _ETAG.findall(known_tags)):
         status = 304
@@ -49,14 +58,25 @@ def show(call: Call, text: bytes, revision: int, own_revision: int, status: int 
 def check_key(key: str, field: str) -> str:
     """Raises ProblemError for a key that is too long."""
     if len(key) > KEY_BYTES_MAX or len(key.encode()) > KEY_BYTES_MAX:
-        raise ProblemError(f"a key has at most {KEY_BYTES_MAX} bytes", status=413, code="key_too_large", field=field)
+        raise ProblemError(
+            f"a key must have at most {KEY_BYTES_MAX} bytes, got {len(key.encode())}",
+            status=413,
+            code="key_too_large",
+            field=field,
+        )
     return key
 
 
 def check_value(value: msgspec.Raw, field: str) -> msgspec.Raw:
     """Raises ProblemError for a value that is too large."""
     if len(bytes(value)) > PAYLOAD_BYTES_MAX:
-        raise ProblemError(f"at most {PAYLOAD_BYTES_MAX} bytes", status=413, code="payload_too_large", field=field)
+        raise ProblemError(
+            f"the value has {len(value)} bytes, but the limit is {PAYLOAD_BYTES_MAX} bytes. Upload it as a blob "
+            "(docs/guides/files.md)",
+            status=413,
+            code="payload_too_large",
+            field=field,
+        )
     return value
 
 
@@ -65,7 +85,7 @@ def _key_name(call: Call) -> str:
 
 
 def written(key: str, outcome: Outcome) -> dict[str, Any]:
-    """What a write of a key answers."""
+    """Returns the response body for a written key."""
     return {
         "key": key,
         "revision": outcome.key_revision,
@@ -75,7 +95,6 @@ def written(key: str, outcome: Outcome) -> dict[str, Any]:
 
 
 def put(call: Call) -> None:
-    """Writes a key."""
     body = call.decode(_put)
     key, lease = _key_name(call), "" if body.lease is msgspec.UNSET else body.lease
     tenant, value = call.query.get("tenant", DEFAULT_TENANT), check_value(body.value, "/value")
@@ -88,7 +107,6 @@ def put(call: Call) -> None:
 
 
 def delete(call: Call) -> None:
-    """Deletes a key."""
     key = _key_name(call)
 
     def applied(outcome: Outcome) -> None:
@@ -99,45 +117,57 @@ def delete(call: Call) -> None:
 
 def _check_revision(revision: int, oldest: int, newest: int) -> None:
     if revision < oldest:
-        raise GoneError(f"revisions before {oldest} have been compacted", field="revision", oldest=oldest, newest=newest)
+        raise GoneError(
+            f"revision {revision} has been compacted. Read revision {oldest} or a later one",
+            field="revision",
+            oldest=oldest,
+            newest=newest,
+        )
     if revision > newest:
-        raise InvalidError(f"the newest revision is {newest}", field="revision", newest=newest)
+        raise InvalidError(
+            f"revision {revision} does not exist yet. Read revision {newest} or an earlier one", field="revision", newest=newest
+        )
 
 
 def get(call: Call) -> None:
-    """The key's value, with its revision as entity tag."""
+    """Returns a key's value, with its revision as the ETag."""
     key = _key_name(call)
     tenant = call.query.get("tenant", DEFAULT_TENANT)
     at_revision = call.query.get("revision")
 
     def read() -> None:
         if at_revision is None:
-            revision, text, key_revision = call.services.state.key(tenant, key)
+            revision, text, key_revision = call.state.key(tenant, key)
         else:
-            newest, oldest, text, key_revision = call.services.state.key_at(tenant, key, at_revision)
+            newest, oldest, text, key_revision = call.state.key_at(tenant, key, at_revision)
             _check_revision(at_revision, oldest, newest)
             revision = at_revision
         if text is None:
-            raise NotFoundError("there is no such key", field="key", revision=revision)
+            raise NotFoundError(
+                f"the key {key[:100]!r} was not found. Check the name and the tenant", field="key", revision=revision
+            )
         show(call, text, revision, key_revision)
 
     call.read(read)
 
 
 def listing(call: Call) -> None:
-    """Keys that begin with a prefix, by name."""
+    """Lists the keys that start with a prefix, ordered by name."""
     params = call.query
     prefix, after, at_revision = params.get("prefix", ""), params.get("cursor"), params.get("revision")
-    if after is not None and not after.startswith(prefix):
-        raise InvalidError("the cursor belongs to another query", field="cursor")
+    if after is not None and (not after.startswith(prefix) or lists.is_native_cursor(after)):
+        raise InvalidError(
+            "the cursor belongs to another query. Use the same prefix as for the previous page, or leave out the cursor",
+            field="cursor",
+        )
     query = {"tenant": params.get("tenant", DEFAULT_TENANT), "prefix": prefix, "limit": params.get("limit", lists.LIMIT)}
     text = msgspec.json.encode(query | {"after": after, "revision": at_revision, "count": params.get("count", False)})
 
-    def show() -> None:
-        revision, oldest, items, cursor, count = call.services.state.keys(text)
+    def show(page: tuple[int, int, bytes, str | None, int | None]) -> None:
+        revision, oldest, items, cursor, count = page
         if at_revision is not None:
             _check_revision(at_revision, oldest, revision)
             revision = at_revision
         lists.answer_items(call, revision, items, cursor, count)
 
-    call.read(show)
+    call.read(lambda: reads.run(call, lambda: call.state.keys(text), show))

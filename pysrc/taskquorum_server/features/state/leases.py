@@ -1,4 +1,4 @@
-"""Leases on keys: granted for a time, renewed, and at their end the keys go with them."""
+"""Handlers for leases. A lease lasts for a set time unless it is renewed, and its keys are deleted when it ends."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _empty: Final = msgspec.json.Decoder(EmptyBody)
 
 
 def grant(call: Call) -> None:
-    """Grants a lease; without an id it gets a new one."""
+    """Grants a lease. An id is generated if the request has none."""
     body = call.decode(_grant)
     lease = new_task_id() if body.id is msgspec.UNSET else body.id
 
@@ -40,24 +40,29 @@ def _change(call: Call, command: type[cmd.RenewLease] | type[cmd.RevokeLease]) -
 
 
 def renew(call: Call) -> None:
-    """Its time begins anew."""
+    """Renews a lease for its full time to live."""
     call.decode(_empty)
     _change(call, cmd.RenewLease)
 
 
 def revoke(call: Call) -> None:
-    """It ends now, and its keys with it."""
+    """Ends a lease immediately and deletes its keys."""
     _change(call, cmd.RevokeLease)
 
 
 def get(call: Call) -> None:
-    """The lease, what is left of its time, and its keys."""
+    """Returns a lease with its remaining time and its keys."""
     lease, tenant = call.name("id"), call.query.get("tenant", DEFAULT_TENANT)
 
     def show() -> None:
-        revision, text = call.services.state.lease(tenant, lease)
+        revision, text = call.state.lease(tenant, lease)
         if text is None:
-            raise NotFoundError("the lease has ended", field="id", revision=revision)
+            raise NotFoundError(
+                f"the lease {lease!r} was not found. It may have expired or been revoked; create a new one with POST "
+                "/api/v1/leases",
+                field="id",
+                revision=revision,
+            )
         call.json(text, revision)
 
     call.read(show)

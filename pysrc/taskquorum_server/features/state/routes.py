@@ -1,4 +1,4 @@
-"""Calls on keys, leases and transactions, and the watch."""
+"""Routes for keys, leases, transactions and the watch stream."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from taskquorum_server.http import query
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.route_table import CONDITIONS, IDEMPOTENCY, PAGE, RESUMES, SEEN, queries, route
 
-_REVISION: Final = query.integer("revision", 0, (1 << 62) - 1, "As it was then, until that is compacted.")
+_REVISION: Final = query.integer(
+    "revision", 0, (1 << 62) - 1, "Read the state as of this revision, unless it has been compacted."
+)
 
 ROUTES: Final = (
     route(
@@ -30,7 +32,7 @@ ROUTES: Final = (
     route(
         "list_keys", "GET", "/state", keys.listing, "List keys by prefix",
         "state", {200: answers.KeyList}, query=queries(
-            query.text("prefix", KEY_BYTES_MAX), query.TENANT, _REVISION, *PAGE,
+            query.text("prefix", KEY_BYTES_MAX, length_min=0), query.TENANT, _REVISION, *PAGE,
         ), permission=READS,
     ),
     route(
@@ -43,7 +45,7 @@ ROUTES: Final = (
         {200: answers.LeaseChanged}, query=queries(query.TENANT), body=EmptyBody, permission=SHARES,
     ),
     route(
-        "get_lease", "GET", "/leases/{id}", leases.get, "Get a lease: its remaining time and keys", "state",
+        "get_lease", "GET", "/leases/{id}", leases.get, "Get a lease with its remaining time and keys", "state",
         {200: answers.LeaseShown}, query=queries(query.TENANT, query.CONSISTENCY), permission=LOOKS,
     ),
     route(
@@ -58,10 +60,11 @@ ROUTES: Final = (
     route(
         "watch", "GET", "/watch", watch.watch, "Watch changes in the order of their revisions",
         "state", {200: "text/event-stream"}, query=queries(
-            query.integer("from_revision", 0, (1 << 62) - 1, "Included; from now on by default."),
-            query.choices("kinds", watch.KINDS), query.uuid("task", "The task and its children."), query.LABEL,
-            query.text("prefix", KEY_BYTES_MAX, "Of keys."),
-            query.tenant("Only its tasks and keys."),
+            query.integer("from_revision", 0, (1 << 62) - 1, "The first revision to send. Defaults to the next change."),
+            query.choices("kinds", watch.KINDS), query.uuid("task", "Limit task events to this task and its children."),
+            query.LABEL,
+            query.text("prefix", KEY_BYTES_MAX, "Limit key events to keys with this prefix.", length_min=0),
+            query.tenant("Limit task and key events to this tenant."),
         ),
         headers=RESUMES, permission=READS,
     ),

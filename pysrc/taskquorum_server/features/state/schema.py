@@ -1,4 +1,4 @@
-"""Shapes of requests on keys, leases and transactions (see `schema.py` for what holds of all of them)."""
+"""Request bodies for keys, leases and transactions."""
 
 from __future__ import annotations
 
@@ -15,30 +15,33 @@ from taskquorum_server.features.locks.schema import LockAcquire, LockToken
 from taskquorum_server.features.tasks.schema import CancelBody
 from taskquorum_server.http.field_types import Name, Uuid
 
-Key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX, description="at most 1,024 bytes of UTF-8")]
+Key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX, description="At most 1,024 bytes of UTF-8.")]
 LeaseMs = Annotated[int, Meta(ge=LEASE_TTL_MS_MIN, le=LEASE_TTL_MS_MAX)]
 Revision = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class KeyPut(Struct, forbid_unknown_fields=True):
-    """`lease`: the key is deleted when that lease ends. A key that is written without it stays."""
+    """A key's new value. If `lease` is set, the key is deleted when that lease ends. Otherwise the key does not expire."""
 
     value: Raw
     lease: Name | UnsetType = UNSET
 
 
 class LeaseGrant(Struct, forbid_unknown_fields=True):
-    """A lease for `ttl_ms` from now, and again from each renewal. The same `id` again is answered with the lease."""
+    """A lease that expires `ttl_ms` after it is granted or renewed. A retry with the same `id` returns the existing lease."""
 
     ttl_ms: LeaseMs
     id: Name | UnsetType = UNSET
 
 
 class Condition(Struct, forbid_unknown_fields=True):
-    """`field` of a key (`value`, `revision`, `create_revision`, `version`, `lease`), a task (`status`, `epoch`, `revision`,
-    `retry_count`, `priority`, `assigned_agent_id`), a lock (`revision`, `token`, `owner`, `task_id`) or a budget (`revision`,
-    `version`, and of a unit `UNIT.limit`, `.reserved`, `.spent`, `.left`). What does not exist has revision, version and
-    token 0. `lt` and `gt` compare integers with each other, and texts."""
+    """Compares one `field` of a key, task, lock or budget with `value`.
+
+    A key has the fields `value`, `revision`, `create_revision`, `version` and `lease`. A task has `status`, `epoch`, `revision`,
+    `retry_count`, `priority` and `assigned_agent_id`. A lock has `revision`, `token`, `owner` and `task_id`. A budget has
+    `revision`, `version`, and `UNIT.limit`, `UNIT.reserved`, `UNIT.spent` and `UNIT.left` for each unit. For an object that does
+    not exist, revision, version and token are 0. `lt` and `gt` compare two integers or two strings.
+    """
 
     field: Name
     op: Literal["eq", "ne", "lt", "gt"]
@@ -50,7 +53,7 @@ class Condition(Struct, forbid_unknown_fields=True):
 
 
 class PutStep(KeyPut, forbid_unknown_fields=True, kw_only=True):
-    """`if_revision`: only at that revision, 0 for a key that must not exist."""
+    """Writes a key. With `if_revision`, the key must have that revision; 0 means that it must not exist."""
 
     key: Key
     if_revision: Revision | UnsetType = UNSET
@@ -74,7 +77,7 @@ class CompleteStep(CompleteBody, forbid_unknown_fields=True, kw_only=True):
 
 
 class AcquireStep(LockAcquire, forbid_unknown_fields=True, kw_only=True):
-    """It never waits: `wait_ms` is 0."""
+    """Acquires a lock. A transaction never waits, so `wait_ms` must be 0."""
 
     name: Name
 
@@ -84,7 +87,7 @@ class ReleaseStep(LockToken, forbid_unknown_fields=True, kw_only=True):
 
 
 class ReserveStep(SpendBody, forbid_unknown_fields=True, kw_only=True):
-    """What `POST /tasks/{id}/spend` does."""
+    """Reserves more of a task's budget, like `POST /tasks/{id}/spend`."""
 
     id: Uuid
 
@@ -92,11 +95,13 @@ class ReserveStep(SpendBody, forbid_unknown_fields=True, kw_only=True):
 Submits = Annotated[
     Raw, Meta(extra_json_schema={"anyOf": [{"$ref": f"#/components/schemas/{name}"} for name in ("TaskSubmit", "DagSubmit")]})
 ]
-"""Checked like the body of a submit, when its turn comes."""
+"""A submit inside a transaction. It stays raw JSON until it is validated like a standalone submit."""
 
 
 class Operation(Struct, forbid_unknown_fields=True):
-    """One operation: one member, with the body of the call that does it alone and what that has in its path."""
+    """One operation of a transaction. Set exactly one field, to the body of the equivalent single request plus its path
+    parameters.
+    """
 
     put: PutStep | UnsetType = UNSET
     delete: DeleteStep | UnsetType = UNSET
@@ -113,7 +118,10 @@ Operations = Annotated[list[Operation], Meta(max_length=TXN_OPERATIONS_MAX)]
 
 
 class Transaction(Struct, forbid_unknown_fields=True):
-    """`then` is done when all conditions hold, else `else`: all of its operations, in order, or none."""
+    """Runs the `then` operations if all conditions hold, and the `else` operations otherwise.
+
+    They run in order and atomically.
+    """
 
     conditions: Annotated[list[Condition], Meta(max_length=TXN_OPERATIONS_MAX)] = msgspec.field(default_factory=list, name="if")
     then: Operations = []

@@ -1,12 +1,13 @@
-"""Transactions: conditions and operations over keys, tasks, locks and budgets, as one command.
+"""Handles transactions, which combine conditions and operations on keys, tasks, locks and budgets into one command.
 
-Each operation is checked and encoded as if it came alone; the machine then does all of them or none. A kind of operation is one
-entry of `_STEPS`: how it is encoded, and how its outcome is shown.
+Each operation is validated and encoded like the equivalent single request, and the state machine applies all of them or none.
+`_STEPS` has one entry per kind of operation, which encodes it and renders its outcome.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -15,8 +16,8 @@ from msgspec import UNSET, Raw, UnsetType
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
-from taskquorum_server.features.agents.polls import complete_command
-from taskquorum_server.features.locks.handlers import acquire_command, grant_answer, lock_owner
+from taskquorum_server.features.agents.commands import complete_command
+from taskquorum_server.features.locks.commands import acquire_command, grant_answer, lock_owner
 from taskquorum_server.features.state.keys import check_key, check_value, written
 from taskquorum_server.features.state.schema import (
     AcquireStep,
@@ -32,28 +33,32 @@ from taskquorum_server.features.state.schema import (
     Transaction,
 )
 from taskquorum_server.features.tasks import normalize, preview
-from taskquorum_server.features.tasks.handlers import (
-    body_field,
-    check_disk,
-    idempotency_key,
-    submitted,
-)
-from taskquorum_server.http import problems
+from taskquorum_server.features.tasks.allowance import TRANSACTION_TASKS_MAX, Allowance
+from taskquorum_server.features.tasks.idempotency import Hashed, body_hash, idempotency_key, with_both_hashes
+from taskquorum_server.features.tasks.planning_context import NodeContext
+from taskquorum_server.features.tasks.schema import TaskSubmit
+from taskquorum_server.features.tasks.submitting import body_field, submitted
+from taskquorum_server.http import json_pieces, problems
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.disk import Disk
+from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
+from taskquorum_server.turns import paced
 
 _transaction: Final = msgspec.json.Decoder(Transaction)
 
 
 class Step(NamedTuple):
-    """One operation: the command that would do it alone, its place in the body, and how it is answered."""
+    """One operation of a transaction: its command, its JSON pointer in the body, and a function that renders its outcome."""
 
     command: cmd.Command
     pointer: str
     show: Callable[[Outcome], dict[str, Any]]
     field: Callable[[str], str | None]
-    """Where the body has what the machine points at in the command."""
+    """Maps a field that the state machine reports in the command to the matching JSON pointer in the request body."""
+    hashed: Hashed | None = None
+    """For a submit operation, the command and the body that is hashed to recognize a retry. None for other operations."""
 
 
 def _revision_condition(revision: int | UnsetType) -> cmd.KeyCondition | None:
@@ -85,23 +90,31 @@ def _get(call: Call, body: GetStep, tenant: str, pointer: str) -> Step:
     return _step(cmd.GetKey(tenant, key), pointer, show)
 
 
-def _submit(call: Call, body: Raw, tenant: str, pointer: str) -> Step:
-    check_disk(call)
-    item = normalize.item(_with_tenant(bytes(body), tenant, pointer), pointer, call.services.planning, call.tenant)
+def _submit(call: Call, body: Raw, tenant: str, pointer: str, planning: NodeContext, disk: Disk, allowance: Allowance) -> Step:
+    disk.check()
+    item = normalize.item(_with_tenant(bytes(body), tenant), pointer, planning, call.tenant, allowance)
     if item.tenant != tenant:
-        raise InvalidError("a transaction is of one tenant", field=f"{pointer}/tenant")
-    warnings = preview.find_warnings(call.services, item, None)
-    return Step(item.command, pointer, lambda outcome: submitted(item, outcome, warnings), lambda field: body_field(item, field))
+        raise InvalidError(
+            f"the task's tenant must be the transaction's tenant {tenant!r}, got {item.tenant!r}", field=f"{pointer}/tenant"
+        )
+    warnings = preview.find_warnings(planning.estimates, item, None)
+    return Step(
+        item.command,
+        pointer,
+        lambda outcome: submitted(item, outcome, warnings),
+        lambda field: body_field(item, field),
+        Hashed(item.command, item.text),
+    )
 
 
-def _with_tenant(body: bytes, tenant: str, pointer: str) -> bytes:
-    """What is submitted belongs to the transaction's tenant unless it names one."""
-    if tenant == normalize.DEFAULT_TENANT:
+def _with_tenant(body: bytes, tenant: str) -> bytes:
+    """Adds the transaction's tenant to a submit body that does not name one."""
+    if tenant == normalize.DEFAULT_TENANT or not body.startswith(b"{"):
         return body
-    try:
-        members = msgspec.json.decode(body, type=dict[str, Raw])
-    except msgspec.DecodeError as error:
-        raise problems.from_decode(error, pointer) from error
+    # A body with this many fields is invalid anyway, so add the tenant without parsing it.
+    if json_pieces.count(body) > len(TaskSubmit.__struct_fields__):
+        return b'{"tenant":%b,%b' % (msgspec.json.encode(tenant), body[1:])
+    members = json_pieces.members(body)
     return body if "tenant" in members else msgspec.json.encode({"tenant": tenant, **members})
 
 
@@ -115,7 +128,10 @@ def _complete(call: Call, body: CompleteStep, tenant: str, pointer: str) -> Step
 
 def _acquire(call: Call, body: AcquireStep, tenant: str, pointer: str) -> Step:
     if body.wait_ms:
-        raise InvalidError("a transaction does not wait", field=f"{pointer}/wait_ms")
+        raise InvalidError(
+            "a transaction cannot wait for a lock. Remove wait_ms, or acquire the lock in a separate request",
+            field=f"{pointer}/wait_ms",
+        )
     return _step(acquire_command(tenant, body.name, body, pointer), pointer, grant_answer)
 
 
@@ -136,7 +152,7 @@ def _state(task_id: str) -> Callable[[Outcome], dict[str, Any]]:
     return lambda outcome: {"id": task_id.lower(), "status": STATUSES[outcome.status], "epoch": outcome.epoch}
 
 
-_STEPS: Final[dict[str, Callable[[Call, Any, str, str], Step]]] = {
+_STEPS: Final[dict[str, Callable[..., Step]]] = {
     "put": _put,
     "delete": _delete,
     "get": _get,
@@ -160,22 +176,25 @@ _EQUIVALENT_CALLS: Final = {
     "release": "release_lock",
     "reserve": "reserve_budget",
 }
-"""The single call for each operation, whose permission the operation requires too."""
+"""The route that is equivalent to each operation. The operation requires that route's permission too."""
 
 _SUBJECTS: Final = ("key", "task", "lock", "budget")
 
 
-def _steps(call: Call, operations: Sequence[Operation], tenant: str, side: str) -> list[Step]:
+def _steps(
+    call: Call, operations: Sequence[Operation], tenant: str, side: str, router: Router, submit: Callable[..., Step]
+) -> list[Step]:
     steps = []
-    for position, operation in enumerate(operations):
+    for position, operation in enumerate(paced(operations)):
         pointer = f"/{side}/{position}"
         names = [name for name in _STEPS if getattr(operation, name) is not UNSET]
         try:
             if len(names) != 1:
-                raise InvalidError("an operation has one of " + ", ".join(_STEPS), field=pointer)
+                raise InvalidError("an operation must have exactly one of the fields " + ", ".join(_STEPS), field=pointer)
             [name] = names
-            call.check_permission(_EQUIVALENT_CALLS[name])
-            steps.append(_STEPS[name](call, getattr(operation, name), tenant, f"{pointer}/{name}"))
+            router.permissions[_EQUIVALENT_CALLS[name]].check(call.principal)
+            arguments = (call, getattr(operation, name), tenant, f"{pointer}/{name}")
+            steps.append(submit(*arguments) if name == "submit" else _STEPS[name](*arguments))
         except ProblemError as problem:
             problem.extra["index"] = position
             raise
@@ -185,7 +204,7 @@ def _steps(call: Call, operations: Sequence[Operation], tenant: str, side: str) 
 def _condition(condition: Condition, pointer: str, hidden: Collection[str]) -> cmd.TransactionCondition:
     subjects = {name: getattr(condition, name) for name in _SUBJECTS if getattr(condition, name) is not UNSET}
     if len(subjects) != 1:
-        raise InvalidError("a condition is on one of " + ", ".join(_SUBJECTS), field=pointer)
+        raise InvalidError("a condition must have exactly one of the fields " + ", ".join(_SUBJECTS), field=pointer)
     if "key" in subjects:
         check_key(subjects["key"], f"{pointer}/key")
     if subjects.get("task") in hidden:
@@ -193,25 +212,33 @@ def _condition(condition: Condition, pointer: str, hidden: Collection[str]) -> c
     return cmd.TransactionCondition(cmd.TransactionSubject(**subjects), condition.field, condition.op, condition.value)
 
 
-def transact(call: Call) -> None:
-    """Does one side of a transaction, whole or not at all."""
-    body = call.decode(_transaction)
+def transact(call: Call, router: Router, planning: NodeContext, disk: Disk) -> None:
+    """Runs one branch of a transaction atomically."""
+    text, body = call.request.body, call.decode(_transaction)
     tasks = [condition.task for condition in body.conditions if condition.task is not UNSET]
-    tenancy.find_hidden_tasks(call, tasks, lambda hidden: _transact(call, body, hidden))
+    submit = partial(_submit, planning=planning, disk=disk, allowance=Allowance(TRANSACTION_TASKS_MAX))
+    tenancy.find_hidden_tasks(call, tasks, lambda hidden: _transact(call, text, body, hidden, router, submit))
 
 
-def _transact(call: Call, body: Transaction, hidden: Collection[str]) -> None:
-    """`hidden` are tasks of other tenants: conditions on them find no task."""
+def _transact(
+    call: Call, text: bytes, body: Transaction, hidden: Collection[str], router: Router, submit: Callable[..., Step]
+) -> None:
+    """Proposes the transaction. `hidden` lists other tenants' tasks, which conditions treat as nonexistent."""
     tenant = normalize.tenant_of(body.tenant, "", call.tenant)
-    sides = {"then": _steps(call, body.then, tenant, "then"), "else": _steps(call, body.otherwise, tenant, "else")}
+    sides = {
+        "then": _steps(call, body.then, tenant, "then", router, submit),
+        "else": _steps(call, body.otherwise, tenant, "else", router, submit),
+    }
     command = cmd.Txn(
         tenant,
         [_condition(condition, f"/if/{position}", hidden) for position, condition in enumerate(body.conditions)],
         [cmd.Operation.of(step.command) for step in sides["then"]],
         [cmd.Operation.of(step.command) for step in sides["else"]],
     )
+    hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
-        command.idempotency_key, command.body_hash = key, normalize.body_hash(call.request.body)
+        command.idempotency_key, command.body_hash = key, body_hash(text)
+        hashed.append(Hashed(command, text))
 
     def applied(outcomes: Sequence[Outcome]) -> None:
         outcome = outcomes[0]
@@ -219,14 +246,14 @@ def _transact(call: Call, body: Transaction, hidden: Collection[str]) -> None:
             raise _refused(outcome, sides)
         succeeded, _, results, _, _ = outcome.of_transaction or (False, 0, (), b"", "")
         steps = sides["then" if succeeded else "else"]
-        answers = [step.show(Outcome(*result)) for step, result in zip(steps, results, strict=True)]
+        answers = [step.show(one) for step, one in zip(paced(steps), results, strict=True)]
         call.object({"succeeded": succeeded, "results": answers, "revision": outcome.revision}, outcome.revision)
 
-    call.propose_all((command,), applied, call.fail)
+    with_both_hashes(call.node, call.propose_all, lambda _: hashed)((command,), applied, call.fail)
 
 
 def _refused(outcome: Outcome, sides: dict[str, list[Step]]) -> ProblemError:
-    """The problem of the operation that refused the transaction, with its `index`."""
+    """Returns the error of the operation that made the transaction fail, including the operation's `index`."""
     operation = outcome.of_transaction[1] if outcome.of_transaction else 0
     if not operation:
         return problems.from_outcome(outcome)

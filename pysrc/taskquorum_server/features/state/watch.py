@@ -1,4 +1,4 @@
-"""Watch: every change of the cluster's objects in the order of revisions, as server-sent events."""
+"""Streams every change to the cluster's objects as server-sent events, in revision order."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from taskquorum_server.features.state.event_tail import (
     REVISIONS_READ_MAX,
     Chunk,
     EventFilter,
+    EventTail,
     Row,
 )
 from taskquorum_server.http.call import SSE, Call
@@ -17,17 +18,17 @@ from taskquorum_server.http.streams import EventStream
 KINDS: Final = ("task", "node", "agent", "lock", "kv", "budget", "quota", "conflict", "negotiation")
 
 
-def watch(call: Call) -> None:
-    """Streams from `from_revision` (included) or after `Last-Event-ID`; without either, from now on."""
+def watch(call: Call, tail: EventTail) -> None:
+    """Streams changes starting at `from_revision` or after `Last-Event-ID`. Without either, only new changes are sent."""
     next_revision = first_revision(call)
     if next_revision <= _newest(call) + 1:
-        _watch(call, next_revision)
-    else:  # This node may be behind the one that the watcher was connected to.
-        call.services.node.await_read_index(lambda: _watch(call, check_reached(call, next_revision)), call.fail)
+        _watch(call, tail, next_revision)
+    else:  # This node may be behind the node that the watcher was connected to before.
+        call.node.await_read_index(lambda: _watch(call, tail, check_reached(call, next_revision)), call.fail)
 
 
-def _watch(call: Call, next_revision: int) -> None:
-    native, tail = call.services.state, call.services.event_tail
+def _watch(call: Call, tail: EventTail, next_revision: int) -> None:
+    native = call.state
     event_filter = EventFilter.of(call.query)._replace(tenant_only=call.tenant is not None)
     if event_filter.kinds is not None and event_filter.kinds >= set(KINDS):
         event_filter = event_filter._replace(kinds=None)
@@ -36,7 +37,10 @@ def _watch(call: Call, next_revision: int) -> None:
     def read_stored() -> Chunk:
         newest, oldest, rows = native.events(next_revision, REVISIONS_READ_MAX)
         if next_revision < oldest:
-            raise GoneError(f"revisions before {oldest} have been compacted", oldest=oldest)
+            raise GoneError(
+                f"revisions before {oldest} have been compacted. Read the current state, then watch from its revision",
+                oldest=oldest,
+            )
         after = rows[-1][0] + 1 if rows else max(next_revision, newest + 1)
         return Chunk([Row(*row) for row in rows], after, len(rows) > 0 and after <= newest)
 
@@ -56,7 +60,10 @@ def _watch(call: Call, next_revision: int) -> None:
         return messages, chunk.more
 
     def progress() -> bytes:
-        """The watcher's position without events: a client that reconnects with it skips what its filter excluded."""
+        """Returns a keep-alive message that carries the stream's current revision.
+
+        A client that reconnects then resumes from there, instead of making the node scan the filtered-out events again.
+        """
         nonlocal sent
         if sent >= next_revision - 1:
             return b":\n\n"
@@ -67,12 +74,12 @@ def _watch(call: Call, next_revision: int) -> None:
 
 
 def first_revision(call: Call) -> int:
-    """Where a stream of changes begins. Raises GoneError when that has been compacted."""
-    newest, oldest, _ = call.services.state.events(1 << 62, 1)
+    """Returns the first revision that a stream of changes should send. Raises GoneError if it has been compacted."""
+    newest, oldest, _ = call.state.events(1 << 62, 1)
     next_revision = _start(call, newest)
     if next_revision < oldest:
         raise GoneError(
-            f"revisions before {oldest} have been compacted: read the state and watch from there",
+            f"revisions before {oldest} have been compacted. Read the current state, then watch from its revision",
             field="from_revision",
             oldest=oldest,
             newest=newest,
@@ -81,27 +88,37 @@ def first_revision(call: Call) -> int:
 
 
 def _newest(call: Call) -> int:
-    newest, _, _ = call.services.state.events(1 << 62, 1)
+    newest, _, _ = call.state.events(1 << 62, 1)
     return newest
 
 
 def check_reached(call: Call, next_revision: int) -> int:
-    """The first revision of a stream. Raises InvalidError when the cluster has not reached it, as of a read index: the
-    revision is another cluster's, or one from before a backup was restored."""
+    """Checks that a watch can start at `next_revision`, and returns that revision.
+
+    Call it after this node has caught up with the leader. Raises InvalidError if the cluster has not reached the revision, which
+    means that it came from another cluster or from before a backup was restored.
+    """
     newest = _newest(call)
     if next_revision > newest + 1:
         field = "Last-Event-ID" if "last-event-id" in call.request.headers else "from_revision"
-        raise InvalidError(f"the newest revision is {newest}: read the state and watch from there", field=field, newest=newest)
+        raise InvalidError(
+            f"cannot watch from revision {next_revision}, because the newest revision is {newest}. Read the current state, "
+            "then watch from its revision",
+            field=field,
+            newest=newest,
+        )
     return next_revision
 
 
 def last_event(call: Call) -> int | None:
-    """The `Last-Event-ID` of a reconnecting client; None for a new stream."""
+    """Returns the `Last-Event-ID` of a reconnecting client, or None for a new stream."""
     last = call.request.headers.get("last-event-id")
     if last is None:
         return None
     if not (last.isascii() and last.isdigit()) or len(last) > 18:
-        raise InvalidError("the id of a message", field="Last-Event-ID")
+        raise InvalidError(
+            f"Last-Event-ID must be the numeric id of a message from this stream, got {last[:100]!r}", field="Last-Event-ID"
+        )
     return int(last)
 
 
@@ -110,4 +127,4 @@ def _start(call: Call, newest: int) -> int:
     if last is not None:
         return last + 1
     start = call.query.get("from_revision")
-    return newest + 1 if start is None else int(start)
+    return newest + 1 if start is None else max(1, int(start))  # 0 means "from the beginning", and the first revision is 1.

@@ -1,1 +1,1 @@
-"""Durable work inside a task: steps, their room in quotas and budgets, sleeps and awaited children."""
+"""Endpoints for durable work inside a task: steps, their quota and budget reservations, sleeps and awaited child tasks."""

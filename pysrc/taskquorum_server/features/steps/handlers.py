@@ -1,4 +1,4 @@
-"""A task's steps: read by anybody who may read the task, written by the attempt that holds it."""
+"""Handlers for a task's steps. Anyone who may read the task can read them, but only the attempt that holds it can write them."""
 
 from __future__ import annotations
 
@@ -11,17 +11,25 @@ from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id, uuid_bytes
 from taskquorum.errors import InvalidError
-from taskquorum_server.features.agents.polls import bounded
-from taskquorum_server.features.steps.schema import AwaitBody, BeginBody, CallBody, ForgetBody, RecordBody, StepRecord
+from taskquorum_server.features.agents.commands import bounded
+from taskquorum_server.features.steps import records
+from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
+from taskquorum_server.features.steps.quota_waits import QuotaWaits
+from taskquorum_server.features.steps.schema import AwaitBody, BeginBody, CallBody, ForgetBody, RecordBody
 from taskquorum_server.features.tasks import normalize
-from taskquorum_server.features.tasks.handlers import change, check_disk
+from taskquorum_server.features.tasks.allowance import Allowance
+from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.schema import TaskSubmit
 from taskquorum_server.features.tasks.specs import task_spec
-from taskquorum_server.features.tasks.waits import unknown_task
-from taskquorum_server.http import problems
+from taskquorum_server.features.tasks.transitions import change
+from taskquorum_server.features.tasks.wait import unknown_task
+from taskquorum_server.http import problems, reads
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.disk import Disk
+from taskquorum_server.http.journal_gate import when_supported
 from taskquorum_server.node import commands as cmd
-from taskquorum_server.node.node import Outcome
+from taskquorum_server.node.node import Outcome, StepOutcome
+from taskquorum_server.turns import paced
 
 _record: Final = msgspec.json.Decoder(RecordBody)
 _begin: Final = msgspec.json.Decoder(BeginBody)
@@ -31,70 +39,65 @@ _forget: Final = msgspec.json.Decoder(ForgetBody)
 
 
 def listing(call: Call) -> None:
-    """Steps in the order of their records, up to 8 MiB a page."""
+    """Lists a task's steps in the order in which they were recorded, with at most 8 MiB per page."""
     raw = uuid_bytes(call.task_id())
 
-    def show() -> None:
-        revision, page = call.services.state.task_steps(raw, call.query.get("after", 0))
+    def show(found: tuple[int, bytes | None]) -> None:
+        revision, page = found
         if page is None:
             raise unknown_task()
         call.json(page, revision)
 
-    call.read(show)
+    call.read(lambda: reads.run(call, lambda: call.state.task_steps(raw, call.query.get("after", 0)), show))
 
 
 def _show(call: Call, outcome: Outcome) -> None:
-    assert outcome.step is not None
-    calls_ended, held_back, wait_ms, cluster_us = outcome.step
+    step = StepOutcome.of(outcome)
     shown = {
         "replayed": outcome.replayed,
-        "held_back": held_back or None,
-        "wait_ms": wait_ms,
-        "calls_ended": calls_ended,
-        "cluster_us": cluster_us,
+        "held_back": step.held_back or None,
+        "wait_ms": step.wait_ms,
+        "calls_ended": step.calls_ended,
+        "cluster_us": step.cluster_us,
+        "last_number": step.last_number,
         "revision": outcome.revision,
     }
     call.object(shown, outcome.revision)
 
 
 def record(call: Call) -> None:
-    """Also with a disk that is nearly full, as results are: the steps have been paid for."""
+    """Records a task's steps.
+
+    Unlike submits, steps are accepted even if the disk is nearly full, because rejecting them would lose work that is already
+    done.
+    """
     task_id, body = call.task_id(), call.decode(_record)
-    steps = [_record_of(step, position) for position, step in enumerate(body.steps)]
-    command = cmd.RecordSteps(task_id, body.epoch, body.agent_id, body.generation, steps, body.read_revisions)
-    call.propose(command, lambda outcome: _show(call, outcome))
+    steps = [records.record_of(step, f"/steps/{position}") for position, step in enumerate(paced(body.steps))]
+    notes, warnings = records.task_notes(body.notes), tuple(cmd.TaskWarning(one.code, one.message) for one in body.warnings)
+    command = cmd.RecordSteps(
+        task_id, body.epoch, body.agent_id, body.generation, steps, body.read_revisions, notes, warnings, body.sequence
+    )
+    when_supported(call, records.needs_journal(command), lambda: call.propose(command, lambda outcome: _show(call, outcome)))
 
 
-def _record_of(step: StepRecord, position: int) -> cmd.StepRecord:
-    if (step.error is UNSET) == (step.status == "failed"):
-        raise InvalidError("a failed step has an error, and no other", field=f"/steps/{position}/error")
-    record = cmd.StepRecord(cmd.StepId(step.name, step.key, step.n), step.status, step.round, cost=step.cost)
-    if step.status == "completed":
-        record.result = bounded(step.result, f"/steps/{position}/result")
-    elif step.error is not UNSET:
-        record.code, record.message = step.error.code, step.error.message
-    elif step.status == "sleeping":
-        record.sleep_ms = step.sleep_ms
-    elif step.status == "abandoned":
-        record.retry_after_ms = step.retry_after_ms
-    return record
-
-
-def begin(call: Call) -> None:
-    """With `wait_ms`, a call that waits for others to end is answered when one has."""
+def begin(call: Call, quota_waits: QuotaWaits) -> None:
+    """Reserves quota and budget for a step. With `wait_ms`, waits up to that long for a free concurrency slot in the quota."""
     task_id, body = call.task_id(), call.decode(_begin)
     quota = "" if body.quota is UNSET else body.quota
     step = cmd.StepId(body.name, body.key, body.n)
-    command = cmd.BeginStep(task_id, body.epoch, body.agent_id, body.generation, step, body.round, quota, body.estimate)
-    until = call.services.loop.time() + call.query.get("wait_ms", 0) / 1000
+    command = cmd.BeginStep(
+        task_id, body.epoch, body.agent_id, body.generation, step, body.round, quota, body.estimate, body.borrows
+    )
+    until = call.loop.time() + call.query.get("wait_ms", 0) / 1000
 
     def on_applied(outcome: Outcome) -> None:
-        left_s = until - call.services.loop.time()
-        if outcome.step is None or outcome.step[1:3] != ("quota", 0) or left_s <= 0:
+        left_s = until - call.loop.time()
+        step = StepOutcome.of(outcome)
+        if step.held_back != "quota" or step.wait_ms or left_s <= 0:
             _show(call, outcome)
             return
-        tenant = call.services.tenancy.tenant_of_task(task_id) or ""
-        call.services.quota_waits.wait(
+        tenant = call.tenancy.tenant_of_task(task_id) or ""
+        quota_waits.wait(
             call,
             (tenant, quota),
             left_s,
@@ -104,30 +107,39 @@ def begin(call: Call) -> None:
     call.propose(command, on_applied)
 
 
-def call_tasks(call: Call) -> None:
+def call_tasks(call: Call, planning: NodeContext, disk: Disk) -> None:
     task_id, body = call.task_id(), call.decode(_call)
-    check_disk(call)
-    estimator = normalize.CostEstimator(*call.services.state.task_budget(uuid_bytes(task_id)), call.services.planning)
+    disk.check()
+    estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)
     tasks = estimator.with_estimates([one.task for one in body.calls])
-    specs = [_child(task, f"/calls/{position}/task") for position, task in enumerate(tasks)]
+    Allowance().charge_requirements("/calls", tasks)
+    specs = [_child(task, f"/calls/{position}/task") for position, task in enumerate(paced(tasks))]
+    check_inherited_labels(call, task_id, specs, "/calls")
     steps = [cmd.StepId(one.name, one.key, one.n) for one in body.calls]
     command = cmd.CallTasks(task_id, body.epoch, body.agent_id, body.generation, steps, specs, body.read_revisions)
+    entries = [records.entry_of(one, f"/calls/{position}") for position, one in enumerate(paced(body.calls))]
+    if any(entry is not None for entry in entries):
+        command.entries = [cmd.Entry() if entry is None else entry for entry in entries]
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
         [outcome] = outcomes
         if outcome.refusal:
-            raise problems.from_outcome(outcome, re.sub(r"^/tasks(/\d+)", r"/calls\1/task", outcome.field) or None)
+            field = re.sub(r"^/tasks$", "/calls", re.sub(r"^/tasks(/\d+)", r"/calls\1/task", outcome.field))
+            raise problems.from_outcome(outcome, field or None)
         _show(call, outcome)
 
-    call.propose_all((command,), on_applied, call.fail)
+    when_supported(call, bool(command.entries), lambda: call.propose_all((command,), on_applied, call.fail))
 
 
 def _child(task: TaskSubmit, where: str) -> cmd.TaskSpec:
     for field in ("id", "tenant", "idempotency_key", "decompose"):
         if getattr(task, field) is not UNSET:
-            raise InvalidError(f"an awaited child has no {field}: it is known by its step", field=f"{where}/{field}")
+            raise InvalidError(
+                f"an awaited child task cannot set {field}. Remove the field; the child is identified by the step that calls it",
+                field=f"{where}/{field}",
+            )
     if task.dependencies:
-        detail = "an awaited child has no dependencies: await what it needs, and give it that as data"
+        detail = "an awaited child task cannot have dependencies. Await those tasks first, and pass their results in task_data"
         raise InvalidError(detail, field=f"{where}/dependencies")
     return task_spec(task, new_task_id(), (), where)
 
@@ -135,7 +147,9 @@ def _child(task: TaskSubmit, where: str) -> cmd.TaskSpec:
 def await_steps(call: Call) -> None:
     task_id, body = call.task_id(), call.decode(_await)
     conditions = (body.calls_ended, body.until_cluster_us, body.needs)
-    change(call, task_id, cmd.AwaitSteps(task_id, body.epoch, body.agent_id, *conditions, body.cost))
+    seen_number, notes = None if body.seen_number is UNSET else body.seen_number, records.task_notes(body.notes)
+    command = cmd.AwaitSteps(task_id, body.epoch, body.agent_id, *conditions, body.cost, seen_number, notes)
+    when_supported(call, seen_number is not None or notes is not None, lambda: change(call, task_id, command))
 
 
 def forget(call: Call) -> None:

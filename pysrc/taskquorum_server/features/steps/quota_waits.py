@@ -1,7 +1,7 @@
-"""Requests that wait at this node for a place among a quota's calls at once.
+"""Holds the requests that are waiting on this node for a concurrency slot in a quota.
 
-What always holds: after each applied batch, as many of a quota's waiters go on as it has places, the oldest first. A place that
-another node's waiter took costs one more command and one more wait.
+After each applied batch, one waiter is woken per free slot, oldest first. If a waiter on another node takes the slot first, the
+request proposes one extra command and waits again.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from taskquorum_server.http.call import Call
 from taskquorum_server.node.node import Node, guarded
 
 QuotaName = tuple[str, str]
-"""Tenant and id."""
+"""Identifies a quota by tenant and id."""
 
 
 class _Places(msgspec.Struct):
@@ -23,7 +23,7 @@ class _Places(msgspec.Struct):
 
 
 class QuotaWaits:
-    """Belongs to the event loop's thread."""
+    """The requests waiting for quota slots. Use it only from the event loop's thread."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -31,7 +31,10 @@ class QuotaWaits:
         self._unwatch: Callable[[], None] | None = None
 
     def wait(self, call: Call, quota: QuotaName, timeout_s: float, then: Callable[[bool], None]) -> None:
-        """Calls `then` once, unless the client leaves: with whether the quota has a place, or is gone."""
+        """Waits for a slot, then calls `then` once unless the client disconnects.
+
+        The argument is True if the quota has a free slot or was deleted, and False after the timeout.
+        """
 
         def leave() -> None:
             call.request.on_gone = None
@@ -55,7 +58,7 @@ class QuotaWaits:
         self._wake(quota)
 
     def stop(self) -> None:
-        """The node ends: all ask again elsewhere."""
+        """Ends all waits because the node is stopping. The clients retry on another node."""
         for end in [end for waiting in self._waiting.values() for end in waiting.values()]:
             end(False)
 

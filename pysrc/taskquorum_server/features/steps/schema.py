@@ -1,4 +1,4 @@
-"""Bodies and answers of the calls on a task's steps (docs/steps.md)."""
+"""Request and response schemas for a task's steps (docs/guides/steps.md)."""
 
 from __future__ import annotations
 
@@ -10,46 +10,100 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from taskquorum.common.protocol import BATCH_ITEMS_MAX
 from taskquorum_server.features.conflicts.schema import ReadRevisions
-from taskquorum_server.features.tasks.schema import TaskSubmit
-from taskquorum_server.http.field_types import Amount, Costs, Epoch, Milliseconds, Name, Text, json_null
+from taskquorum_server.features.human_input.answers import Question
+from taskquorum_server.features.human_input.schema import QuestionBody
+from taskquorum_server.features.tasks.answers import TaskWarning
+from taskquorum_server.features.tasks.schema import StepNumber, TaskSubmit
+from taskquorum_server.http.field_types import Amount, Costs, Epoch, Milliseconds, Moment, Name, Text, json_null
 
 Count = Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
 StepKey = Annotated[str, Meta(max_length=255)]
 
 
+EntryKind = Literal["step", "effect", "sleep", "child", "question", "signal"]
+OldStatus = Literal["completed", "failed", "begun", "sleeping", "abandoned"]
+"""The step statuses that machine version 6 supports."""
+
+
 class StepError(Struct, forbid_unknown_fields=True):
+    """The error of a failed step. `details` is up to 16 KiB of JSON that only the SDK interprets."""
+
     code: Name
     message: Text = ""
+    details: Raw | UnsetType = UNSET
 
 
-class StepRecord(Struct, forbid_unknown_fields=True):
-    """A step is recognised by `name`, `key` and `n`, how often both came before. `begun` is the intention of an effect.
-    `abandoned` records nothing and settles what `round` had taken; its `retry_after_ms` closes the quota."""
+class StepIdentity(Struct, forbid_unknown_fields=True):
+    name: Name
+    key: StepKey = ""
+    n: Count = 0
+
+
+class EntryFields(Struct, forbid_unknown_fields=True, kw_only=True):
+    """Metadata about the call that created a journal entry. Omitted fields keep their stored values."""
+
+    kind: EntryKind | UnsetType = UNSET
+    called_after: Count | UnsetType = UNSET
+    """The `order` of the last outcome that the task function had seen when it made the call, or 0 if it had seen none."""
+    parent: StepIdentity | UnsetType | None = UNSET
+    """The enclosing step."""
+    notes: Raw | UnsetType = UNSET
+    """A JSON object of up to 2 KiB that only the SDK interprets."""
+
+
+class StepRecord(EntryFields):
+    """A record of one step. A step is identified by `name`, `key` and `n`, the number of earlier calls with that name and key.
+
+    The status `begun` records that an effect is about to run, and `open` marks a step that contains other entries. `sleeping`
+    needs `sleep_ms` or `until`, and `asked` needs a `question`. `abandoned` records nothing and settles the reservation of
+    `round`; its `retry_after_ms` closes the quota for that long. With `advances`, a newly completed entry resets the task's count
+    of failed attempts.
+
+    Three statuses modify an existing entry. `cancel` stores `cancelled_after` next to any outcome, and with `cancel_child` also
+    cancels an unfinished child task. `reopen` removes an error and a cancellation. `reopen_at_retry` does the same when the task
+    is next retried.
+    """
 
     name: Name
     key: StepKey = ""
     n: Count = 0
-    status: Literal["completed", "failed", "begun", "sleeping", "abandoned"] = "completed"
+    status: Literal[OldStatus, "open", "asked", "cancel", "reopen", "reopen_at_retry"] = "completed"
     result: Raw = msgspec.field(default_factory=json_null)
     error: StepError | UnsetType = UNSET
     cost: Costs = {}
     round: Count = 0
     sleep_ms: Milliseconds = 0
     retry_after_ms: Milliseconds = 0
+    until: Moment | UnsetType = UNSET
+    question: QuestionBody | UnsetType = UNSET
+    advances: bool = False
+    cancelled_after: Count = 0
+    cancel_child: bool = False
 
 
 class RecordBody(Struct, forbid_unknown_fields=True):
-    """All steps are recorded or none; one that is recorded already is passed over. `generation` is that of the task's steps."""
+    """Records steps atomically and in order. Steps that are already recorded are skipped.
+
+    `generation` is the current generation of the task's steps. `notes` is a JSON object of up to 8 KiB that replaces the task's
+    notes. `sequence` numbers the attempt's requests from 1, and a request whose number is not higher than the last is ignored.
+    """
 
     agent_id: Name
     epoch: Epoch
-    steps: Annotated[list[StepRecord], Meta(min_length=1, max_length=BATCH_ITEMS_MAX)]
+    steps: Annotated[list[StepRecord], Meta(max_length=BATCH_ITEMS_MAX)]
     generation: Count = 0
     read_revisions: ReadRevisions = {}
+    notes: Raw | UnsetType = UNSET
+    warnings: Annotated[list[TaskWarning], Meta(max_length=BATCH_ITEMS_MAX)] = []
+    sequence: Amount = 0
 
 
 class BeginBody(Struct, forbid_unknown_fields=True):
-    """Room for one call. Send it again until the answer's `held_back` is null; `round` counts how often it was abandoned."""
+    """Reserves quota and budget for one step.
+
+    Resend the request until `held_back` in the response is null. `round` is the number of times that the step was abandoned
+    before.
+    """
 
     agent_id: Name
     epoch: Epoch
@@ -60,10 +114,14 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     round: Count = 0
     quota: Name | UnsetType = UNSET
     estimate: Costs = {}
+    borrows: bool = False
+    """True if the step runs inside another step that holds a slot in the same quota, and so needs no slot of its own."""
 
 
-class StepCall(Struct, forbid_unknown_fields=True):
-    """`task` has no id and no dependencies; without priority, labels, deadline or budget it has its parent's."""
+class StepCall(EntryFields):
+    """A child task to await. `task` cannot have an id or dependencies. It inherits priority, labels, deadline and budget unless
+    it sets them.
+    """
 
     name: Name
     task: TaskSubmit
@@ -72,7 +130,7 @@ class StepCall(Struct, forbid_unknown_fields=True):
 
 
 class CallBody(Struct, forbid_unknown_fields=True):
-    """Children whose ends are recorded as steps. A call that has its step already adds nothing."""
+    """Adds child tasks whose outcomes are recorded as steps. A call whose step already exists adds no new child."""
 
     agent_id: Name
     epoch: Epoch
@@ -82,8 +140,12 @@ class CallBody(Struct, forbid_unknown_fields=True):
 
 
 class AwaitBody(Struct, forbid_unknown_fields=True):
-    """The task is ready again when `calls_ended` children have ended in its life, or at `until_cluster_us`; with `needs`, as soon
-    as its budget has so much."""
+    """Suspends the task until a condition is met.
+
+    The task becomes ready when a total of `calls_ended` of its children have finished, at the time `until_cluster_us`, or when
+    its budget can cover `needs`. It is also woken by an answer to an open question, including an answer recorded after
+    `seen_number`, the last step number that the agent has read. `notes` replaces the task's notes.
+    """
 
     agent_id: Name
     epoch: Epoch
@@ -91,10 +153,12 @@ class AwaitBody(Struct, forbid_unknown_fields=True):
     until_cluster_us: Amount = 0
     needs: Costs = {}
     cost: Costs = {}
+    seen_number: Count | UnsetType = UNSET
+    notes: Raw | UnsetType = UNSET
 
 
 class ForgetBody(Struct, forbid_unknown_fields=True):
-    """The checkpoint replaces the steps and answers of `generation`, and the next one begins."""
+    """Replaces the steps, answers and notes of `generation` with a checkpoint, and starts the next generation."""
 
     agent_id: Name
     epoch: Epoch
@@ -102,28 +166,44 @@ class ForgetBody(Struct, forbid_unknown_fields=True):
     checkpoint: Raw = msgspec.field(default_factory=json_null)
 
 
-# ---- answers -------------------------------------------------------------------------------------
+class ForkBody(Struct, forbid_unknown_fields=True):
+    """The new task keeps the steps that a retry with the same `from_step` would keep. `task_data` replaces the task's data.
+
+    `result` replaces the result of the step `from_step`, whose function then does not run. It can have up to 60 KiB.
+    """
+
+    from_step: StepNumber
+    task_data: Raw | UnsetType = UNSET
+    result: Raw | UnsetType = UNSET
+
+
+# ---- responses ----
 
 
 class StepsChanged(Struct):
     replayed: bool
-    """A step of the request had been recorded before: read it."""
+    """True if a step in the request had already been recorded. Read the stored step to get its outcome."""
     held_back: Literal["quota", "budget"] | None
-    """`quota`: ask again after `wait_ms`. `budget`: end the attempt with `needs`."""
+    """Why the step cannot start yet. For `quota`, retry after `wait_ms`. For `budget`, suspend the task with `needs`."""
     wait_ms: int
     calls_ended: int
     cluster_us: int
+    last_number: int
+    """The number of the task's newest step record. It is 0 before machine version 7."""
     revision: int
 
 
 class StepShown(Struct):
-    """A step that changes its status gets a higher `number`."""
+    """A recorded step.
+
+    It gets a higher `number` each time it changes. Steps recorded by SDKs without the journal have no `kind`.
+    """
 
     number: int
     name: str
     key: str
     n: int
-    status: Literal["completed", "failed", "begun", "sleeping", "called"]
+    status: Literal["completed", "failed", "begun", "sleeping", "called", "open", "asked"]
     epoch: int
     revision: int
     at: datetime
@@ -133,14 +213,70 @@ class StepShown(Struct):
     child_id: str | UnsetType = UNSET
     cost: dict[str, int] | UnsetType = UNSET
     read_revisions: dict[str, int] | UnsetType = UNSET
+    kind: EntryKind | UnsetType = UNSET
+    order: int | UnsetType = UNSET
+    """The `number` that the step got when its outcome was recorded. Later changes do not affect it."""
+    called_after: int | UnsetType = UNSET
+    parent: StepIdentity | UnsetType = UNSET
+    notes: dict[str, Any] | UnsetType = UNSET
+    cancelled_after: int | UnsetType = UNSET
+    reopened: bool | UnsetType = UNSET
+    reopens_at_retry: bool | UnsetType = UNSET
+    question: Question | UnsetType = UNSET
+    answered_by: dict[str, str | None] | UnsetType = UNSET
+    """The `name` and the `token` of whoever has answered the question."""
 
 
 class StepPage(Struct):
-    """What was read before stays true while `generation` and `submit_revision` are the same."""
+    """A page of a task's steps. Pages read earlier remain valid as long as `generation` and `submit_revision` are unchanged."""
 
     generation: int
     submit_revision: int
     calls_ended: int
     cluster_us: int
+    last_number: int
+    notes: dict[str, Any]
+    failures: int
+    """Number of failed attempts that count against `max_attempts`."""
+    max_attempts: int
+    data_version: int
+    """Number of times that a retry or fork changed the task's data while the task had steps."""
     items: list[StepShown]
     next_after: int | None
+    warnings: list[TaskWarning] | UnsetType = UNSET
+    replacement: Any = UNSET
+    """On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it."""
+
+
+class PreviewedStep(Struct):
+    """A recorded step, and what a retry or fork would do with it.
+
+    The action `verify` applies to an effect that may have happened. It runs again unless its `verify` function or a person
+    confirms that it did.
+    """
+
+    number: int
+    name: str
+    key: str
+    n: int
+    kind: EntryKind | None
+    status: str
+    action: Literal["keep", "run_again", "replace", "verify"]
+    can_replace: bool
+    """Whether a retry or fork from this step accepts a `result`."""
+
+
+class Preview(Struct):
+    """What a retry or fork would do. With new `task_data`, a kept step also runs again if its arguments change."""
+
+    steps: list[PreviewedStep]
+    kept: int
+    run_again: int
+    """Number of steps with the action `run_again` or `verify`."""
+    effects_run_again: int
+    effects_kept: int
+    """Number of completed effects from `from_step` onwards. They keep their results."""
+    cost_kept: dict[str, int]
+    """The recorded cost of the steps that are not paid for again."""
+    cost_run_again: dict[str, int]
+    revision: int

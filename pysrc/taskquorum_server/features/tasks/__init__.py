@@ -1,1 +1,1 @@
-"""Tasks and graphs of tasks."""
+"""Endpoints for tasks and task graphs."""

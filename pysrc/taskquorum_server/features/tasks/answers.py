@@ -1,4 +1,4 @@
-"""Shapes of what the API answers, for OpenAPI: the bytes themselves are rendered by the node."""
+"""Response schemas of the task endpoints. They are used mainly for OpenAPI; the native node renders most of the JSON."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from msgspec import UNSET, Struct, UnsetType
 from taskquorum_server.features.conflicts.schema import ConflictPolicy
 from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.tasks.schema import Concurrency, Gang, Negotiate, RateLimit, Requirements, RetryPolicy, Timeouts
+from taskquorum_server.http.field_types import Name, Text
 from taskquorum_server.http.problem_answers import Problem, TaskStatus
 
 
 class Warned(Struct):
-    """What is likely to go wrong; `field` is a JSON pointer into the body."""
+    """A warning about a likely problem with a submit. `field` is a JSON pointer into the request body."""
 
     code: Literal["no_agent", "deadline_missed"]
     field: str
@@ -43,7 +44,11 @@ class DagSubmitted(Struct):
 
 
 class PlannedTask(Struct):
-    """`agents` could do it; `source` says where the expected duration comes from; `transfer_ms` is the way to the agent."""
+    """The forecast for one task in a dry run.
+
+    `agents` is the number of agents that could run it. `source` is where `expected_ms` comes from. `transfer_ms` is the time
+    needed to deliver the task to an agent.
+    """
 
     name: str
     task_type: str
@@ -56,7 +61,11 @@ class PlannedTask(Struct):
 
 
 class DryRun(Struct):
-    """What a submit would come to. `makespan_ms` is max(critical path, work / slots), null while no agent could help."""
+    """The forecast for a submit that was not executed.
+
+    `makespan_ms` is the larger of the critical path and the total work divided by the slots. It is null if no agent could run the
+    tasks.
+    """
 
     dry_run: bool
     tasks: list[PlannedTask]
@@ -70,10 +79,12 @@ class DryRun(Struct):
     depth: int
     warnings: list[Warned]
     revision: int
+    currency: str | UnsetType = UNSET
+    """The cluster's currency. Present only if `cost` includes money."""
 
 
 class Expanded(Struct):
-    """The task, and the children that were added."""
+    """An expanded task and the children that were added to it."""
 
     id: str
     status: TaskStatus
@@ -83,7 +94,7 @@ class Expanded(Struct):
 
 
 class SubmittedItem(Struct):
-    """One of `id` or `error`."""
+    """The outcome of one submit in a batch. It has either `id` or `error`."""
 
     id: str | UnsetType = UNSET
     status: TaskStatus | UnsetType = UNSET
@@ -98,7 +109,7 @@ class BatchSubmitted(Struct):
 
 
 class Cause(Struct):
-    """The task below a failed graph that failed first by itself."""
+    """The task whose own failure first caused a graph to fail."""
 
     task_id: str
     name: str | None
@@ -112,11 +123,11 @@ class TaskError(Struct):
     message: str
     retryable: bool
     cause: Cause | UnsetType = UNSET
-    """With `child_failed` alone, where one task is asked for."""
+    """The root cause. Present only for the code `child_failed`, and only when a single task is read."""
 
 
 class JoinState(Struct):
-    """When a parent is done, and how far its children are; `count` belongs to `quorum`."""
+    """A parent's completion policy and its children's progress. `count` is the number of children that `quorum` requires."""
 
     policy: Literal["all", "any", "quorum"]
     children: int
@@ -126,7 +137,11 @@ class JoinState(Struct):
 
 
 class StepSummary(Struct):
-    """`cost` is all that was settled for steps; `cost_unrecorded` of it is the estimates of calls whose attempt ended first."""
+    """A summary of a task's steps.
+
+    `cost` is the total charged for steps. `cost_unrecorded` is the part of it that was charged by estimate, because the attempt
+    ended before the step was recorded.
+    """
 
     count: int
     bytes: int
@@ -134,6 +149,13 @@ class StepSummary(Struct):
     sleeps_until: datetime | None
     cost: dict[str, int]
     cost_unrecorded: dict[str, int]
+
+
+class TaskWarning(Struct, forbid_unknown_fields=True):
+    """A warning that the task's result may be wrong. A task keeps its first 32 distinct warnings."""
+
+    code: Name
+    message: Text = ""
 
 
 class Task(Struct):
@@ -174,28 +196,53 @@ class Task(Struct):
     error: TaskError | None
     cost: dict[str, int]
     budget: str | UnsetType | None = UNSET
+    max_cost: dict[str, int] | UnsetType = UNSET
     quotas: list[str] | UnsetType = UNSET
     join: JoinState | None = None
     negotiate: Negotiate | UnsetType = UNSET
     waits_for: Question | UnsetType = UNSET
-    """With `input_required` alone."""
+    """The question that the task is waiting on. Present only in the status `input_required`."""
+    questions: list[Question] | UnsetType = UNSET
+    """The task's open questions and signal waits, oldest first. Limited to 1 MiB, or to 64 KiB when the task is part of a list.
+    """
+    signals_queued: dict[str, int] | UnsetType = UNSET
+    """Number of signals, by name, that were sent to the task and have not been received yet."""
+    warnings: list[TaskWarning] | UnsetType = UNSET
+    cancel_requested: bool | UnsetType = UNSET
+    """The task was cancelled while it was suspended, and gets a last attempt to clean up."""
+    forked_from: str | UnsetType = UNSET
     steps: StepSummary | UnsetType = UNSET
     result: Any = None
     reads: list[str] | UnsetType = UNSET
     writes: list[str] | UnsetType = UNSET
     conflict_policy: ConflictPolicy | UnsetType = UNSET
+    hold_while_waiting: bool | UnsetType = UNSET
     concurrency: Concurrency | UnsetType = UNSET
     rate_limit: RateLimit | UnsetType = UNSET
     gang: Gang | UnsetType = UNSET
     clone_id: str | UnsetType = UNSET
     clone_of: str | UnsetType = UNSET
-    """A clone does a task's work beside a slow attempt, as a task of its own."""
+    """The id of the original task, if this task is a clone that runs the same work alongside a slow attempt."""
     fetched_ahead_by: str | UnsetType = UNSET
-    """The agent that will begin it when an attempt ends there."""
+    """The agent that has prefetched the task and will start it when one of its attempts finishes."""
     checkpoint: Any = UNSET
     excluded_agents: list[str] | UnsetType = UNSET
-    children: list[Task] | UnsetType = UNSET
+    children: list[Child] | UnsetType = UNSET
+    children_next_cursor: str | UnsetType = UNSET
+    """Present when the children take more than 20 MiB. Pass it as `cursor` to get the next ones."""
     events: list[TimelineEvent] | UnsetType = UNSET
+
+
+class Child(Task, kw_only=True):
+    """A child task listed within its parent. After the first 8 MiB of data and results, values over 256 bytes are replaced by
+    URLs.
+    """
+
+    task_data: Any = UNSET
+    task_data_href: str | UnsetType = UNSET
+    """The URL of the task, from which its omitted `task_data` can be read."""
+    href: str | UnsetType = UNSET
+    """The URL of the task's omitted `result`."""
 
 
 class TimelineEvent(Struct):
@@ -205,13 +252,21 @@ class TimelineEvent(Struct):
     epoch: int
     agent_id: str | None
     reason: str | None
+    answered_by: dict[str, str | None] | UnsetType = UNSET
+    """The `name` and `token` of the person whose answer made the task ready."""
 
 
 class TaskList(Struct):
+    """A page of tasks. A search takes a limited time, so a page can be short or empty and still have a `next_cursor`.
+
+    `searched_until` is the creation time that the search has reached, if it has a `next_cursor`.
+    """
+
     items: list[Task]
     next_cursor: str | None
     revision: int
     count: int | UnsetType | None = UNSET
+    searched_until: str | UnsetType = UNSET
 
 
 class Timeline(Struct):
@@ -226,7 +281,26 @@ class TaskState(Struct):
     epoch: int
     revision: int
     conflict: str | UnsetType = UNSET
-    """Of a completion that does not count, as it rests on keys that have changed: the id of the conflict."""
+    """The id of a conflict. Present if a completion was discarded because keys that the task read have changed."""
+
+
+class KeptEffect(Struct):
+    """An effect that will not run again, although it was recorded after the step from which the task restarts."""
+
+    number: int
+    name: str
+    key: str
+    n: int
+
+
+class Retried(TaskState):
+    """A retried or forked task.
+
+    `kept` (the first 256 kept effects) and `kept_count` are present if the request had `from_step`.
+    """
+
+    kept: list[KeptEffect] | UnsetType = UNSET
+    kept_count: int | UnsetType = UNSET
 
 
 class GraphNode(Struct):
@@ -241,7 +315,7 @@ class GraphNode(Struct):
 
 
 class GraphEdge(Struct):
-    """`to` depends on `from`."""
+    """A dependency. The task `to` depends on the task `from`."""
 
     to: str
     from_: str = msgspec.field(name="from")
@@ -251,6 +325,8 @@ class Graph(Struct):
     root: str
     nodes: list[GraphNode]
     edges: list[GraphEdge]
+    next_cursor: str | UnsetType = UNSET
+    """Present when the graph takes more than 20 MiB. Pass it as `cursor` to get further nodes and edges."""
 
 
 class OpenDependency(Struct):
@@ -260,24 +336,29 @@ class OpenDependency(Struct):
 
 
 class Constraint(Struct):
-    """`constraint` of an agent: status, task_type, label, capability, resource (too small even when empty), excluded, busy,
-    devices (what is free lies on several); of what holds a task back: pause, concurrency, rate, gang, budget, quota, negotiation,
-    claim (another task has what it reads or writes)."""
+    """A reason why a task cannot run.
+
+    For an agent, `constraint` is one of `status`, `task_type`, `label`, `capability`, `resource` (the agent is too small even
+    when idle), `excluded`, `busy`, `devices` (its free capacity is spread over several devices) and `too_many_names`
+    (docs/concepts/scheduling.md). For a task that is held back, it is one of `pause`, `concurrency`, `rate`, `gang`, `budget`,
+    `quota`, `negotiation`, `claim` (another task holds a resource that it reads or writes) and `lock` (another task holds the
+    lock that it is waiting for).
+    """
 
     constraint: str
     name: str | UnsetType | None = UNSET
     needs: Any = UNSET
     has: Any = UNSET
     agents: int | UnsetType = UNSET
-    """How many agents fail on this one first."""
+    """Number of agents for which this is the first constraint that fails."""
     task_id: str | UnsetType = UNSET
     status: str | UnsetType = UNSET
-    """Of the task that has what this one needs."""
+    """The status of the task that holds the resource or lock."""
     detail: str | UnsetType = UNSET
 
 
 class Weighed(Struct):
-    """An agent and its score terms, each 0..1 (docs/scheduling.md)."""
+    """An agent and the terms of its placement score, each from 0 to 1 (docs/concepts/scheduling.md)."""
 
     agent_id: str
     terms: dict[str, float]
@@ -285,7 +366,7 @@ class Weighed(Struct):
 
 class Decision(Weighed):
     instead_of: Weighed | None
-    """The next best agent; null when no other could take it."""
+    """The next best agent, or null if no other agent could run the task."""
 
 
 class Candidate(Struct):
@@ -303,7 +384,7 @@ class AgentCounts(Struct):
 
 
 class Predicted(Struct):
-    """How long it runs, and from how many finished attempts that is known."""
+    """The task's predicted run time, and the number of finished attempts on which the prediction is based."""
 
     p50_ms: float | None
     p90_ms: float | None
@@ -312,7 +393,10 @@ class Predicted(Struct):
 
 
 class Place(Struct):
-    """Its place among the waiting tasks of its tenant and lane; the turns of `others` come in between."""
+    """The task's position among the waiting tasks of its tenant and lane.
+
+    `others` is the number of tasks waiting in other tenants or lanes, some of which may be served first.
+    """
 
     lane: str
     waiting: int
@@ -320,8 +404,18 @@ class Place(Struct):
     others: int | UnsetType = UNSET
 
 
+class PoolProblem(Struct):
+    """The report of a pool that could run the task but cannot start agents. `age_ms` is the time since its latest report."""
+
+    pool: str
+    message: str
+    age_ms: int
+
+
 class Explanation(Struct):
-    """What the scheduler knows (from `predicted` on) is null when the task has ended or no leader was asked."""
+    """Explains a task's status. The scheduler's fields, from `predicted` onward, are null if the task has finished or the leader
+    was not consulted.
+    """
 
     id: str
     status: TaskStatus
@@ -339,4 +433,5 @@ class Explanation(Struct):
     queue: Place | None
     agents: AgentCounts | None
     candidates: list[Candidate] | None
+    pool_problems: list[PoolProblem]
     revision: int

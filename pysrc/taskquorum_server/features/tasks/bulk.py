@@ -1,71 +1,72 @@
-"""One action on many tasks: searched page by page, then proposed like single calls."""
+"""Cancels, retries or reschedules many tasks. Matching tasks are found page by page, then changed with the usual commands."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, STATUSES
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, SETTLED_STATUSES, STATUSES
 from taskquorum.errors import InvalidError
-from taskquorum_server.features.tasks import normalize
+from taskquorum_server._native import Refusal
+from taskquorum_server.auth.permissions import READS
+from taskquorum_server.features.tasks import normalize, search
 from taskquorum_server.features.tasks.schema import CancelBody
-from taskquorum_server.http import problems
+from taskquorum_server.features.tasks.search import TaskFilter
+from taskquorum_server.http import lists, problems, reads
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.field_types import (
-    Moment,
-    Name,
-    TaskType,
-    Uuid,
-)
+from taskquorum_server.http.caller import until
+from taskquorum_server.http.field_types import Name
+from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
-from taskquorum_server.node.node import Outcome, guarded
-from taskquorum_server.node.units import wall_us
+from taskquorum_server.node.node import Outcome
 
 PAGES_MAX: Final = 64
-"""Pages that one call reads, each of up to 20,000 rows; `more` says that there may be others."""
+"""Maximum number of pages that one request scans, each of about 20,000 rows. If it is reached, the response has `more` set."""
 
 _STATUSES_OF_ACTION: Final[Mapping[str, Sequence[str]]] = {
     "cancel": ("running", "assigned", "ready", "waiting", "blocked", "delayed", "input_required", "parked"),
     "retry": ("parked", "failed"),
     "reschedule": ("running", "assigned", "ready", "delayed"),
 }
-"""Where a task must be for the action to do something."""
+"""The task statuses in which each action has an effect."""
 _ACTIONS: Final[Mapping[str, Callable[[str], cmd.Command]]] = {
     "cancel": lambda task_id: cmd.Cancel(task_id, grace_ms=CancelBody().grace_ms),
     "retry": cmd.Retry,
     "reschedule": cmd.Reschedule,
 }
-"""What the single call proposes that is sent without a body."""
-
-
-Status = Literal["running", "assigned", "ready", "waiting", "blocked", "delayed", "input_required", "parked", "failed"]
-
-
-class TaskFilter(Struct, forbid_unknown_fields=True):
-    """Tasks for which all of it holds. Without `status` those that the action can do something to."""
-
-    status: Status | UnsetType = UNSET
-    task_type: TaskType | UnsetType = UNSET
-    parent: Uuid | UnsetType = UNSET
-    label: Annotated[str, Meta(pattern="^[^=]+=.*$", max_length=511)] | UnsetType = UNSET
-    created_after: Moment | UnsetType = UNSET
+"""The command for each action. It is the same as for the single-task request without a body."""
+_REVEALING_FILTERS: Final = ("id", "name", "text", "error_message")
+"""The filters that need the `read` scope, because their counts would reveal a task's id or text piece by piece."""
 
 
 class BulkBody(Struct, forbid_unknown_fields=True):
-    """`dry_run` only says which tasks it would be."""
+    """An action on many tasks.
+
+    With `dry_run`, the matching tasks are listed but not changed. With `dry_run` and `count`, they are only counted, and `limit`
+    does not apply. `cursor` is the `next_cursor` of the previous response.
+    """
 
     action: Literal["cancel", "retry", "reschedule"]
     filter: TaskFilter
     limit: Annotated[int, Meta(ge=1, le=BATCH_ITEMS_MAX)] = 100
     dry_run: bool = False
     tenant: Name | UnsetType = UNSET
+    count: bool = False
+    cursor: Annotated[str, Meta(min_length=1, max_length=2048)] | None = None
 
 
 class BulkDone(Struct):
-    """`items` in the order found: `{id, status}`, or `{id, error}` where the task was refused. `more`: ask again for the rest."""
+    """The outcome of a bulk action.
+
+    `items` has `{id, status}` for each task in the order found, or `{id, error}` if the action was rejected. If `more` is true,
+    send the request again with `next_cursor` to process the remaining tasks. A count sets `created_before` to a time just after
+    the newest task that it found. As a filter, that time excludes tasks that were submitted after the count. A token without the
+    `read` scope gets only the counts, with an empty `items` and no cursor.
+    """
 
     action: str
     dry_run: bool
@@ -74,84 +75,115 @@ class BulkDone(Struct):
     more: bool
     items: list[dict[str, Any]]
     revision: int
-
-
-class _FoundTask(Struct):
-    id: str
-    status: str
+    next_cursor: str | None = None
+    created_before: datetime | None = None
 
 
 _body: Final = msgspec.json.Decoder(BulkBody)
-_decode_tasks: Final = msgspec.json.Decoder(list[_FoundTask]).decode
+_decode_tasks: Final = msgspec.json.Decoder(list[dict[str, Any]]).decode
 
 
-class _Search:
-    """Searches for tasks, one page for each iteration of the event loop, so that other requests are served in between."""
-
-    def __init__(self, call: Call, body: BulkBody, then: Callable[[list[_FoundTask], bool], None]) -> None:
-        self._call = call
-        self._limit = body.limit
-        self._then = then
-        self._tasks: list[_FoundTask] = []
-        self._pages = 0
-        self._cursor: str | None = None
-        filters = body.filter
-        self._statuses = [status for status in _STATUSES_OF_ACTION[body.action] if filters.status in (UNSET, status)]
-        self._query: dict[str, Any] = {"tenant": normalize.tenant_of(body.tenant, "", call.tenant), "count": False}
-        self._query |= {name: value for name in ("task_type", "parent") if (value := getattr(filters, name)) is not UNSET}
-        if filters.label is not UNSET:
-            self._query["label"] = filters.label.partition("=")[::2]
-        if filters.created_after is not UNSET:
-            self._query["created_after_us"] = wall_us(filters.created_after)
-
-    def read_page(self) -> None:
-        """Reads a page, then schedules the next one or returns the result."""
-        left = self._limit - len(self._tasks)
-        if not self._statuses or not left or self._pages == PAGES_MAX:
-            self._then(self._tasks, bool(self._statuses))
-            return
-        query = {**self._query, "status": self._statuses[0], "limit": left}
-        if self._cursor is not None:
-            query["cursor"] = self._cursor
-        _, items, self._cursor, _ = self._call.services.state.tasks(msgspec.json.encode(query))
-        self._pages += 1
-        self._tasks += _decode_tasks(items)
-        if self._cursor is None:
-            self._statuses.pop(0)
-        self._call.services.loop.call_soon(guarded, self.read_page, self._call.fail)
-
-
-def bulk(call: Call) -> None:
+async def bulk(call: Call, router: Router) -> None:
     """Cancels, retries or reschedules the tasks that match."""
     body = call.decode(_body)
-    call.is_audited = call.check_permission(f"{body.action}_task").is_audited
-    if body.filter == TaskFilter():
-        raise InvalidError("say which tasks: an empty filter would be all", code="missing_field", field="/filter")
-    if body.filter.status not in (UNSET, *_STATUSES_OF_ACTION[body.action]):
-        raise InvalidError(f"{body.action} does nothing to tasks that are {body.filter.status}", field="/filter/status")
+    permission = router.permissions[f"{body.action}_task"]
+    permission.check(call.principal)
+    call.is_audited = permission.is_audited
+    # A cursor holds an id of the caller's choice, so the counts would show whether a task's id is below or above that id.
+    if body.cursor is not None or any(getattr(body.filter, name) is not UNSET for name in _REVEALING_FILTERS):
+        READS.check(call.principal)
+    filters = _filters(body, normalize.tenant_of(body.tenant, "", call.tenant))
+    await call.catch_up()
+    shown = await (_count if body.count else _find)(call, body, filters)
+    if shown.items and not body.dry_run:
+        # Parents go first, because a graph would fail if its children were cancelled before it.
+        parents = [item["id"] for item in reversed(shown.items) if item["status"] == "waiting"]
+        ids = parents + [item["id"] for item in shown.items if item["status"] != "waiting"]
+        commands = [_ACTIONS[body.action](task_id) for task_id in ids]
+        outcomes = await until(lambda then: call.propose_all(commands, then, call.fail))
+        by_id = dict(zip(ids, outcomes, strict=True))
+        shown.items = [_item(body.action, item["id"], by_id[item["id"]]) for item in shown.items]
+        shown.done = sum("error" not in item for item in shown.items)
+        shown.revision = max(outcome.revision for outcome in outcomes)
+    if not call.principal.holds("read"):
+        # A task's id gives access to its data, so listing ids needs the `read` scope like any other list. A cursor holds an id.
+        shown.items, shown.next_cursor = [], None
+    call.object(shown, shown.revision)
 
-    def on_found(tasks: list[_FoundTask], more: bool) -> None:
-        if body.dry_run or not tasks:
-            _answer(
-                call, body, [msgspec.to_builtins(task) for task in tasks], more, call.services.state.task_status(bytes(16))[0]
+
+def _filters(body: BulkBody, tenant: str) -> dict[str, Any]:
+    """Returns the native filters for the tasks on which the action has an effect. Raises InvalidError for an unusable request."""
+    if msgspec.structs.replace(body.filter, top_level=False) == TaskFilter():
+        raise InvalidError(
+            "the filter is empty and would match all tasks. Set at least one of the fields 'status', 'task_type', "
+            "'parent', 'label', 'id', 'name', 'error_code', 'created_after' or 'created_before'",
+            code="missing_field",
+            field="/filter",
+        )
+    if body.count and not body.dry_run:
+        raise InvalidError("count only previews an action. Set dry_run as well, or remove count", field="/count")
+    named, allowed = body.filter.status, _STATUSES_OF_ACTION[body.action]
+    statuses = allowed if named is UNSET else [named] if isinstance(named, str) else named
+    for status in statuses:
+        if status not in allowed:
+            raise InvalidError(
+                f"{body.action} has no effect on tasks that are {status}. Use one of the statuses {', '.join(allowed)}",
+                field="/filter/status",
             )
-            return
-        commands = [_ACTIONS[body.action](task.id) for task in tasks]
-        call.propose_all(commands, lambda outcomes: on_applied(tasks, more, outcomes), call.fail)
-
-    def on_applied(tasks: list[_FoundTask], more: bool, outcomes: Sequence[Outcome]) -> None:
-        items = [_item(task.id, outcome) for task, outcome in zip(tasks, outcomes, strict=True)]
-        _answer(call, body, items, more, max(outcome.revision for outcome in outcomes))
-
-    call.read(_Search(call, body, on_found).read_page)
+    # Skip tasks that are already cancelled but still have to run their cleanup. Their status is still `ready`, so a client that
+    # repeats the request until nothing matches would otherwise keep finding them.
+    given = msgspec.structs.asdict(body.filter) | {"status": statuses, "skip_cancel_requested": True}
+    return search.native_filters(tenant, given)
 
 
-def _item(task_id: str, outcome: Outcome) -> dict[str, Any]:
-    if outcome.refusal:
+async def _count(call: Call, body: BulkBody, filters: dict[str, Any]) -> BulkDone:
+    revision, found = await search.tally(call, filters, body.cursor, by_error=False)
+    before = None if found.last_created_at is None else found.last_created_at + timedelta(microseconds=1)
+    return BulkDone(body.action, True, found.count, 0, found.next_cursor is not None, [], revision, found.next_cursor, before)
+
+
+async def _find(call: Call, body: BulkBody, filters: dict[str, Any]) -> BulkDone:
+    """Finds up to `limit` tasks in one pass over all statuses, so that a task whose status changes is not found twice."""
+    items: list[dict[str, Any]] = []
+    cursor = body.cursor
+    for _ in range(PAGES_MAX):
+        read = lists.page_reader(call.state.tasks, filters | {"ids_only": True}, body.limit - len(items), cursor, False)
+        page = await reads.result(call, read, is_long=True)
+        items += _decode_tasks(page.items)
+        cursor = page.cursor
+        if cursor is None or len(items) == body.limit:
+            break
+    parents = [item.pop("parent", None) for item in items]
+    if body.action == "cancel" and not body.dry_run and cursor is not None and filters.keys().isdisjoint(("id", "parent")):
+        found = {item["id"] for item in items}
+        items += await reads.result(call, lambda: _later_parents(call.state.tasks, filters, parents, found), is_long=True)
+    return BulkDone(body.action, body.dry_run, len(items), 0, cursor is not None, items, page.revision, cursor)
+
+
+def _later_parents(
+    tasks: lists.Read, filters: dict[str, Any], parents: Sequence[str | None], found: set[str]
+) -> list[dict[str, Any]]:
+    """Returns the matching ancestors that are not in `found`, nearest first.
+
+    A parent is listed after its children. If it were left for a later request, it could fail first because of their cancellation.
+    """
+    items: list[dict[str, Any]] = []
+    pending, seen = list(parents), set(found)
+    for task_id in pending:
+        if len(items) == BATCH_ITEMS_MAX:
+            break
+        if task_id is not None and task_id not in seen:
+            seen.add(task_id)
+            page = lists.page_reader(tasks, filters | {"id": task_id, "ids_only": True}, 1, None, False)()
+            matching = _decode_tasks(page.items)
+            pending += [item.pop("parent") for item in matching]
+            items += matching
+    return items
+
+
+def _item(action: str, task_id: str, outcome: Outcome) -> dict[str, Any]:
+    # Retrying one task of a graph also retries the others, so they are already live when their own commands are applied.
+    is_retried = action == "retry" and outcome.refusal == Refusal.WRONG_STATE and STATUSES[outcome.status] not in SETTLED_STATUSES
+    if outcome.refusal and not is_retried:
         return {"id": task_id, "error": problems.document(problems.from_outcome(outcome))}
     return {"id": task_id, "status": STATUSES[outcome.status]}
-
-
-def _answer(call: Call, body: BulkBody, items: list[dict[str, Any]], more: bool, revision: int) -> None:
-    done = 0 if body.dry_run else sum("error" not in item for item in items)
-    call.object(BulkDone(body.action, body.dry_run, len(items), done, more, items, revision), revision)

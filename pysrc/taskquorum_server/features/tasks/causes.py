@@ -1,7 +1,7 @@
-"""Why a graph failed: the task below it that failed by itself, with its error.
+"""Finds the descendant task whose own failure caused a graph to fail.
 
-The state keeps of a parent only that children failed. The cause is looked up on each read, so that it is found for graphs of any
-age while their tasks are retained.
+The state records only that a parent's children failed. The cause is looked up on each read, so it can be found for graphs of any
+age as long as their tasks are retained.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from taskquorum_server._native import NESTING_MAX
 from taskquorum_server.node.protocol import Native
 
 CHILDREN_READ_MAX: Final = 8
-"""Failed children that are read of one parent. They are in the order of the submit, so the first is mostly the one that others
-depended on."""
+"""Maximum number of failed children that are read when looking for the cause of a parent's failure. They are read in submit
+order, so the original failure is usually among the first.
+"""
 
 
 class _Error(Struct):
@@ -35,7 +36,7 @@ class _Task(Struct):
 
     @property
     def is_secondary(self) -> bool:
-        """Whether it failed because another did, or did not have to complete."""
+        """Whether the task is an unlikely root cause, because it is optional or failed only due to a dependency."""
         return self.optional or (self.error is not None and self.error.code == "dependency_failed")
 
 
@@ -44,7 +45,9 @@ _decode_list: Final = msgspec.json.Decoder(list[_Task]).decode
 
 
 def with_cause(native: Native, text: bytes) -> bytes:
-    """A task as JSON. Where its children failed, the error's `cause` is the one that began it, and the message names it."""
+    """Adds the root cause to the error of a task whose children failed, both as `cause` and in the message. Takes and returns
+    JSON.
+    """
     if b'"child_failed"' not in text:
         return text
     task = _decode(text)
@@ -53,7 +56,7 @@ def with_cause(native: Native, text: bytes) -> bytes:
         return text
     members = msgspec.json.decode(text, type=dict[str, Raw])
     error: dict[str, Any] = msgspec.json.decode(members["error"])
-    error["message"] = f"{error['message'].partition('; the last, ')[0]}: {describe(cause)}"
+    error["message"] = f"{error['message'].partition('; the last')[0]}: {describe(cause)}"
     reason = cause.error or _Error(cause.status, "")
     error["cause"] = {
         "task_id": cause.id, "name": cause.name, "task_type": cause.task_type, "code": reason.code, "message": reason.message,
@@ -62,21 +65,24 @@ def with_cause(native: Native, text: bytes) -> bytes:
 
 
 def describe_failure(native: Native, task_id: bytes) -> str:
-    """A task's error, with the task that caused it; "" for a task without an error."""
+    """Returns a task's error including the task that caused it, or "" if the task has no error."""
     _, text = native.task(task_id, False, False)
     error = None if text is None else _decode(with_cause(native, text)).error
     return f"{error.code}: {error.message}" if error is not None else ""
 
 
 def describe(task: _Task) -> str:
-    """`fetch (download) failed: timeout: no answer in 5 s`, with the id where there is no name."""
+    """Describes a task's failure, such as `fetch (download) failed: timeout: no response in 5 s`. Uses the id if there is no
+    name.
+    """
     error = f": {task.error.code}: {task.error.message}" if task.error is not None else ""
     return f"{task.name or task.id} ({task.task_type}) {'was ' if task.status != 'failed' else ''}{task.status}{error}"
 
 
 def _root_cause(native: Native, task: _Task) -> _Task | None:
-    """The task that failed first by itself, some levels down; the nearest known one when its children have been deleted by
-    retention."""
+    """Returns the first descendant that failed by itself. If retention has deleted it, returns the deepest descendant that
+    remains.
+    """
     found = None
     for _ in range(NESTING_MAX):
         if task.error is None or task.error.code != "child_failed":

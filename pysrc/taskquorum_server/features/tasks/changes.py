@@ -1,10 +1,10 @@
-"""Tasks as they are after each change: what a copy outside the cluster follows (docs/mirror.md).
+"""Streams the current rows of changed tasks, for copies outside the cluster such as the mirror (docs/operations/mirror.md).
 
-An event says that a task changed, not what all its columns are now. So the stream reads the tasks that the events name, each once
-however many events of a batch name it, and returns the mirror's columns.
+An event says that a task changed but does not carry all of its columns. The stream therefore reads each changed task, once per
+batch of events, and sends the mirror's columns.
 
-What always holds: a row is at least as new as the events before it, and no message's `id` covers a revision of which a row is
-still to come. A client that resumes after an `id` misses nothing, and may get a row twice.
+A row is always at least as new as the events before it, and a message's `id` never covers a revision whose rows are still to be
+sent. A client that resumes after an `id` therefore misses nothing, but may receive a row twice.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from taskquorum_server.node.protocol import Native
 
 REVISIONS_READ_MAX: Final = 256
 ROWS_SENT_MAX: Final = 32
-"""Tasks in one message, and so read in one iteration of the event loop: each takes some 10 µs."""
+"""Maximum number of tasks per message. They are read in one event loop iteration, at about 10 µs each."""
 ROW_BYTES_SENT: Final = 1 << 20
-"""A message that has reached so many bytes takes no further task."""
+"""No more tasks are added to a message once it reaches this size."""
 
 
 class _Event(Struct):
@@ -43,19 +43,20 @@ _task: Final = msgspec.json.Decoder(TaskRow).decode
 
 
 class ChangedTasks:
-    """A position in the stream of changes."""
+    """One client's position in the stream of changed tasks."""
 
     def __init__(self, native: Native, next_revision: int) -> None:
         self._native = native
         self._next_revision = next_revision
-        """The next revision whose events are read."""
+        """The next revision whose events will be read."""
         self._sent = self._complete = next_revision - 1
-        """The last `id` that was sent, and the last revision of which nothing is left to send."""
+        """`_sent` is the last message id sent. `_complete` is the last revision whose rows have all been sent."""
         self._pending: dict[str, _Event] = {}
 
     def read(self) -> tuple[list[bytes], bool]:
-        """The next message if there is one, and whether there is more to read at once. Raises GoneError when the next revision
-        has been compacted."""
+        """Returns the next message, if any, and whether more can be read immediately. Raises GoneError if the next revision was
+        compacted.
+        """
         more = True
         if not self._pending:
             more = self._read_events()
@@ -66,10 +67,14 @@ class ChangedTasks:
     def _read_events(self) -> bool:
         newest, oldest, rows = self._native.events(self._next_revision, REVISIONS_READ_MAX)
         if self._next_revision < oldest:
-            raise GoneError(f"revisions before {oldest} have been compacted", oldest=oldest, newest=newest)
+            raise GoneError(
+                f"revisions before {oldest} have been compacted. Read the current state, then watch from its revision",
+                oldest=oldest,
+                newest=newest,
+            )
         for _, events in rows:
             for event in _events(events):
-                # Forgetting changes nothing that a copy shows.
+                # Ignore tasks that were deleted after their retention period, because the mirror keeps their rows.
                 if event.kind == "task" and event.type != "forgotten":
                     self._pending[event.id] = event
         self._next_revision = rows[-1][0] + 1 if rows else max(self._next_revision, newest + 1)
@@ -95,7 +100,7 @@ class ChangedTasks:
         return self._render(TaskChanges(self._complete, items, forgotten))
 
     def progress(self) -> bytes:
-        """The position of the stream without changes: a client that reconnects with it does not read them again."""
+        """Returns a message with only the stream's position, so that a reconnecting client does not rescan the same revisions."""
         if self._sent >= self._complete:
             return b":\n\n"
         return self._render(TaskChanges(self._complete, [], []))
@@ -106,14 +111,15 @@ class ChangedTasks:
 
 
 def changes(call: Call) -> None:
-    """Streams from `from_revision` (included) or after `Last-Event-ID`; without either, from now on."""
+    """Streams changed tasks starting at `from_revision` or after `Last-Event-ID`. Without either, only new changes are sent."""
 
     def begin() -> None:
         next_revision = first_revision(call)
         if call.query.get("consistency") != "local":
             check_reached(call, next_revision)
-        changed = ChangedTasks(call.services.state, next_revision)
+        changed = ChangedTasks(call.state, next_revision)
         EventStream(call, SSE, changed.read, changed.progress).begin()
 
-    # A server that is behind the previous one would revert rows.
+    # Let this node catch up with the leader first. Otherwise it could send older rows than the client already received from
+    # another node.
     call.read(begin)

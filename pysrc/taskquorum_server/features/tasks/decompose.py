@@ -1,6 +1,7 @@
-"""From one task to a graph: four strategies behind one function, each of which makes the body of a DAG submit.
+"""Expands one task into a graph, using one of four strategies: template, dataflow, map_reduce or planner.
 
-Pure but for `PlanningContext`. The result is admitted like any other graph, with the limits of generated ones.
+This module does no I/O except through `PlanningContext`. The resulting graph is validated like a submitted graph, but with the
+limits for generated graphs.
 """
 
 from __future__ import annotations
@@ -13,34 +14,40 @@ from msgspec import UNSET, Meta, Raw, Struct
 
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, DAG_TASKS_MAX
 from taskquorum.errors import InvalidError
+from taskquorum_server.features.documents.templates import PARAMETERS_MAX
+from taskquorum_server.features.tasks.allowance import Allowance
 from taskquorum_server.features.tasks.estimates import expected_ms
 from taskquorum_server.features.tasks.graphs import (
     GENERATED,
     SUBMITTED,
     Fault,
+    Faults,
     Graph,
     Limits,
     refuse,
 )
 from taskquorum_server.features.tasks.schema import DagSubmit, TaskSubmit
-from taskquorum_server.http.field_types import Artefacts, Costs, Name
-from taskquorum_server.http.problems import from_decode
+from taskquorum_server.http import json_pieces
+from taskquorum_server.http.bodies import check_text, decode
+from taskquorum_server.http.field_types import TEN_YEARS_MS, Artefacts, Costs, Name
+from taskquorum_server.http.large_requests import memory_estimate
 from taskquorum_server.scheduling.constants import SAMPLES_MIN
+from taskquorum_server.turns import paced, pause, reserve
 
 T = TypeVar("T")
 
 CHUNK_MS_MIN: Final = 5_000
-"""Least duration of one part of a map: with shorter ones most time would be overhead."""
+"""Minimum duration of one map task. Shorter tasks would spend most of their time on overhead."""
 OVERHEAD_MS: Final = 100
-"""What one more task costs beside its work: a log entry or two, a poll, its inputs."""
+"""The overhead of one additional task: one or two log entries, a poll and the transfer of its inputs."""
 OVERHEAD_SHARE: Final = 20
-"""And a part takes at least so many overheads."""
+"""Work is only split into map tasks that each run for at least this many times OVERHEAD_MS."""
 FAN_IN: Final = 8
-"""Results that one reducing task takes."""
+"""Maximum number of results that one reduce task combines."""
 GAIN_MIN: Final = 0.15
-"""A split must shorten the predicted makespan by this share."""
+"""The work is split only if that shortens the predicted makespan by at least this fraction."""
 SLOTS_ASSUMED: Final = 8
-"""While no agent is up that could do a part."""
+"""Number of slots to plan for when no live agent can run the map tasks."""
 ITEMS_MAX: Final = 100_000
 PLANNER_TYPE: Final = "plan"
 
@@ -48,7 +55,7 @@ Size = Annotated[int, Meta(ge=1, le=DAG_TASKS_MAX)]
 
 
 class GraphLimits(Struct, forbid_unknown_fields=True, frozen=True):
-    """How large the graph may be, in place of what holds for generated ones."""
+    """Size limits for a generated graph, which override the defaults."""
 
     tasks: Size = GENERATED.tasks
     width: Size = GENERATED.width
@@ -63,12 +70,14 @@ class TemplateArgs(Struct, forbid_unknown_fields=True):
     """A stored template with its arguments."""
 
     template: Name
-    args: dict[str, Any] = {}
+    args: Annotated[dict[str, Raw], Meta(max_length=PARAMETERS_MAX)] = {}
     limits: GraphLimits = GraphLimits()
 
 
 class DataflowArgs(Struct, forbid_unknown_fields=True):
-    """Wanted and available artefacts, and the kinds of tasks that can produce others."""
+    """Arguments of the dataflow strategy: the wanted artefacts (`goal`), the available ones (`given`) and the tasks that can
+    produce them.
+    """
 
     goal: Annotated[Artefacts, Meta(min_length=1)]
     kinds: Annotated[list[TaskSubmit], Meta(min_length=1, max_length=DAG_TASKS_MAX)]
@@ -77,127 +86,153 @@ class DataflowArgs(Struct, forbid_unknown_fields=True):
 
 
 class MapReduceArgs(Struct, forbid_unknown_fields=True):
-    """`map` gets `{"items": […]}` in its data, `reduce` the results of up to eight others as inputs."""
+    """Arguments of the map_reduce strategy. Each `map` task gets `{"items": […]}` in its data, and each `reduce` task gets up to
+    eight results as inputs.
+    """
 
-    items: Annotated[list[Raw], Meta(min_length=1, max_length=ITEMS_MAX)]
+    items: Annotated[list[Raw], Meta(max_length=ITEMS_MAX)]
     map: TaskSubmit
     reduce: TaskSubmit
     limits: GraphLimits = GraphLimits()
 
 
 class PlannerArgs(Struct, forbid_unknown_fields=True):
-    """Who plans, by `planner`'s type and needs; its data is the task with these limits."""
+    """Arguments of the planner strategy. `planner` is the task that creates the graph; its data includes the original task and
+    `limits`.
+    """
 
     planner: TaskSubmit = msgspec.field(default_factory=lambda: TaskSubmit(task_type=PLANNER_TYPE))
     limits: GraphLimits = GraphLimits()
 
 
 class PlanningContext(Protocol):
-    """What strategies of decomposition read from the node."""
+    """The data that decomposition strategies read from the node."""
 
-    def template(self, tenant: str, name: str, args: Mapping[str, Any], pointer: str) -> bytes:
-        """The DAG submit that a stored template becomes. Raises ProblemError that names what is wrong: `template` or one of
-        `args`, both below `pointer`."""
+    def template(self, tenant: str, name: str, args: Mapping[str, Raw], pointer: str) -> bytes:
+        """Returns the graph submit that a stored template expands to. Raises ProblemError for `template` or `args` under
+        `pointer`.
+        """
+
+    def currency(self) -> str:
+        """Returns the currency in which the cluster counts money."""
 
     def runs(self, tenant: str, task: TaskSubmit) -> tuple[int, Sequence[tuple[int, int]]]:
-        """(tasks like it that could run together, (µs, size hint) of attempts that completed)"""
+        """Returns how many such tasks could run at once, and the (duration in µs, size hint) of completed attempts."""
 
     def costs(self, tenant: str, tasks: Sequence[TaskSubmit]) -> Sequence[Mapping[str, int]]:
-        """What nine of ten tasks of each one's type cost at most, by unit, where that is known."""
+        """Returns the expected cost of each task, as a map from unit (such as tokens or money) to amount.
+
+        The amount is the 90th percentile of what tasks of the same type have cost. Units without data are omitted.
+        """
 
     def ends_ms(self, tenant: str, graph: Graph) -> Sequence[int]:
-        """When each task of a graph ends at the earliest, in ms from now, by position."""
+        """Returns the earliest finish time of each task in a graph, in milliseconds from now."""
 
 
 class Decomposed(NamedTuple):
     dag: DagSubmit
-    """Its tasks, join and given artefacts; identity and labels stay with the task."""
+    """The graph's tasks, join policy and given artefacts. The id and labels still come from the original task."""
     limits: Limits = SUBMITTED
     generated: bool = False
-    """A strategy made it, not the client."""
+    """True if a strategy generated the graph, and False if the client submitted it."""
     plans: bool = False
-    """Its one task makes the graph."""
+    """True if the graph has only a planner task, whose result supplies the real graph."""
 
 
-def decompose(task: TaskSubmit, tenant: str, base: str, context: PlanningContext) -> Decomposed:
-    """The graph that a task with `decompose` stands for. Raises ProblemError that names the argument."""
+def decompose(task: TaskSubmit, tenant: str, base: str, context: PlanningContext, allowance: Allowance) -> Decomposed:
+    """Expands a task that has `decompose` into a graph. Raises ProblemError for an invalid argument."""
     assert task.decompose is not UNSET
-    return _STRATEGIES[task.decompose.strategy](task, tenant, f"{base}/decompose/args", context)
+    return _STRATEGIES[task.decompose.strategy](task, tenant, f"{base}/decompose/args", context, allowance)
 
 
-def _arguments(task: TaskSubmit, kind: type[T], pointer: str) -> T:
+def _arguments(task: TaskSubmit, kind: type[T], pointer: str, context: PlanningContext) -> T:
     assert task.decompose is not UNSET
-    try:
-        return msgspec.json.decode(task.decompose.args, type=kind)
-    except msgspec.DecodeError as error:
-        raise from_decode(error, pointer) from error
+    return decode(_DECODERS[kind], bytes(task.decompose.args), pointer, context.currency)  # type: ignore[no-any-return]
 
 
-def _template(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext) -> Decomposed:
-    args = _arguments(task, TemplateArgs, pointer)
+_DECODERS: Final[dict[type, msgspec.json.Decoder[Any]]] = {
+    kind: msgspec.json.Decoder(kind) for kind in (TemplateArgs, DataflowArgs, MapReduceArgs, PlannerArgs, DagSubmit)
+}
+
+
+def _template(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext, allowance: Allowance) -> Decomposed:
+    args = _arguments(task, TemplateArgs, pointer, context)
     body = context.template(tenant, args.template, args.args, pointer)
-    try:
-        dag = msgspec.json.decode(body, type=DagSubmit)
-    except msgspec.DecodeError as error:
-        raise from_decode(error, pointer) from error
-    return Decomposed(dag, args.limits.limits(), generated=True)
+    allowance.charge(pointer, len(body))
+    check_text(body, pointer)  # With its arguments inserted, the graph can nest deeper than the template or the arguments alone.
+    return Decomposed(decode(_DECODERS[DagSubmit], body, pointer, context.currency), args.limits.limits(), generated=True)
 
 
-def _dataflow(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext) -> Decomposed:
-    """Backward chaining: the producer of a wanted artefact is added, and what it consumes is wanted too."""
-    args = _arguments(task, DataflowArgs, pointer)
+def _dataflow(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext, allowance: Allowance) -> Decomposed:
+    """Builds a graph by backward chaining: adds the producer of each wanted artefact, then the producers of its inputs."""
+    args = _arguments(task, DataflowArgs, pointer, context)
     producers: dict[str, int] = {}
-    faults: list[Fault] = []
-    for position, kind in enumerate(args.kinds):
+    faults = Faults()
+    for position, kind in enumerate(paced(args.kinds)):
         for place, artefact in enumerate(kind.produces):
             if producers.setdefault(artefact, position) != position:
-                detail = f"{artefact[:100]!r} is produced by #{producers[artefact]} too"
+                detail = (
+                    f"the artefact {artefact[:100]!r} is also produced by task #{producers[artefact]}. Give each artefact "
+                    "only one producer"
+                )
                 faults.append(Fault("two_producers", f"{pointer}/kinds/{position}/produces/{place}", detail))
     wanted = [(artefact, f"{pointer}/goal/{place}") for place, artefact in enumerate(args.goal)]
     chosen: dict[int, None] = {}
     visited = set(args.given)
     while wanted:
+        pause()
         artefact, where = wanted.pop()
         if artefact in visited:
             continue
         visited.add(artefact)
         producer = producers.get(artefact)
         if producer is None:
-            faults.append(Fault("unreachable_input", where, f"nothing produces {artefact[:100]!r}"))
+            faults.append(
+                Fault(
+                    "unreachable_input",
+                    where,
+                    f"no task produces the artefact {artefact[:100]!r}. Add a task that produces it, or list it in 'given'",
+                )
+            )
         elif producer not in chosen:
             chosen[producer] = None
             consumed = enumerate(args.kinds[producer].consumes)
             wanted += [(needed, f"{pointer}/kinds/{producer}/consumes/{place}") for place, needed in consumed]
     refuse(faults)
-    if not chosen:
-        raise InvalidError("every wanted artefact is there already", code="empty", field=f"{pointer}/goal")
     dag = DagSubmit(tasks=[args.kinds[position] for position in sorted(chosen)], consumes=args.given)
     return Decomposed(dag, args.limits.limits(), generated=True)
 
 
-def _map_reduce(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext) -> Decomposed:
-    """Parts of a map as even as they come, and a tree that brings their results together."""
-    args = _arguments(task, MapReduceArgs, pointer)
+def _map_reduce(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext, allowance: Allowance) -> Decomposed:
+    """Splits the items evenly over map tasks, and combines their results with a tree of reduce tasks."""
+    args = _arguments(task, MapReduceArgs, pointer, context)
     for name in ("map", "reduce"):
         if (part := getattr(args, name)).name or part.dependencies or part.id is not UNSET:
-            raise InvalidError("name, id and dependencies are made here", field=f"{pointer}/{name}")
+            raise InvalidError(
+                f"the {name} task cannot set name, id or dependencies, because they are generated. Remove these fields",
+                field=f"{pointer}/{name}",
+            )
     slots, runs = context.runs(tenant, args.map)
     reduce_ms = expected_ms(args.reduce, context.runs(tenant, args.reduce)[1])[0]
     whole = whole_ms(args.map, runs, len(args.items))
-    # Every part repeats the data: together they are no longer than a graph that is sent.
-    parts_by_size = max(1, BATCH_BODY_BYTES_MAX // len(msgspec.json.encode([args.map, args.reduce])))
+    # Each map task gets a copy of the task data. Limit the number of tasks so that the copies together are no larger than a
+    # submitted graph may be.
+    repeated = msgspec.json.encode([args.map, args.reduce])
+    parts_by_size = max(1, BATCH_BODY_BYTES_MAX // len(repeated))
     parts = part_count(len(args.items), whole, reduce_ms, slots or SLOTS_ASSUMED, min(args.limits.width, parts_by_size))
+    allowance.charge(pointer, parts * len(repeated))
+    reserve(parts * memory_estimate(repeated))
     tasks = []
-    for number in range(parts):
+    for number in paced(range(parts)):
         items = args.items[len(args.items) * number // parts : len(args.items) * (number + 1) // parts]
         data = _with_members(args.map.task_data, f"{pointer}/map/task_data", {"items": items, "part": number, "parts": parts})
-        expected = args.map.expected_ms * len(items)
-        # The size makes what the parts took the next prediction's ground.
+        expected = min(args.map.expected_ms * len(items), TEN_YEARS_MS)
+        # The size hint allows later predictions to scale these tasks' run times by the number of items.
         tasks.append(_copy(args.map, name=f"map-{number}", task_data=data, size_hint=len(items), expected_ms=expected))
     level, names = 0, [part.name for part in tasks]
     while level == 0 or len(names) > 1:
         above = []
-        for number in range(-(-len(names) // FAN_IN)):
+        for number in paced(range(-(-len(names) // FAN_IN))):
             name = f"reduce-{level}-{number}"
             last = len(names) <= FAN_IN
             data = _with_members(args.reduce.task_data, f"{pointer}/reduce/task_data", {"level": level, "last": last})
@@ -209,15 +244,22 @@ def _map_reduce(task: TaskSubmit, tenant: str, pointer: str, context: PlanningCo
 
 
 def whole_ms(task: TaskSubmit, runs: Sequence[tuple[int, int]], items: int) -> int:
-    """How long a map of so many items takes alone: by the size of earlier parts, else as many times as one task takes."""
+    """Predicts how many milliseconds a single map task would need for all `items`.
+
+    It uses the time per item of earlier map tasks if their sizes are known. Otherwise it assumes that each item takes as long as
+    one typical task.
+    """
     if not task.expected_ms and len(runs) >= SAMPLES_MIN and all(size for _, size in runs):
         return expected_ms(task, runs, items)[0]
     return expected_ms(task, runs)[0] * items
 
 
 def part_count(items: int, whole_ms: int, reduce_ms: int, slots: int, parts_max: int) -> int:
-    """Into how many parts a map of `items` that takes `whole_ms` alone is cut: as many as there are slots, while each part is
-    worth its overhead and the whole is predicted to end sooner by GAIN_MIN; else 1."""
+    """Returns how many map tasks to split `items` into, given that a single task would take `whole_ms`.
+
+    It uses one task per slot, but fewer if the tasks would be so short that their overhead dominates. Returns 1 unless splitting
+    is predicted to save at least the fraction GAIN_MIN of the time.
+    """
     part_ms_min = max(CHUNK_MS_MIN, OVERHEAD_SHARE * OVERHEAD_MS)
     parts = min(items, whole_ms // part_ms_min, slots, parts_max)
     if parts < 2:
@@ -228,7 +270,7 @@ def part_count(items: int, whole_ms: int, reduce_ms: int, slots: int, parts_max:
 
 
 def makespan_ms(parts: int, whole_ms: int, reduce_ms: int, slots: int) -> float:
-    """max(critical path, work / slots) of the map and its tree, and an overhead for every task."""
+    """Predicts the total time of a map and its reduce tree as max(critical path, work / slots), plus an overhead per task."""
     reducers, levels, width = 0, 0, parts
     while levels == 0 or width > 1:
         width = -(-width // FAN_IN)
@@ -237,8 +279,8 @@ def makespan_ms(parts: int, whole_ms: int, reduce_ms: int, slots: int) -> float:
     return max(path, (whole_ms + reducers * reduce_ms) / max(1, slots)) + (parts + reducers) * OVERHEAD_MS
 
 
-def _planner(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext) -> Decomposed:
-    args = _arguments(task, PlannerArgs, pointer)
+def _planner(task: TaskSubmit, tenant: str, pointer: str, context: PlanningContext, allowance: Allowance) -> Decomposed:
+    args = _arguments(task, PlannerArgs, pointer, context)
     limits = msgspec.json.encode(args.limits)
     added = {"task_type": task.task_type, "task_data": task.task_data, "limits": Raw(limits)}
     data = _with_members(args.planner.task_data, f"{pointer}/planner/task_data", added)
@@ -247,20 +289,28 @@ def _planner(task: TaskSubmit, tenant: str, pointer: str, context: PlanningConte
 
 
 def _copy(task: TaskSubmit, **changes: Any) -> TaskSubmit:
-    """A copy with other fields."""
     return msgspec.structs.replace(task, **changes)
 
 
 def _with_members(data: Raw, pointer: str, added: Mapping[str, Any]) -> Raw:
-    """A task's data, an object, with further members."""
-    try:
-        members = msgspec.json.decode(data, type=dict[str, Raw])
-    except msgspec.DecodeError as error:
-        raise InvalidError("the data must be an object: more is added to it", field=pointer) from error
-    return Raw(msgspec.json.encode({**members, **added}))
+    """Adds fields to a task's data, which must be a JSON object. The existing JSON text is kept unchanged."""
+    text = bytes(data)
+    if not text.startswith(b"{"):
+        raise InvalidError(
+            "task_data must be a JSON object here, because the decomposition strategy adds fields to it", field=pointer
+        )
+    members = json_pieces.members(text)
+    for name in added:
+        if name in members:
+            raise InvalidError(
+                f"task_data cannot have the field {name!r}, because the strategy sets it. Use another name",
+                field=f"{pointer}/{name}",
+            )
+    encoded = msgspec.json.encode(added)
+    return Raw(b"%b,%b" % (text[:-1], encoded[1:]) if members else encoded)
 
 
-_STRATEGIES: Final[dict[str, Callable[[TaskSubmit, str, str, PlanningContext], Decomposed]]] = {
+_STRATEGIES: Final[dict[str, Callable[[TaskSubmit, str, str, PlanningContext, Allowance], Decomposed]]] = {
     "template": _template,
     "dataflow": _dataflow,
     "map_reduce": _map_reduce,

@@ -1,69 +1,80 @@
-"""Estimates for a graph: which agents could run its tasks, how long they take, and when the last one ends.
+"""Estimates which agents could run a graph's tasks, how long the tasks take and when the graph finishes.
 
-They are computed from the replicated state (agents, and the newest completed attempts), so every node can answer, and a new
-leader has the same data. What is only likely is a warning, never a fault: agents come and go.
+Estimates use only the replicated state (the agents and the newest completed attempts), so every node can compute them and they
+survive a leader change. Agents come and go, so an estimate produces only warnings, never errors.
 """
 
 from __future__ import annotations
 
+import hashlib
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from difflib import get_close_matches
+from itertools import chain, islice
 from statistics import median_low
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from taskquorum.common.protocol import LIST_LIMIT_MAX, TENANT_LABEL
+from taskquorum.common.protocol import LIST_LIMIT_MAX
 from taskquorum_server.features.tasks.graphs import Fault, Graph, label
+from taskquorum_server.features.tasks.known_types import TaskTypes
 from taskquorum_server.features.tasks.schema import Requirements, TaskSubmit
 from taskquorum_server.features.tasks.specs import requirements
+from taskquorum_server.http import reads
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.scheduling.constants import DURATION_US, SAMPLES_MIN, TRANSFER_US_MAX
+from taskquorum_server.turns import paced
 
 FRESH_S: Final = 1.0
-"""How long an answer about a kind of task is reused, unless an agent changes: many graphs of one kind cost one query of the
-agents."""
+"""How long the agent counts and run times for a task type are cached, so that many similar submits need only one query. A change
+to an agent can expire them sooner.
+"""
 CHECK_COST_DIVISOR: Final = 50
-"""Queries of the agents for single submits take at most one part in so many of the time. So do those that are only due because
-agents come and go."""
+"""Checking whether any agent can run a submitted task may use at most 1/N of the node's time, where N is this value. The same
+limit applies to refreshing cached estimates after agents change.
+"""
 KINDS_CACHED_MAX: Final = 4_096
+CACHED_KIND_BYTES_MAX: Final = 2_048
+"""Estimates are not cached for tasks whose encoded requirements are longer than this, so that the cache stays small."""
+LONG_QUERY_BYTES: Final = 16_384
 WARNINGS_MAX: Final = 100
-TYPES_SHOWN_MAX: Final = 8
+TENANTS_CACHED_MAX: Final = 16
 ASSUMED_MS: Final = DURATION_US // 1000
-"""Assumed duration of a task of which nothing is known, the same as in the policy."""
+"""The duration assumed for a task with no history. The placement policy uses the same value."""
 
 Read = Callable[[str, bytes], tuple[int, bytes]]
-"""`_native.Node.outlook`"""
+"""The signature of `_native.Node.outlook`."""
 Agents = Callable[[bytes], tuple[int, bytes, str | None, int | None]]
-"""`_native.Node.agents`"""
+"""The signature of `_native.Node.agents`."""
 Source = Literal["submit", "history", "assumed"]
 
 
 class _CachedKind(NamedTuple):
-    """A cached answer of the node about a kind of task."""
+    """A cached estimate for tasks with one type and set of requirements, with the time at which it was read."""
 
     at: float
     change: int
-    """The newest change of an agent that it knew of."""
+    """The value of the agent change counter when the data was read."""
     kind: _Kind
 
 
-class _Kind(msgspec.Struct):
-    """The node's answer about tasks of one type and need."""
+class _Kind(msgspec.Struct, gc=False):
+    """Agent counts and history for tasks with one type and set of requirements.
+
+    The last three fields depend only on the task type, so a query result fills them in only for the first entry of each type.
+    """
 
     agents: int
     at_once: int
-    runs: list[tuple[int, int]]
+    runs: Sequence[tuple[int, int]] = ()
     transfer_us: int = 0
     cost: dict[str, int] = {}
 
 
 class _Agent(msgspec.Struct):
     task_types: list[str] = []
-    labels: dict[str, str] = {}
 
 
 _decode: Final = msgspec.json.Decoder(list[_Kind]).decode
@@ -72,34 +83,56 @@ _NO_NEEDS: Final = Requirements()
 
 
 class Forecast(NamedTuple):
-    """Of one task."""
+    """The forecast for one task."""
 
     agents: int
-    """Agents that are up and could do it."""
+    """Number of live agents that could run the task."""
     at_once: int
-    """Tasks like it that they could do together."""
+    """Number of such tasks that those agents could run at the same time."""
     expected_ms: int
     source: Source
     """Where the duration comes from: the submit, completed attempts, or the default."""
     transfer_ms: int = 0
-    """From its assignment to its start: the recent transfer time of the task and its inputs to the agent."""
+    """Expected time from assignment to start, based on recent transfers of such tasks and their inputs to agents."""
 
 
 def expected_ms(task: TaskSubmit, runs: Sequence[tuple[int, int]], size: int = 0) -> tuple[int, Source]:
-    """Duration of an attempt: as given in the submit, else the median of `runs` ((µs, size hint) of completed ones), in
-    proportion to size where all have one. `size` replaces the task's own hint."""
-    if task.expected_ms:
-        return task.expected_ms, "submit"
-    if len(runs) < SAMPLES_MIN:
-        return ASSUMED_MS, "assumed"
-    size = size or task.size_hint
-    if size and all(known for _, known in runs):
-        return max(1, round(median_low(us / known for us, known in runs) * size / 1000)), "history"
-    return max(1, median_low(us for us, _ in runs) // 1000), "history"
+    """Returns a task's expected duration and the source of that estimate.
+
+    Uses the duration in the submit if there is one. Otherwise it uses the median of `runs`, which holds the (duration in µs, size
+    hint) of completed attempts, scaled by size if all runs have a size hint. `size` overrides the task's own hint.
+    """
+    return _History.of(runs).expected_ms(task, size or task.size_hint)
+
+
+class _History(NamedTuple):
+    """The median run times of one task type's completed attempts. A field is None if there is too little data."""
+
+    run_us: int | None
+    us_per_size: float | None
+
+    @classmethod
+    def of(cls, runs: Sequence[tuple[int, int]]) -> _History:
+        if len(runs) < SAMPLES_MIN:
+            return _NO_HISTORY
+        has_sizes = all(size for _, size in runs)
+        return cls(median_low(us for us, _ in runs), median_low(us / size for us, size in runs) if has_sizes else None)
+
+    def expected_ms(self, task: TaskSubmit, size: int) -> tuple[int, Source]:
+        if task.expected_ms:
+            return task.expected_ms, "submit"
+        if self.run_us is None:
+            return ASSUMED_MS, "assumed"
+        if size and self.us_per_size is not None:
+            return max(1, round(self.us_per_size * size / 1000)), "history"
+        return max(1, self.run_us // 1000), "history"
+
+
+_NO_HISTORY: Final = _History(None, None)
 
 
 class Estimates:
-    """Answers for graphs of any tenant; belongs to the event loop's thread."""
+    """Computes estimates for any tenant's graphs, counting only the tenant's own agents and agents that work for all tenants."""
 
     def __init__(
         self,
@@ -114,31 +147,39 @@ class Estimates:
         self._agents = agents
         self._watch = watch
         self._watched = False
-        self._agent_types: tuple[float, list[_Agent]] = (0.0, [])
+        self._task_types: dict[str, tuple[float, TaskTypes]] = {}
+        """The task types that agents accept, cached per tenant together with the cache entry's expiry time."""
         self._clock = clock
         self._cache: dict[tuple[str, bytes], _CachedKind] = {}
         self._has_agent: dict[tuple[str, bytes | str], tuple[int, bool]] = {}
-        """By kind, the newest change of an agent that is counted in, and whether an agent could do such a task."""
+        """Caches whether any agent can run tasks with a given tenant, type and requirements. Each value also holds
+        `_agent_changes` at the time of the check, so that outdated entries can be detected.
+        """
         self._agent_changes = 0
         self._next_check_at = 0.0
         self._stale_allowed_until = 0.0
 
     def _on_agent_change(self, *_: object) -> None:
         self._agent_changes += 1
-        self._agent_types = (0.0, [])
+        self._task_types = {}
 
     def forecasts(self, tenant: str, tasks: Sequence[TaskSubmit]) -> list[Forecast]:
-        """One a task, in order."""
-        kinds = self._kinds(tenant, tasks)
-        return [
-            Forecast(kind.agents, kind.at_once, *expected_ms(task, kind.runs), min(kind.transfer_us, TRANSFER_US_MAX) // 1000)
-            for task, kind in zip(tasks, kinds, strict=True)
-        ]
+        """Returns one forecast per task, in order."""
+        histories: dict[str, _History] = {}
+        found = []
+        for task, kind in paced(zip(tasks, self._kinds(tenant, tasks), strict=True)):
+            history = histories.get(task.task_type) or histories.setdefault(task.task_type, _History.of(kind.runs))
+            transfer_ms = min(kind.transfer_us, TRANSFER_US_MAX) // 1000
+            found.append(Forecast(kind.agents, kind.at_once, *history.expected_ms(task, task.size_hint), transfer_ms))
+        return found
 
     def without_agent(self, tenant: str, tasks: Sequence[TaskSubmit]) -> list[int]:
-        """Positions of tasks that no live agent can run. Cheap for kinds that were checked before; kinds submitted faster than
-        checks are allowed (CHECK_COST_DIVISOR), or while agents come and go, are not reported."""
-        keys = [(tenant, task.task_type if task.requirements is UNSET else _encoded(task)) for task in tasks]
+        """Returns the positions of the tasks that no live agent can run.
+
+        Results are cached by task type and requirements. New checks are rate-limited by CHECK_COST_DIVISOR, so a task may be
+        missed when many different requirements are submitted or agents change often.
+        """
+        keys = [(tenant, task.task_type if task.requirements is UNSET else _digest(task)) for task in paced(tasks)]
         unknown = (self._agent_changes - 1, True)
         unchecked = {
             key: task
@@ -148,58 +189,96 @@ class Estimates:
         if unchecked and (now := self._clock()) >= self._next_check_at:
             if len(self._has_agent) + len(unchecked) > KINDS_CACHED_MAX:
                 self._has_agent = {}
+            change = self._agent_changes
             for key, kind in zip(unchecked, self._kinds(tenant, list(unchecked.values()), exact=True), strict=True):
-                self._has_agent[key] = (self._agent_changes, kind.agents > 0)
+                self._has_agent[key] = (change, kind.agents > 0)
             self._next_check_at = now + CHECK_COST_DIVISOR * (self._clock() - now)
         return [at for at, key in enumerate(keys) if self._has_agent.get(key, unknown) == (self._agent_changes, False)]
 
-    def task_types(self, tenant: str) -> frozenset[str]:
-        """Task types that agents which are up have named, at most LIST_LIMIT_MAX agents; none when one of them takes all."""
+    def task_types(self, tenant: str) -> TaskTypes:
+        """Returns the task types of the first LIST_LIMIT_MAX live agents that may work for the tenant."""
         now = self._clock()
-        if self._agents is not None and self._agent_types[0] <= now:
-            _, items, _, _ = self._agents(b'{"status":"up","limit":%d}' % LIST_LIMIT_MAX)
-            self._agent_types = (now + FRESH_S, _decode_agents(items))
-        named = [set(agent.task_types) for agent in self._agent_types[1] if agent.labels.get(TENANT_LABEL, tenant) == tenant]
-        return frozenset().union(*named) if all(named) else frozenset()
+        fresh_until, types = self._task_types.get(tenant, (now, TaskTypes()))
+        if self._agents is not None and fresh_until <= now:
+            _, items, _, _ = self._agents(msgspec.json.encode({"status": "up", "types_for": tenant, "limit": LIST_LIMIT_MAX}))
+            named = [agent.task_types for agent in _decode_agents(items)]
+            types = TaskTypes(chain.from_iterable(named) if all(named) else ())
+            if len(self._task_types) >= TENANTS_CACHED_MAX:
+                self._task_types = {}
+            self._task_types[tenant] = (now + FRESH_S, types)
+        return types
 
     def ends_ms(self, tenant: str, graph: Graph) -> list[int]:
-        """Earliest end of each task of a graph, in ms from now. An unknown duration counts as 0, so that no deadline is
-        reported as missed by a guess."""
+        """Returns the earliest finish time of each task in a graph, in milliseconds from now.
+
+        An unknown duration counts as 0, so that a guess never causes a deadline to be reported as missed.
+        """
         known = [
             forecast._replace(expected_ms=0) if forecast.source == "assumed" else forecast
-            for forecast in self.forecasts(tenant, graph.tasks)
+            for forecast in paced(self.forecasts(tenant, graph.tasks))
         ]
         return plan(graph, known, datetime.now(UTC)).ends_ms
 
     def runs(self, tenant: str, task: TaskSubmit) -> tuple[int, Sequence[tuple[int, int]]]:
-        """(tasks like it that could run together, (µs, size hint) of attempts that completed)"""
+        """Returns how many such tasks could run at once, and the (duration in µs, size hint) of completed attempts."""
         [kind] = self._kinds(tenant, [task])
         return kind.at_once, kind.runs
 
     def costs(self, tenant: str, tasks: Sequence[TaskSubmit]) -> list[dict[str, int]]:
-        """What nine of ten tasks of each one's type cost at most, by unit."""
+        """Returns the expected cost of each task, as a map from unit (such as tokens or money) to amount.
+
+        The amount is the 90th percentile of what tasks of the same type have cost.
+        """
         return [kind.cost for kind in self._kinds(tenant, tasks)]
 
     def _kinds(self, tenant: str, tasks: Sequence[TaskSubmit], exact: bool = False) -> list[_Kind]:
         now = self._clock()
-        keys = [(tenant, _encoded(task)) for task in tasks]
-        stale = [key for key in dict.fromkeys(keys) if not self._is_fresh(self._cache.get(key), now, exact)]
+        plain: dict[str, bytes] = {}
+        keys = [
+            plain.get(task.task_type) or plain.setdefault(task.task_type, _encoded(task))
+            if task.requirements is UNSET
+            else _encoded(task)
+            for task in paced(tasks)
+        ]
+        known: dict[bytes, _Kind] = {}
+        stale: dict[bytes, str] = {}
+        for key, task in paced(dict(zip(keys, tasks, strict=True)).items()):
+            cached = self._cache.get((tenant, key))
+            if cached is not None and self._is_fresh(cached, now, exact):
+                known[key] = cached.kind
+            else:
+                stale[key] = task.task_type
         if stale:
-            if not self._watched:
-                self._watched = True
-                self._watch(self._on_agent_change)
-            _, answer = self._read(tenant, b"[" + b",".join(kind for _, kind in stale) + b"]")
-            if len(self._cache) + len(stale) > KINDS_CACHED_MAX:
-                self._cache = {key: self._cache[key] for key in keys if key in self._cache}
-            self._cache.update(
-                (key, _CachedKind(now, self._agent_changes, kind)) for key, kind in zip(stale, _decode(answer), strict=True)
-            )
-            self._stale_allowed_until = now + CHECK_COST_DIVISOR * (self._clock() - now)
-        return [self._cache[key].kind for key in keys]
+            known |= self._query(tenant, stale, now)
+        return [known[key] for key in keys]
 
-    def _is_fresh(self, cached: _CachedKind | None, now: float, exact: bool) -> bool:
-        """Whether a cached answer is still valid. That there is no agent is valid only until one changes."""
-        if cached is None or cached.at < now - FRESH_S:
+    def _query(self, tenant: str, task_types: dict[bytes, str], now: float) -> dict[bytes, _Kind]:
+        """Reads agent counts and history from the node and caches them.
+
+        The keys of `task_types` are encoded (task type, requirements) pairs, and the values are their task types.
+        """
+        if not self._watched:
+            self._watched = True
+            self._watch(self._on_agent_change)
+        change = self._agent_changes
+        kinds = b"[%b]" % b",".join(task_types)
+        is_long = len(kinds) > LONG_QUERY_BYTES
+        _, answer = reads.in_turns(lambda: self._read(tenant, kinds)) if is_long else self._read(tenant, kinds)
+        found = dict(zip(task_types, _decode(answer), strict=True))
+        firsts: dict[str, _Kind] = {}
+        for kind, task_type in paced(zip(found.values(), task_types.values(), strict=True)):
+            first = firsts.setdefault(task_type, kind)
+            kind.runs, kind.transfer_us, kind.cost = first.runs, first.transfer_us, first.cost
+        kept = [key for key in islice(found, KINDS_CACHED_MAX) if len(key) <= CACHED_KIND_BYTES_MAX]
+        if len(self._cache) + len(kept) > KINDS_CACHED_MAX:
+            self._cache = {}
+        self._cache.update({(tenant, key): _CachedKind(now, change, found[key]) for key in kept})
+        self._stale_allowed_until = now + CHECK_COST_DIVISOR * (self._clock() - now)
+        return found
+
+    def _is_fresh(self, cached: _CachedKind, now: float, exact: bool) -> bool:
+        """Returns whether a cache entry is still valid. An entry that found no agent expires as soon as any agent changes."""
+        if cached.at < now - FRESH_S:
             return False
         return cached.change == self._agent_changes or (not exact and cached.kind.agents > 0 and now < self._stale_allowed_until)
 
@@ -209,32 +288,40 @@ def _encoded(task: TaskSubmit) -> bytes:
     return msgspec.json.encode((task.task_type, requirements(needs)))
 
 
+def _digest(task: TaskSubmit) -> bytes:
+    return hashlib.blake2b(_encoded(task), digest_size=16).digest()
+
+
 class Plan(NamedTuple):
-    """When a graph's tasks would end if nothing else ran."""
+    """The schedule that a graph's tasks would have on an otherwise idle cluster."""
 
     ends_ms: list[int]
-    """Earliest, from now, by position: with an agent for everything that is ready."""
+    """The earliest finish time of each task, in milliseconds from now, assuming that every ready task gets an agent."""
     critical_path: list[int]
-    """Positions of the chain that ends last."""
+    """The positions of the tasks on the dependency chain that finishes last."""
     work_ms: int
     slots: int
-    """Tasks of the graph that could run together; 0 when there is no agent for any."""
+    """Number of the graph's tasks that could run at the same time. 0 if no agent can run any of them."""
 
     @property
     def critical_ms(self) -> int:
-        return self.ends_ms[self.critical_path[-1]]
+        return self.ends_ms[self.critical_path[-1]] if self.critical_path else 0
 
     @property
     def makespan_ms(self) -> int | None:
-        """max(critical path, work / slots): a lower bound for any order; None without a slot."""
+        """A lower bound for the graph's total time: max(critical path, work / slots). None if there are no slots."""
+        if not self.ends_ms:
+            return 0
         return max(self.critical_ms, -(-self.work_ms // self.slots)) if self.slots else None
 
 
 def plan(graph: Graph, forecasts: Sequence[Forecast], now: datetime) -> Plan:
-    """The plan of an admitted graph."""
+    """Estimates when each task of a validated graph would finish on an idle cluster, and finds the critical path."""
+    if not graph.tasks:
+        return Plan([], [], 0, 0)
     ends = [0] * len(graph.tasks)
     before = [-1] * len(graph.tasks)
-    for position in graph.order:
+    for position in paced(graph.order):
         starts, not_before = 0, graph.tasks[position].not_before
         if not_before is not UNSET:
             starts = max(0, _ms(not_before, now))
@@ -254,45 +341,58 @@ def warnings(
     forecasts: Sequence[Forecast],
     planned: Plan,
     now: datetime,
-    deadline: datetime | UnsetType = UNSET,
-    task_types: Collection[str] = (),
+    deadline: datetime | UnsetType,
+    task_types: TaskTypes,
 ) -> list[Fault]:
-    """Tasks without an agent and deadlines that would be missed, at most WARNINGS_MAX. `deadline` is the whole graph's,
-    `task_types` those that agents take."""
+    """Returns up to WARNINGS_MAX warnings about tasks without a suitable agent and deadlines that would be missed.
+
+    `deadline` is the whole graph's deadline, and `task_types` are the types that live agents accept.
+    """
     found: list[Fault] = []
-    for position, (task, forecast) in enumerate(zip(graph.tasks, forecasts, strict=True)):
-        where = graph.pointer(position)
+    for position, (task, forecast) in paced(enumerate(zip(graph.tasks, forecasts, strict=True))):
+        if len(found) >= WARNINGS_MAX:
+            break
         if not forecast.agents:
-            found.append(no_agent(task, where, task_types))
+            found.append(no_agent(task, graph.pointer(position), task_types))
         if task.deadline is not UNSET and _ms(task.deadline, now) < planned.ends_ms[position]:
-            detail = f"{label(graph.tasks, position)} would end {planned.ends_ms[position]} ms from now at the earliest"
-            found.append(Fault("deadline_missed", f"{where}/deadline", detail))
+            detail = (
+                f"the task {label(graph.tasks, position)} would miss its deadline: it cannot finish until "
+                f"{planned.ends_ms[position]} ms from now. Set a later deadline"
+            )
+            found.append(Fault("deadline_missed", f"{graph.pointer(position)}/deadline", detail))
     whole = planned.makespan_ms or planned.critical_ms
     if deadline is not UNSET and _ms(deadline, now) < whole:
         found.append(
-            Fault("deadline_missed", f"{graph.base}/deadline", f"the graph would end {whole} ms from now at the earliest")
+            Fault(
+                "deadline_missed",
+                f"{graph.base}/deadline",
+                f"the graph would miss its deadline: it cannot finish until {whole} ms from now. Set a later deadline or "
+                "add agents",
+            )
         )
     return found[:WARNINGS_MAX]
 
 
-def no_agent(task: TaskSubmit, where: str, task_types: Collection[str]) -> Fault:
-    """The warning for a task at the JSON pointer `where` that no agent can do now. `task_types` are those that agents take."""
-    if not task_types or task.task_type in task_types:
-        detail = f"no agent that is up can do {task.name or 'it'} ({task.task_type})"
+def no_agent(task: TaskSubmit, where: str, task_types: TaskTypes) -> Fault:
+    """Returns the warning for a task that no live agent can run. `where` is the task's JSON pointer."""
+    if not task_types.names or task.task_type in task_types.names:
+        detail = (
+            f"no running agent can run {task.name or 'this task'} ({task.task_type}). Start an agent that handles this "
+            "type and meets its requirements"
+        )
         return Fault("no_agent", f"{where}/requirements", detail)
-    near = get_close_matches(task.task_type, task_types, 1)
-    hint = f"did you mean {near[0]!r}?" if near else f"they take {', '.join(sorted(task_types)[:TYPES_SHOWN_MAX])}"
-    return Fault("no_agent", f"{where}/task_type", f"no agent that is up takes tasks of type {task.task_type!r}: {hint}")
+    hint = task_types.hint(task.task_type)
+    return Fault("no_agent", f"{where}/task_type", f"no running agent handles tasks of type {task.task_type!r}: {hint}")
 
 
 def _ms(moment: datetime, now: datetime) -> int:
-    """Milliseconds from now to then."""
+    """Returns the number of milliseconds from `now` to `moment`."""
     return (wall_us(moment) - wall_us(now)) // 1000
 
 
 def to_json(graph: Graph, forecasts: Sequence[Forecast], planned: Plan) -> dict[str, Any]:
-    """The plan as `?dry_run=true` answers it."""
-    names = [label(graph.tasks, position) for position in range(len(graph.tasks))]
+    """Returns the plan in the form of the `?dry_run=true` response."""
+    names = [label(graph.tasks, position) for position in paced(range(len(graph.tasks)))]
     tasks = [
         {
             "name": names[position],
@@ -304,7 +404,7 @@ def to_json(graph: Graph, forecasts: Sequence[Forecast], planned: Plan) -> dict[
             "transfer_ms": forecast.transfer_ms,
             "ends_ms": planned.ends_ms[position],
         }
-        for position, (task, forecast) in enumerate(zip(graph.tasks, forecasts, strict=True))
+        for position, (task, forecast) in paced(enumerate(zip(graph.tasks, forecasts, strict=True)))
     ]
     return {
         "tasks": tasks,

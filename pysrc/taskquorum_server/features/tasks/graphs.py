@@ -1,7 +1,7 @@
-"""Graphs, submitted, added or generated: names and artefacts become edges, and the plan is validated.
+"""Validates submitted, added and generated graphs, and resolves their task names and artefacts into dependencies.
 
-Pure. All faults of a graph are collected before any is answered, so that they can be fixed at once. What makes a graph unlikely
-rather than wrong (no agent can run a task now, a deadline will be missed) is no fault: `estimates.py`.
+This module does no I/O. All errors in a graph are collected and reported together, so that they can be fixed in one go. Problems
+that are only likely, such as a missing agent or a missed deadline, are warnings and are computed in `estimates.py`.
 """
 
 from __future__ import annotations
@@ -15,33 +15,34 @@ from taskquorum.common.ids import is_uuid, new_task_id
 from taskquorum.common.protocol import DAG_EDGES_MAX, DAG_TASKS_MAX
 from taskquorum.errors import InvalidError
 from taskquorum_server.features.tasks.schema import TaskSubmit
+from taskquorum_server.turns import paced, pause
 
 FAULTS_SHOWN_MAX: Final = 100
-"""Faults that one answer names; there may be more."""
+"""Maximum number of errors listed in one response."""
 CYCLES_MAX: Final = 10
-"""Cycles that are reported; fixing them may reveal others."""
+"""Maximum number of cycles reported. Fixing them may reveal others."""
 COST_MAX: Final = (1 << 63) - 1
-"""Of each unit, over a whole graph."""
+"""Maximum total cost of a graph in any one unit."""
 
 
 class Limits(NamedTuple):
-    """How large a graph may be. A limit on cost counts for the units it names, beside COST_MAX for all."""
+    """Size limits for a graph. `cost` limits only the units that it names, while COST_MAX applies to all units."""
 
     tasks: int
     width: int
-    """Tasks of one level: those whose longest way from a beginning is equally long."""
+    """Maximum number of tasks on one level. A task's level is the length of its longest chain of dependencies."""
     depth: int
-    """Levels."""
+    """Maximum number of levels."""
     cost: Mapping[str, int] = {}
 
 
 SUBMITTED: Final = Limits(DAG_TASKS_MAX, DAG_TASKS_MAX, DAG_TASKS_MAX)
 GENERATED: Final = Limits(1_000, 1_000, 100)
-"""What a program may make of one task unless its submit says otherwise, up to SUBMITTED."""
+"""The default limits for a graph generated from one task. A submit can raise them up to SUBMITTED."""
 
 
 class Fault(NamedTuple):
-    """One thing that keeps a graph out; `field` is a JSON pointer."""
+    """One error or warning about a graph. `field` is a JSON pointer into the request body."""
 
     code: str
     field: str
@@ -53,23 +54,23 @@ class Fault(NamedTuple):
 
 
 class Graph(NamedTuple):
-    """An admitted graph, by position of its tasks."""
+    """A validated graph. The per-task lists are indexed by the task's position in `tasks`."""
 
     tasks: Sequence[TaskSubmit]
     ids: list[str]
     internal: list[list[int]]
-    """Positions that each task waits for."""
+    """For each task, the positions of its dependencies within the graph."""
     external: list[list[str]]
-    """Ids of other tasks that each waits for."""
+    """For each task, the ids of its dependencies outside the graph."""
     order: list[int]
-    """Every task behind all that it waits for."""
+    """The positions in topological order, so that each task comes after its dependencies."""
     width: int
     depth: int
     cost: dict[str, int]
     base: str
-    """JSON pointer of what the tasks stand in."""
+    """The JSON pointer of the object that contains the `tasks` array."""
     is_single: bool = False
-    """It is one task, which stands at `base` itself."""
+    """True if the graph is a single task, whose JSON pointer is `base` itself."""
 
     def pointer(self, position: int) -> str:
         return self.base if self.is_single else f"{self.base}/tasks/{position}"
@@ -78,12 +79,20 @@ class Graph(NamedTuple):
         return [self.ids[item] for item in self.internal[position]] + self.external[position]
 
     def children(self) -> list[tuple[str, str]]:
-        """(name, id) in the order sent."""
+        """Returns the (name, id) of each task, in submit order."""
         return [(task.name, task_id) for task, task_id in zip(self.tasks, self.ids, strict=True)]
 
 
+class Faults(list[Fault]):
+    """A list that keeps only as many faults as a response shows. A large graph can have millions."""
+
+    def append(self, fault: Fault) -> None:
+        if len(self) < FAULTS_SHOWN_MAX:
+            super().append(fault)
+
+
 def refuse(faults: Sequence[Fault]) -> None:
-    """Raises InvalidError for the first fault, with all of them in `faults`; nothing when there are none."""
+    """If there are faults, raises InvalidError for the first one and lists all of them in the error's `faults`."""
     if faults:
         first = faults[0]
         shown = [fault.shown() for fault in faults[:FAULTS_SHOWN_MAX]]
@@ -99,21 +108,20 @@ def admit(
     available: Collection[str] = (),
     limits: Limits = SUBMITTED,
 ) -> Graph:
-    """The graph of these children of `parent_id`, which stand at `base` in the body.
+    """Validates the children of `parent_id` and returns their graph. `base` is their JSON pointer in the request body.
 
-    The consumer of an artefact depends on the task that produces it; `available` names those that exist already. Raises
-    InvalidError that names every fault.
+    A task that consumes an artefact depends on the task that produces it. `available` lists artefacts that already exist. Raises
+    InvalidError with every fault found.
     """
-    faults: list[Fault] = []
+    faults = Faults()
     ids, names = _identify(tasks, parent_id, tenant, base, faults)
     internal, external = _resolve(tasks, ids, names, parent_id, base, faults)
     _add_data_dependencies(tasks, internal, external, available, base, faults)
     if sum(map(len, internal)) + sum(map(len, external)) > DAG_EDGES_MAX:
-        detail = f"at most {DAG_EDGES_MAX} dependencies in all"
-        faults.append(Fault("too_many_dependencies", f"{base}/tasks", detail))
-    order = _order(internal)
-    if len(order) < len(tasks):
-        faults.extend(_cycles(tasks, internal, set(range(len(tasks))).difference(order), base))
+        refuse([*faults, too_many_dependencies(f"{base}/tasks")])
+    peeling = _Peeling(internal)
+    order = peeling.remove([position for position, own in enumerate(internal) if not own])
+    faults.extend(_cycles(tasks, internal, peeling, base))
     width, depth = _width_and_depth(internal, order)
     cost = _cost(tasks)
     faults.extend(_excess(len(tasks), width, depth, cost, limits, base))
@@ -121,35 +129,73 @@ def admit(
     return Graph(tasks, ids, internal, external, order, width, depth, cost, base)
 
 
+def too_many_dependencies(pointer: str) -> Fault:
+    return Fault(
+        "too_many_dependencies",
+        pointer,
+        f"a graph can have at most {DAG_EDGES_MAX} dependencies in total. Remove some, or split the graph",
+    )
+
+
 def single_task_graph(task: TaskSubmit, task_id: str, base: str) -> Graph:
-    """One task as a graph, for functions that take graphs."""
+    """Wraps a single task in a graph, for functions that take graphs."""
     return Graph([task], [task_id], [[]], [list(task.dependencies)], [0], 1, 1, _cost([task]), base, is_single=True)
 
 
 def _identify(
     tasks: Sequence[TaskSubmit], parent_id: str, tenant: Any, base: str, faults: list[Fault]
 ) -> tuple[list[str], dict[str, int]]:
-    """Ids in order, and positions by name."""
+    """Returns the tasks' ids in order, and a map from task name to position."""
     ids: list[str] = []
     names: dict[str, int] = {}
     used_ids = {parent_id}
-    for position, task in enumerate(tasks):
+    for position, task in enumerate(paced(tasks)):
         where = f"{base}/tasks/{position}"
         if task.name:
             if is_uuid(task.name):
-                faults.append(Fault("invalid", f"{where}/name", "a name must not look like a UUID"))
+                faults.append(
+                    Fault(
+                        "invalid",
+                        f"{where}/name",
+                        f"the task name {task.name!r} looks like a UUID and could be mistaken for an id. Choose another name",
+                    )
+                )
             if task.name in names:
-                faults.append(Fault("duplicate_name", f"{where}/name", f"the name {task.name[:100]!r} stands twice"))
+                faults.append(
+                    Fault(
+                        "duplicate_name",
+                        f"{where}/name",
+                        f"the name {task.name[:100]!r} is used by more than one task. Give each task a unique name",
+                    )
+                )
             names.setdefault(task.name, position)
         if task.tenant is not UNSET and task.tenant != tenant:
-            faults.append(Fault("invalid", f"{where}/tenant", "a task has the tenant of its DAG"))
+            faults.append(
+                Fault(
+                    "invalid", f"{where}/tenant", "a task must have the same tenant as its graph. Remove the task's tenant field"
+                )
+            )
         if task.decompose is not UNSET:
-            faults.append(Fault("invalid", f"{where}/decompose", "only a task that stands alone is decomposed"))
+            faults.append(
+                Fault("invalid", f"{where}/decompose", "a task inside a graph cannot use decompose. Submit it as a separate task")
+            )
         if task.idempotency_key is not UNSET:
-            faults.append(Fault("invalid", f"{where}/idempotency_key", "a DAG has one idempotency key"))
+            faults.append(
+                Fault(
+                    "invalid",
+                    f"{where}/idempotency_key",
+                    "a task inside a graph cannot have an idempotency_key. Set the key on the graph instead",
+                )
+            )
         task_id = str(task.id).lower() if task.id is not UNSET else new_task_id()
         if task_id in used_ids:
-            faults.append(Fault("duplicate_id", f"{where}/id", "the id stands twice"))
+            faults.append(
+                Fault(
+                    "duplicate_id",
+                    f"{where}/id",
+                    f"the id {task_id} is used more than once in the graph. Give each task a unique id, or leave the ids out",
+                )
+            )
         used_ids.add(task_id)
         ids.append(task_id)
     return ids, names
@@ -158,23 +204,34 @@ def _identify(
 def _resolve(
     tasks: Sequence[TaskSubmit], ids: Sequence[str], names: Mapping[str, int], parent_id: str, base: str, faults: list[Fault]
 ) -> tuple[list[list[int]], list[list[str]]]:
-    """Each task's dependencies, each once: positions in the graph, and ids of tasks outside."""
+    """Returns each task's distinct dependencies, as positions within the graph and as ids of tasks outside it."""
     by_id = {task_id: position for position, task_id in enumerate(ids)}
     internal: list[list[int]] = []
     external: list[list[str]] = []
-    for position, task in enumerate(tasks):
+    for position, task in enumerate(paced(tasks)):
         own: dict[int, None] = {}
         others: dict[str, None] = {}
         for index, dependency in enumerate(task.dependencies):
-            where = f"{base}/tasks/{position}/dependencies/{index}"
-            lower = dependency.lower()
-            found = names.get(dependency, by_id.get(lower))
+            found = names.get(dependency)
             if found is not None:
                 own[found] = None
+                continue
+            pause()
+            where = f"{base}/tasks/{position}/dependencies/{index}"
+            lower = dependency.lower()
+            if lower in by_id:
+                own[by_id[lower]] = None
             elif not is_uuid(dependency):
-                faults.append(Fault("unknown_dependency", where, f"no task of the DAG is named {dependency[:100]!r}"))
+                faults.append(
+                    Fault(
+                        "unknown_dependency",
+                        where,
+                        f"no task in the graph is named {dependency[:100]!r}. Use the name of a task in the graph, or the id "
+                        "of an existing task",
+                    )
+                )
             elif lower == parent_id:
-                detail = "a task cannot wait for its own DAG"
+                detail = "a task cannot depend on its own graph, because the graph waits for the task. Remove this dependency"
                 faults.append(Fault("cycle", where, detail, {"cycle": [parent_id]}))
             else:
                 others[lower] = None
@@ -193,82 +250,103 @@ def _add_data_dependencies(
 ) -> None:
     """Makes consumers of an artefact depend on its producer."""
     producers: dict[str, int] = {}
-    for position, task in enumerate(tasks):
+    available = frozenset(available)
+    for position, task in enumerate(paced(tasks)):
         for index, artefact in enumerate(task.produces):
             first = producers.setdefault(artefact, position)
             if first != position or artefact in available:
-                by = "is there already" if artefact in available else f"is produced by {label(tasks, first)} too"
+                by = "already exists" if artefact in available else f"is also produced by the task {label(tasks, first)}"
                 field = f"{base}/tasks/{position}/produces/{index}"
-                faults.append(Fault("two_producers", field, f"{artefact[:100]!r} {by}"))
-    for position, task in enumerate(tasks):
+                faults.append(
+                    Fault("two_producers", field, f"the artefact {artefact[:100]!r} {by}. Give each artefact only one source")
+                )
+    for position, task in enumerate(paced(tasks)):
+        awaited = set(internal[position]) if task.consumes else set()
         for index, artefact in enumerate(task.consumes):
             producer = producers.get(artefact)
             if producer is not None:
-                if producer not in internal[position]:
+                if producer not in awaited:
+                    awaited.add(producer)
                     internal[position].append(producer)
-            # A task outside the graph may produce it: only its agent knows.
+            # If the task depends on a task outside the graph, that task may produce the artefact, which cannot be checked here.
             elif artefact not in available and not external[position]:
                 field = f"{base}/tasks/{position}/consumes/{index}"
-                faults.append(Fault("unreachable_input", field, f"nothing produces {artefact[:100]!r}"))
+                faults.append(
+                    Fault(
+                        "unreachable_input",
+                        field,
+                        f"no task produces the artefact {artefact[:100]!r}. Add a task that produces it, or list it in the "
+                        "graph's 'consumes'",
+                    )
+                )
 
 
 def label(tasks: Sequence[TaskSubmit], position: int) -> str:
-    """A task's name, else its position as `#n`."""
+    """Returns a task's name, or its position as `#n` if it has no name."""
     return tasks[position].name or f"#{position}"
 
 
-def _order(internal: Sequence[Sequence[int]]) -> list[int]:
-    """Positions in an order that respects the edges; what is on a cycle, or behind one, is missing (Kahn)."""
-    open_edges = [len(own) for own in internal]
-    dependents: list[list[int]] = [[] for _ in internal]
-    for position, own in enumerate(internal):
-        for item in own:
-            dependents[item].append(position)
-    order = [position for position, count in enumerate(open_edges) if count == 0]
-    for position in order:
-        for dependent in dependents[position]:
-            open_edges[dependent] -= 1
-            if open_edges[dependent] == 0:
-                order.append(dependent)
-    return order
+class _Peeling:
+    """Removes tasks from a graph once all of their dependencies have been removed (Kahn's algorithm)."""
+
+    def __init__(self, internal: Sequence[Sequence[int]]) -> None:
+        self.is_left = [True] * len(internal)
+        self._open_edges = [len(own) for own in internal]
+        self._dependents: list[list[int]] = [[] for _ in internal]
+        for position, own in enumerate(paced(internal)):
+            for item in own:
+                self._dependents[item].append(position)
+
+    def remove(self, positions: Sequence[int]) -> list[int]:
+        """Removes these tasks, and then every task whose dependencies have all been removed. Returns them in the order of
+        removal.
+        """
+        removed = list(positions)
+        for position in removed:
+            self.is_left[position] = False
+        for position in paced(removed):
+            for dependent in self._dependents[position]:
+                self._open_edges[dependent] -= 1
+                if self._open_edges[dependent] == 0 and self.is_left[dependent]:
+                    self.is_left[dependent] = False
+                    removed.append(dependent)
+        return removed
 
 
-def _cycles(tasks: Sequence[TaskSubmit], internal: Sequence[Sequence[int]], unordered: set[int], base: str) -> list[Fault]:
-    """One fault a cycle, which names its tasks in order. `unordered` is what `_order` could not take."""
+def _cycles(tasks: Sequence[TaskSubmit], internal: Sequence[Sequence[int]], peeling: _Peeling, base: str) -> list[Fault]:
+    """Returns one fault for each cycle among the remaining tasks. Each fault lists the cycle's tasks in order."""
     found: list[Fault] = []
-    while unordered and len(found) < CYCLES_MAX:
-        # Every task left has a dependency that is left too: walking along those must come round.
-        current = min(unordered)
+    is_left = peeling.is_left
+    while len(found) < CYCLES_MAX and True in is_left:
+        # Each task that is left depends on another task that is left, so following dependencies must eventually revisit a task.
+        current = is_left.index(True)
         walked: dict[int, int] = {}
-        path: list[int] = []
         while current not in walked:
-            walked[current] = len(path)
-            path.append(current)
-            current = next(item for item in internal[current] if item in unordered)
-        cycle = [*path[walked[current] :], current]
-        shown = [label(tasks, position) for position in cycle]
+            pause()
+            walked[current] = len(walked)
+            current = next(item for item in internal[current] if is_left[item])
+        cycle = list(walked)[walked[current] :]
+        shown = [label(tasks, position) for position in [*cycle, current][:100]]
         detail = "the dependencies form a cycle: " + " → ".join(shown[:20]) + (" …" if len(shown) > 20 else "")
-        found.append(Fault("cycle", f"{base}/tasks/{current}/dependencies", detail, {"cycle": shown[:100]}))
-        unordered -= set(cycle)
-        while free := {position for position in unordered if not unordered.intersection(internal[position])}:
-            unordered -= free
+        found.append(Fault("cycle", f"{base}/tasks/{current}/dependencies", detail, {"cycle": shown}))
+        peeling.remove(cycle)
     return found
 
 
 def _width_and_depth(internal: Sequence[Sequence[int]], order: Sequence[int]) -> tuple[int, int]:
-    """(width, depth) of what is in `order`."""
+    """Returns the width and depth of the subgraph made of the tasks in `order`."""
     level = [0] * len(internal)
     count = [0] * (len(order) + 1)
-    for position in order:
+    for position in paced(order):
         level[position] = max((level[item] + 1 for item in internal[position]), default=0)
         count[level[position]] += 1
     return max(count), sum(map(bool, count))
 
 
 def _cost(tasks: Sequence[TaskSubmit]) -> dict[str, int]:
-    """The sum of all estimates, by unit."""
+    """Returns the sum of the tasks' cost estimates, by unit."""
     total: dict[str, int] = {}
-    for task in tasks:
+    for task in paced(tasks):
         for unit, amount in task.cost_estimate.items():
             total[unit] = total.get(unit, 0) + amount
     return total
@@ -278,13 +356,22 @@ def _excess(tasks: int, width: int, depth: int, cost: Mapping[str, int], limits:
     where = f"{base}/tasks"
     sizes = (("tasks", tasks, limits.tasks), ("width", width, limits.width), ("depth", depth, limits.depth))
     faults = [
-        Fault("graph_too_large", where, f"{name} {found}, at most {most}", {"limit": name, "max": most})
+        Fault(
+            "graph_too_large",
+            where,
+            f"the graph is too large: {name} is {found}, but the limit is {most}. Make it smaller, or raise 'limits' for a "
+            "generated graph",
+            {"limit": name, "max": most},
+        )
         for name, found, most in sizes
         if found > most
     ]
-    for unit, amount in cost.items():
+    for unit, amount in paced(cost.items()):
         most = min(limits.cost.get(unit, COST_MAX), COST_MAX)
         if amount > most:
-            detail = f"its tasks cost {amount} {unit[:100]}, at most {most}"
+            detail = (
+                f"the graph's tasks cost {amount} {unit[:100]}, but the limit is {most}. Lower their cost_estimate, or "
+                "raise 'limits' for a generated graph"
+            )
             faults.append(Fault("cost_too_high", where, detail, {"limit": unit, "max": most}))
     return faults

@@ -1,12 +1,12 @@
-"""From what a client submits to commands: ids, defaults, names resolved, everything checked that needs no state.
+"""Converts submit bodies to commands: generates ids, applies defaults, resolves names and does all validation that needs no
+state.
 
-Pure: bytes and query in, commands or a ProblemError out. A DAG becomes one command, so it
-enters whole or not at all.
+This module does no I/O. A graph becomes a single command, so it is accepted or rejected as a whole.
 """
 
 from __future__ import annotations
 
-import hashlib
+import re
 from collections.abc import Sequence
 from datetime import datetime
 from functools import lru_cache
@@ -14,75 +14,100 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec.structs import replace
 
 from taskquorum.common.ids import is_uuid, new_task_id
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX, BODY_BYTES_MAX, DAG_TASKS_MAX, TENANT_BYTES_MAX
+from taskquorum.common.protocol import (
+    BATCH_BODY_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    BODY_BYTES_MAX,
+    DAG_EDGES_MAX,
+    DAG_TASKS_MAX,
+    TENANT_BYTES_MAX,
+)
 from taskquorum.errors import InvalidError, ProblemError
-from taskquorum_server._http import pack_uuids
+from taskquorum_server._http import json_digest, pack_uuids
 from taskquorum_server.auth.tenancy import wrong_tenant
+from taskquorum_server.features.tasks.allowance import DEPENDENCY_BYTES, EXPANDED_BYTES_MAX, TASK_BYTES, Allowance
 from taskquorum_server.features.tasks.decompose import Decomposed, PlanningContext, decompose
-from taskquorum_server.features.tasks.graphs import Fault, Graph, Limits, admit, refuse, single_task_graph
+from taskquorum_server.features.tasks.graphs import Fault, Graph, Limits, admit, refuse, single_task_graph, too_many_dependencies
+from taskquorum_server.features.tasks.idempotency import body_hash as body_hash
 from taskquorum_server.features.tasks.schema import DagSubmit, ExpandBody, HasTasks, Join, TaskSubmit
-from taskquorum_server.features.tasks.specs import DEFAULT_RETRY, task_spec
+from taskquorum_server.features.tasks.specs import DEFAULT_RETRY, cost_limits, task_spec
+from taskquorum_server.http import json_pieces
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
 from taskquorum_server.http.field_types import Artefacts, TaskType
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.units import wall_us
+from taskquorum_server.turns import paced, pause, reserve
 
 DEFAULT_TENANT: Final = "default"
-_WHITE: Final = b" \t\r\n"
 
 
-class _PlainTask(Struct, forbid_unknown_fields=True):
-    """A task without any option, as most of a large array are. Whatever it accepts, `TaskSubmit` accepts too."""
+class PlainTask(Struct, forbid_unknown_fields=True, gc=False):
+    """Fast path for a task without options, which is typical of large arrays.
+
+    `TaskSubmit` accepts everything that this accepts.
+    """
 
     task_type: TaskType
     id: str | UnsetType = UNSET
     task_data: msgspec.Raw = msgspec.Raw(b"{}")
 
 
-_decode_plain: Final = msgspec.json.Decoder(_PlainTask).decode
+_PLAIN_SPEC: Final = cmd.TaskSpec("", "", msgspec.Raw(), DEFAULT_RETRY)
+"""Tasks without options are copies of this spec, so that they share its empty lists and maps instead of allocating their own."""
+decode_plain: Final = msgspec.json.Decoder(PlainTask).decode
 _task: Final = msgspec.json.Decoder(TaskSubmit)
 _dag_body: Final = msgspec.json.Decoder(DagSubmit)
 _probe: Final = msgspec.json.Decoder(HasTasks)
 _array: Final = msgspec.json.Decoder(list[msgspec.Raw])
 
 
-COMMANDS_BYTES_MAX: Final = 4 * BATCH_BODY_BYTES_MAX
-"""Bytes of all commands from one array; a graph's labels are repeated in each of its tasks."""
+_LINE: Final = re.compile(rb"[ \t\r\n]*+([^\n]++)")
+
+_COPIES: Final = 8
+"""Approximate number of copies of a command that are in memory while it is encoded and proposed."""
+GROUP_BYTES: Final = 4 << 20
+"""An array's items are proposed in groups. A group is complete once it reaches this size or `DAG_TASKS_MAX` tasks."""
 
 
-class Submit(NamedTuple):
-    """The command that a body becomes, and what its answer needs."""
+class Submit(Struct, gc=False):
+    """The command built from a submit body, with the data needed for the response."""
 
     command: cmd.Grows
     task_id: str
-    """Of the task, or of a DAG's parent."""
+    """The id of the task, or of the graph's parent task."""
     children: list[tuple[str, str]] | None
-    """(name, id) of a DAG's tasks, in the order sent; None for a single task."""
+    """The (name, id) of a graph's tasks in submit order, or None for a single task."""
     base: str
     """JSON pointer of this item in the body."""
     tenant: str = DEFAULT_TENANT
     graph: Graph | None = None
-    """Of a DAG, or of children that are added."""
+    """The validated graph, for a graph submit or for added children."""
     generated: bool = False
-    """A strategy made the graph."""
+    """True if a decomposition strategy generated the graph."""
     deadline: datetime | UnsetType = UNSET
-    """Of the whole graph."""
+    """The deadline of the whole graph."""
     task: TaskSubmit | None = None
-    """Of a single task; one object for all that differ in id and data alone."""
+    """The decoded task of a single submit. Tasks that differ only in id and data may share one object."""
+    text: bytes = b""
+    """The JSON from which the command's `body_hash` was computed."""
 
 
 class CostEstimator(NamedTuple):
-    """The budget of tasks that name none, and the source of their cost estimates."""
+    """Fills in missing cost estimates for tasks that use a budget or quota."""
 
     tenant: str
     budget: str
-    """"" for none."""
+    """The default budget for tasks that name none. Empty if there is no default."""
     context: PlanningContext | None
 
     def with_estimates(self, tasks: Sequence[TaskSubmit]) -> list[TaskSubmit]:
-        """The tasks with estimated costs: as given, else what nine of ten of their type cost at most."""
+        """Returns the tasks with each missing cost estimate set to the 90th-percentile cost of the task's type.
+
+        No estimate is filled in above the task's own `max_cost`, because the task could then never start.
+        """
         context = self.context
         if context is None:
             return list(tasks)
@@ -91,94 +116,124 @@ class CostEstimator(NamedTuple):
         ]
         filled = list(tasks)
         for index, cost in zip(
-            positions, context.costs(self.tenant, [tasks[index] for index in positions]) if positions else (), strict=True
+            paced(positions), context.costs(self.tenant, [tasks[index] for index in positions]) if positions else (), strict=True
         ):
-            if more := {unit: amount for unit, amount in cost.items() if unit not in tasks[index].cost_estimate}:
-                filled[index] = msgspec.structs.replace(tasks[index], cost_estimate={**tasks[index].cost_estimate, **more})
+            given, most = tasks[index].cost_estimate, cost_limits(tasks[index].max_cost)
+            if more := {unit: min(amount, most.get(unit, amount)) for unit, amount in cost.items() if unit not in given}:
+                filled[index] = replace(tasks[index], cost_estimate={**tasks[index].cost_estimate, **more})
         return filled
 
 
 def submit(body: bytes, idempotency_key: str, context: PlanningContext | None = None, caller_tenant: str | None = None) -> Submit:
-    """A single task or a DAG. Without `context`, which strategies of decomposition need, only the form of `decompose` is
-    checked, and the command must not be proposed. `caller_tenant` is the only tenant that the body may name, None for any."""
+    """Converts the body of a single task or graph to a command.
+
+    Decomposition strategies need `context`. Without it, only the syntax of `decompose` is checked, and the command must not be
+    proposed. `caller_tenant` is the only tenant that the body may name, or None for any tenant.
+    """
     body = strip_bom(body)
     check_text(body)
-    return _item(body, idempotency_key, "", context, caller_tenant)
+    return _item(body, idempotency_key, "", context, caller_tenant, Allowance())
 
 
 def array_items(body: bytes) -> list[bytes]:
-    """The items of a JSON array, as their bytes. Raises for what is no array of 1 to 1,000 items."""
+    """Splits a JSON array into the bytes of its items. Raises ProblemError unless the body is an array of 1 to 1,000 items."""
     body = strip_bom(body)
+    if json_pieces.count(body) > BATCH_ITEMS_MAX:
+        raise _too_many_items()
     try:
         items = decode(_array, body)
     except ProblemError:
-        check_text(body)  # Its message may be more precise. A fault in one item alone does not affect the others.
+        # Decoding failed, so run `check_text`, which may give a more precise error. It is not run first, because it would reject
+        # the whole array for one bad item.
+        check_text(body)
         raise
-    return _bounded([bytes(item) for item in items])
+    return _bounded(list(map(bytes, items)))
 
 
 def ndjson_items(body: bytes) -> list[bytes]:
-    """The lines of NDJSON that are not blank."""
-    body = strip_bom(body)
-    return _bounded([line for line in body.split(b"\n") if line.strip(_WHITE)])
+    """Returns the non-blank lines of an NDJSON body."""
+    body, lines, end = strip_bom(body), list[bytes](), 0
+    while len(lines) <= BATCH_ITEMS_MAX and (line := _LINE.match(body, end)):
+        lines.append(line[1])
+        end = line.end()
+    return _bounded(lines)
 
 
 def _bounded(items: list[bytes]) -> list[bytes]:
     if not items:
-        raise InvalidError("there is no task in the body", code="empty")
+        raise InvalidError('the body contains no tasks. Send at least one, such as {"task_type": "echo"}', code="empty")
     if len(items) > BATCH_ITEMS_MAX:
-        raise InvalidError(f"at most {BATCH_ITEMS_MAX} items", code="too_many_items")
+        raise _too_many_items()
     return items
 
 
+def _too_many_items() -> ProblemError:
+    return InvalidError(
+        f"a request can submit at most {BATCH_ITEMS_MAX} items. Split them over several requests", code="too_many_items"
+    )
+
+
 def batch(
-    items: Sequence[bytes], context: PlanningContext | None = None, caller_tenant: str | None = None
+    items: Sequence[bytes],
+    context: PlanningContext | None = None,
+    caller_tenant: str | None = None,
+    first: int = 0,
+    allowance: Allowance | None = None,
 ) -> list[Submit | ProblemError]:
-    """Each item alone: what is wrong with one does not touch the others."""
+    """Returns a submit or an error for each item from position `first`, stopping when there are enough for one proposal."""
+    allowance = allowance or Allowance()
     results: list[Submit | ProblemError] = []
-    bytes_left = COMMANDS_BYTES_MAX
-    for position, item in enumerate(items):
+    full_bytes, full_tasks = allowance.size_bytes + GROUP_BYTES, allowance.tasks + DAG_TASKS_MAX
+    for position in paced(range(first, len(items))):
         base = f"/{position}"
         try:
-            if bytes_left < 0:
-                raise ProblemError("too large together: send it in parts", status=413, code="payload_too_large", field=base)
-            check_text(item, base)
-            submit = _item(item, "", base, context, caller_tenant)
-            bytes_left -= len(item) if submit.graph is None else len(cmd.encode(submit.command))
-            results.append(submit)
+            check_text(items[position], base)
+            results.append(_item(items[position], "", base, context, caller_tenant, allowance))
         except ProblemError as problem:
-            results.append(problem)
+            # Drop the chained exceptions, whose tracebacks would keep the item in memory.
+            problem.__cause__ = problem.__context__ = None
+            results.append(problem.with_traceback(None))
+        if full_bytes <= allowance.size_bytes <= EXPANDED_BYTES_MAX or allowance.tasks >= full_tasks:
+            break
     return results
 
 
-def item(body: bytes, base: str, context: PlanningContext | None, caller_tenant: str | None = None) -> Submit:
-    """A task or DAG that stands at the JSON pointer `base` of a body that was checked. `caller_tenant` as in `submit`."""
-    return _item(body, "", base, context, caller_tenant)
+def item(body: bytes, base: str, context: PlanningContext | None, caller_tenant: str | None, allowance: Allowance) -> Submit:
+    """Converts a task or graph at the JSON pointer `base` of a body that has passed `check_text`. See `submit` for
+    `caller_tenant`.
+    """
+    return _item(body, "", base, context, caller_tenant, allowance)
 
 
-def _item(body: bytes, header_key: str, base: str, context: PlanningContext | None, caller_tenant: str | None = None) -> Submit:
-    if (plain := _plain_submit(body, header_key, base, caller_tenant)) is not None:
+def _item(
+    body: bytes, header_key: str, base: str, context: PlanningContext | None, caller_tenant: str | None, allowance: Allowance
+) -> Submit:
+    allowance.charge(base, len(body), 1)
+    if (plain := _submit_if_plain(body, header_key, base, caller_tenant)) is not None:
         return plain
+    currency = None if context is None else context.currency
     if b'"tasks"' in body and decode(_probe, body, base).tasks is not UNSET:
-        dag = decode(_dag_body, body, base)
+        dag = decode(_dag_body, body, base, currency)
         if caller_tenant is not None:
             dag.tenant = tenant_of(dag.tenant, base, caller_tenant)
-        return _dag(dag, body, header_key, base, context)
-    task = decode(_task, body, base)
+        return _graph(Decomposed(dag), body, _idempotency_key(dag.idempotency_key, header_key, base), base, context, allowance)
+    task = decode(_task, body, base, currency)
     if caller_tenant is not None:
         task.tenant = tenant_of(task.tenant, base, caller_tenant)
     if task.decompose is not UNSET and context is not None:
-        return _decomposed(task, body, header_key, base, context)
+        return _decomposed(task, body, header_key, base, context, allowance)
     return _single_task(task, body, header_key, base, context)
 
 
-def _plain_submit(body: bytes, key: str, base: str, caller_tenant: str | None) -> Submit | None:
-    """The command of a plain task, without a check of each field that it leaves out; None for any other body."""
+def _submit_if_plain(body: bytes, key: str, base: str, caller_tenant: str | None) -> Submit | None:
+    """Builds the command for a task without options, skipping the checks of absent fields. Returns None for any other body."""
+    if len(body) > BODY_BYTES_MAX:
+        return None
     try:
-        task = _decode_plain(body)
+        task = decode_plain(body)
     except (msgspec.DecodeError, RecursionError):
         return None
-    if len(body) > BODY_BYTES_MAX or "\0" in task.task_type:
+    if "\0" in task.task_type:
         return None
     if task.id is UNSET:
         task_id = new_task_id()
@@ -186,43 +241,47 @@ def _plain_submit(body: bytes, key: str, base: str, caller_tenant: str | None) -
         return None
     else:
         task_id = task.id.lower()
-    tenant = caller_tenant or DEFAULT_TENANT
-    command = cmd.Submit(tenant, [cmd.TaskSpec(task_id, task.task_type, task.task_data, DEFAULT_RETRY)], key, body_hash(body))
-    return Submit(command, task_id, None, base, tenant, None, False, UNSET, _bare_task(task.task_type))
+    return plain_submit(task, task_id, body, key, base, caller_tenant or DEFAULT_TENANT)
+
+
+def plain_submit(task: PlainTask, task_id: str, body: bytes, key: str, base: str, tenant: str) -> Submit:
+    """Builds the submit for a valid task without options, which was decoded from `body`."""
+    digest = json_digest(body)  # Equals `body_hash`, because the body has no byte order mark.
+    command = plain_command(task, task_id, tenant, key, digest)
+    return Submit(command, task_id, None, base, tenant, None, False, UNSET, bare_task(task.task_type), body)
+
+
+def plain_command(task: PlainTask, task_id: str, tenant: str, key: str, digest: str) -> cmd.Submit:
+    return cmd.Submit(tenant, (replace(_PLAIN_SPEC, id=task_id, task_type=task.task_type, payload=task.task_data),), key, digest)
 
 
 @lru_cache(1024)
-def _bare_task(task_type: str) -> TaskSubmit:
+def bare_task(task_type: str) -> TaskSubmit:
     return TaskSubmit(task_type)
-
-
-_hash: Final = hashlib.blake2b(digest_size=16)
-
-
-def body_hash(body: bytes) -> str:
-    """What makes two submits the same: 32 hexadecimal digits over the bytes as they were sent."""
-    digest = _hash.copy()  # Takes two thirds of the time of a new one.
-    digest.update(body.strip(_WHITE))
-    return digest.hexdigest()
 
 
 def _idempotency_key(value: Any, header: str, base: str) -> str:
     if value is UNSET:
         return header
     if header and header != value:
-        raise InvalidError("the body names another key than the header Idempotency-Key", field=f"{base}/idempotency_key")
+        raise InvalidError(
+            "idempotency_key in the body differs from the Idempotency-Key header. Send only one, or the same key in both",
+            field=f"{base}/idempotency_key",
+        )
     return str(value)
 
 
 def tenant_of(name: str | UnsetType, base: str = "", caller_tenant: str | None = None) -> str:
-    """The tenant that a body names, or `caller_tenant`, or `default`. Raises InvalidError for one that is too long,
-    ForbiddenError for another than the caller's."""
+    """Returns the tenant named in a body, falling back to `caller_tenant` and then to `default`.
+
+    Raises InvalidError if the name is too long, and ForbiddenError if it is not the caller's tenant.
+    """
     if caller_tenant is not None and name not in (UNSET, caller_tenant):
         raise wrong_tenant(f"{base}/tenant")
     if name is UNSET:
         return caller_tenant or DEFAULT_TENANT
     if len(name.encode()) > TENANT_BYTES_MAX:
-        raise InvalidError(f"at most {TENANT_BYTES_MAX} bytes", field=f"{base}/tenant")
+        raise InvalidError(f"tenant must have at most {TENANT_BYTES_MAX} bytes, got {len(name.encode())}", field=f"{base}/tenant")
     return name
 
 
@@ -235,11 +294,13 @@ def _single_task(task: TaskSubmit, body: bytes, header_key: str, base: str, cont
     if context is not None and spec.deadline_wall_us:
         _predict([spec], single_task_graph(task, task_id, base), tenant, context)
     key = _idempotency_key(task.idempotency_key, header_key, base)
-    return Submit(cmd.Submit(tenant, [spec], key, body_hash(body)), task_id, None, base, tenant, task=task)
+    return Submit(cmd.Submit(tenant, [spec], key, body_hash(body)), task_id, None, base, tenant, task=task, text=body)
 
 
 def _predict(specs: Sequence[cmd.TaskSpec], graph: Graph, tenant: str, context: PlanningContext) -> None:
-    """Says of tasks with a deadline when they will end at the earliest: the machine settles what cannot be kept."""
+    """Sets the earliest predicted finish time of each task with a deadline, so that the state machine can detect impossible
+    deadlines.
+    """
     due = [position for position, spec in enumerate(specs) if spec.deadline_wall_us]
     if due:
         ends_ms = context.ends_ms(tenant, graph)
@@ -248,25 +309,38 @@ def _predict(specs: Sequence[cmd.TaskSpec], graph: Graph, tenant: str, context: 
 
 
 def _task_ids(task: TaskSubmit, body: bytes, base: str) -> tuple[str, list[str]]:
-    """The id of a task that is no part of a DAG, and those of what it waits for."""
+    """Validates a task that is not part of a graph, and returns its id and the ids of its dependencies."""
     if len(body) > BODY_BYTES_MAX:
-        raise ProblemError(f"one task may have {BODY_BYTES_MAX} bytes", status=413, code="body_too_large", field=base or None)
+        raise ProblemError(
+            f"the task has {len(body)} bytes, but the limit is {BODY_BYTES_MAX} bytes. Upload large data as a blob "
+            "(docs/guides/files.md)",
+            status=413,
+            code="body_too_large",
+            field=base or None,
+        )
     task_id = str(task.id).lower() if task.id is not UNSET else new_task_id()
     unique: dict[str, None] = {}
-    for index, dependency in enumerate(task.dependencies):
+    for index, dependency in enumerate(paced(task.dependencies)):
         where = f"{base}/dependencies/{index}"
         if not is_uuid(dependency):
-            raise InvalidError("not the id of a task (names count only inside a DAG)", code="unknown_dependency", field=where)
+            raise InvalidError(
+                f"a dependency must be the id of a task, got {dependency[:100]!r}. Names can be used only between the "
+                "tasks of one graph",
+                code="unknown_dependency",
+                field=where,
+            )
         if dependency.lower() == task_id:
-            raise InvalidError("the task depends on itself", code="cycle", field=where, cycle=[task_id])
+            raise InvalidError(
+                "the task depends on itself. Remove its own id from dependencies", code="cycle", field=where, cycle=[task_id]
+            )
         unique[dependency.lower()] = None
     if task.name and is_uuid(task.name):
-        raise InvalidError("a name must not look like a UUID", field=f"{base}/name")
+        raise InvalidError(
+            f"the task name {task.name!r} looks like a UUID and could be mistaken for an id. Choose another name, or send "
+            "it as 'id'",
+            field=f"{base}/name",
+        )
     return task_id, list(unique)
-
-
-def _dag(dag: DagSubmit, body: bytes, header_key: str, base: str, context: PlanningContext | None) -> Submit:
-    return _graph(Decomposed(dag), body, _idempotency_key(dag.idempotency_key, header_key, base), base, context)
 
 
 _CHILD_ONLY_FIELDS: Final = (
@@ -275,30 +349,38 @@ _CHILD_ONLY_FIELDS: Final = (
 )  # fmt: skip
 
 
-def _decomposed(task: TaskSubmit, body: bytes, header_key: str, base: str, context: PlanningContext) -> Submit:
-    """The task as the parent of its graph. What the task waits for, the graph's beginnings wait for."""
+def _decomposed(
+    task: TaskSubmit, body: bytes, header_key: str, base: str, context: PlanningContext, allowance: Allowance
+) -> Submit:
+    """Expands a task into a graph with the task as its parent. The graph's first tasks inherit the task's dependencies."""
+    child_only = [name for name in _CHILD_ONLY_FIELDS if getattr(task, name) not in (UNSET, False, [])]
+    if not task.hold_while_waiting:
+        child_only.append("hold_while_waiting")
     refuse(
         [
-            Fault("invalid", f"{base}/{name}", "belongs to the tasks that the graph is made of")
-            for name in _CHILD_ONLY_FIELDS
-            if getattr(task, name) not in (UNSET, False, [])
+            Fault(
+                "invalid",
+                f"{base}/{name}",
+                f"{name} cannot be set on a task with decompose. Set it on the generated graph's tasks instead",
+            )
+            for name in child_only
         ]
     )
     task_id, waits_for = _task_ids(task, body, base)
     tenant = tenant_of(task.tenant, base)
-    decomposed = decompose(task, tenant, base, context)
+    decomposed = decompose(task, tenant, base, context, allowance)
     inherited = {
-        name: getattr(task, name) for name in ("priority", "labels", "deadline", "budget") if getattr(task, name) is not UNSET
+        name: getattr(task, name)
+        for name in ("priority", "labels", "deadline", "budget", "max_cost")
+        if getattr(task, name) is not UNSET
     }
-    dag = msgspec.structs.replace(
-        decomposed.dag, id=task_id, name=task.name, task_type=task.task_type, tenant=tenant, **inherited
-    )
+    dag = replace(decomposed.dag, id=task_id, name=task.name, task_type=task.task_type, tenant=tenant, **inherited)
     parent = cmd.TaskSpec(
         task_id, task.task_type, task.task_data, DEFAULT_RETRY, size_hint=task.size_hint, expected_ms=task.expected_ms,
         cost_estimate=task.cost_estimate, consumes=task.consumes, produces=task.produces,
     )  # fmt: skip
     key = _idempotency_key(task.idempotency_key, header_key, base)
-    return _graph(decomposed._replace(dag=dag), body, key, f"{base}/decompose/graph", context, parent, waits_for)
+    return _graph(decomposed._replace(dag=dag), body, key, f"{base}/decompose/graph", context, allowance, parent, waits_for)
 
 
 def _graph(
@@ -307,45 +389,63 @@ def _graph(
     key: str,
     pointer: str,
     context: PlanningContext | None,
+    allowance: Allowance,
     parent: cmd.TaskSpec | None = None,
     root_dependencies: Sequence[str] = (),
 ) -> Submit:
-    """One command for a parent and its tasks, which stand at the JSON pointer `pointer`."""
+    """Builds one command for a parent and its tasks. `pointer` is the graph's JSON pointer in the request body."""
     dag = decomposed.dag
     tenant = tenant_of(dag.tenant, pointer)
     priority = 0 if dag.priority is UNSET else dag.priority
     labels = None if dag.labels is UNSET else dag.labels
-    if labels and len(dag.tasks) * len(msgspec.json.encode(labels)) > BATCH_BODY_BYTES_MAX:
-        raise ProblemError("too long for so many tasks", status=413, code="payload_too_large", field=f"{pointer}/labels")
+    labels_bytes = len(dag.tasks) * len(msgspec.json.encode(labels)) if labels else 0
+    if labels_bytes > BATCH_BODY_BYTES_MAX:
+        detail = (
+            f"copying the graph's labels to each task takes {labels_bytes} bytes, but the limit is {BATCH_BODY_BYTES_MAX}. "
+            "Use fewer or shorter labels"
+        )
+        raise ProblemError(detail, status=413, code="payload_too_large", field=f"{pointer}/labels")
+    allowance.charge(pointer, labels_bytes + len(dag.tasks) * TASK_BYTES, len(dag.tasks))
+    allowance.charge_requirements(f"{pointer}/tasks", dag.tasks)
+    reserve(_COPIES * labels_bytes)
     deadline = None if dag.deadline is UNSET else dag.deadline
     parent_id = str(dag.id).lower() if dag.id is not UNSET else new_task_id()
     tasks_sent = CostEstimator(tenant, "" if dag.budget is UNSET else dag.budget, context).with_estimates(dag.tasks)
     graph = admit(tasks_sent, parent_id, pointer, tenant=tenant, available=dag.consumes, limits=decomposed.limits)
+    # Count the dependencies. If the graph was generated from a task, that task's own dependencies are copied to every task that
+    # has no dependency within the graph.
+    edges = sum(len(own) or len(root_dependencies) for own in graph.internal) + sum(map(len, graph.external))
+    if edges > DAG_EDGES_MAX:
+        refuse([too_many_dependencies(f"{pointer}/tasks")])
+    allowance.charge(pointer, edges * DEPENDENCY_BYTES)
+    reserve(_COPIES * edges * DEPENDENCY_BYTES)
     if parent is None:
         parent = cmd.TaskSpec(parent_id, dag.task_type, msgspec.Raw(b"{}"), DEFAULT_RETRY)
     parent.name, parent.priority, parent.join, parent.labels = dag.name, priority, _join(dag, pointer), labels or {}
-    if dag.budget is not UNSET:
-        parent.sharing = cmd.Sharing(budget=dag.budget)
+    if dag.budget is not UNSET or dag.max_cost is not UNSET:
+        parent.sharing = cmd.Sharing(budget="" if dag.budget is UNSET else dag.budget, max_cost=cost_limits(dag.max_cost))
     if deadline is not None:
         parent.deadline_wall_us = wall_us(deadline)
     specs = [parent]
-    for position, task in enumerate(graph.tasks):
+    for position, task in enumerate(paced(graph.tasks)):
         waits_for = graph.dependencies(position)
-        if not graph.internal[position]:
-            waits_for += [other for other in root_dependencies if other not in waits_for]
+        if root_dependencies and not graph.internal[position]:
+            waits_for = list(dict.fromkeys([*waits_for, *root_dependencies]))
         spec = task_spec(task, graph.ids[position], waits_for, f"{pointer}/tasks/{position}", priority, labels, deadline)
         spec.parent_id, spec.plans = parent_id, decomposed.plans
         specs.append(spec)
     if context is not None:
         _predict(specs[1:], graph, tenant, context)
+    pause()
     command = cmd.Submit(tenant, specs, key, body_hash(body))
-    return Submit(command, parent_id, graph.children(), pointer, tenant, graph, decomposed.generated, dag.deadline)
+    pause()
+    return Submit(command, parent_id, graph.children(), pointer, tenant, graph, decomposed.generated, dag.deadline, text=body)
 
 
 class PlannedGraph(Struct, forbid_unknown_fields=True):
     """The result of a planning task."""
 
-    tasks: Annotated[list[TaskSubmit], Meta(min_length=1, max_length=DAG_TASKS_MAX)]
+    tasks: Annotated[list[TaskSubmit], Meta(max_length=DAG_TASKS_MAX)]
     join: Join | UnsetType = UNSET
     consumes: Artefacts = []
 
@@ -354,33 +454,42 @@ _plan: Final = msgspec.json.Decoder(PlannedGraph)
 
 
 def plan(result: bytes, complete: cmd.Complete, tenant: str, limits: Limits, pointer: str, estimator: CostEstimator) -> Submit:
-    """The command that ends a planning task by the graph in its result, which stands at `pointer`. `complete` is its completion.
-    Raises ProblemError for what is no graph, or none that may enter."""
-    planned = decode(_plan, result, pointer)
+    """Builds the command that completes a planning task and adds the graph in its result.
+
+    `complete` is the task's completion, and `pointer` is the result's JSON pointer. Raises ProblemError unless the result is a
+    valid graph.
+    """
+    planned = decode(_plan, result, pointer, None if estimator.context is None else estimator.context.currency)
     graph = admit(
         estimator.with_estimates(planned.tasks), complete.task_id.lower(), pointer, available=planned.consumes, limits=limits
     )
-    join = None if planned.join is UNSET else _join_of(planned.join, pointer)
-    command = cmd.Plan(msgspec.structs.replace(complete, result=None), _children(graph), join)
+    join = _added_join(planned.join, graph)
+    command = cmd.Plan(replace(complete, result=None), _children(graph), join)
     return Submit(command, complete.task_id, graph.children(), pointer, tenant, graph, generated=True)
 
 
 def _children(graph: Graph) -> list[cmd.TaskSpec]:
-    """Tasks for a parent that is there already."""
+    """Builds the specs of children that are added to an existing parent."""
+    Allowance().charge_requirements(f"{graph.base}/tasks", graph.tasks)
     return [
         task_spec(task, graph.ids[position], graph.dependencies(position), graph.pointer(position))
-        for position, task in enumerate(graph.tasks)
+        for position, task in enumerate(paced(graph.tasks))
     ]
 
 
-def expand(body: ExpandBody, text: bytes, task_id: str, key: str, estimator: CostEstimator) -> Submit:
-    """Children that a running attempt adds to the task `task_id`. Of dependencies outside only their form is checked."""
+def expand(body: ExpandBody, task_id: str, key: str, estimator: CostEstimator) -> Submit:
+    """Builds the command that adds children to the running task `task_id`.
+
+    For dependencies on tasks outside the new children, only the format of the id is checked here.
+    """
     graph = admit(estimator.with_estimates(body.tasks), task_id, "", available=body.consumes)
-    join = None if body.join is UNSET else _join_of(body.join, "")
-    command = cmd.Expand(task_id, body.epoch, body.agent_id, _children(graph), join)
-    if key:
-        command.idempotency_key, command.body_hash = key, body_hash(text)
+    command = cmd.Expand(task_id, body.epoch, body.agent_id, _children(graph), _added_join(body.join, graph), key)
     return Submit(command, task_id, graph.children(), "", estimator.tenant, graph=graph)
+
+
+def _added_join(join: Join | UnsetType, graph: Graph) -> cmd.Join | None:
+    checked = None if join is UNSET else _join_of(join, graph.base)
+    return checked if graph.tasks else None  # A request that adds no tasks must not change the parent's join policy.
 
 
 def _join(dag: DagSubmit, base: str) -> cmd.Join:
@@ -388,15 +497,25 @@ def _join(dag: DagSubmit, base: str) -> cmd.Join:
         return cmd.Join()
     join = _join_of(dag.join, base)
     if join.count > len(dag.tasks):
-        raise InvalidError("count is larger than the number of tasks", field=f"{base}/join/count")
-    return join
+        raise InvalidError(
+            f"join.count must be at most the number of tasks ({len(dag.tasks)}), got {join.count}", field=f"{base}/join/count"
+        )
+    return join if dag.tasks else cmd.Join()  # An empty graph completes immediately, even with the join policy `any`.
 
 
 def _join_of(join: Join, base: str) -> cmd.Join:
     if join.policy != "quorum":
         if join.count is not UNSET:
-            raise InvalidError("count belongs to the policy quorum", field=f"{base}/join/count")
+            raise InvalidError(
+                f"join.count can be used only with the policy 'quorum', not with {join.policy!r}. Remove count, or change "
+                "the policy",
+                field=f"{base}/join/count",
+            )
         return cmd.Join(join.policy)
     if join.count is UNSET:
-        raise InvalidError("a quorum needs a count", code="missing_field", field=f"{base}/join/count")
+        raise InvalidError(
+            "the join policy 'quorum' needs a count. Set it to the number of tasks that must complete",
+            code="missing_field",
+            field=f"{base}/join/count",
+        )
     return cmd.Join(join.policy, join.count)

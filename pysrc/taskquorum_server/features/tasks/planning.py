@@ -1,80 +1,123 @@
-"""Results that are graphs: a planning task completes with the graph that its agent planned, or fails because that is refused.
+"""Handles the results of planning tasks. Such a task completes with the graph that its agent planned, or fails if the graph is
+invalid.
 
-Only the state machine knows which tasks plan. It refuses their plain completion with `PLAN_EXPECTED`, and then the graph is
-proposed with the completion as one command, so that no crash and no change of leader comes between the two.
+Only the state machine knows which tasks are planners. It rejects their plain completion with `PLAN_EXPECTED`. The graph and the
+completion are then proposed as one command, so that a crash or leader change cannot separate them.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.protocol import DAG_TASKS_MAX
 from taskquorum.errors import ProblemError
 from taskquorum_server._native import Refusal
 from taskquorum_server.auth import tenancy
+from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
 from taskquorum_server.features.tasks import normalize, preview
 from taskquorum_server.features.tasks.decompose import GraphLimits
+from taskquorum_server.features.tasks.planning_context import NodeContext
+from taskquorum_server.http import problems
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
+from taskquorum_server.node.protocol import Native
+from taskquorum_server.turns import pause
 
 if TYPE_CHECKING:
     from taskquorum_server.http.call import Call
-    from taskquorum_server.services import Services
 
 MESSAGE_MAX: Final = 4_096
 
 Completion = tuple[cmd.Complete, str]
-"""What ends the attempt, and the JSON pointer of its result."""
+"""The command that completes an attempt, and the JSON pointer of its result."""
 Result = Outcome | ProblemError
 
 
 def complete_plans(
     call: Call,
+    context: NodeContext,
     outcomes: Sequence[Outcome],
     completion: Callable[[int], Completion],
     then: Callable[[list[Result]], None],
     failed: Callable[[ProblemError], None],
 ) -> None:
-    """Passes the results to `then`, after the completions of planning tasks among them were replaced by their graphs;
-    `completion` returns such a completion by position."""
+    """Re-proposes the completions of planning tasks together with their graphs, then calls `then` with all results.
+
+    `completion` returns the completion at a given position in `outcomes`.
+    """
     results: list[Result] = list(outcomes)
-    plans = [index for index, outcome in enumerate(outcomes) if outcome.refusal == Refusal.PLAN_EXPECTED]
+    refused = [index for index, outcome in enumerate(outcomes) if outcome.refusal]
+    plans = [index for index in refused if outcomes[index].refusal == Refusal.PLAN_EXPECTED]
     if not plans:
         then(results)
         return
-    completions = [completion(index) for index in plans]
-    planned = [_planned(call.services, *item) for item in completions]
+    waiting = deque((index, *completion(index)) for index in plans)
 
-    def on_authorized(refusals: Sequence[ProblemError | None]) -> None:
-        """A graph that the caller may not submit does not affect the others."""
-        for index, problem in enumerate(refusals):
-            if problem is not None:
-                planned[index] = _refused(completions[index][0], problem), problem
+    def propose_next_group() -> None:
+        """Proposes the next batch of graphs that planning tasks returned.
+
+        One agent report can contain many large graphs, so a batch is limited to about DAG_TASKS_MAX tasks.
+        """
+        group: list[_Plan] = []
+        tasks = 0
+        while waiting and tasks < DAG_TASKS_MAX:
+            pause()
+            index, complete, pointer = waiting.popleft()
+            group.append(_Plan(index, complete, *_planned(call, context, complete, pointer)))
+            tasks += len(getattr(group[-1].command, "tasks", ()))
+
+        def on_authorized(refusals: Sequence[ProblemError | None]) -> None:
+            """Proposes the planned graphs. If the caller may not submit a graph, its planning task is failed instead."""
+            for plan, problem in zip(group, refusals, strict=True):
+                if problem is not None:
+                    plan.command, plan.problem = _refused(plan.complete, problem), problem
+            call.node.propose([plan.command for plan in group], on_applied, failed)
 
         def on_applied(plan_outcomes: Sequence[Outcome]) -> None:
-            for index, outcome, (_, problem) in zip(plans, plan_outcomes, planned, strict=True):
-                results[index] = problem or outcome
-            then(results)
+            too_large = []
+            for plan, outcome in zip(group, plan_outcomes, strict=True):
+                results[plan.index] = plan.problem or outcome
+                if outcome.refusal and not plan.problem and (problem := problems.from_outcome(outcome)).status == 413:
+                    too_large.append(_Plan(plan.index, plan.complete, _refused(plan.complete, problem), problem))
+            group[:] = too_large
+            if too_large:  # These graphs were rejected as too large, so fail the attempts that planned them.
+                call.node.propose([plan.command for plan in group], on_applied, failed)
+            elif waiting:
+                propose_next_group()
+            else:
+                then(results)
 
-        call.services.node.propose([command for command, _ in planned], on_applied, failed)
+        tenancy.authorize_commands(call, [plan.command for plan in group], on_authorized)
 
-    tenancy.authorize_commands(call, [command for command, _ in planned], on_authorized)
+    propose_next_group()
 
 
-def _planned(services: Services, complete: cmd.Complete, index: str) -> tuple[cmd.Command, ProblemError | None]:
-    """The graph as a command; or, with the reason, the failure of an attempt whose graph is refused."""
+class _Plan(msgspec.Struct):
+    """A planning task's completion, its position in the results, and the command that replaces it."""
+
+    index: int
+    complete: cmd.Complete
+    command: cmd.Command
+    problem: ProblemError | None
+
+
+def _planned(call: Call, context: NodeContext, complete: cmd.Complete, index: str) -> tuple[cmd.Command, ProblemError | None]:
+    """Returns the command that adds the planned graph. For an invalid graph, returns a command that fails the attempt, and the
+    error.
+    """
     try:
-        tenant, limits = _planner(services, complete.task_id)
-        estimator = normalize.CostEstimator(
-            tenant, services.state.task_budget(uuid_bytes(complete.task_id))[1], services.planning
-        )
+        tenant, limits = _planner(call.state, complete.task_id)
+        estimator = normalize.CostEstimator(tenant, call.state.task_budget(uuid_bytes(complete.task_id))[1], context)
         item = normalize.plan(bytes(complete.result or b"null"), complete, tenant, limits.limits(), index, estimator)
-        preview.find_warnings(services, item, None)
+        check_inherited_labels(call, complete.task_id, item.command.tasks, index)
+        preview.find_warnings(context.estimates, item, None)
     except ProblemError as problem:
-        return _refused(complete, problem), problem
+        return _refused(complete, problem), problem.with_traceback(None)
     return item.command, None
 
 
@@ -93,11 +136,12 @@ class _PlannerTask(msgspec.Struct):
     task_data: _PlannerData
 
 
-def _planner(services: Services, task_id: str) -> tuple[str, GraphLimits]:
-    """A planning task's tenant, and how large its graph may be: `decompose` wrote that into its data."""
-    _, text = services.state.task(uuid_bytes(task_id), False, False)
+def _planner(state: Native, task_id: str) -> tuple[str, GraphLimits]:
+    """Returns a planning task's tenant and the graph limits that `decompose` stored in its data."""
+    _, text = state.task(uuid_bytes(task_id), False, False)
     if text is None:
-        # Applied elsewhere, not here yet: the state machine knows the tenant, and the limits of any generated graph apply.
+        # This node has not applied the task yet, so use the default limits. The tenant returned here does not decide where the
+        # new tasks go, because the state machine uses the planning task's tenant.
         return normalize.DEFAULT_TENANT, GraphLimits()
     task = msgspec.json.decode(text, type=_PlannerTask)
     return task.tenant, task.task_data.limits

@@ -1,19 +1,21 @@
-"""Calls on tasks: submit, read, wait for, cancel, retry."""
+"""Routes for submitting, reading, waiting for, cancelling and retrying tasks."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, STATUSES
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SUBMITS, WORKS, all_tenants, own_tenant
-from taskquorum_server.features.tasks import answers, bulk, changes, handlers, schema, wait
+from taskquorum_server.features.steps import rewind
+from taskquorum_server.features.tasks import answers, bulk, changes, handlers, schema, search, wait
+from taskquorum_server.features.tasks.operations import CANCELS
 from taskquorum_server.http import query
 from taskquorum_server.http.route_table import IDEMPOTENCY, LOCAL, PAGE, RESUMES, queries, route
 from taskquorum_server.http.routing import OneOf
 
 ROUTES: Final = (
     route(
-        "submit_task", "POST", "/tasks/distributed", handlers.submit, "Submit a task, a DAG, or an array of them", "tasks",
+        "submit_task", "POST", "/tasks/distributed", handlers.submit, "Submit a task, a graph, or an array of them", "tasks",
         {
             202: OneOf((answers.DagSubmitted, answers.Submitted, answers.BatchSubmitted)),
             200: OneOf((answers.Task, answers.DryRun)),
@@ -23,52 +25,60 @@ ROUTES: Final = (
         body_bytes_max=BATCH_BODY_BYTES_MAX, permission=SUBMITS,
     ),
     route(
-        "list_tasks", "GET", "/tasks/distributed", handlers.listing, "List tasks, newest first",
-        "tasks", {200: answers.TaskList}, query=queries(
-            query.choice("status", STATUSES), query.text("task_type", 50), query.uuid("parent"), query.LABEL,
-            query.TENANT, query.CREATED_AFTER, *PAGE,
-        ), permission=READS,
+        "list_tasks", "GET", "/tasks/distributed", handlers.listing, "List or search tasks, newest first",
+        "tasks", {200: answers.TaskList}, query=queries(*search.FILTERS, search.BRIEF, *PAGE), permission=READS,
     ),
     route(
-        "get_task", "GET", "/tasks/distributed/{id}", handlers.get, "Get a task; optionally wait for its end",
+        "list_failures", "GET", "/tasks/failures", search.failures, "Count failed and parked tasks by their errors", "tasks",
+        {200: search.FailureList}, query=queries(*search.FILTERS, query.CURSOR, query.CONSISTENCY), permission=READS,
+    ),
+    route(
+        "get_task", "GET", "/tasks/distributed/{id}", handlers.get, "Get a task, optionally waiting until it finishes",
         "tasks", {200: answers.Task},
-        query=queries(query.WAIT_MS, query.UNTIL, query.choices("include", ("children", "events")), query.CONSISTENCY),
+        query=queries(
+            query.WAIT_MS, query.UNTIL, query.choices("include", ("children", "events")), query.CONSISTENCY,
+            query.text("cursor", 2048, "`children_next_cursor` of the previous response."),
+        ),
         permission=LOOKS,
     ),
     route(
-        "watch_tasks", "GET", "/tasks/changes", changes.changes, "Watch tasks (docs/mirror.md)",
+        "watch_tasks", "GET", "/tasks/changes", changes.changes, "Stream changed tasks (docs/operations/mirror.md)",
         "tasks", {200: "text/event-stream"},
-        query=queries(query.integer("from_revision", 0, (1 << 62) - 1, "Included; from now on by default."), query.CONSISTENCY),
+        query=queries(
+            query.integer("from_revision", 0, (1 << 62) - 1, "The first revision to send. Defaults to the next change."),
+            query.CONSISTENCY,
+        ),
         headers=RESUMES, permission=all_tenants("read"),
     ),
     route(
-        "reschedule_task", "POST", "/tasks/{id}/reschedule", handlers.reschedule, "Put a live task back into the queue",
+        "reschedule_task", "POST", "/tasks/{id}/reschedule", handlers.reschedule, "Put an unfinished task back into the queue",
         "tasks", {200: answers.TaskState}, body=schema.RescheduleBody, permission=OPERATES,
     ),
     route(
         "cancel_task", "POST", "/tasks/{id}/cancel", handlers.cancel, "Cancel a task and its children", "tasks",
-        {200: answers.TaskState}, body=schema.CancelBody, permission=own_tenant("submit", "operate"),
+        {200: answers.TaskState}, body=schema.CancelBody, permission=CANCELS,
     ),
     route(
-        "retry_task", "POST", "/tasks/{id}/retry", handlers.retry, "Retry a parked or failed task, or an ended graph", "tasks",
-        {200: answers.TaskState}, body=schema.RetryBody, permission=own_tenant("submit", "operate"),
+        "retry_task", "POST", "/tasks/{id}/retry", rewind.retry, "Retry a parked or failed task, or a finished graph", "tasks",
+        {200: answers.Retried}, body=schema.RetryBody, permission=own_tenant("submit", "operate"),
     ),
     route(
-        "expand_task", "POST", "/tasks/{id}/expand", handlers.expand, "Add children to a running task (docs/graphs.md)",
+        "expand_task", "POST", "/tasks/{id}/expand", handlers.expand, "Add children to a running task (docs/guides/graphs.md)",
         "tasks",
         {200: answers.Expanded}, query=queries(query.STRICT), headers=IDEMPOTENCY, body=schema.ExpandBody, body_required=True,
         body_bytes_max=BATCH_BODY_BYTES_MAX, permission=WORKS,
     ),
     route(
-        "change_tasks", "POST", "/tasks/bulk", bulk.bulk, "Cancel, retry or reschedule tasks by a filter", "tasks",
+        "change_tasks", "POST", "/tasks/bulk", bulk.bulk, "Cancel, retry or reschedule the tasks that match a filter", "tasks",
         {200: bulk.BulkDone}, body=bulk.BulkBody, body_required=True, permission=own_tenant("submit", "operate"),
     ),
     route(
-        "wait_for_tasks", "POST", "/tasks/wait", wait.wait, "Wait until all tasks of a list have settled", "tasks",
+        "wait_for_tasks", "POST", "/tasks/wait", wait.wait_for_tasks,
+        "Wait until all listed tasks have finished or are parked", "tasks",
         {200: wait.Settled}, body=wait.WaitBody, body_required=True, permission=LOOKS,
     ),
     route(
-        "get_task_events", "GET", "/tasks/{id}/events", handlers.events, "Events of a task",
+        "get_task_events", "GET", "/tasks/{id}/events", handlers.events, "List a task's events",
         "tasks", {200: answers.Timeline}, query=LOCAL, permission=LOOKS,
     ),
     route(
@@ -76,18 +86,22 @@ ROUTES: Final = (
         "tasks", {200: Any}, query=LOCAL, permission=LOOKS,
     ),
     route(
-        "get_task_logs", "GET", "/tasks/{id}/logs", handlers.logs, "Log lines of one attempt, the newest 64 KiB", "tasks",
+        "get_task_logs", "GET", "/tasks/{id}/logs", handlers.logs, "Get the last 64 KiB of an attempt's log", "tasks",
         {200: "application/x-ndjson"},
-        query=queries(query.integer("attempt", 1, 1_000_000, "The newest by default."), query.CONSISTENCY), permission=LOOKS,
+        query=queries(query.integer("attempt", 1, 1_000_000, "Defaults to the newest attempt."), query.CONSISTENCY),
+        permission=LOOKS,
     ),
     route(
         "explain_task", "GET", "/tasks/{id}/explain", handlers.explain,
-        "Why the task is where it is, and what would make it run", "tasks", {200: answers.Explanation},
-        query=queries(query.integer("agents", 0, 1000, "Agents shown, 20 by default: best first."), query.CONSISTENCY),
+        "Explain a task's status and what would make it run", "tasks", {200: answers.Explanation},
+        query=queries(
+            query.integer("agents", 0, 1000, "Number of candidate agents to list, best first. Defaults to 20."),
+            query.CONSISTENCY,
+        ),
         permission=LOOKS,
     ),
     route(
         "get_task_graph", "GET", "/tasks/{id}/graph", handlers.graph, "Get the graph that a task belongs to",
-        "tasks", {200: answers.Graph}, query=LOCAL, permission=LOOKS,
+        "tasks", {200: answers.Graph}, query=queries(query.CURSOR, query.CONSISTENCY), permission=LOOKS,
     ),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Rows of the mirror's tables as the API renders them, for clients that copy them: users' JSON stays text."""
+"""The API's form of the rows that the mirror copies. User data is kept as raw JSON text."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from msgspec import Raw, Struct
 
 
 class StepCount(Struct, frozen=True):
-    """How many steps a task keeps; 0 after it has forgotten them."""
+    """The number of steps that a task has stored. It is 0 after a checkpoint has replaced them."""
 
     count: int
 
 
 class TaskRow(Struct, frozen=True):
-    """A task's columns, its tenant, and whether it ever had steps."""
+    """A task's mirrored columns and its tenant. `steps` is null if the task never had steps."""
 
     id: str
     parent_task_id: str | None
@@ -31,7 +31,7 @@ class TaskRow(Struct, frozen=True):
 
 
 class LogRow(Struct, frozen=True):
-    """An entry of the log."""
+    """An entry of the Raft log."""
 
     log_index: int
     term: int
@@ -42,7 +42,9 @@ class LogRow(Struct, frozen=True):
 
 
 class ForgottenTask(Struct, frozen=True):
-    """A task that retention deleted before it was read: `last` is the object of its last event, `at` the event's time."""
+    """A task that retention deleted before it could be read. `last` is the object in its last event, and `at` is that event's
+    time.
+    """
 
     id: str
     at: str | None
@@ -50,7 +52,7 @@ class ForgottenTask(Struct, frozen=True):
 
 
 class TaskChanges(Struct, frozen=True):
-    """A message of `GET /tasks/changes`: what changed up to `revision`, or rows on the way to the next."""
+    """A message of `GET /tasks/changes`. All changes up to `revision` have been sent; the rows may also include later changes."""
 
     revision: int
     items: list[TaskRow]

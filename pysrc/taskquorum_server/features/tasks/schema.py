@@ -1,7 +1,6 @@
-"""Shapes of what requests carry: decoded and checked by msgspec, and rendered into OpenAPI.
+"""Request bodies of the task endpoints. msgspec decodes and validates them, and OpenAPI is generated from them.
 
-Every object refuses members it does not know. A user's own JSON stays `Raw`: it is
-checked to be JSON, never turned into objects.
+Unknown fields are rejected. User data stays `Raw`: it is checked to be valid JSON but never decoded.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from taskquorum_server.http.field_types import (
     Epoch,
     Labels,
     Level,
+    MaxCost,
     Milliseconds,
     Moment,
     Name,
@@ -34,14 +34,16 @@ from taskquorum_server.http.field_types import (
 
 
 class CapabilityNeed(Struct, forbid_unknown_fields=True):
-    """`min` is a hard minimum of the declared level; without it only a preference."""
+    """A capability that a task needs. `min` is the lowest level that an agent must declare. Without it, the capability is only
+    preferred.
+    """
 
     min: Level = 0.0
     weight: Annotated[float, Meta(ge=0, le=1000)] = 1.0
 
 
 class Requirements(Struct, forbid_unknown_fields=True):
-    """What an agent must have to get the task."""
+    """The capabilities, resources and labels that an agent must have to run the task."""
 
     capabilities: Annotated[dict[Name, Level | CapabilityNeed], Meta(max_length=64)] = {}
     resources: Resources = {}
@@ -49,7 +51,11 @@ class Requirements(Struct, forbid_unknown_fields=True):
 
 
 class Timeouts(Struct, forbid_unknown_fields=True):
-    """0 is none. In `ready`; of one attempt; from submit to end."""
+    """A task's timeouts in milliseconds, where 0 means no timeout.
+
+    `queue_ms` limits the time in the status `ready`, `run_ms` one attempt, and `total_ms` the time from submit until the task
+    finishes.
+    """
 
     queue_ms: Milliseconds = 0
     run_ms: Milliseconds = 0
@@ -57,7 +63,10 @@ class Timeouts(Struct, forbid_unknown_fields=True):
 
 
 class RetryPolicy(Struct, forbid_unknown_fields=True):
-    """`max_attempts` counts the first one; the pause before retry k is `backoff_ms · factor^(k−1)`."""
+    """A task's retry policy.
+
+    `max_attempts` includes the first attempt. The delay before retry k is `backoff_ms · factor^(k−1)`.
+    """
 
     max_attempts: Annotated[int, Meta(ge=1, le=1000)] = 3
     backoff_ms: Milliseconds = 200
@@ -67,29 +76,31 @@ class RetryPolicy(Struct, forbid_unknown_fields=True):
 
 
 class Concurrency(Struct, forbid_unknown_fields=True):
-    """The task starts only while fewer than its own `max` run with that key."""
+    """A concurrency limit. The task starts only while fewer than `max` tasks with the same `key` are running."""
 
     key: Name
     max: Annotated[int, Meta(ge=1, le=(1 << 31) - 1)]
 
 
 class RateLimit(Struct, forbid_unknown_fields=True):
-    """Starts with that key lie a minute / `per_minute` apart."""
+    """A rate limit. Tasks with the same `key` start at most `per_minute` times a minute, evenly spaced."""
 
     key: Name
     per_minute: Annotated[int, Meta(ge=1, le=1_000_000)]
 
 
 class Gang(Struct, forbid_unknown_fields=True):
-    """`size` tasks with that id start at once or not at all."""
+    """A group of `size` tasks with the same `id` that start together or not at all."""
 
     id: Name
     size: Annotated[int, Meta(ge=1, le=GANG_SIZE_MAX)]
 
 
 class Negotiate(Struct, forbid_unknown_fields=True):
-    """Agents bid for the task before it is assigned (docs/negotiation.md). A round lasts until all have answered, `round_ms` at
-    most; `otherwise` says what happens when nobody bids."""
+    """Makes agents bid for the task before it is assigned (docs/guides/negotiation.md).
+
+    A round ends when all agents have responded, or after `round_ms`. `otherwise` sets what happens if no agent bids.
+    """
 
     about: Literal["deadline", "capability", "writes"]
     round_ms: Annotated[int, Meta(ge=ROUND_MS_MIN, le=ROUND_MS_MAX)] = 2_000
@@ -97,14 +108,18 @@ class Negotiate(Struct, forbid_unknown_fields=True):
 
 
 class Decompose(Struct, forbid_unknown_fields=True):
-    """What makes a graph of the task; `args` are the strategy's (docs/graphs.md)."""
+    """Expands the task into a graph with a `strategy`. `args` are the strategy's arguments (docs/guides/graphs.md)."""
 
     strategy: Literal["template", "dataflow", "map_reduce", "planner"]
     args: Raw = msgspec.field(default_factory=empty_object)
 
 
 class TaskSubmit(Struct, forbid_unknown_fields=True):
-    """One task. With `decompose` it becomes the parent of a graph."""
+    """One task. With `decompose` it becomes the parent of a graph.
+
+    `max_cost` limits the spending of the task and all its children. It is an amount of money such as `"0.50 USD"`, an integer
+    number of millionths, or an object with a limit for each unit (docs/guides/budgets.md).
+    """
 
     task_type: TaskType
     id: Uuid | UnsetType = UNSET
@@ -132,6 +147,7 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     reads: Patterns = []
     writes: Patterns = []
     conflict_policy: ConflictPolicy | UnsetType = UNSET
+    hold_while_waiting: bool = True
     consumes: Artefacts = []
     produces: Artefacts = []
     negotiate: Negotiate | UnsetType = UNSET
@@ -139,20 +155,24 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     tenant: Name | UnsetType = UNSET
     labels: Labels | UnsetType = UNSET
     idempotency_key: Name | UnsetType = UNSET
+    max_cost: MaxCost | UnsetType = UNSET
 
 
 class Join(Struct, forbid_unknown_fields=True):
-    """When the parent is done; `count` belongs to `quorum`."""
+    """Sets how many children must complete for the parent to complete. `count` is used only with the policy `quorum`."""
 
     policy: Literal["all", "any", "quorum"] = "all"
     count: Annotated[int, Meta(ge=1, le=DAG_TASKS_MAX)] | UnsetType = UNSET
 
 
 class DagSubmit(Struct, forbid_unknown_fields=True):
-    """A DAG: a parent and its tasks, taken whole or not at all. Priority, labels, deadline and budget are also
-    the defaults of tasks that name none; `consumes` names artefacts that are there already."""
+    """A graph: a parent task and its children, which are accepted or rejected together.
 
-    tasks: Annotated[list[TaskSubmit], Meta(min_length=1, max_length=DAG_TASKS_MAX)]
+    `priority`, `labels`, `deadline` and `budget` are also the defaults for the children. `consumes` lists artefacts that already
+    exist. `max_cost` limits the spending of all tasks together.
+    """
+
+    tasks: Annotated[list[TaskSubmit], Meta(max_length=DAG_TASKS_MAX)]
     id: Uuid | UnsetType = UNSET
     name: Annotated[str, Meta(max_length=255)] = ""
     task_type: TaskType = "dag"
@@ -164,24 +184,30 @@ class DagSubmit(Struct, forbid_unknown_fields=True):
     budget: Name | UnsetType = UNSET
     consumes: Artefacts = []
     idempotency_key: Name | UnsetType = UNSET
+    max_cost: MaxCost | UnsetType = UNSET
 
 
 class ExpandBody(Struct, forbid_unknown_fields=True):
-    """Children for the task that the attempt (agent_id, epoch) works on, taken whole or not at all. What names no
-    priority, labels or deadline has the task's; `join` replaces the one it has (`all` at first); `consumes` names
-    artefacts that are there already."""
+    """Children to add to the task that the attempt (`agent_id`, `epoch`) is running. They are accepted or rejected together.
+
+    Children inherit the task's priority, labels and deadline unless they set their own. `join` replaces the task's join policy,
+    which is initially `all`. `consumes` lists artefacts that already exist.
+    """
 
     agent_id: Name
     epoch: Epoch
-    tasks: Annotated[list[TaskSubmit], Meta(min_length=1, max_length=DAG_TASKS_MAX)]
+    tasks: Annotated[list[TaskSubmit], Meta(max_length=DAG_TASKS_MAX)]
     join: Join | UnsetType = UNSET
     consumes: Artefacts = []
 
 
 class HasTasks(Struct):
-    """Tells a DAG from a task."""
+    """Used to detect whether a submit body is a graph or a single task."""
 
     tasks: Raw | UnsetType = UNSET
+
+
+StepNumber = Annotated[int, Meta(ge=1, le=(1 << 32) - 1)]
 
 
 class CancelBody(Struct, forbid_unknown_fields=True):
@@ -190,10 +216,19 @@ class CancelBody(Struct, forbid_unknown_fields=True):
 
 
 class RetryBody(Struct, forbid_unknown_fields=True):
-    """`task_data` replaces the task's data. `budget` has new limits for units of its budget, and needs the scope `operate`."""
+    """Options for retrying a task.
+
+    `task_data` replaces the task's data. `budget` sets new limits for the task's budget, and needs the `operate` scope.
+    `from_step` is the `number` of the step from which the task runs again. With `from_step`, completed and cancelled tasks can be
+    retried too. `max_cost` replaces the limit of a task that was submitted with one. `result` replaces the result of the step
+    `from_step`, whose function then does not run.
+    """
 
     task_data: Raw | UnsetType = UNSET
+    result: Raw | UnsetType = UNSET
     budget: Costs = {}
+    from_step: StepNumber | UnsetType = UNSET
+    max_cost: MaxCost | UnsetType = UNSET
 
 
 class RescheduleBody(Struct, forbid_unknown_fields=True):

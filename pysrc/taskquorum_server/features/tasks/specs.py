@@ -1,4 +1,4 @@
-"""A single task: from what a client sends to what its command has."""
+"""Converts one submitted task to the `TaskSpec` that a command carries."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from datetime import datetime
 from typing import Any, Final
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
+from taskquorum.common.money import MONEY
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.features.conflicts.schema import check_patterns
@@ -24,7 +25,7 @@ _COPIED_FIELDS: Final = tuple(
     for field in msgspec.structs.fields(cmd.TaskSpec)
     if field.name in TaskSubmit.__struct_fields__ and not field.required and UNSET is not getattr(TaskSubmit("t"), field.name)
 )
-"""Fields of a task that its command has as they were sent: `task_spec` need not name them."""
+"""The fields that `task_spec` copies unchanged from the submitted task to the spec."""
 
 
 def task_spec(
@@ -36,10 +37,14 @@ def task_spec(
     labels: Mapping[str, str] | None = None,
     deadline: datetime | None = None,
 ) -> cmd.TaskSpec:
-    """The task as its command has it. The last three are a DAG's defaults."""
+    """Converts a submitted task to a spec. `priority`, `labels` and `deadline` are the defaults from the task's graph."""
     if len(task.task_data) > PAYLOAD_BYTES_MAX:
         raise ProblemError(
-            f"task_data may have {PAYLOAD_BYTES_MAX} bytes", status=413, code="payload_too_large", field=f"{base}/task_data"
+            f"task_data has {len(task.task_data)} bytes, but the limit is {PAYLOAD_BYTES_MAX} bytes. Upload it as a blob "
+            "(docs/guides/files.md)",
+            status=413,
+            code="payload_too_large",
+            field=f"{base}/task_data",
         )
     copied = {name: getattr(task, name) for name in _COPIED_FIELDS}
     spec = cmd.TaskSpec(task_id, task.task_type, task.task_data, _retry(task), **{**copied, "dependencies": dependencies})
@@ -47,6 +52,7 @@ def task_spec(
     if task.requirements is not UNSET:
         spec.requirements = requirements(task.requirements)
     spec.start, spec.sharing = _start(task, base), _sharing(task, base)
+    spec.releases_while_waiting = not task.hold_while_waiting
     if task.not_before is not UNSET:
         spec.not_before_wall_us = wall_us(task.not_before)
     effective_deadline = deadline if task.deadline is UNSET else task.deadline
@@ -69,19 +75,32 @@ def _start(task: TaskSubmit, base: str) -> cmd.StartRules | None:
     if task.gang is not UNSET:
         if task.negotiate is not UNSET:
             raise InvalidError(
-                "a gang starts at once or not at all: its tasks are not given away one by one", field=f"{base}/negotiate"
+                "a task in a gang cannot use negotiate, because a gang's tasks must start together. Remove one of the two fields",
+                field=f"{base}/negotiate",
             )
         if task.concurrency is not UNSET and task.gang.size > task.concurrency.max:
-            raise InvalidError("more than concurrency.max: the gang could never start", field=f"{base}/gang/size")
+            raise InvalidError(
+                f"a gang of {task.gang.size} tasks could never start with a concurrency.max of {task.concurrency.max}. "
+                "Raise the limit, or use a smaller gang",
+                field=f"{base}/gang/size",
+            )
         rules.gang = cmd.Gang(task.gang.id, task.gang.size)
     return rules
 
 
+def cost_limits(max_cost: int | Mapping[str, int] | UnsetType) -> Mapping[str, int]:
+    """Returns a `max_cost` as a limit for each unit. A single amount stands for money."""
+    if max_cost is UNSET:
+        return {}
+    return {MONEY: max_cost} if isinstance(max_cost, int) else max_cost
+
+
 def _sharing(task: TaskSubmit, base: str) -> cmd.Sharing | None:
-    if not (task.reads or task.writes) and task.conflict_policy is task.budget is task.quotas is task.negotiate is UNSET:
+    is_plain = task.conflict_policy is task.budget is task.max_cost is task.quotas is task.negotiate is UNSET
+    if is_plain and not (task.reads or task.writes):
         return None
     reads, writes = (check_patterns(getattr(task, name), f"{base}/{name}") for name in ("reads", "writes"))
-    shared = cmd.Sharing(reads, writes)
+    shared = cmd.Sharing(reads, writes, max_cost=cost_limits(task.max_cost))
     if task.conflict_policy is not UNSET:
         shared.rule = task.conflict_policy
     if task.budget is not UNSET:
@@ -94,7 +113,7 @@ def _sharing(task: TaskSubmit, base: str) -> cmd.Sharing | None:
 
 
 def requirements(needs: Requirements) -> cmd.Requirements:
-    """What a task needs, as a submit's command has it."""
+    """Converts a task's requirements to their command form."""
     capabilities = {
         dimension: cmd.CapabilityNeed(basis_points(need.min), round(need.weight * 1000))
         if isinstance(need, CapabilityNeed)
@@ -105,7 +124,7 @@ def requirements(needs: Requirements) -> cmd.Requirements:
 
 
 def stored_requirements(shown: Mapping[str, Any]) -> dict[str, Any]:
-    """The requirements of a submit command from those that a stored task shows."""
+    """Converts the requirements in a stored task's JSON back to their command form."""
     capabilities = {
         dimension: {"min_bp": basis_points(need["min"]), "weight_milli": round(need["weight"] * 1000)}
         for dimension, need in shown["capabilities"].items()

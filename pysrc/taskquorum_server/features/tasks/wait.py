@@ -1,32 +1,90 @@
-"""Waiting for many tasks with one request: answered when the last of them has settled, with the results of all.
+"""Waits for one task or for many tasks without polling.
 
-One task at a time is watched. When it settles, those before it are checked, and most of them have settled meanwhile: a thousand
-tasks that end in any order take some seven checks, and no notification for each of the others.
+A wait reads the task's status after it has registered its watch, so that no change is missed.
+
+A wait for many tasks watches only the last one in the list that is not yet finished or parked ("settled"). When that task
+settles, the earlier tasks are checked, and most of them have settled by then. A thousand tasks that finish in random order need
+about seven checks instead of a notification for each.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta, Raw, Struct
 
 from taskquorum.common.ids import uuid_bytes, uuid_text
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, STATUSES
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, SETTLED_STATUSES, STATUSES
+from taskquorum.errors import NotFoundError
 from taskquorum_server._http import pack_uuids
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.tasks import causes
 from taskquorum_server.features.tasks.answers import TaskError
-from taskquorum_server.features.tasks.waits import reached
+from taskquorum_server.http import reads
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.caller import Caller, until
 from taskquorum_server.http.field_types import Uuid, WaitMs
 from taskquorum_server.node.node import guarded
 
 TASKS_READ_MAX: Final = 32
-"""Results read in one iteration of the event loop."""
+"""Maximum number of results read in one event loop iteration."""
 ANSWER_BYTES: Final = 4 << 20
-"""An answer that has reached so many bytes takes no further task."""
+"""No more tasks are added to a response once it reaches this size."""
+CHECKED_BYTES: Final = 1 << 18
+"""Number of bytes of results that are read together with the tasks' statuses. Any further results are read in chunks."""
+
+
+# ---- one task ----
+
+
+def unknown_task() -> NotFoundError:
+    return NotFoundError(
+        "the task was not found. Check the id; finished tasks are deleted after the retention period", field="id"
+    )
+
+
+def reached(status: int, until: str | None) -> bool:
+    """Returns whether a task with this status needs no more waiting, because it has finished, is parked or has the status
+    `until`.
+    """
+    name = STATUSES[status]
+    return name in SETTLED_STATUSES or name == until
+
+
+async def wait_for_task(caller: Caller, task_id: bytes, wait_ms: int, is_over: Callable[[int], bool]) -> bool:
+    """Returns True when `is_over` accepts the task's status, and False if `wait_ms` passes first.
+
+    Raises NotFoundError for an unknown task. The operation is closed if the client disconnects.
+    """
+    cleanup: list[Callable[[], None]] = []
+
+    def start(then: Callable[[bool], None]) -> None:
+        def on_change(status: int) -> None:
+            if is_over(status):
+                then(True)
+
+        if wait_ms > 0:
+            cleanup.append(caller.node.watch_task(task_id, on_change))
+        _, status, _ = caller.state.task_status(task_id)
+        if status < 0:
+            raise unknown_task()
+        if (is_done := is_over(status)) or wait_ms <= 0:
+            then(is_done)
+            return
+        caller.on_gone = caller.abandon
+        cleanup.append(caller.call_later(wait_ms / 1000, lambda: then(False)))
+
+    try:
+        return bool(await until(start))
+    finally:
+        caller.on_gone = None
+        for stop in cleanup:
+            stop()
+
+
+# ---- many tasks ----
 
 
 class _WaitBody(Struct, forbid_unknown_fields=True):
@@ -35,13 +93,15 @@ class _WaitBody(Struct, forbid_unknown_fields=True):
 
 
 class WaitBody(_WaitBody, forbid_unknown_fields=True):
-    """Up to `wait_ms` until all have settled: they have ended, or are parked."""
+    """Waits up to `wait_ms` until all tasks in `ids` have settled, which means that they have finished or are parked."""
 
     ids: Annotated[list[Uuid], Meta(min_length=1, max_length=BATCH_ITEMS_MAX)]
 
 
 class SettledTask(Struct):
-    """`result` of a completed task, `error` of any other: `GET /tasks/distributed/{id}` has the rest."""
+    """A settled task, with `result` if it completed and `error` otherwise. `GET /tasks/distributed/{id}` returns the other
+    fields.
+    """
 
     id: str
     status: str
@@ -50,7 +110,10 @@ class SettledTask(Struct):
 
 
 class Settled(Struct):
-    """The tasks that have settled, in the order of `ids`. `left`: how many have not, or did not fit into the answer."""
+    """The settled tasks, in the order of `ids`.
+
+    `left` counts the tasks that have not settled or did not fit into the response.
+    """
 
     items: list[SettledTask]
     unknown: list[str]
@@ -62,23 +125,34 @@ class _Failed(Struct):
     error: Raw
 
 
+class _Items(NamedTuple):
+    """The response JSON for one or more consecutive tasks of a wait. `text` is empty if the task is unfinished or unknown."""
+
+    revision: int
+    text: bytes = b""
+    tasks: int = 1
+    unknown: str = ""
+
+
 _decoder: Final = msgspec.json.Decoder(_WaitBody)
 _strict: Final = msgspec.json.Decoder(WaitBody)
-"""Says what is wrong with an id; `pack_uuids` takes a tenth of its time."""
+"""Slower decoder that also validates task ids. It is only used to get a precise error after `pack_uuids`, which is ten times
+faster, has found a malformed id.
+"""
 _failed: Final = msgspec.json.Decoder(_Failed)
 
 
 class _Waiting:
-    """One request, from its first check to its answer. `ids` and `hidden` are tasks by their 16 bytes, `ids` concatenated."""
+    """One request that waits for many tasks. `ids` holds the concatenated 16-byte task ids, and `hidden` the ids that the caller
+    may not see.
+    """
 
     def __init__(self, call: Call, ids: bytes, wait_ms: int, hidden: Collection[bytes]) -> None:
         self._call = call
-        self._native = call.services.state
+        self._native = call.state
         self._ids = ids
         self._hidden = hidden
         self._bytes_unsettled = len(ids)
-        self._settled = b""
-        """What `Native.unsettled` returned for the tasks behind the unsettled ones."""
         self._wait_ms = wait_ms
         self._unwatch: Callable[[], None] = lambda: None
         self._items: list[bytes] = []
@@ -94,18 +168,20 @@ class _Waiting:
         self._watch_last()
 
     def _watch_last(self) -> None:
-        """Passes over what has settled, then watches the last that has not."""
+        """Finds the last task in the list that is neither finished nor parked, and watches it. Responds if there is none."""
         self._unwatch()
-        while self._bytes_unsettled:
-            left, passed = self._native.unsettled(self._ids[: self._bytes_unsettled])
-            self._bytes_unsettled, self._settled = 16 * left, passed + self._settled
-            if left:
-                last = self._ids[self._bytes_unsettled - 16 : self._bytes_unsettled]
-                self._unwatch = self._call.services.node.watch_task(last, self._on_change)
-                if self._native.unsettled(last)[0]:
-                    return
-                self._unwatch()
-        self._answer()
+        while True:
+            left, completed = self._native.unsettled(self._ids[: self._bytes_unsettled], 0 if self._hidden else CHECKED_BYTES)
+            if not left:
+                break
+            self._bytes_unsettled = 16 * left
+            last = self._ids[self._bytes_unsettled - 16 : self._bytes_unsettled]
+            self._unwatch = self._call.node.watch_task(last, self._on_change)
+            if self._native.unsettled(last, 0)[0]:
+                return
+            self._unwatch()
+        self._end()
+        self._add_items([_Items(*completed)])
 
     def _on_change(self, status: int) -> None:
         if reached(status, None):
@@ -119,57 +195,66 @@ class _Waiting:
 
     def _answer(self) -> None:
         self._end()
-        self._settled = bytes(self._bytes_unsettled // 16) + self._settled
         self._read_chunk()
 
     def _read_chunk(self) -> None:
-        """Reads a chunk, then yields to the event loop, or answers."""
-        end = min(self._read + 16 * TASKS_READ_MAX, len(self._ids))
-        while self._read < end and self._size < ANSWER_BYTES:
-            ids, count = self._ids[self._read : end], 0
-            if not self._hidden:  # Most have completed: those are read together.
-                passed = self._settled[self._read // 16 : end // 16]
-                revision, count, items = self._native.completed(ids, passed, ANSWER_BYTES - self._size)
-            if not count:
-                revision, items, count = *self._item(ids[:16]), 1
+        reads.run(self._call, self._next_items, self._add_items)
+
+    def _next_items(self) -> list[_Items]:
+        """Reads up to TASKS_READ_MAX more tasks while the response has room. It has no side effects, as `reads.run` requires."""
+        read, size, found = self._read, self._size, []
+        end = min(read + 16 * TASKS_READ_MAX, len(self._ids))
+        while read < end and size < ANSWER_BYTES:
+            ids, count = self._ids[read:end], 0
+            if not self._hidden:  # Most tasks have completed, and those can be read in one call.
+                revision, text, count = self._native.completed(ids, ANSWER_BYTES - size)
+            items = _Items(revision, text, count) if count else self._item(ids[:16])
+            found.append(items)
+            read += 16 * items.tasks
+            size += len(items.text)
+        return found
+
+    def _add_items(self, found: list[_Items]) -> None:
+        """Adds a chunk of tasks to the response, then schedules the next read or sends the response."""
+        for revision, text, tasks, unknown in found:
             self._revision = max(self._revision, revision)
-            self._read += 16 * count
-            if items:
-                self._items.append(items)
-                self._size += len(items)
-                self._count += count
+            self._read += 16 * tasks
+            if unknown:
+                self._unknown.append(unknown)
+            if text:
+                self._items.append(text)
+                self._size += len(text)
+                self._count += tasks
         if self._read < len(self._ids) and self._size < ANSWER_BYTES:
-            self._call.services.loop.call_soon(guarded, self._read_chunk, self._call.fail)
+            self._call.loop.call_soon(guarded, self._read_chunk, self._call.fail)
             return
         left = len(self._ids) // 16 - self._count - len(self._unknown)
         items = Raw(b"[%b]" % b",".join(self._items))
         shown = {"items": items, "unknown": self._unknown, "left": left, "revision": self._revision}
         self._call.object(shown, self._revision)
 
-    def _item(self, raw: bytes) -> tuple[int, bytes]:
-        """(revision, result of one task; empty while it has not settled). Why a task did not complete is only in the whole
-        task."""
+    def _item(self, raw: bytes) -> _Items:
+        """Reads one task. Unless it completed, the whole task is read to get its error."""
         revision, status, result = self._native.task_result(raw)
         if status < 0 or raw in self._hidden:
-            self._unknown.append(uuid_text(raw))
-            return revision, b""
+            return _Items(revision, unknown=uuid_text(raw))
         if not reached(status, None):
-            return revision, b""
+            return _Items(revision)
         task_id, name = uuid_text(raw).encode(), STATUSES[status]
         if name == "completed":
-            return revision, b'{"id":"%b","status":"completed","result":%b}' % (task_id, result or b"null")
+            return _Items(revision, b'{"id":"%b","status":"completed","result":%b}' % (task_id, result or b"null"))
         _, text = self._native.task(raw, False, False)
         error = bytes(_failed.decode(causes.with_cause(self._native, text)).error) if text else b"null"
-        return revision, b'{"id":"%b","status":"%b","error":%b}' % (task_id, name.encode(), error)
+        return _Items(revision, b'{"id":"%b","status":"%b","error":%b}' % (task_id, name.encode(), error))
 
 
-def wait(call: Call) -> None:
-    """Answers when all tasks of a list have settled, or the time is over."""
+def wait_for_tasks(call: Call) -> None:
+    """Responds when all listed tasks have finished or are parked, or when `wait_ms` has passed."""
     body = call.decode(_decoder)
     ids = pack_uuids(body.ids)
     if ids is None:
         call.decode(_strict)
-        raise AssertionError("two checks of ids differ")
+        raise AssertionError("pack_uuids rejected a task id that the schema accepts. This is a bug; please report it")
 
     def begin(hidden: Collection[str]) -> None:
         call.read(_Waiting(call, ids, body.wait_ms, {uuid_bytes(task_id) for task_id in hidden}).begin)

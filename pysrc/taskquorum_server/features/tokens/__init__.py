@@ -1,1 +1,1 @@
-"""Tokens and the audit."""
+"""Endpoints for tokens and the audit log."""

@@ -1,4 +1,6 @@
-"""Tokens: made, listed, revoked. The secret is in one answer and nowhere else. And what operators did by them."""
+"""Handlers that create, list and revoke tokens, and that list the audit log. A token's secret is returned only when it is
+created.
+"""
 
 from __future__ import annotations
 
@@ -21,46 +23,62 @@ _list: Final = msgspec.json.Decoder(list[TokenShown]).decode
 
 
 def create(call: Call) -> None:
-    """Creates a token; it is valid on every node a moment later."""
+    """Creates a token. It becomes valid on every node almost immediately."""
     body, now = call.decode(_create), datetime.now(UTC)
     if body.expires_at is not None and body.expires_at <= now:
-        raise InvalidError("this time has passed", field="/expires_at")
+        raise InvalidError(f"expires_at must be in the future, got {body.expires_at.isoformat()}", field="/expires_at")
+    scopes, task_types = sorted(set(body.scopes)), sorted(set(body.task_types or ()))
+    if task_types and ("work" not in scopes or "admin" in scopes):
+        detail = f"a token with task_types must have the scope work and must not have admin, got {', '.join(scopes)}"
+        raise InvalidError(detail, field="/task_types")
     name, token = access.new_token()
     stored: dict[str, Any] = msgspec.structs.asdict(body) | {"created_by": call.principal.id, "created_at": now}
-    value = {**stored, "scopes": sorted(set(body.scopes)), "hash": access.digest(token)}
+    stored |= {"task_types": task_types, "fleet": body.fleet or name}
+    stored_scopes = [access.LIMITED_WORK if task_types and scope == "work" else scope for scope in scopes]
+    value = {**stored, "scopes": stored_scopes, "hash": access.digest(token)}
 
     def applied(outcome: Outcome) -> None:
-        shown = {**stored, "scopes": value["scopes"], "id": name, "revision": outcome.key_revision, "token": token}
+        shown = {**stored, "scopes": scopes, "id": name, "revision": outcome.key_revision, "token": token}
         call.object(TokenCreated(**shown), outcome.revision, 201, b"Cache-Control: no-store\r\n")
 
     call.propose(cmd.PutDocument("token", value, name=name, condition=cmd.KeyCondition(absent=True)), applied)
 
 
+def _as_created(token: TokenShown) -> TokenShown:
+    """Converts a stored token to its API form. Tokens from earlier releases have no fleet and get their own id as the default."""
+    scopes = ["work" if scope == access.LIMITED_WORK else scope for scope in token.scopes]
+    return msgspec.structs.replace(token, scopes=scopes, fleet=token.fleet or token.id)
+
+
 def get(call: Call) -> None:
-    """What a token allows."""
+    """Returns a token's scopes, tenant and limits."""
     name = call.name("id")
 
     def show() -> None:
-        revision, text, _ = call.services.state.document("token", "", name)
+        revision, text, _ = call.state.document("token", "", name)
         if text is None:
-            raise NotFoundError("there is no such token", field="id", revision=revision)
-        call.object(_shown(text), revision)
+            raise NotFoundError(
+                "the token was not found. Use the token's id, not its secret; GET /api/v1/tokens lists the ids",
+                field="id",
+                revision=revision,
+            )
+        call.object(_as_created(_shown(text)), revision)
 
     call.read(show)
 
 
 def listing(call: Call) -> None:
-    """All tokens by id, without the hashes of their secrets."""
+    """Lists all tokens, ordered by id, without the hashes of their secrets."""
 
     def read(query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        revision, items, cursor, count = call.services.state.documents(query)
-        return revision, msgspec.json.encode(_list(items)), cursor, count
+        revision, items, cursor, count = call.state.documents(query)
+        return revision, msgspec.json.encode([_as_created(token) for token in _list(items)]), cursor, count
 
     lists.answer(call, read, {"kind": "token", "tenant": ""})
 
 
 def revoke(call: Call) -> None:
-    """The token stops on every node within a second, whatever waits by it included."""
+    """Revokes a token. Within a second, every node rejects it and closes its waiting requests."""
     name = call.name("id")
 
     def applied(outcome: Outcome) -> None:
@@ -70,6 +88,6 @@ def revoke(call: Call) -> None:
 
 
 def audit(call: Call) -> None:
-    """What was done with an operator's rights, newest first."""
+    """Lists the requests that needed operator rights, newest first."""
     filters = {name: call.query[name] for name in ("tenant", "by") if name in call.query}
-    lists.answer(call, call.services.state.audits, filters)
+    lists.answer(call, call.state.audits, filters)

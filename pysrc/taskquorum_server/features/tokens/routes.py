@@ -1,4 +1,4 @@
-"""Calls on tokens, and the audit."""
+"""Routes for tokens and the audit log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from taskquorum_server.http.route_table import LOCAL, PAGE, queries, route
 
 ROUTES: Final = (
     route(
-        "create_token", "POST", "/tokens", handlers.create, "Create a token (docs/access.md)",
+        "create_token", "POST", "/tokens", handlers.create, "Create a token (docs/operations/access.md)",
         "access", {201: schema.TokenCreated}, body=schema.TokenCreate, body_required=True, permission=all_tenants("admin"),
     ),
     route(
@@ -26,7 +26,11 @@ ROUTES: Final = (
     route(
         "list_audits", "GET", "/audit", handlers.audit, "List audit entries, newest first",
         "access", {200: schema.AuditList},
-        query=queries(query.tenant("Only what was done to it."), query.text("by", 255, "Id of a token."), *PAGE),
+        query=queries(
+            query.tenant("Return only actions on this tenant."),
+            query.text("by", 255, "Return only actions made with this token id."),
+            *PAGE,
+        ),
         permission=all_tenants("admin"),
     ),
     route(

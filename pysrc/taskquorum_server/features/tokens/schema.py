@@ -1,4 +1,4 @@
-"""Shapes of tokens as the API takes and shows them; how one is stored is `access.Token`."""
+"""Request and response schemas for tokens. The stored form is `access.Token`."""
 
 from __future__ import annotations
 
@@ -8,24 +8,30 @@ from typing import Annotated, Literal
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from taskquorum_server.auth.access import RATE_MAX
-from taskquorum_server.http.field_types import Moment, Name, Text
+from taskquorum_server.http.field_types import Moment, Name, TaskType, Text
 
 Scope = Literal["submit", "work", "read", "operate", "admin"]
 
 
 class TokenCreate(Struct, forbid_unknown_fields=True):
-    """A token of one tenant, or of all with `*`. Without `expires_at` it counts until it is revoked."""
+    """A new token for one tenant, or for all tenants with `*`. Without `expires_at`, it is valid until it is revoked."""
 
     scopes: Annotated[list[Scope], Meta(min_length=1, max_length=5)]
     tenant: Name = "default"
     expires_at: Moment | None = None
     requests_per_s: Annotated[int, Meta(ge=1, le=RATE_MAX)] | None = None
-    """At each node."""
+    """The token's rate limit, which each node enforces separately."""
     note: Text = ""
+    task_types: Annotated[list[TaskType], Meta(min_length=1, max_length=1000)] | UnsetType = UNSET
+    """Limits the `work` scope to these task types."""
+    fleet: Name | UnsetType = UNSET
+    """Tokens with the same fleet name can act for each other's agents. Defaults to the token's own id."""
 
 
 class TokenShown(Struct):
-    """`created_by` is the id of the token that made it."""
+    """A token without its secret. `created_by` is the id of the token that created it. `task_types` is empty if all types are
+    allowed.
+    """
 
     id: str
     scopes: list[str]
@@ -36,17 +42,22 @@ class TokenShown(Struct):
     created_by: str
     created_at: datetime
     revision: int
+    task_types: list[str] = []
+    fleet: str = ""
 
 
 class TokenCreated(TokenShown, kw_only=True):
-    """`token` is shown here and never again."""
+    """A newly created token. The secret in `token` is never shown again."""
 
     token: str
 
 
 class Audit(Struct):
-    """A call that took an operator's rights, taken or refused. `by` is the token's id, `subject` what the path named; `detail`
-    begins like the body where that holds no tenant's data."""
+    """An audit record of an accepted or rejected request that needed operator rights.
+
+    `by` is the token's id, and `subject` is the object named in the path. `detail` is the start of the request body, unless the
+    body may contain tenant data.
+    """
 
     at: datetime
     by: str

@@ -1,22 +1,24 @@
-"""Commands for the replicated state machine, one class for each that Python proposes.
+"""Defines a class for each state machine command that Python proposes.
 
-`codec::command` in Rust documents their effects and fields; names and defaults are the same (`codec::json` reads them). They stay
-objects until `encode`, so that all code between a handler and the node reads attributes. Users' JSON is `Raw`: it reaches the log
-byte for byte.
+The Rust module `codec::command` documents their fields and effects. Names and defaults are the same on both sides, and
+`codec::json` parses them. Commands remain objects until `encode`, so that code between a handler and the node can read their
+attributes. User-supplied JSON is `Raw`, and reaches the log unchanged.
 
-`rust/codec/testdata/commands.json` has one of each with all its fields, and keeps both sides equal.
+`rust/codec/testdata/commands.json` has an example of every command with all fields, which tests use to keep both sides in sync.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
 from taskquorum_server.node.commands.command import Command as Command
+from taskquorum_server.node.commands.command import LazyCommands as LazyCommands
 from taskquorum_server.node.commands.command import Part as Part
 
-# Every command is a name of this package. The order is that of `commands.json`.
+# Re-export all commands, in the order of `commands.json`.
 # ruff: noqa: F403
 # isort: off
 from taskquorum_server.node.commands.tasks import *
@@ -30,9 +32,13 @@ from taskquorum_server.node.commands.blobs import *
 # isort: on
 
 _encode: Final = msgspec.json.Encoder().encode
-_HEADS: Final = {kind: b'{"%b":' % kind.NAME.encode() for kind in Command.__subclasses__()}
 
 
 def encode(command: Command) -> bytes:
-    """The command as `Native.propose` takes it."""
-    return b"%b%b}" % (_HEADS[type(command)], _encode(command))
+    """Encodes a command as one item of the JSON array that `Native.propose` expects."""
+    return encode_all((command,))
+
+
+def encode_all(commands: Iterable[Command]) -> bytes:
+    """Encodes commands as comma-separated items of that array."""
+    return _encode([{command.NAME: command} for command in commands])[1:-1]

@@ -1,4 +1,4 @@
-"""Commands of agents: those about themselves, and those about the attempts that they run."""
+"""Commands that manage agents and report on the attempts that they run."""
 
 from __future__ import annotations
 
@@ -120,4 +120,4 @@ class OfferDeadline(Command):
 
 
 Grows = Submit | Expand | Plan
-"""What brings tasks in."""
+"""Any command that creates tasks."""

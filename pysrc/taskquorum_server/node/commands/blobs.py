@@ -1,4 +1,4 @@
-"""Commands that say which blobs exist, and where."""
+"""Commands that record which blobs exist and where they are stored."""
 
 from __future__ import annotations
 
@@ -23,3 +23,9 @@ class ReportBlob(Command):
     id: BlobId
     raft_id: int
     copy: str = "on_node"
+
+
+class DeleteBlob(Command):
+    NAME = "delete_blob"
+    tenant: str
+    sha256: str

@@ -1,4 +1,4 @@
-"""Commands on documents, which operators write, and on the nodes of the cluster."""
+"""Commands that change operators' documents and the cluster's nodes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from taskquorum_server.node.commands.tasks import Submit
 
 
 class PutDocument(Command):
-    """`value` is whatever encodes to a JSON object."""
+    """Creates or replaces a document. `value` can be any object that encodes to a JSON object."""
 
     NAME = "put_document"
     kind: str

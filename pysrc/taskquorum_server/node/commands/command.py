@@ -1,17 +1,27 @@
-"""What all commands are. They are declared by subject in the modules beside this one."""
+"""Base classes for commands. The other modules in this package define the commands by topic."""
 
 from __future__ import annotations
 
+from abc import abstractmethod
+from collections.abc import Sequence
 from typing import ClassVar
 
 from msgspec import Struct
 
 
 class Part(Struct, omit_defaults=True, gc=False):
-    """A part of commands."""
+    """Base class for commands and for the structures nested in them."""
 
 
 class Command(Part):
-    """What the node takes; `NAME` is its name in logs, metrics and `/cluster/raft-log`."""
+    """A command for the state machine. `NAME` identifies it in logs, metrics and `/cluster/raft-log`."""
 
     NAME: ClassVar[str]
+
+
+class LazyCommands(Sequence[Command]):
+    """A sequence of commands whose objects are created only when one of them is read."""
+
+    @abstractmethod
+    def encoded(self) -> bytes | None:
+        """Returns the result of `encode_all`, or None once a command has been read, because the reader may have changed it."""

@@ -1,4 +1,4 @@
-"""Commands on what tasks share: keys, leases, locks, budgets, quotas, and conflicts over them."""
+"""Commands for the state that tasks share: keys, leases, locks, budgets, quotas and conflicts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from taskquorum_server.node.commands.command import Command, Part
 
 
 class KeyCondition(Part):
-    """One of them: `If-Match`, or `If-None-Match: *`."""
+    """A write precondition. Set either `revision` (from `If-Match`) or `absent` (from `If-None-Match: *`)."""
 
     revision: int | None = None
     absent: bool | None = None
@@ -33,7 +33,7 @@ class DeleteKey(Command):
 
 
 class GetKey(Command):
-    """In transactions alone."""
+    """Reads a key. Only valid inside a transaction."""
 
     NAME = "get_key"
     tenant: str
@@ -60,7 +60,7 @@ class RevokeLease(Command):
 
 
 class LockOwner(Part):
-    """A name, or an attempt."""
+    """The owner of a lock, which is either a name or a task's attempt."""
 
     name: str = ""
     task_id: str = ""
@@ -78,6 +78,8 @@ class AcquireLock(Command):
     order: str = "fifo"
     priority: int = 0
     policy: str = "wait"
+    keep: str = "attempt"
+    yields: bool = False
 
 
 class RenewLock(Command):
@@ -94,6 +96,7 @@ class ReleaseLock(Command):
     name: str
     token: int
     owner: LockOwner | None = None
+    keep: bool = False
 
 
 class LeaveLock(Command):

@@ -1,4 +1,4 @@
-"""Commands of attempts that record steps, sleep and await children."""
+"""Commands with which attempts record steps, sleep and wait for child tasks."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Raw
 
 from taskquorum_server.node.commands.command import Command, Part
+from taskquorum_server.node.commands.human_input import Ask
 from taskquorum_server.node.commands.tasks import TaskSpec
 
 
@@ -14,6 +15,18 @@ class StepId(Part):
     name: str
     key: str = ""
     n: int = 0
+
+
+class Entry(Part):
+    kind: str = "unspecified"
+    called_after: int | None = None
+    parent: StepId | None = None
+    notes: Raw | None = None
+
+
+class TaskWarning(Part):
+    code: str
+    message: str = ""
 
 
 class StepRecord(Part):
@@ -26,6 +39,13 @@ class StepRecord(Part):
     cost: Mapping[str, int] = {}
     sleep_ms: int = 0
     retry_after_ms: int = 0
+    entry: Entry | None = None
+    error_details: Raw | None = None
+    advances: bool = False
+    until_wall_us: int = 0
+    question: Ask | None = None
+    cancelled_after: int = 0
+    cancel_child: bool = False
 
 
 class RecordSteps(Command):
@@ -36,6 +56,9 @@ class RecordSteps(Command):
     generation: int
     steps: Sequence[StepRecord]
     reads: Mapping[str, int] = {}
+    notes: Raw | None = None
+    warnings: Sequence[TaskWarning] = ()
+    sequence: int = 0
 
 
 class BeginStep(Command):
@@ -48,6 +71,7 @@ class BeginStep(Command):
     round: int = 0
     quota: str = ""
     estimate: Mapping[str, int] = {}
+    borrows: bool = False
 
 
 class CallTasks(Command):
@@ -59,6 +83,7 @@ class CallTasks(Command):
     steps: Sequence[StepId]
     tasks: Sequence[TaskSpec]
     reads: Mapping[str, int] = {}
+    entries: Sequence[Entry] = ()
 
 
 class AwaitSteps(Command):
@@ -70,6 +95,8 @@ class AwaitSteps(Command):
     until_cluster_us: int = 0
     needs: Mapping[str, int] = {}
     cost: Mapping[str, int] = {}
+    seen_number: int | None = None
+    notes: Raw | None = None
 
 
 class ForgetSteps(Command):
@@ -79,3 +106,13 @@ class ForgetSteps(Command):
     agent_id: str
     generation: int
     checkpoint: Raw
+
+
+class Fork(Command):
+    NAME = "fork"
+    task_id: str
+    fork_id: str
+    from_step: int
+    payload: Raw | None = None
+    idempotency_key: str = ""
+    body_hash: str = ""

@@ -1,4 +1,4 @@
-"""Commands that bring in tasks and change them."""
+"""Commands that create and modify tasks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class CapabilityNeed(Part):
 
 
 class Requirements(Part):
-    """Without `slots` among the resources it is one slot."""
+    """The requirements that an agent must meet to run a task. If `resources` omits `slots`, the task uses one slot."""
 
     capabilities: Mapping[str, CapabilityNeed] = {}
     resources: Mapping[str, int] = {}
@@ -52,7 +52,7 @@ class Gang(Part):
 
 
 class StartRules(Part):
-    """Further conditions for the start of a task, besides an agent with free capacity."""
+    """Conditions that must hold before a task starts, in addition to an agent having free capacity."""
 
     concurrency: Concurrency | None = None
     rate_limit: RateLimit | None = None
@@ -66,7 +66,7 @@ class Negotiate(Part):
 
 
 class Sharing(Part):
-    """What a task shares with others; `rule` is a conflict policy as the API has it."""
+    """The keys, budget and quotas that a task shares with other tasks. `rule` is a conflict policy in the API's format."""
 
     reads: Sequence[str] = []
     writes: Sequence[str] = []
@@ -74,6 +74,7 @@ class Sharing(Part):
     budget: str = ""
     quotas: Sequence[str] = []
     negotiate: Negotiate | None = None
+    max_cost: Mapping[str, int] = {}
 
 
 class TaskSpec(Part):
@@ -106,6 +107,7 @@ class TaskSpec(Part):
     plans: bool = False
     sharing: Sharing | None = None
     predicted_ms: int = 0
+    releases_while_waiting: bool = False
 
 
 class Submit(Command):
@@ -136,6 +138,7 @@ class Retry(Command):
     task_id: str
     payload: Raw | None = None
     limits: Mapping[str, int] = {}
+    from_step: int = 0
 
 
 class Expand(Command):

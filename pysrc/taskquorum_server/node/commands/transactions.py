@@ -1,4 +1,4 @@
-"""Several commands that take effect together or not at all."""
+"""The transaction command, which applies several commands atomically."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from taskquorum_server.node.commands.tasks import Cancel, Submit
 
 
 class TransactionSubject(Part):
-    """One of them."""
+    """The object that a transaction's condition tests. Exactly one field is set."""
 
     key: str | None = None
     task: str | None = None
@@ -29,7 +29,7 @@ class TransactionCondition(Part):
 
 
 class Operation(Part):
-    """The command that would do it alone, under its name."""
+    """One operation of a transaction. Exactly one field is set, and it holds the equivalent standalone command."""
 
     put_key: PutKey | None = None
     delete_key: DeleteKey | None = None

@@ -1,1 +1,1 @@
-"""Placement in machine code: free functions on arrays, compiled by numba."""
+"""Placement kernels: plain functions on arrays that numba compiles to machine code."""

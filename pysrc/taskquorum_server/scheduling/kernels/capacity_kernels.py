@@ -1,7 +1,7 @@
-"""What an agent has left: a task's lease on it, and the charge of that lease to the task's tenant and lane.
+"""Tracks the capacity that tasks use on agents, and charges it to each task's tenant and service class for fair sharing.
 
-What always holds: the capacity of PENDING and HELD rows, and of no others, counts as leased, and exactly these rows are
-linked at their agent. A charge is what was predicted; the end settles it by what was used.
+A task uses ("leases") capacity exactly while it is PENDING or HELD, and is linked into its agent's task list during that time.
+The predicted usage is charged when the task is placed, and is corrected to the actual usage when the attempt finishes.
 """
 
 import math
@@ -29,7 +29,9 @@ _LANE_WEIGHTS = np.array(k.LANE_WEIGHTS)
 
 @inlined
 def duration_of(t: Tasks, s: Shares, row: int) -> float:
-    """How long a task is predicted to run, in microseconds: what was said of it, else the p50 of its class for its size."""
+    """Returns a task's predicted run time in microseconds: the submitter's estimate, or else the class median scaled by input
+    size.
+    """
     if t.expected[row] > 0:
         return float(t.expected[row])
     klass = t.klass[row]
@@ -42,7 +44,7 @@ def duration_of(t: Tasks, s: Shares, row: int) -> float:
 
 @inlined
 def book(c: Classes, a: Agents, klass: int, agent: int, times: int) -> None:
-    """Counts the demand of a class against an agent (`times` 1) or takes it back (−1); devices have a book of their own."""
+    """Adds a class's demand to an agent's leased capacity (`times` = 1) or removes it (−1). Devices are tracked separately."""
     for r in range(c.demand.shape[1]):
         a.leased[agent, r] += times * c.demand[klass, r]
     a.node_leased[a.node[agent]] += times * c.demand[klass, 0]
@@ -51,7 +53,7 @@ def book(c: Classes, a: Agents, klass: int, agent: int, times: int) -> None:
 
 @inlined
 def link(t: Tasks, a: Agents, row: int, agent: int) -> None:
-    """Adds a task to those that lease from an agent."""
+    """Adds a task to an agent's linked list of tasks."""
     first = a.tasks[agent]
     t.agent[row] = agent
     t.after[row] = first
@@ -63,7 +65,7 @@ def link(t: Tasks, a: Agents, row: int, agent: int) -> None:
 
 @inlined
 def unlink(t: Tasks, a: Agents, row: int) -> None:
-    """Takes a task from those that lease from its agent."""
+    """Removes a task from its agent's linked list of tasks."""
     after, previous = t.after[row], t.previous[row]
     if previous >= 0:
         t.after[previous] = after
@@ -76,12 +78,16 @@ def unlink(t: Tasks, a: Agents, row: int) -> None:
 
 @inlined
 def lease(t: Tasks, c: Classes, a: Agents, s: Shares, row: int, agent: int, now_us: int) -> None:
-    """Counts the demand of a task against an agent from `now_us`, and charges its tenant and lane what it is predicted to
-    use: dominant share times duration (the stride form of dominant resource fairness; Ghodsi et al., NSDI 2011)."""
+    """Takes the capacity that a task needs from an agent, and charges the predicted usage to the task's tenant and service class.
+
+    The usage is the task's duration multiplied by the largest fraction of any cluster resource that it needs. This applies
+    dominant resource fairness (Ghodsi et al., NSDI 2011) over time.
+    """
     klass = t.klass[row]
     book(c, a, klass, agent, 1)
     if a.device_leased.shape[1] > 0:
-        # What the log placed on another view may not fit into the devices as they are booked here: the total still counts.
+        # An assignment that this scheduler did not make itself may not fit on the devices as they are tracked here. The task then
+        # gets no particular device, but its demand still counts towards the agent's total.
         t.devices[row] = max(0, choose_devices(a, c.demand[klass], agent))
         hold_devices(a, c.demand[klass], agent, t.devices[row], 1)
     link(t, a, row, agent)
@@ -102,7 +108,9 @@ def lease(t: Tasks, c: Classes, a: Agents, s: Shares, row: int, agent: int, now_
 
 @inlined
 def charge(t: Tasks, s: Shares, row: int, used: float) -> None:
-    """Sets what a task is charged, in share-microseconds."""
+    """Sets the usage charged for a task to `used` (fraction of the cluster × microseconds), and adds the change to the totals of
+    its tenant and service class.
+    """
     more = used - t.charge[row]
     lane = lane_of(t.priority[row])
     s.virtual[t.tenant[row]] += more / s.weight[t.tenant[row]]
@@ -112,8 +120,9 @@ def charge(t: Tasks, s: Shares, row: int, used: float) -> None:
 
 @inlined
 def release(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, row: int, run_us: int) -> None:
-    """Gives back what `lease` took and settles the charge at `run_us` microseconds of use (0: it never ran); blocked classes
-    are tried again."""
+    """Frees the capacity that a task used, and corrects the usage charged for it to the actual run time `run_us` (0 if it never
+    ran). Task classes that were skipped for lack of room are then tried again.
+    """
     klass = t.klass[row]
     agent = t.agent[row]
     book(c, a, klass, agent, -1)
@@ -134,7 +143,7 @@ def release(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, row: int, run_
 
 @inlined
 def learn_mean(s: Shares, run_us: int) -> None:
-    """Moves the mean duration by one that ended; the newest MEAN_SAMPLES weigh most."""
+    """Updates the mean duration with a finished attempt. The latest MEAN_SAMPLES attempts carry most of the weight."""
     if s.mean[MEAN_COUNT] < k.MEAN_SAMPLES:
         s.mean[MEAN_COUNT] += 1
     s.mean[MEAN_RUN_US] += (run_us - s.mean[MEAN_RUN_US]) / s.mean[MEAN_COUNT]

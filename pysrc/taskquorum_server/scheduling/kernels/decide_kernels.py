@@ -1,7 +1,7 @@
-"""The placement of one slice: order and score put together.
+"""Places a batch of tasks by combining the queue order with the agent scores.
 
-What always holds: a decision leases its capacity before the next one is taken; a task that can be placed is never passed
-over for one that is served after it, but where a place is kept for who is next and does not fit (reserve_kernels.py).
+Each placement leases its capacity before the next task is considered. A task that can be placed is never skipped in favour of a
+later task, unless the capacity is reserved for an earlier task that does not fit yet (see reserve_kernels.py).
 """
 
 from taskquorum_server.scheduling import constants as k
@@ -68,12 +68,12 @@ def decide(
     t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, u: UnitCosts, v: Scores, out: Slice, weights: I64,
     agents: int, now_us: int, order: int,
 ) -> int:  # fmt: skip
-    """Places up to `out.task.size` tasks at cluster time `now_us` and marks them PENDING; returns how many. `weights` i64[TERMS]
-    are those of the score terms.
+    """Places up to `out.task.size` tasks at cluster time `now_us`, marks them PENDING and returns their number.
 
-    Beyond a slice it goes on only while everybody got the agent he wants, so that the result is that of one slice after the
-    other. It stops early when nothing that is queued can be placed or when about DECISION_WORK scores were added up; what was
-    learned (blocked classes, stalled tasks) stands until capacity appears, so calling again goes on where this ended.
+    `weights` (i64[TERMS]) holds the weights of the score terms. Tasks are placed in batches of SLICE_TASKS. Another batch is only
+    started if every task so far got its preferred agent, so the result is the same as with one call per batch. The function stops
+    early when no queued task can be placed, or when it reaches the work limit DECISION_WORK. Tasks that did not fit are skipped
+    until capacity is freed, so the next call continues where this one stopped.
     """
     if not _has_slot(a, agents):
         return 0
@@ -144,7 +144,7 @@ def decide(
 def _reserve_for(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, klass: int, hard: bool, agents: int, now_us: int, extra: I64
 ) -> tuple[int, int]:
-    """The agent that is reserved for a task of this class, and when it will have room."""
+    """Returns the agent to reserve for a task of this class, and the time at which that agent will have room."""
     matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
     return reserve(t, c, a, s, matches, c.demand[klass], agents, now_us, hard, extra)
 
@@ -154,7 +154,9 @@ def _decide_gang(
     t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, u: UnitCosts, v: Scores, out: Slice, weights: I64,
     flow: int, reserved: int, placed: int, agents: int, now_us: int, order: int,
 ) -> int:  # fmt: skip
-    """Places the gang that is next in a flow, whole or not at all; returns how many tasks were placed."""
+    """Places all members of the gang that is next in one tenant's queue (`flow`), or none of them. Returns the number of tasks
+    placed.
+    """
     group = out.heaps[out.flows[flow, 2]]
     found = place_gang(
         t, q, g, c, a, m, s, v, agents, now_us, group, reserved, out.spread, out.members, out.waits, out.task[placed:],
@@ -173,7 +175,9 @@ def _choose_agent(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, klass: int, row: int, agents: int, now_us: int,
     reserved: int, reserved_at: int, extra: I64,
 ) -> tuple[int, int, bool, int]:  # fmt: skip
-    """The best agent and the runner-up (-1 for none), whether no agent has room for the class, and the work that it took."""
+    """Chooses an agent for a task. Returns the best agent and the runner-up (each -1 if there is none), whether no agent has room
+    for any task of this class, and the work to count against DECISION_WORK.
+    """
     agent = other = -1
     work = 0
     blocked = q.blocked[klass] == q.cell[CAPACITY]
@@ -195,7 +199,9 @@ def _assign(
     t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, out: Slice, group: int, agent: int,
     other: int, placed: int, now_us: int,
 ) -> None:  # fmt: skip
-    """Records the head of a group as decision number `placed`, and leases its capacity."""
+    """Takes the first task of a group out of the queue, assigns it to `agent`, and records the placement in row `placed` of
+    `out`.
+    """
     klass, row, spread = g.klass[group], g.root[group], out.spread
     pop(t, g, group)
     q.cell[QUEUED_COUNT] -= 1
@@ -214,7 +220,9 @@ def _assign(
 
 @inlined
 def _end_slice(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, out: Slice, reserved: int, placed: int) -> None:
-    """Frees what a waiting gang held, and records the reservation and whether the last slice can be improved."""
+    """Finishes a scheduling round. Frees any capacity held for a gang that could not start, records which agent is reserved, and
+    records whether the last batch of tasks competed for capacity.
+    """
     waits = out.waits
     if waits[0] > 0:
         unseat(t, q, c, a, s, waits[0], out.members, waits[1])
@@ -225,7 +233,7 @@ def _end_slice(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, out: Slice,
 
 @inlined
 def _stall(t: Tasks, q: Queue, g: Groups, group: int, row: int) -> None:
-    """Sets the head of a group aside, which excludes all agents that have room."""
+    """Sets the first task of a group aside as STALLED, because every agent that has room is on the task's exclusion list."""
     pop(t, g, group)
     q.cell[QUEUED_COUNT] -= 1
     t.state[row] = STALLED
@@ -235,8 +243,11 @@ def _stall(t: Tasks, q: Queue, g: Groups, group: int, row: int) -> None:
 
 @kernel
 def _have_room(t: Tasks, c: Classes, a: Agents, out: Slice, first: int, end: int) -> bool:
-    """Whether every agent taken by tasks `first`..`end` has room for one more of the same: nobody would change places then, see
-    `slice_kernels.shape_of`."""
+    """Returns whether the agents chosen for tasks `first` to `end` each have room for another task of the same size.
+
+    If so, no task lost its preferred agent to another task, and reassigning them cannot give a better result (see
+    `slice_kernels.shape_of`).
+    """
     for i in range(first, end):
         for r in range(a.total.shape[1]):
             if c.demand[t.klass[out.task[i]], r] > max(0, a.total[out.agent[i], r] - a.leased[out.agent[i], r]):
@@ -248,7 +259,7 @@ def _have_room(t: Tasks, c: Classes, a: Agents, out: Slice, first: int, end: int
 def _advance(
     t: Tasks, q: Queue, g: Groups, s: Shares, u: UnitCosts, out: Slice, flow: int, now_us: int, order: int
 ) -> None:  # fmt: skip
-    """Orders the first group of a flow anew after its head left."""
+    """Re-sorts one tenant's heap of task groups (`flow`) after a task was taken from the group at the top."""
     start = out.flows[flow, 2]
     group = out.heaps[start]
     if head(t, q, g, group) < 0:
@@ -260,7 +271,9 @@ def _advance(
 
 @inlined
 def _close(g: Groups, out: Slice, flow: int) -> None:
-    """Takes the first group of a flow out of this slice."""
+    """Removes the top group from one tenant's heap of task groups (`flow`), so that its tasks are skipped for the rest of this
+    scheduling round.
+    """
     start = out.flows[flow, 2]
     out.flows[flow, 3] -= 1
     out.heaps[start] = out.heaps[start + out.flows[flow, 3]]

@@ -1,8 +1,8 @@
-"""Resources that come in devices, such as the GPUs of an agent: what fits on which, and what a placement leaves unusable.
+"""Allocates resources that are divided into devices, such as GPUs, and measures the fragmentation that a placement causes.
 
-A demand of at most one device's worth shares one device, the fullest that holds it; a larger one takes whole free devices.
-An agent that hands out its devices by the same rule agrees with this book. What always holds: `Agents.device_leased` is the
-sum over the tasks that lease from the agent and have that device in `Tasks.devices`.
+A demand of at most one device shares the fullest device that can hold it. A larger demand takes whole free devices. An agent that
+allocates its devices by the same rule ends up with the same allocation. `Agents.device_leased` always equals the total demand of
+the agent's tasks that list the device in `Tasks.devices`.
 """
 
 import numpy as np
@@ -20,12 +20,14 @@ from taskquorum_server.scheduling.kernels.jit import allocating, kernel
 _SCALE = k.SCALE
 _FIT_OF_GROWTH = (_SCALE / (1.0 + np.exp(np.arange(-k.GROWTH_MAX, k.GROWTH_MAX + 1) / k.GROWTH_SCALE))).astype(np.int64)
 _FIT_OF_GROWTH -= _FIT_OF_GROWTH % k.FIT_QUANTUM
-"""What is left of a fit after a growth of −GROWTH_MAX..GROWTH_MAX thousandths of a device."""
+"""Lookup table for the fit score. It is indexed by how much device capacity a placement makes unusable, from −GROWTH_MAX to
+GROWTH_MAX thousandths of a device.
+"""
 
 
 @kernel
 def _choose(total: I64, size: I64, first: I64, leased: I64, demand: I64) -> int:
-    """`choose_devices` on the rows of one agent."""
+    """Implements `choose_devices` on the array rows of a single agent."""
     taken = 0
     for r in range(1, demand.size):
         if size[r] == 0 or demand[r] <= 0:
@@ -52,20 +54,20 @@ def _choose(total: I64, size: I64, first: I64, leased: I64, demand: I64) -> int:
 
 @kernel
 def choose_devices(a: Agents, demand: I64, agent: int) -> int:
-    """Bit set of the devices that a demand takes on an agent, 0 when it needs none; −1 when it does not fit."""
+    """Returns the bit set of devices that a demand would use on an agent: 0 if it needs none, or −1 if it does not fit."""
     return int(_choose(a.total[agent], a.device_size[agent], a.device_from[agent], a.device_leased[agent], demand))
 
 
 @kernel
 def hold_devices(a: Agents, demand: I64, agent: int, devices: int, times: int) -> None:
-    """Books what a demand takes of its devices (`times` 1), or gives it back (−1)."""
+    """Leases a demand from the given devices (`times` = 1) or releases it (−1)."""
     for r in range(1, demand.size):
         size = a.device_size[agent, r]
         if size > 0 and demand[r] > 0:
             first = a.device_from[agent, r]
             for device in range(first, first + a.total[agent, r] // size):
                 if (devices >> device) & 1:
-                    # An agent that registered anew with other devices began with an empty book.
+                    # Clamp at 0, because the counts were reset if the agent re-registered with different devices.
                     a.device_leased[agent, device] = max(0, a.device_leased[agent, device] + times * min(demand[r], size))
 
 
@@ -74,8 +76,12 @@ def _growth(
     total: I64, leased: I64, size: I64, first: I64, device_leased: I64, demand: I64, devices: int,
     demands: I64, mix: I64, weight: I64, able: I8,
 ) -> int:  # fmt: skip
-    """By how much a placement grows what a task of the class mix is expected to find unusable on the agent whose rows these are,
-    in thousandths of a device: the fragmentation gradient (Weng et al., Beware of Fragmentation, USENIX ATC 2023, section 4)."""
+    """Returns how much of the agent's free device capacity a placement makes unusable for future tasks, in thousandths of a
+    device.
+
+    Future tasks are assumed to resemble the common task classes in `mix`. See Weng et al., Beware of Fragmentation, USENIX ATC
+    2023, section 4.
+    """
     growth = 0
     before = np.empty(k.DEVICES_MAX, np.int64)
     after = np.empty(k.DEVICES_MAX, np.int64)
@@ -95,7 +101,8 @@ def _growth(
             wanted = demands[mix[at]]
             if wanted[r] <= 0:
                 continue
-            # What is free and unusable then, less what is now: the free total shrinks by what is taken.
+            # `lost` is the change in capacity that is free but that this class cannot use. It equals the change in free capacity
+            # (−`taken`) minus the change in usable capacity, which is computed below.
             lost = -taken
             if able[at]:
                 least = min(wanted[r], size[r])
@@ -125,8 +132,11 @@ def _growth(
 
 @kernel
 def device_fit(a: Agents, c: Classes, m: Match, demand: I64, agent: int) -> int:
-    """The term fit where devices exist, in basis points: much for what leaves little unusable, less a little for what stays
-    free; −1 where the devices do not hold the demand."""
+    """Returns the `fit` score term for a cluster with devices, in basis points, or −1 if the demand does not fit the agent's
+    devices.
+
+    The term is high for a placement that causes little fragmentation, with a small penalty for capacity that is left free.
+    """
     total, leased, size, first, held = (
         a.total[agent], a.leased[agent], a.device_size[agent], a.device_from[agent], a.device_leased[agent]
     )  # fmt: skip

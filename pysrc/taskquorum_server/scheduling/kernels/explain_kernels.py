@@ -1,6 +1,6 @@
-"""What `explain` asks of the kernels that decide: the scores of one class, and a task's place in the order.
+"""Kernels for `explain`, which compute the agent scores for one class and a task's position in the queue.
 
-What always holds: nothing here changes a decision to come; scores and order are computed by the functions that `decide` calls.
+They use the same scoring and ordering functions as `decide`, and never affect a later decision.
 """
 
 import numpy as np
@@ -38,8 +38,11 @@ from taskquorum_server.scheduling.kernels.reserve_kernels import reserve
 def weigh(
     c: Classes, a: Agents, m: Match, cell: I64, weights: I64, agents: int, klass: int, scores: I64, terms: I64, free: I64
 ) -> None:  # fmt: skip
-    """Scores every agent for a class as `decide` would now: `scores` i64[agents] (−1: it cannot take one), `terms`
-    i64[agents, TERMS] in basis points, `free` i64[agents] the tie-break."""
+    """Scores every agent for a class, as `decide` would at this moment.
+
+    Writes the totals to `scores` (i64[agents], −1 if the agent cannot take the task), the terms in basis points to `terms`
+    (i64[agents, TERMS]), and the tie-breaker to `free` (i64[agents]).
+    """
     matches = m.value[match_row(c, a, m, cell, agents, klass)]
     standings = np.zeros((agents, k.TERMS + 1), np.int64)
     stand(a, 0, agents, standings)
@@ -61,7 +64,9 @@ def weigh(
 def room_from(
     t: Tasks, c: Classes, a: Agents, s: Shares, m: Match, cell: I64, agents: int, klass: int, now_us: int, late: bool
 ) -> int:  # fmt: skip
-    """When the first agent is predicted to have room for a task of the class (with `late` in nine of ten cases), −1 for never."""
+    """Returns the earliest time at which some agent is predicted to have room for a task of this class, or −1 for never. If
+    `late` is set, running tasks are assumed to take their p90 duration.
+    """
     extra = np.zeros(c.demand.shape[1], np.int64)
     matches = m.value[match_row(c, a, m, cell, agents, klass)]
     agent, at = reserve(t, c, a, s, matches, c.demand[klass], agents, now_us, late, extra)
@@ -72,8 +77,11 @@ def room_from(
 def place_of(
     t: Tasks, q: Queue, g: Groups, s: Shares, u: UnitCosts, row: int, now_us: int, order: int, values: F64
 ) -> tuple[int, int]:
-    """How many queued tasks of its tenant and lane are served before a queued one, and how many others wait, whose turns come
-    in between. `values` f64[group rows] is room to work in."""
+    """Returns two counts for a queued task: the tasks ahead of it with the same tenant and service class, and all queued tasks
+    that have a different tenant or service class.
+
+    `values` (f64[group rows]) is scratch space.
+    """
     for i in range(q.cell[ACTIVE_COUNT]):
         values[g.active[i]] = value_of(t, g, s, u, g.active[i], now_us, order)
     own = t.group[row]

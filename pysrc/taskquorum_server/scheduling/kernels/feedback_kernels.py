@@ -1,7 +1,7 @@
-"""What outcomes say of agents: levels beside the declared ones, and how an agent does with a class.
+"""Learns from task outcomes: agents' actual capability levels, and how well each agent does on each class.
 
-What always holds: a learned level moves the score only, never who may take a task, and stays within LEARNED_REACH of what was
-declared. The levels in use (`Agents.learned`) change only in `fold`, so that the match of a class with all agents can be kept.
+A learned level only affects scores, never which agents are eligible, and it stays within LEARNED_REACH of the declared level.
+Only `fold` changes the levels in use (`Agents.learned`), so that matches can be cached between its calls.
 """
 
 import math
@@ -19,17 +19,19 @@ from taskquorum_server.scheduling.columns import (
 )
 from taskquorum_server.scheduling.kernels.jit import kernel
 
-# Cells of a pair (class, agent).
+# Columns of the statistics for a (class, agent) pair.
 SUCCEEDED = 0
 FAILED = 1
 PACE = 2
-"""Mean of ln(actual / predicted duration) of what succeeded: how much slower the agent is than others."""
+"""Mean of ln(actual / predicted duration) over successful attempts. It measures how much slower the agent is than others."""
 PAIR_CELLS = 3
 
 
 @kernel
 def pair_row(keys: I64, key: int, insert: bool, room: I64) -> int:
-    """The row of a pair in the table of pairs, −1 when it is not there (and `insert` is false or the table is full)."""
+    """Returns the row of a (class, agent) pair, or −1 if the pair is missing and either `insert` is false or
+    the table is full.
+    """
     at = (key * 0x9E3779B1) & (keys.size - 1)
     while keys[at] != -1:
         if keys[at] == key:
@@ -47,8 +49,11 @@ def observe(
     c: Classes, a: Agents, pairs: F64, keys: I64, room: I64, klass: I64, agent: I64, success: I8, quality: I16, run_us: I64,
     expected: I64,
 ) -> None:  # fmt: skip
-    """Takes in attempts that ended. An outcome is worth its reported quality (basis points, −1 for none), else whether it
-    succeeded; it counts for a dimension by the weight that the class gives to that."""
+    """Updates the statistics with finished attempts.
+
+    The value of an outcome is its reported quality in basis points. If none was reported (−1), success counts as 1 and failure as
+    0. Each capability is updated in proportion to the weight that the class gives it.
+    """
     for i in range(klass.size):
         worth = quality[i] / k.SCALE if quality[i] >= 0 else float(success[i])
         needs = range(c.need_from[klass[i]], c.need_from[klass[i]] + c.need_count[klass[i]])
@@ -72,7 +77,7 @@ def observe(
 
 @kernel
 def fold(a: Agents, agents: int) -> bool:
-    """Brings `learned` up to what was observed; whether some level moved."""
+    """Recomputes `Agents.learned` from the observed outcomes. Returns whether any level changed."""
     moved = False
     for agent in range(agents):
         for at in range(a.learned.shape[1]):
@@ -81,7 +86,8 @@ def fold(a: Agents, agents: int) -> bool:
             if declared >= 0 and a.outcomes[agent, at] > 0.0:
                 seen = a.outcomes[agent, at]
                 mean = (k.DECLARED_WEIGHT * declared + seen * a.worth[agent, at] * k.SCALE) / (k.DECLARED_WEIGHT + seen)
-                # In steps of a QUANTUM, as matches are kept until some level moves. A hair more: rounding decides nothing.
+                # Round the level to a multiple of QUANTUM so that it rarely changes, because each change invalidates the `Match`
+                # cache. Adding 1e-6 keeps floating-point error from rounding an exact value down.
                 level = int(min(max(mean, declared - k.LEARNED_REACH, 0.0), declared + k.LEARNED_REACH, k.SCALE) + 1e-6)
                 level = level // k.QUANTUM * k.QUANTUM
             if level != a.learned[agent, at]:
@@ -91,13 +97,15 @@ def fold(a: Agents, agents: int) -> bool:
 
 
 def forget(a: Agents, pairs: F64, keys: I64, agent: int) -> None:
-    """Nothing is known of an agent any more."""
+    """Deletes all outcome statistics of an agent."""
     a.succeeded[agent] = a.failed[agent] = 0
     a.outcomes[agent] = a.worth[agent] = 0
     pairs[(keys >= 0) & (keys & 0xFFFFFFFF == agent)] = 0
 
 
 def of_agent(keys: I64, agent: int) -> tuple[I64, I64]:
-    """(classes, rows in the table of pairs) that an agent has done something of."""
+    """Returns the task classes for which an agent has recorded outcomes, and the matching rows of the per-(class, agent)
+    statistics table.
+    """
     rows = np.flatnonzero((keys >= 0) & (keys & 0xFFFFFFFF == agent))
     return keys[rows] >> 32, rows

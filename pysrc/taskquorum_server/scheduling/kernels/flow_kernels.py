@@ -1,9 +1,13 @@
-"""Who of a batch goes where at the least total cost: a min-cost flow from classes of equal tasks to agents with slots.
+"""Assigns a batch of tasks to agents at the lowest total cost, using a min-cost flow from task classes to agent slots.
 
-Successive shortest paths with prices (Ahuja, Magnanti and Orlin, Network Flows, 1993, section 9.7; with one task a class and
-one slot an agent it is the assignment method of Jonker and Volgenant, Computing 38, 1987). A class enters after the other;
-what always holds between two paths: what is placed is placed at the least cost, and for every class c that entered and every
-arc to an agent a, cost[c, a] + price[a] ≥ worth[c], with equality where tasks of c lie on a. Integers only.
+The algorithm is successive shortest paths with prices (Ahuja, Magnanti and Orlin, Network Flows, 1993, section 9.7). With one
+task per class and one slot per agent, it is the assignment method of Jonker and Volgenant (Computing 38, 1987). Classes are added
+one at a time, and all arithmetic uses integers.
+
+Invariants between two path searches:
+
+* The tasks placed so far are placed at the lowest possible cost.
+* For every added class c and every arc to an agent a, cost[c, a] + price[a] ≥ worth[c]. Equality holds if a has tasks of c.
 """
 
 from typing import NamedTuple
@@ -19,56 +23,61 @@ _MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
 
 
 class Network(NamedTuple):
-    """`k` classes of equal tasks, `m` agents with slots, and the tasks placed so far."""
+    """A flow network of `k` classes of identical tasks and `m` agents with slots, together with the placement so far."""
 
     cost: I64
-    """i64[k, m], not negative, −1 where a class cannot run."""
+    """Non-negative cost of each class on each agent, or −1 if the class cannot run there. i64[k, m]."""
     arcs: I64
-    """i64[k, d]: the agents looked at for each class."""
+    """Candidate agents for each class, as i64[k, d]."""
     wide: I8
-    """u8[k]: whether all agents are looked at instead."""
+    """Whether a class considers all agents instead of only those in `arcs`, as u8[k]."""
     tasks: I64
-    """How many each class has."""
+    """Number of tasks in each class."""
     slots: I64
     slope: I64
-    """The j-th task on an agent costs j · `slope` more; ≥ 0."""
+    """Non-negative congestion cost of each agent. The j-th task on an agent costs an extra j · `slope`."""
     price: I64
-    """What one slot more of each agent would save at most."""
+    """Dual price of each agent: the most that one additional slot on it could save."""
     held: I64
-    """i64[m, w]: the classes that each agent has tasks of, w ≥ min(k, most slots)."""
+    """Classes that have tasks on each agent, as i64[m, w] with w ≥ min(k, largest slot count)."""
     amount: I64
-    """i64[m, w]: how many tasks of each."""
+    """Number of tasks for each entry of `held`, as i64[m, w]."""
     kinds: I64
-    """How many classes that are."""
+    """Number of entries of `held` that are in use for each agent."""
 
 
 class Search(NamedTuple):
-    """What the search for a path works in. Between two searches nothing is met."""
+    """Scratch space for the shortest-path search. All nodes are marked unvisited between two searches."""
 
     worth: I64
-    """Per class: the cost of its cheapest arc at these prices."""
+    """For each class, the lowest value of cost plus agent price over all of its candidate agents."""
     used: I64
-    """Per agent: slots taken."""
+    """Number of slots in use on each agent."""
     distance: I64
-    """Per agent, _FAR until it is met."""
+    """Distance to each agent, or _FAR if the search has not reached it."""
     via: I64
-    """Per agent: the class that it was reached from."""
+    """Class from which the search reached each agent."""
     done: I8
     met: I64
-    """The agents met."""
+    """Agents that the search has reached."""
     class_distance: I64
-    """Per class, −1 until it is met."""
+    """Distance to each class, or −1 if the search has not reached it."""
     out_of: I64
-    """Per class: the agent that its tasks would leave, −1 for the class that enters."""
+    """For each class on a search path, the agent from which one of its tasks would be displaced. It is −1 for the class at the
+    start of the path.
+    """
     queue: I64
-    """The classes met, in order."""
+    """Classes that the search has reached, in the order in which they were reached."""
 
 
 @kernel
 def flow(n: Network, s: Search, unplaced: int, work_max: int) -> int:
-    """Places all tasks on agents at the least total cost, and forgets what was placed before. A task left out costs `unplaced`:
-    above all sums of costs, as many as possible are placed. Returns how many tasks were left out, −1 when it gave up after
-    looking at `work_max` arcs; the answer is no use then."""
+    """Discards the previous placement and places all tasks at the lowest total cost.
+
+    A task that is left unplaced costs `unplaced`. If that exceeds every possible sum of costs, as many tasks as possible are
+    placed. Returns the number of unplaced tasks. Returns −1, leaving an unusable result, if it gave up after examining `work_max`
+    arcs.
+    """
     for agent in range(n.slots.size):
         n.price[agent] = n.kinds[agent] = s.used[agent] = 0
     left_out = 0
@@ -90,7 +99,9 @@ def flow(n: Network, s: Search, unplaced: int, work_max: int) -> int:
 
 @inlined
 def _least_cost(n: Network, klass: int, unplaced: int) -> int:
-    """What the next task of a class costs at these prices."""
+    """Returns the lowest cost, including the agent's current price, of placing one more task of a class. The result is at most
+    `unplaced`.
+    """
     least = unplaced
     for i in range(n.slots.size if n.wide[klass] else n.arcs.shape[1]):
         agent = i if n.wide[klass] else n.arcs[klass, i]
@@ -101,8 +112,11 @@ def _least_cost(n: Network, klass: int, unplaced: int) -> int:
 
 @inlined
 def _find_path(n: Network, s: Search, source: int, unplaced: int) -> tuple[int, int, int]:
-    """The shortest path for a task of class `source` to a free slot, or out, on which each task takes the place of the next: the
-    agent where it ends (−1 for out), the class whose task goes there, and how many arcs were looked at."""
+    """Finds the shortest augmenting path for a task of class `source`.
+
+    Each task on the path displaces the next one, and the last task either takes a free slot or stays unplaced. Returns the final
+    agent (−1 for unplaced), the class of the last task, and the number of arcs examined.
+    """
     s.class_distance[source] = 0
     s.out_of[source] = -1
     s.queue[0] = source
@@ -145,7 +159,10 @@ def _find_path(n: Network, s: Search, source: int, unplaced: int) -> tuple[int, 
 
 @inlined
 def _reach_agents(n: Network, s: Search, klass: int, base: int, agents_met: int) -> int:
-    """Follows the arcs of a class that lies `base` away at its worth; how many agents are met then."""
+    """Updates the shortest known distance to each agent that a class can run on, as in Dijkstra's algorithm.
+
+    `base` is the class's own distance minus `Search.worth`. Returns the number of agents that the search has now reached.
+    """
     cost, arcs, wide = n.cost[klass], n.arcs[klass], n.wide[klass] != 0
     for i in range(cost.size if wide else arcs.size):
         agent = i if wide else arcs[i]
@@ -163,7 +180,9 @@ def _reach_agents(n: Network, s: Search, klass: int, base: int, agents_met: int)
 
 @inlined
 def _nearest(s: Search, agents_met: int) -> int:
-    """The nearest agent met that is not done, −1 for none."""
+    """Returns the agent with the smallest distance among those that the shortest-path search has reached but not yet expanded, or
+    −1.
+    """
     nearest = -1
     least = _FAR
     for i in range(agents_met):
@@ -176,8 +195,11 @@ def _nearest(s: Search, agents_met: int) -> int:
 
 @inlined
 def _raise_prices(n: Network, s: Search, shortest: int, agents_met: int, classes_met: int) -> None:
-    """Raises the prices of what lies nearer than the path is long, so that the next search starts from the least cost again, and
-    forgets the distances."""
+    """Updates the dual prices after a shortest-path search, and resets the distances for the next search.
+
+    `shortest` is the length of the path that was found. Each agent or class at a smaller distance from the start of the search
+    has its price raised by the difference. This maintains the optimality condition of the min-cost flow.
+    """
     for i in range(agents_met):
         agent = s.met[i]
         if s.distance[agent] < shortest:
@@ -193,7 +215,7 @@ def _raise_prices(n: Network, s: Search, shortest: int, agents_met: int, classes
 
 @inlined
 def _augment(n: Network, s: Search, source: int, last_agent: int, last_class: int, most: int) -> int:
-    """Moves as many tasks along the path as it holds, up to `most`; how many."""
+    """Moves up to `most` tasks along the augmenting path that `_find_path` found, and returns how many it moved."""
     moved = most
     if last_agent >= 0:
         moved = 1 if n.slope[last_agent] > 0 else min(moved, n.slots[last_agent] - s.used[last_agent])
@@ -215,7 +237,7 @@ def _augment(n: Network, s: Search, source: int, last_agent: int, last_class: in
 
 @kernel
 def _put(held: I64, amount: I64, kinds: I64, agent: int, klass: int, more: int) -> None:
-    """Adds `more` tasks (or takes them away) of a class at an agent; a class without tasks leaves the list."""
+    """Changes an agent's task count for a class by `more`, and removes the class from the agent's list if the count reaches 0."""
     for i in range(kinds[agent]):
         if held[agent, i] == klass:
             amount[agent, i] += more
@@ -239,8 +261,10 @@ def _amount(held: I64, amount: I64, kinds: I64, agent: int, klass: int) -> int:
 
 @allocating
 def _cheapest(cost: I64, price: I64, klass: int, arcs: I64, count: int) -> None:
-    """The `count` agents that cost a class least at these prices, into its `arcs`. Where the looking begins depends on the class:
-    of equal agents not all classes take the same."""
+    """Writes the `count` agents with the lowest cost plus price for a task class to `arcs[klass]`.
+
+    The scan starts at a different agent for each class, so that classes do not all choose the same agents when costs are equal.
+    """
     agents = price.size
     value = np.full(count, _FAR, np.int64)
     first = int(np.uint64(klass + 1) * _MULTIPLIER >> np.uint64(33)) % agents
@@ -271,9 +295,12 @@ def _allocate_search(classes: int, agents: int) -> Search:
 
 @allocating
 def assign(cost: I64, count: I64, slots: I64, slope: I64, work_max: int, held: I64, amount: I64, kinds: I64) -> int:
-    """`flow` by the shape of the batch, for costs below 2^40: with up to FLOW_CLASSES classes all agents are looked at and no
-    answer costs less; with more, first FLOW_ARCS cheap agents and as many others a class, then those that are worth it at the
-    prices found so. Classes that were left out look at everyone."""
+    """Runs `flow` with a strategy that suits the size of the batch. Costs must be below 2^40.
+
+    With up to FLOW_CLASSES classes, all agents are considered and the result is optimal. With more, each class starts with
+    FLOW_ARCS cheap agents and as many random ones. Later rounds use the agents that are cheapest at the resulting prices, and
+    classes with unplaced tasks then consider all agents.
+    """
     classes, agents = cost.shape
     price = np.zeros(agents, np.int64)
     most = min(count.sum(), slots.sum())
@@ -300,7 +327,7 @@ def assign(cost: I64, count: I64, slots: I64, slope: I64, work_max: int, held: I
         missing = count.copy()
         for klass in range(classes):
             _cheapest(cost, price, klass, arcs, 2 * k.FLOW_ARCS)
-        # Where tasks lie now stays open to them: the next answer is no worse.
+        # Keep the agents that each class uses now among its candidates, so that the next round cannot produce a worse result.
         lying = np.zeros(classes, np.int64)
         for agent in range(agents):
             for i in range(kinds[agent]):

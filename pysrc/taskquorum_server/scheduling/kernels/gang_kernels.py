@@ -1,8 +1,9 @@
-"""Gangs: tasks that start together or not at all.
+"""Places gangs, which are sets of tasks that start together or not at all.
 
-What always holds: a member that waits is in its gang's list, linked through `Tasks.after` and `Tasks.previous`; while the gang
-is complete one member, its leader, stands in the queue for all. An agent's room is never held for a gang from one slice to
-the next: who is next keeps what it can get until the slice ends, and tries again in the next one.
+Every waiting member is in its gang's list, which is linked through `Tasks.after` and `Tasks.previous`. Once all members are
+waiting, one of them (the leader) holds the gang's place in the queue. If the next gang in line does not fit, it holds whatever
+capacity it can get until the current scheduling round ends, so that later tasks cannot take it. It then frees the capacity and
+tries again in the next round.
 """
 
 import numpy as np
@@ -33,7 +34,7 @@ from taskquorum_server.scheduling.kernels.score_kernels import choose, follow_le
 
 @inlined
 def join(t: Tasks, q: Queue, row: int) -> None:
-    """Puts a waiting row into its gang's list."""
+    """Adds a waiting task to its gang's list."""
     w = q.gangs
     gang = t.gang[row]
     first = w.first[gang]
@@ -47,7 +48,7 @@ def join(t: Tasks, q: Queue, row: int) -> None:
 
 @inlined
 def part(t: Tasks, q: Queue, row: int) -> None:
-    """Takes a row out of its gang's list."""
+    """Removes a task from its gang's list."""
     w = q.gangs
     gang = t.gang[row]
     after, previous = t.after[row], t.previous[row]
@@ -64,7 +65,7 @@ def part(t: Tasks, q: Queue, row: int) -> None:
 
 @kernel
 def gather(t: Tasks, q: Queue, g: Groups, row: int) -> None:
-    """A member waits; with the last one its gang enters the queue."""
+    """Marks a gang member as waiting, and queues the gang if this member completes it."""
     t.state[row] = GATHERED
     join(t, q, row)
     lead(t, q, g, t.gang[row])
@@ -72,7 +73,9 @@ def gather(t: Tasks, q: Queue, g: Groups, row: int) -> None:
 
 @kernel
 def lead(t: Tasks, q: Queue, g: Groups, gang: int) -> None:
-    """Sends a member into the queue if the gang is complete and nobody stands there for it."""
+    """Puts one member of a gang in the queue to represent the gang (its "leader"), if all members are waiting and none is queued
+    yet.
+    """
     w = q.gangs
     if w.leader[gang] < 0 and w.waiting[gang] >= w.size[gang]:
         w.leader[gang] = w.first[gang]
@@ -84,10 +87,13 @@ def place_gang(
     t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, agents: int, now_us: int, group: int,
     closed: int, spread: I64, members: I64, waits: I64, out_task: I64, out_agent: I64, out_terms: I16,
 ) -> int:  # fmt: skip
-    """Places the gang whose leader heads `group` (agent `closed` may not be taken) and returns how many tasks that were.
+    """Places all members of the gang at the front of `group`, avoiding agent `closed`. Returns the number of tasks placed.
 
-    0: it has to wait. The first such gang of a slice keeps the places it got, so that nobody small takes them: `waits` i64[2]
-    gets (gang, members seated), for `unseat` when the slice ends. −1: a member has left, and the leader with it.
+    Returns 0 if the gang has to wait. The first gang that has to wait in a scheduling round keeps the capacity that it found for
+    some of its members, so that smaller tasks cannot take it. The gang and the number of those members are written to `waits`
+    (i64[2]), and `unseat` frees the capacity when the round ends.
+
+    Returns −1 and takes the gang out of the queue if it is no longer complete.
     """
     row = g.root[group]
     gang = t.gang[row]
@@ -123,8 +129,12 @@ def _seat(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, agents: int, now_us: int, gang: int, closed: int,
     spread: I64, members: I64, seats: I64, terms: I16,
 ) -> int:  # fmt: skip
-    """Leases an agent for each member of a complete gang, the leader first, into `members` and `seats` i64[size] and `terms`
-    i16[size, 6]. Returns how many got one before one did not; all have left their gang's list, see `unseat`."""
+    """Leases an agent for each member of a complete gang, starting with the leader, and stops at the first member that does not
+    fit.
+
+    Fills `members` and `seats` (i64[size]) and `terms` (i16[size, 6]), and returns the number of leases. All members are removed
+    from the gang's list either way; `unseat` puts them back.
+    """
     w = q.gangs
     size = w.size[gang]
     members[0] = w.leader[gang]
@@ -154,7 +164,9 @@ def _seat(
 
 @kernel
 def unseat(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, gang: int, members: I64, seated: int) -> None:
-    """The first `seated` members give back what they leased, and all are in their gang's list again, the first as leader."""
+    """Undoes a partial gang placement. Frees the capacity held for the first `seated` members, and puts all members back in the
+    gang's waiting list.
+    """
     for i in range(q.gangs.size[gang]):
         if i < seated:
             release(t, q, c, a, s, members[i], 0)
@@ -166,8 +178,10 @@ def unseat(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, gang: int, memb
 def _may_ever_sit(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, agents: int, members: I64, size: int, now_us: int
 ) -> bool:
-    """Whether the members would fit if all agents were idle, each taking the first with room: for a gang that never fits
-    nobody is kept waiting."""
+    """Returns whether a first-fit placement of the gang would succeed if all agents were idle.
+
+    A gang that can never fit must not hold capacity that other tasks could use.
+    """
     used = np.zeros((agents, a.total.shape[1]), np.int64)
     for i in range(size):
         klass = t.klass[members[i]]

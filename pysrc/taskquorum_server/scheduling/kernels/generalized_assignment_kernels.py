@@ -1,7 +1,8 @@
-"""Generalised assignment: tasks of unequal sizes to agents of limited capacity at the least total cost.
+"""Solves the generalised assignment problem: placing tasks of unequal size on agents of limited capacity at the lowest cost.
 
-Arrays: `cost` i32[n, m], `size` i64[n, m, R], `capacity` i64[m, R], `agent` i32[n] (−1: not placed), `load` i64[m, R]. The
-relaxation is here, the search in generalized_assignment_search.py. Floats order only; what is placed is integers.
+This module has the Lagrangian relaxation and the greedy start. The local search is in generalized_assignment_search.py. The
+arrays are `cost` i32[n, m], `size` i64[n, m, R], `capacity` i64[m, R], `agent` i32[n] (−1 if unplaced) and `load` i64[m, R].
+Floats are only used to order the choices, and capacity is always checked with integers.
 """
 
 import numpy as np
@@ -13,7 +14,7 @@ from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
 
 @kernel
 def reduced_costs(cost: I32, size: I64, multiplier: F64, reduced: F64) -> None:
-    """cost + Σ_r multiplier · size, into `reduced` f64[n, m]."""
+    """Writes the reduced costs, cost + Σ_r multiplier · size, to `reduced` (f64[n, m])."""
     n, m = cost.shape
     width = size.shape[2]
     for j in range(n):
@@ -26,8 +27,11 @@ def reduced_costs(cost: I32, size: I64, multiplier: F64, reduced: F64) -> None:
 
 @allocating
 def relax(cost: I32, size: I64, capacity: I64, multiplier: F64, best: F64, steps: int) -> float:
-    """Subgradient ascent on the capacities' multipliers f64[m, R] from their present values (Fisher, Management Science 27(1),
-    1981, section 3). Leaves the multipliers of the best bound in `best`; the bound."""
+    """Improves the capacity multipliers (f64[m, R]) by subgradient ascent, starting from their current values.
+
+    Returns the best lower bound found and writes its multipliers to `best`. See Fisher, Management Science 27(1), 1981, section
+    3.
+    """
     n, m = cost.shape
     width = size.shape[2]
     load = np.empty((m, width))
@@ -71,7 +75,8 @@ def relax(cost: I32, size: I64, capacity: I64, multiplier: F64, best: F64, steps
                 continue
         if norm < 1e-12:
             break
-        # The target lies a little above the bound: what the best answers of such instances cost.
+        # The step length needs an estimate of the optimal cost. Use a value slightly above the best lower bound, because the
+        # optimum is usually close to that bound.
         step = theta * (k.GAP_TARGET * max(abs(bound), 1.0) + max(bound - total, 0.0)) / norm
         for a in range(m):
             for r in range(width):
@@ -83,7 +88,7 @@ def relax(cost: I32, size: I64, capacity: I64, multiplier: F64, best: F64, steps
 
 @allocating
 def nearest(reduced: F64, count: int) -> I32:
-    """The `count` agents of least reduced cost of each task, i32[n, count], nearest first."""
+    """Returns the `count` agents with the lowest reduced cost for each task, cheapest first, as i32[n, count]."""
     n = reduced.shape[0]
     found = np.empty((n, count), np.int32)
     for j in range(n):
@@ -103,7 +108,7 @@ def _fits(size: I64, left: I64, j: int, a: int) -> bool:
 
 @kernel
 def _two_best(reduced: F64, size: I64, left: I64, j: int) -> tuple[int, float]:
-    """The cheapest agent with room for `j` (−1: none) and how much the second costs more."""
+    """Returns the cheapest agent with room for task `j` (or −1), and the extra cost of the second cheapest."""
     best = -1
     least = np.inf
     second = np.inf
@@ -121,8 +126,7 @@ def _two_best(reduced: F64, size: I64, left: I64, j: int) -> tuple[int, float]:
 
 @kernel
 def _make_room(reduced: F64, size: I64, left: I64, agent: I32, j: int) -> int:
-    """Moves one placed task to another agent so that `j` finds room where that one was, as cheaply as can be; the agent that has
-    room for `j` now, −1 when no single move helps."""
+    """Makes room for task `j` with the cheapest single move of another task. Returns the freed agent, or −1 if no move helps."""
     least = np.inf
     moved, to = -1, -1
     for i in range(agent.size):
@@ -150,11 +154,13 @@ def _make_room(reduced: F64, size: I64, left: I64, agent: I32, j: int) -> int:
 
 @allocating
 def greedy(reduced: F64, size: I64, capacity: I64, agent: I32) -> bool:
-    """Places the task with the largest regret next, each on its cheapest agent with room (Martello and Toth, Knapsack
-    Problems, 1990, section 7.4); at ties the lower task. A task that finds no room may push another aside. Fills `agent` and
-    answers true, or leaves it all −1 and answers false when that does not help either.
+    """Builds an initial assignment greedily, placing each task on its cheapest agent with room.
 
-    A regret only falls when the second choice is full, so it is computed anew only for the task that is due.
+    The task with the largest regret goes first, where regret is the extra cost of a task's second-best agent. Ties go to the
+    lower task index. A task that fits nowhere may displace one other task. Regrets only change when an agent fills up, so only
+    the regret of the next task is recomputed. See Martello and Toth, Knapsack Problems, 1990, section 7.4.
+
+    On success, fills `agent` and returns True. Otherwise sets all of `agent` to −1 and returns False.
     """
     n = reduced.shape[0]
     left = capacity.copy()

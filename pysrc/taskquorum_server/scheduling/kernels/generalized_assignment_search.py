@@ -1,8 +1,8 @@
-"""Search for cheaper assignments: shifts, and chains of two moves, under a penalty for overload that adapts.
+"""Local search for cheaper assignments, using single moves and two-move chains with an adaptive penalty for overload.
 
-A chain moves a task to another agent and one task from there on (back to where the first came from: a swap), after the
-ejection chains of Yagiura, Ibaraki and Glover (EJOR 169, 2006). Overload is allowed at a price, so that the search can pass
-between feasible answers; only feasible ones are kept. See generalized_assignment_kernels.py for the arrays.
+A chain moves one task to another agent and a second task away from that agent. A swap is a special case. The method follows the
+ejection chains of Yagiura, Ibaraki and Glover (EJOR 169, 2006). Overload is penalised but allowed, so that the search can pass
+between feasible solutions. Only feasible solutions are kept. generalized_assignment_kernels.py describes the arrays.
 """
 
 import numpy as np
@@ -17,25 +17,25 @@ from taskquorum_server.scheduling.columns import (
 from taskquorum_server.scheduling.kernels.jit import allocating, kernel
 from taskquorum_server.scheduling.kernels.noise_kernels import noise
 
-# Cells of `cell`.
+# Indexes into the `cell` array.
 TURN = 0
-"""Kicks so far: the counter of the generator."""
+"""Number of random perturbations so far. It also seeds the random number generator."""
 WORK = 1
-"""Pairs of moves looked at."""
+"""Amount of search work done so far, counted in candidate moves."""
 AT = 2
-"""The task that is tried next."""
+"""Index of the next task to examine."""
 LOOK = 3
-"""Tasks that are to be tried: those of agents that changed since they last were."""
+"""Number of tasks that must be examined again because their agent's load has changed."""
 BEST = 4
-"""Cost of the best feasible answer."""
+"""Cost of the best feasible solution."""
 FOUND = 5
-"""Feasible answers that were kept."""
+"""Number of feasible solutions that were recorded as the best so far."""
 CELLS = 8
 
 
 @kernel
 def overload(size: I64, capacity: I64, load: I64, a: int, plus: int, minus: int, unit: F64) -> float:
-    """Price of an agent's overload with task `plus` more and task `minus` less (−1: none)."""
+    """Returns the overload penalty of agent `a` with task `plus` added and task `minus` removed. Pass −1 to omit either task."""
     price = 0.0
     for r in range(capacity.shape[1]):
         over = load[a, r] - capacity[a, r]
@@ -67,7 +67,7 @@ def _move(size: I64, load: I64, agent: I32, members: I32, count: I32, place: I32
 
 @kernel
 def look_at(members: I32, count: I32, look: I8, cell: I64, a: int) -> None:
-    """All tasks of an agent are to be tried again."""
+    """Marks all tasks on agent `a` to be examined again."""
     for at in range(count[a]):
         j = members[a, at]
         if not look[j]:
@@ -77,7 +77,7 @@ def look_at(members: I32, count: I32, look: I8, cell: I64, a: int) -> None:
 
 @allocating
 def _keep(cost: I32, size: I64, capacity: I64, agent: I32, load: I64, kept: I32, cell: I64) -> bool:
-    """Whether the answer is feasible; it is kept if it is the best so far."""
+    """Returns whether the current solution is feasible, and saves it if it is the best so far."""
     for a in range(capacity.shape[0]):
         for r in range(capacity.shape[1]):
             if load[a, r] > capacity[a, r]:
@@ -97,7 +97,10 @@ def _best_chain(
     cost: I32, size: I64, capacity: I64, near: I32, unit: F64, price: float,
     agent: I32, load: I64, members: I32, count: I32, alone: F64, j: int, cell: I64,
 ) -> tuple[float, int, int, int]:  # fmt: skip
-    """The best shift or chain that begins with task `j`: (change, agent for j, other task or −1, agent for it)."""
+    """Finds the best way to move task `j` to another agent, optionally moving a second task off that agent to make room.
+
+    Returns the change in cost, the new agent of `j`, the second task (or −1), and the new agent of the second task.
+    """
     a = agent[j]
     best, to, other, then = -1e-9, -1, -1, -1
     freed = overload(size, capacity, load, a, -1, j, unit) - alone[a]
@@ -117,7 +120,8 @@ def _best_chain(
                 if c == b:
                     continue
                 change = first + float(cost[i, c] - cost[i, b])
-                # No chain gains more than its costs and all the overload there is.
+                # Skip this pair of moves if it would not beat the best move so far even if it removed all overload penalties
+                # (`price`).
                 if change - price >= best:
                     continue
                 change += overload(size, capacity, load, b, j, i, unit) - alone[b]
@@ -137,9 +141,11 @@ def search(
     cost: I32, size: I64, capacity: I64, near: I32, unit: F64,
     agent: I32, load: I64, members: I32, count: I32, place: I32, look: I8, kept: I32, cell: I64, work_max: int,
 ) -> None:  # fmt: skip
-    """Goes on from where the last call ended until about `work_max` pairs of moves were looked at. `kept` i32[n] and
-    `cell[BEST]` hold the best feasible answer so far; `unit` f64[m, R] is the price of a unit of overload; `look` u8[n] marks
-    the tasks that are to be tried."""
+    """Continues the local search from the previous call until about `work_max` more candidate moves have been evaluated.
+
+    `kept` (i32[n]) and `cell[BEST]` hold the best feasible solution so far and its cost. `unit` (f64[m, R]) is the penalty per
+    unit of overload, and `look` (u8[n]) marks the tasks that remain to be examined.
+    """
     n = agent.size
     m = capacity.shape[0]
     alone = np.empty(m)
@@ -173,7 +179,8 @@ def search(
         look_at(members, count, look, cell, a)
         look_at(members, count, look, cell, b)
         if cell[FOUND] == 0 and alone.sum() == 0.0:
-            # The first one counts at once: on a large batch the time may end before a local optimum.
+            # Solutions are normally saved only at a local optimum. Save the first feasible one right away, because a large batch
+            # may run out of time before it reaches one.
             _keep(cost, size, capacity, agent, load, kept, cell)
 
 
@@ -182,8 +189,9 @@ def _kick(
     cost: I32, size: I64, capacity: I64, near: I32, unit: F64,
     agent: I32, load: I64, members: I32, count: I32, place: I32, look: I8, kept: I32, cell: I64,
 ) -> None:  # fmt: skip
-    """A local optimum: it is kept if it is the best, the price of overload follows, and a few tasks of the best answer
-    are moved anywhere."""
+    """Escapes a local optimum: saves it if it is the best, adapts the overload penalty, and randomly moves a few tasks of the
+    best solution.
+    """
     n = agent.size
     unit *= k.GAP_CHEAPER if _keep(cost, size, capacity, agent, load, kept, cell) else k.GAP_DEARER
     cell[TURN] += 1

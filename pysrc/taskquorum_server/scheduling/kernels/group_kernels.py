@@ -1,9 +1,8 @@
-"""Groups of queued tasks: a table from what makes a group to its row, and one pairing heap of task rows a group.
+"""Maintains the groups of queued tasks: a hash table from group key to row, and a pairing heap of tasks for each group.
 
-What always holds: a group is in the table, and in `active` or `beside`, exactly while its heap holds a row; a heap holds
-QUEUED and DEAD rows only. A removal from the middle of a heap only marks the row DEAD: it is freed when it surfaces.
-
-The heap is the pairing heap of Fredman, Sedgewick, Sleator and Tarjan (1986): O(1) push, amortised O(log n) pop.
+A group is in the table, and in either `active` or `beside`, exactly as long as its heap is not empty. Heaps only contain QUEUED
+and DEAD rows. Removing a task from the middle of a heap marks its row DEAD, and the row is freed when it reaches the root.
+Pairing heaps (Fredman, Sedgewick, Sleator and Tarjan, 1986) push in O(1) and pop in amortised O(log n).
 """
 
 import numpy as np
@@ -38,7 +37,9 @@ _SHIFT = np.uint64(32)
 
 @inlined
 def lane_of(priority: int) -> int:
-    """The service class of a priority (−10..10): 9 and more critical, 5..8 interactive, 0..4 batch, below best-effort."""
+    """Returns the service class of a priority: 9 and 10 are critical, 5 to 8 interactive, 0 to 4 batch, and
+    below 0 best effort.
+    """
     if priority >= 9:
         return CRITICAL
     if priority >= 5:
@@ -50,7 +51,7 @@ def lane_of(priority: int) -> int:
 
 @inlined
 def step_of(priority: int) -> int:
-    """How far a priority stands above the lowest of its lane."""
+    """Returns how many levels a priority is above the lowest priority of its service class."""
     if priority >= 9:
         return priority - 9
     if priority >= 5:
@@ -60,12 +61,12 @@ def step_of(priority: int) -> int:
     return priority + 10
 
 
-# ---- the heaps --------------------------------------------------------------------------------------------------
+# ---- Heaps ----
 
 
 @inlined
 def before(t: Tasks, a: int, b: int) -> bool:
-    """Whether row `a` is served before row `b` of the same group."""
+    """Returns whether task row `a` is served before row `b` of the same group."""
     if t.first[a] != t.first[b]:
         return t.first[a] < t.first[b]
     if t.second[a] != t.second[b]:
@@ -86,7 +87,7 @@ def _meld(t: Tasks, a: int, b: int) -> int:
 
 @inlined
 def push(t: Tasks, q: Queue, g: Groups, row: int) -> None:
-    """Queues a row in the heap of its group, which is found or made; whether it is counted as waiting is left to the caller."""
+    """Adds a task to its group's heap, creating the group if needed. The caller is responsible for calling `count_queued`."""
     group = _group_row(t, q, g, row)
     t.group[row] = group
     t.child[row] = -1
@@ -98,7 +99,7 @@ def push(t: Tasks, q: Queue, g: Groups, row: int) -> None:
 
 @inlined
 def pop(t: Tasks, g: Groups, group: int) -> int:
-    """Takes the root of a heap out; its state and the counters are left to the caller."""
+    """Removes and returns the root of a group's heap. The caller must update the row's state and the counters."""
     root = g.root[group]
     paired = -1
     at = t.child[root]
@@ -126,7 +127,7 @@ def pop(t: Tasks, g: Groups, group: int) -> int:
 
 @inlined
 def activate(q: Queue, g: Groups, group: int) -> None:
-    """Lets the slices see a group."""
+    """Adds a group to `active`, which makes it eligible for placement."""
     g.active_at[group] = q.cell[ACTIVE_COUNT]
     g.active[q.cell[ACTIVE_COUNT]] = group
     q.cell[ACTIVE_COUNT] += 1
@@ -134,7 +135,7 @@ def activate(q: Queue, g: Groups, group: int) -> None:
 
 @inlined
 def deactivate(q: Queue, g: Groups, group: int) -> None:
-    """Takes a group out of `active`; the last one moves into its place."""
+    """Removes a group from `active` by moving the last active group into its position."""
     last = g.active[q.cell[ACTIVE_COUNT] - 1]
     g.active[g.active_at[group]] = last
     g.active_at[last] = g.active_at[group]
@@ -144,7 +145,9 @@ def deactivate(q: Queue, g: Groups, group: int) -> None:
 
 @inlined
 def head(t: Tasks, q: Queue, g: Groups, group: int) -> int:
-    """The first live row of a group after freeing the dead ones above it; −1 when there is none, and the group is gone."""
+    """Returns the first live task of a group, freeing any dead rows ahead of it. Deletes the group and returns
+    −1 if it is empty.
+    """
     while g.root[group] >= 0 and t.state[g.root[group]] == DEAD:
         row = pop(t, g, group)
         q.cell[DEAD_COUNT] -= 1
@@ -160,7 +163,7 @@ def head(t: Tasks, q: Queue, g: Groups, group: int) -> int:
 
 @kernel
 def reorder(t: Tasks, q: Queue, g: Groups, rows: I64, first: I64) -> None:
-    """Gives queued rows i64[n] of one graph another order; their groups' heaps are made anew."""
+    """Gives the queued tasks of one graph (`rows`, i64[n]) new sort keys and rebuilds the heaps of their groups."""
     for row in rows:
         group = t.group[row]
         while g.root[group] >= 0:
@@ -179,19 +182,22 @@ def reorder(t: Tasks, q: Queue, g: Groups, rows: I64, first: I64) -> None:
 
 @inlined
 def free_row(t: Tasks, q: Queue, row: int) -> None:
-    """Gives a task row back."""
+    """Returns a task row to the free list."""
     t.state[row] = FREE
     t.sibling[row] = q.cell[FREE_HEAD]
     q.cell[FREE_HEAD] = row
 
 
-# ---- who waits --------------------------------------------------------------------------------------------------
+# ---- Counts of waiting tasks ----
 
 
 @inlined
 def count_queued(t: Tasks, s: Shares, row: int) -> None:
-    """Counts a row as waiting (queued or stalled). A lane or tenant that had nothing starts where the least served one that
-    waits or runs stands: being away earns no credit."""
+    """Adds a task to the counts of waiting tasks of its tenant and service class.
+
+    If the tenant was idle, its recorded usage is raised to that of the least served busy tenant. Otherwise it could save up its
+    share while idle and then crowd out the others. The same applies to the service class.
+    """
     tenant = t.tenant[row]
     lane = lane_of(t.priority[row])
     if s.queued[tenant] == 0 and s.leased[tenant] == 0:
@@ -214,12 +220,12 @@ def count_queued(t: Tasks, s: Shares, row: int) -> None:
 
 @inlined
 def uncount_queued(t: Tasks, s: Shares, row: int) -> None:
-    """The row waits no more."""
+    """Stops counting a task as waiting."""
     s.queued[t.tenant[row]] -= 1
     s.lane_queued[lane_of(t.priority[row])] -= 1
 
 
-# ---- the table --------------------------------------------------------------------------------------------------
+# ---- Hash table of groups ----
 
 
 @inlined
@@ -237,13 +243,15 @@ def _home_of(g: Groups, group: int) -> int:
 
 @inlined
 def _group_row(t: Tasks, q: Queue, g: Groups, row: int) -> int:
-    """The group a row belongs to, made if nobody else waits in it."""
+    """Returns the group that a task belongs to, creating the group if it does not exist."""
     unit, tenant, klass, priority, expected = t.unit[row], t.tenant[row], t.klass[row], t.priority[row], t.expected[row]
     limit = t.limit[row]
     if unit >= 0:
-        expected = 0  # Inside a graph the rank orders, whatever a single task is expected to take.
+        expected = 0  # A graph's tasks are ordered by rank, so do not split them into groups by duration.
     if t.gang[row] > 0:
-        expected = -64 - t.gang[row]  # Below all classes of sizes: a gang that finds no room holds up nobody behind it.
+        # Give each gang a queue group of its own, so that a gang that does not fit blocks no other task. The offset of −64 avoids
+        # the small negative values of `expected` that encode input sizes.
+        expected = -64 - t.gang[row]
     table = g.table
     at = _home(table, unit, tenant, klass, priority, limit, expected)
     while table[at] >= 0:
@@ -278,7 +286,7 @@ def _group_row(t: Tasks, q: Queue, g: Groups, row: int) -> int:
 
 @inlined
 def _table_remove(g: Groups, group: int) -> None:
-    """Takes a group out and moves later entries of its run back, so that no tombstones pile up."""
+    """Removes a group from the hash table by shifting later entries back, which avoids tombstones."""
     table = g.table
     mask = table.size - 1
     at = _home_of(g, group)
@@ -296,7 +304,7 @@ def _table_remove(g: Groups, group: int) -> None:
 
 @kernel
 def forget_groups(q: Queue, g: Groups) -> None:
-    """Empties the table, before every queued row is pushed anew."""
+    """Deletes all groups. The caller then pushes every queued task again."""
     g.table[:] = -1
     g.root[:] = -1
     g.active_at[:] = -1
@@ -308,7 +316,7 @@ def forget_groups(q: Queue, g: Groups) -> None:
 
 @kernel
 def stepped(expected: I64, steps: int) -> None:
-    """Rounds expected durations (µs) down in place to `steps` steps an octave, so that near-equal ones share a group."""
+    """Rounds expected durations (µs) down in place, to `steps` steps per doubling, so that similar tasks share a group."""
     for i in range(expected.size):
         if expected[i] > 0:
             octave = np.floor(np.log2(expected[i]) * steps) / steps
@@ -317,7 +325,7 @@ def stepped(expected: I64, steps: int) -> None:
 
 @allocating
 def shuffled(ids: U64) -> I64:
-    """Numbers i64[n] that depend on the ids u64[n, 2] alone and have no order, for the baseline BY_CHANCE."""
+    """Returns a pseudo-random sort key (i64[n]) for each task id (u64[n, 2]), for the BY_CHANCE baseline."""
     found = np.empty(ids.shape[0], np.int64)
     for i in range(ids.shape[0]):
         mixed = (ids[i, 0] ^ (ids[i, 1] * _MULTIPLIER)) * _MULTIPLIER

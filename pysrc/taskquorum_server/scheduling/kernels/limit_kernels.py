@@ -1,8 +1,7 @@
-"""Limits by key: how many tasks with one key run at once, and how far apart their starts lie.
+"""Enforces per-key limits on how many tasks run at once (concurrency) and how often they start (rate).
 
-What always holds: queued tasks with one limit are groups of their own; a group whose limit is closed stands beside the queue,
-where it holds nobody up and costs a slice nothing; it comes back when an attempt with a limit ended, or when its time has
-come, and is not asked before.
+Queued tasks are grouped by their limit. When a limit is reached, its groups are set aside, so that they neither block other tasks
+nor slow down scheduling. They are checked again when an attempt with a limit finishes or a rate interval ends.
 """
 
 from taskquorum_server.scheduling.columns import (
@@ -19,7 +18,7 @@ from taskquorum_server.scheduling.kernels.jit import inlined, kernel
 
 @inlined
 def opens_at(limits: Limits, limit: int, now_us: int) -> int:
-    """When a limit lets the next task start: `now_us` for at once, −1 when an attempt with its key must end first."""
+    """Returns when a limit allows the next start: `now_us` if immediately, or −1 if an attempt with its key must finish first."""
     key = limits.key[limit]
     if key > 0 and limits.running[key] >= limits.most[limit]:
         return -1
@@ -31,7 +30,7 @@ def opens_at(limits: Limits, limit: int, now_us: int) -> int:
 
 @inlined
 def start_with(limits: Limits, limit: int, now_us: int) -> None:
-    """A task starts at a rate: the next one with its key waits an interval."""
+    """Records a start under a rate limit, which delays the next task with the same key by one interval."""
     rate = limits.rate[limit]
     if rate > 0:
         limits.next_at[rate] = max(limits.next_at[rate], now_us) + limits.interval[limit]
@@ -39,7 +38,7 @@ def start_with(limits: Limits, limit: int, now_us: int) -> None:
 
 @inlined
 def is_closed(q: Queue, limits: Limits, limit: int, now_us: int) -> bool:
-    """Whether a limit lets nobody start now; if time alone opens it, that moment is noted in WAKE_AT."""
+    """Returns whether a limit prevents a start now. If the limit will reopen at a known time, records that time in WAKE_AT."""
     if limit == 0:
         return False
     at = opens_at(limits, limit, now_us)
@@ -50,7 +49,7 @@ def is_closed(q: Queue, limits: Limits, limit: int, now_us: int) -> bool:
 
 @kernel
 def step_aside(q: Queue, g: Groups, limits: Limits, group: int, now_us: int) -> bool:
-    """Takes an active group out of the queue if its limit is closed; whether it did."""
+    """Sets an active group aside if its limit is reached. Returns whether the group was set aside."""
     if not is_closed(q, limits, g.limit[group], now_us):
         return False
     deactivate(q, g, group)
@@ -61,7 +60,7 @@ def step_aside(q: Queue, g: Groups, limits: Limits, group: int, now_us: int) -> 
 
 @kernel
 def come_back(q: Queue, g: Groups, limits: Limits, now_us: int) -> None:
-    """Puts groups back whose limit has opened since they stepped aside."""
+    """Puts groups of tasks back in the queue if the concurrency or rate limit that blocked them now allows a start."""
     due = 0 < q.cell[WAKE_AT] <= now_us
     if not due and q.cell[LIMIT_OPENED] == 0:
         return

@@ -1,7 +1,7 @@
-"""Feasible, then score: which agents can take a class, and how good each would be.
+"""Determines which agents can run a class of tasks, and computes their score terms.
 
-What always holds: integers only; no agent is chosen that lacks a hard need, a label, the task type or free capacity; equal
-scores go to the tightest fit, then to the lowest agent id.
+Scores are integers. An agent is never chosen if it lacks a required capability, a label, the task type or free capacity. Ties go
+to the tightest fit and then to the lowest agent id.
 """
 
 import numpy as np
@@ -28,15 +28,18 @@ _QUANTUM = k.QUANTUM
 _NEUTRAL = k.NEUTRAL
 _FORGIVEN = k.LOAD_FORGIVEN
 _WHOLE_MAX = (1 << 31) // k.SCALE
-"""Below it a sum of weights times SCALE fits into 32 bits."""
+"""A sum of weights must be below this value for its product with SCALE to fit in 32 bits."""
 
 
 @kernel
 def match(c: Classes, a: Agents, klass: int, agents: int, matches: I16) -> None:
-    """Weighted mean of the learned levels a class asks for, in basis points, rounded down to QUANTUM, into `matches` i16[agents];
-    −1 where an agent lacks a hard need, a label, the task type, or could not hold the demand even when empty. A class without
-    needs is worth a full match everywhere."""
-    # Arrays are taken out of their tuples once: numba copies a whole tuple into each call that it does not inline.
+    """Writes each agent's match with a class to `matches` (i16[agents]).
+
+    The match is the weighted mean of the agent's learned levels for the requested capabilities, in basis points, rounded down to
+    QUANTUM. A class that requests no capabilities is a full match. The value is −1 if the agent lacks a required capability, a
+    label or the task type, or is too small for the demand even when idle.
+    """
+    # Unpack the arrays once, because numba copies the whole tuple for each call that it does not inline.
     capability, learned, total, labels, kinds = a.capability, a.learned, a.total, a.labels, a.kinds
     dimension, least, weight = c.need_dimension, c.need_min, c.need_weight
     demand, asked = c.demand[klass], c.labels[klass]
@@ -63,8 +66,12 @@ def match(c: Classes, a: Agents, klass: int, agents: int, matches: I16) -> None:
 
 @kernel
 def _match_as(c: Classes, a: Agents, m: Match, klass: int, agents: int, able: I16, matches: I16) -> bool:
-    """`match` for a class of the same form as one whose matches are known: `able` i16[agents], which may be `matches` itself.
-    False, and nothing written, for weights that are too large for it."""
+    """Faster version of `match` that skips the eligibility checks by reusing the result for a class with the same hard
+    requirements.
+
+    `able` (i16[agents]) holds that other class's matches, and may be the same array as `matches`. Returns False without writing
+    any matches if the weights are all zero or too large.
+    """
     first, end = c.need_from[klass], c.need_from[klass] + c.need_count[klass]
     whole = c.need_weight[first:end].sum()
     if whole == 0 or whole >= _WHOLE_MAX:
@@ -76,7 +83,8 @@ def _match_as(c: Classes, a: Agents, m: Match, klass: int, agents: int, able: I1
             return False
         if m.level_at[at // 2] != a.version[0]:
             _copy_pair(a, m, at // 2, agents)
-        # The two dimensions of a pair stand beside each other, for needs are told in the order of their dimensions.
+        # Each row of `m.level` packs two neighbouring capabilities. The requirements are sorted by capability, so two that share
+        # a row come one after the other, and only the last entry needs to be checked.
         if count == 0 or m.pair[count - 1] != at // 2:
             m.pair[count] = at // 2
             m.weight[count] = 0
@@ -90,7 +98,9 @@ def _match_as(c: Classes, a: Agents, m: Match, klass: int, agents: int, able: I1
 
 @kernel
 def _copy_pair(a: Agents, m: Match, pair: int, agents: int) -> None:
-    """Copies two dimensions out of `Agents.learned`."""
+    """Copies every agent's levels for two neighbouring capabilities from `Agents.learned` into one row of `Match.level`, using 16
+    bits for each level.
+    """
     m.level_at[pair] = a.version[0]
     for agent in range(agents):
         both = max(a.learned[agent, 2 * pair], 0)
@@ -101,8 +111,11 @@ def _copy_pair(a: Agents, m: Match, pair: int, agents: int) -> None:
 
 @kernel
 def _quantise(weighted: I32, part: float, agents: int, able: I16, matches: I16) -> None:
-    """Rounds `weighted` times `part` down to whole quanta, −1 for agents that are not able. Half a unit more keeps a whole
-    result whole; what is less than whole lacks at least one unit."""
+    """Converts each agent's weighted sum to a match score, rounded down to a multiple of QUANTUM. Ineligible agents get −1.
+
+    `part` is 1 / (sum of the weights × QUANTUM). The 0.5 keeps floating-point error from pushing an exact multiple down to the
+    next lower step. It never pushes a value up a step, because the sums are integers.
+    """
     for agent in range(agents):
         quanta = np.int32((weighted[agent] + 0.5) * part)
         matches[agent] = np.int16(np.int32(quanta * np.int32(_QUANTUM))) if able[agent] >= 0 else np.int16(-1)
@@ -110,7 +123,7 @@ def _quantise(weighted: I32, part: float, agents: int, able: I16, matches: I16) 
 
 @inlined
 def match_row(c: Classes, a: Agents, m: Match, cell: I64, agents: int, klass: int) -> int:
-    """The row of `Match` for a class, computed if it is missing or older than the agents."""
+    """Returns a class's row in the `Match` cache, computing the row if it is missing or outdated."""
     cell[MATCH_ASKED] += 1
     row = c.match_row[klass]
     if row < 0 or m.at[row] != a.version[0]:
@@ -142,7 +155,7 @@ def _make_row(c: Classes, a: Agents, m: Match, cell: I64, agents: int, klass: in
 
 @allocating
 def match_mix(c: Classes, a: Agents, agents: int, mix: I64, able: I8) -> None:
-    """Whether each agent could ever take each class of the mix, into `able` u8[agents, mix]."""
+    """Writes to `able` (u8[agents, mix]) whether each agent, when idle, could run each of the task classes listed in `mix`."""
     matches = np.empty(agents, np.int16)
     for i in range(mix.size):
         match(c, a, mix[i], agents, matches)
@@ -151,12 +164,11 @@ def match_mix(c: Classes, a: Agents, agents: int, mix: I64, able: I8) -> None:
 
 @inlined
 def stand(a: Agents, first: int, end: int, standings: I64) -> None:
-    """Fills, for agents `first`..`end`, what a class has no part in: the terms success (1) and 1 − load (2), and in cell 6 how
-    much of the agent is free.
+    """Computes the score terms that do not depend on the class, for agents `first` to `end`.
 
-    Success is the mean of Beta(1 + successes, 1 + failures). Load is the larger of the reported load and the share of slots
-    leased, so equal agents fill evenly. Free is the sum over resources of the share not leased, the tie-break: less is a
-    tighter fit.
+    Column 1 receives the success term, which is the mean of Beta(1 + successes, 1 + failures). Column 2 receives 1 − load, where
+    load is the larger of the reported load and the fraction of slots leased, so that equal agents fill evenly. Column 6 receives
+    the tie-breaker, which is the sum of the free fractions of all resources. A lower sum means a tighter fit.
     """
     succeeded, failed, load, total, leased = a.succeeded, a.failed, a.load, a.total, a.leased
     for agent in range(first, end):
@@ -175,10 +187,11 @@ def stand(a: Agents, first: int, end: int, standings: I64) -> None:
 
 @inlined
 def fit(total: I64, leased: I64, load: I32, measured: I64, demand: I64, agent: int) -> int:
-    """The term fit of a class on an agent, −1 where a demand does not fit into what is free.
+    """Returns a score for how tightly a task's demand fits on an agent, or −1 if it exceeds the agent's free capacity.
 
-    Free is the total less what is leased, or less what the agent reports as used where a load measures the resource,
-    whichever is less. Small leftovers of the divisible resources the class asks for (not slots) are worth most.
+    Free capacity is the total minus the amount in use. The amount in use is what tasks have leased or, if it is larger, what the
+    agent reports. The score is highest when the task leaves little of the requested resources unused. Slots do not count towards
+    it.
     """
     share = 0
     asked = 0
@@ -202,7 +215,7 @@ def fit(total: I64, leased: I64, load: I32, measured: I64, demand: I64, agent: i
 
 @kernel
 def fit_in_devices(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> int:
-    """`device_fit`, kept until the agent's leases change."""
+    """Returns `device_fit`, cached until the agent's leases change."""
     row = c.match_row[klass]
     if m.fit_at[row, agent] != a.changed[agent]:
         m.fit_at[row, agent] = a.changed[agent]
@@ -212,7 +225,7 @@ def fit_in_devices(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> i
 
 @kernel
 def fit_now(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> int:
-    """The term fit of a class on an agent as things stand, −1 where it does not fit; its static match is known."""
+    """Returns the current `fit` term of a class on an agent, or −1 if it does not fit. The class must be in the `Match` cache."""
     fitting = fit(a.total, a.leased, a.load, a.measured, c.demand[klass], agent)
     if fitting >= 0 and a.device_leased.shape[1] > 0:
         fitting = fit_in_devices(c, a, m, klass, agent)
@@ -221,7 +234,7 @@ def fit_now(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> int:
 
 @kernel
 def spread_of(a: Agents, node: int) -> int:
-    """The free share of a node's slots in basis points, 0..SCALE; neutral for a node without any."""
+    """Returns the free fraction of a node's slots in basis points, or NEUTRAL if the node has no slots."""
     if a.node_total[node] <= 0:
         return _NEUTRAL
     return min(max(_SCALE - a.node_leased[node] * _SCALE // a.node_total[node], 0), _SCALE)
@@ -231,7 +244,7 @@ def spread_of(a: Agents, node: int) -> int:
 def write_terms(
     c: Classes, a: Agents, m: Match, klass: int, standings: I64, spread: I64, agent: int, terms: I16, at: int
 ) -> None:  # fmt: skip
-    """Writes the score terms of a class on an agent into row `at` of `terms`, before the agent's room is leased."""
+    """Writes the score terms of a class on an agent to row `at` of `terms`. Call it before leasing the capacity."""
     terms[at, k.MATCH] = m.value[c.match_row[klass], agent]
     terms[at, k.SUCCESS] = standings[agent, k.SUCCESS]
     terms[at, k.LOAD] = standings[agent, k.LOAD]
@@ -244,8 +257,10 @@ def write_terms(
 def evaluate(
     c: Classes, a: Agents, m: Match, klass: int, standings: I64, weights: I64, first: int, end: int, scores: I64
 ) -> None:  # fmt: skip
-    """Scores agents `first`..`end` for a class, whose static match is known, into `scores` (basis points times SCALE, without
-    spread), −1 where it does not fit now."""
+    """Writes the scores of agents `first` to `end` for a class to `scores`, with −1 for agents on which it does not fit now.
+
+    Scores are in basis points times SCALE and exclude the spread term. The class must be in the `Match` cache.
+    """
     row = c.match_row[klass]
     matches, demand = m.value[row], c.demand[klass]
     in_devices = a.device_leased.shape[1] > 0
@@ -270,7 +285,7 @@ def evaluate(
 
 @kernel
 def is_excluded(pool: I64, start: int, agent: int) -> bool:
-    """Whether an agent stands in the list that begins at `start` (−1: no list)."""
+    """Returns whether an agent is in the exclusion list at offset `start` of the pool. An offset of −1 is an empty list."""
     if start >= 0:
         i = start
         while pool[i] >= 0:

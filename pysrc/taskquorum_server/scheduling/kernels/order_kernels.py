@@ -1,7 +1,11 @@
-"""Who is next: lanes by stride, their tenants by virtual time, a tenant's groups by aged area, inside a group its heap.
+"""Decides which task is served next.
 
-Every slice orders the groups anew, because waiting changes their order; a slice costs O(groups) and a decision O(log groups).
-A tenant's groups of one lane are a *flow*.
+The choice has four steps. It picks the service class, and then the tenant, that has used the least of its fair share. It then
+picks that tenant's group of tasks with the least predicted work, discounted by waiting time, and finally the first task of that
+group.
+
+The groups of one tenant in one service class are called a *flow*. Waiting changes their order, so they are sorted again in every
+scheduling round. That costs O(groups) per round and O(log groups) per task.
 """
 
 import numpy as np
@@ -29,13 +33,17 @@ from taskquorum_server.scheduling.kernels.jit import allocating, inlined
 from taskquorum_server.scheduling.kernels.limit_kernels import come_back, step_aside
 
 _BY_STEP = k.PRIORITY_FACTOR ** -np.arange(11.0)
-"""What a step of priority inside its lane makes of an area."""
+"""Multiplier for a task's sort key, indexed by its priority level within its service class. Higher priorities get smaller keys.
+"""
 
 
 @inlined
 def aged(area: float, waited_us: float, mean_us: float) -> float:
-    """Area (share-microseconds) that shrinks with waiting: area / (1 + (waited / τ)²), τ = AGEING_DURATIONS mean
-    durations. Small areas go first, and nothing waits for ever."""
+    """Returns a task's sort key: its predicted work, discounted by how long it has waited. Lower keys are served first.
+
+    Small tasks therefore go first, but a large task cannot wait forever. `area` is the predicted work (fraction of the cluster ×
+    microseconds). The result is area / (1 + (waited / τ)²), where τ is AGEING_DURATIONS times the mean task duration.
+    """
     if mean_us <= 0.0 or waited_us <= 0.0:
         return area
     turns = waited_us / (k.AGEING_DURATIONS * mean_us)
@@ -44,14 +52,14 @@ def aged(area: float, waited_us: float, mean_us: float) -> float:
 
 @inlined
 def value_of(t: Tasks, g: Groups, s: Shares, u: UnitCosts, group: int, now_us: int, order: int) -> float:
-    """The value that orders a group among its tenant's: lower is served first."""
+    """Returns the sort value of a group among the groups of its tenant. Lower values are served first."""
     row = g.root[group]
     if order == BY_SUBMIT:
         return float(t.ready[row])
     if order != BY_AREA:
         return float(t.first[row])
     unit = g.unit[group]
-    # A task that outlives its graph (one that was retried) counts for itself.
+    # A task that is retried after its graph has finished is treated as a standalone task.
     if unit >= 0 and u.area[unit] > 0.0:
         area = u.area[unit]
         since = u.since[unit]
@@ -64,8 +72,10 @@ def value_of(t: Tasks, g: Groups, s: Shares, u: UnitCosts, group: int, now_us: i
 
 @inlined
 def put(t: Tasks, g: Groups, s: Shares, u: UnitCosts, group: int, now_us: int, order: int, values: F64, places: I64) -> None:
-    """Writes what orders a group among its tenant's: `values` f64[group rows], and `places` i64[group rows, 3] for equal ones.
-    They stand by themselves because a heap compares them thousands of times."""
+    """Writes a group's sort value to `values` (f64[group rows]) and its tie-breakers to `places` (i64[group rows, 3]).
+
+    They are copied into compact arrays because the heap compares them thousands of times.
+    """
     row = g.root[group]
     values[group] = value_of(t, g, s, u, group, now_us, order)
     places[group, 0], places[group, 1], places[group, 2] = t.ready[row], t.first[row], t.second[row]
@@ -73,8 +83,11 @@ def put(t: Tasks, g: Groups, s: Shares, u: UnitCosts, group: int, now_us: int, o
 
 @inlined
 def _less(g: Groups, values: F64, places: I64, a: int, b: int) -> bool:
-    """Whether group `a` goes before group `b` of its flow; at equal values whose head is ready earlier (but inside a graph
-    by its order), then whose was submitted earlier, then the row."""
+    """Returns whether task group `a` is served before group `b`, which has the same tenant and service class.
+
+    If their sort values are equal, the group whose first task became ready earlier wins, unless both belong to the same graph.
+    Remaining ties are broken by the sort keys of the first tasks, and then by the groups' row numbers.
+    """
     if values[a] != values[b]:
         return values[a] < values[b]
     if places[a, 0] != places[b, 0] and not (g.unit[a] >= 0 and g.unit[a] == g.unit[b]):
@@ -88,7 +101,7 @@ def _less(g: Groups, values: F64, places: I64, a: int, b: int) -> bool:
 
 @inlined
 def sift_down(g: Groups, values: F64, places: I64, heaps: I64, start: int, size: int, at: int) -> None:
-    """Restores the binary heap of groups in `heaps[start : start + size]` below place `at`."""
+    """Restores the heap property below index `at` in the binary heap `heaps[start : start + size]`."""
     while True:
         first = at
         for child in (2 * at + 1, 2 * at + 2):
@@ -105,9 +118,13 @@ def open_flows(
     t: Tasks, q: Queue, g: Groups, s: Shares, u: UnitCosts, now_us: int, order: int, values: F64, places: I64, heaps: I64,
     flows: I64,
 ) -> int:  # fmt: skip
-    """Orders all groups that have a task whose limit lets it start. `values` and `places` are those of `put`, `heaps`
-    i64[group rows] gets one heap a flow, `flows` i64[flows, 4] per flow (lane, tenant, start, size); how many flows. Baselines
-    have one flow."""
+    """Builds one heap of task groups for each combination of tenant and service class (a "flow"), and returns the number of
+    heaps.
+
+    Groups that are blocked by a concurrency or rate limit are left out. `values` and `places` receive the groups' sort keys, and
+    `heaps` (i64[group rows]) receives the heaps. Each row of `flows` (i64[flows, 4]) receives a heap's service class, tenant,
+    start and size. The orders used as benchmark baselines put all groups in one heap.
+    """
     tenants = s.virtual.size
     count = np.zeros(LANES * tenants, np.int64)
     come_back(q, g, s.limits, now_us)
@@ -115,7 +132,7 @@ def open_flows(
     while i < q.cell[ACTIVE_COUNT]:
         group = g.active[i]
         if head(t, q, g, group) < 0 or step_aside(q, g, s.limits, group, now_us):
-            continue  # another group was moved into this place
+            continue  # The group was removed from `active`, and another group moved to index i.
         put(t, g, s, u, group, now_us, order, values, places)
         count[_flow_of(g, group, tenants, order)] += 1
         i += 1
@@ -151,8 +168,11 @@ def _flow_of(g: Groups, group: int, tenants: int, order: int) -> int:
 
 @inlined
 def next_flow(s: Shares, flows: I64, count: int, slots: int) -> int:
-    """The flow that is served next, −1 when none has a group left: the lane with the least stride (critical work only up
-    to CRITICAL_SLOTS of all `slots` while another lane waits), in it the tenant with the least virtual time."""
+    """Returns the row of `flows` (one tenant's tasks in one service class) to serve next, or −1 if all are empty.
+
+    It picks the service class that has used the least of its fair share, and then the tenant that has used the least of its
+    share. While other service classes are waiting, critical tasks may occupy at most the fraction CRITICAL_SLOTS of `slots`.
+    """
     best = -1
     others = False
     for at in range(count):

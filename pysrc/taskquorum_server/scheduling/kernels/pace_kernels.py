@@ -1,7 +1,7 @@
-"""How fast attempts proceed, from the progress that they report, and what that says of their agents.
+"""Estimates the pace of attempts from their progress reports, and detects agents that have slowed down.
 
-An attempt is compared with itself: its usual pace is what it did until now, and an agent is slowed when its attempts proceed
-at a fraction of theirs. So tasks of unequal size and agents of unequal speed are nothing unusual.
+Each attempt is compared with its own earlier pace. An agent counts as slowed down when its attempts progress at a fraction of
+their usual pace. Differences in task size or agent speed therefore do not look like a slowdown.
 """
 
 from typing import NamedTuple
@@ -40,23 +40,27 @@ from taskquorum_server.scheduling.kernels.queue_kernels import find, twin
 
 
 class Paces(NamedTuple):
-    """One row a task row. What is older than the row's lease (`at` < `Tasks.since`) belongs to an attempt before."""
+    """Holds the reported progress of running tasks, with the same row numbers as `Tasks`. A row whose `at` is earlier than
+    `Tasks.since` is left over from an earlier attempt.
+    """
 
     at: I64
-    """When it last reported."""
+    """Time of the latest progress report."""
     done: I64
-    """Basis points reported then."""
+    """Progress in the latest report, in basis points."""
     saved: I64
-    """Basis points at its last checkpoint."""
+    """Progress at the latest checkpoint, in basis points."""
     usual: F64
-    """Basis points a microsecond on its agent when nothing slows that, 0 while not known."""
+    """Pace of the attempt when its agent is not slowed down, in basis points per microsecond, or 0 if not known yet."""
     pace: F64
-    """The same over the newest reports."""
+    """Pace over the latest reports, in basis points per microsecond."""
 
 
 @kernel
 def note(t: Tasks, q: Queue, p: Paces, slow: F64, ids: U64, bp: I64, flags: I8, now_us: int) -> None:
-    """Takes in reports of attempts, ids u64[n, 2]. `slow` f64[agents] is the share of its usual speed that each agent shows."""
+    """Applies progress reports for the tasks in `ids` (u64[n, 2]), and updates each agent's fraction of its usual speed in
+    `slow`.
+    """
     for i in range(bp.size):
         row = find(t, q.table, ids[i, 0], ids[i, 1])
         if row < 0 or t.state[row] != HELD:
@@ -67,7 +71,8 @@ def note(t: Tasks, q: Queue, p: Paces, slow: F64, ids: U64, bp: I64, flags: I8, 
         if flags[i] & CHECKPOINTED:
             t.flags[row] |= CHECKPOINTED
             p.saved[row] = bp[i]
-        # A first report may tell what a checkpoint brought along; one of no progress says nothing until the next that does.
+        # No speed can be computed from an attempt's first report, because it may include progress restored from a checkpoint. It
+        # only serves as the starting point. Later reports that show no new progress are ignored.
         if fresh or bp[i] < p.done[row]:
             p.at[row], p.done[row], p.usual[row], p.pace[row] = now_us, bp[i], 0.0, 0.0
             continue
@@ -91,8 +96,10 @@ def note(t: Tasks, q: Queue, p: Paces, slow: F64, ids: U64, bp: I64, flags: I8, 
 def place(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, agents: int, row: int, agent: int, now_us: int, terms: I16
 ) -> int:  # fmt: skip
-    """Places a QUEUED row on an agent of the caller's choice, whoever is next; its new row, PENDING, or −1 when it does not
-    fit there now. The caller has made room for one more row."""
+    """Places a QUEUED task on a given agent, bypassing the queue order. Returns its new PENDING row, or −1 if it does not fit.
+
+    The caller must ensure that there is room for one more task row.
+    """
     klass = t.klass[row]
     demand = c.demand[klass]
     matches = m.value[match_row(c, a, m, q.cell, agents, klass)]

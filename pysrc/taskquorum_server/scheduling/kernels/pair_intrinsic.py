@@ -1,8 +1,8 @@
-"""`pair_kernels.weigh_block` as the instructions that processors have for it.
+"""Implements `pair_kernels.weigh_block` as a numba intrinsic that uses vector instructions.
 
-numba multiplies integers in 32 or 64 bits. Processors multiply pairs of 16-bit numbers and add each pair in one instruction
-(`vpmaddwd`); LLVM finds it in code that is written as vectors, as here. On a processor without it the same code compiles to
-what there is.
+numba only multiplies 32-bit and 64-bit integers. x86 processors can multiply pairs of 16-bit integers and add each pair in one
+instruction (`vpmaddwd`), which LLVM selects for explicit vector code like this. On other processors, LLVM compiles the same code
+to the instructions that are available.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from taskquorum_server.scheduling.kernels.pair_kernels import LANES, VECTORS
 
 
 def _weigh_block(typing: Any, pairs: Any, weights: Any, rows: Any, count: Any, start: Any, sums: Any) -> Any:
-    """Typed as numba asks for it: a signature, and what writes the instructions."""
+    """Returns the signature and the code generator, as numba's `intrinsic` requires."""
     signature = types.void(pairs, weights, rows, count, start, sums)
     i16, i32, i64 = ir.IntType(16), ir.IntType(32), ir.IntType(64)
     halves, wide, narrow = ir.VectorType(i16, 2 * LANES), ir.VectorType(i32, 2 * LANES), ir.VectorType(i32, LANES)

@@ -1,77 +1,110 @@
-"""Whether all placement kernels lie compiled beside their sources, told without loading numba.
+"""Locates the files with the compiled kernels.
 
-They are in machine code for one level of x86-64, so that any processor of the last ten years can use them. numba knows neither
-whether a compilation was interrupted, nor that a kernel is outdated when one that it calls from another file has changed: two
-files beside its own hold the fingerprint of the compilation that began there, and of the one that finished.
+The name of each file contains a fingerprint of the sources and the platform, so outdated or unsuitable code is never loaded. The
+build backend runs this file on its own, so it imports only the standard library.
 """
 
 import contextlib
 import fcntl
 import hashlib
 import os
+import platform
 import sys
 from collections.abc import Iterator
-from importlib.metadata import PackageNotFoundError, version
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Final
 
 LEVEL: Final = "x86-64-v3"
-FEATURES: Final = ("avx2", "bmi", "bmi2", "f16c", "fma", "lzcnt", "movbe")
-"""What that level means, in LLVM's words."""
-_SAID_BY_LINUX: Final = {"bmi": "bmi1", "lzcnt": "abm"}
+"""The instruction set that the kernels are compiled for if the processor supports it. Most x86-64 processors do."""
+OBJECT: Final = ".object"
+"""Suffix of the object file that the compiler writes."""
+LIBRARY: Final = ".library"
+"""Suffix of the shared library that is linked from the object file, if the machine has a linker."""
+_FEATURES: Final = ("abm", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe")
+"""Linux's names for the CPU features that LEVEL requires."""
 _HERE: Final = Path(__file__).parent
 _PYTHON: Final = f"py{sys.version_info.major}{sys.version_info.minor}"
-_BEGUN: Final = f"begun.{_PYTHON}"
-_FINISHED: Final = f"finished.{_PYTHON}"
 
 
 def available() -> bool:
-    """Whether loading the kernels is sure to take seconds, not the minutes of compiling them."""
-    try:
-        return not os.environ.get("NUMBA_CACHE_DIR") and _has_level() and is_finished(_HERE / "__pycache__", version("numba"))
-    except PackageNotFoundError:  # Installed without its metadata, as in a slim image.
-        return False
+    """Returns whether the kernels have been compiled for this machine."""
+    return bool(files())
 
 
-def fingerprint(numba_version: str) -> str:
-    """Differs whenever the machine code would."""
-    digest = hashlib.sha256(f"{_PYTHON} {numba_version} {_has_level()}".encode())
+def files() -> list[Path]:
+    """Returns the existing files with kernels for this machine, with the shared libraries first."""
+    name, places = stem(), _directories()
+    paths = (directory / f"{name}{suffix}" for suffix in (LIBRARY, OBJECT) for directory in places)
+    return [path for path in paths if os.path.isfile(path)]
+
+
+def stem() -> str:
+    """Returns the name of the files without their suffix."""
+    return _prefix() + fingerprint()
+
+
+def fingerprint() -> str:
+    """Returns a hash of everything that decides whether compiled kernels can be used.
+
+    The version of numba is left out, because the compiled kernels run without numba.
+    """
+    digest = hashlib.sha256(f"{EXTENSION_SUFFIXES[0]} {has_level()}".encode())
     for source in (*sorted(_HERE.glob("*.py")), *(_HERE.parent / name for name in ("columns.py", "constants.py", "warmup.py"))):
         digest.update(source.read_bytes())
     return digest.hexdigest()[:16]
 
 
-def is_finished(directory: Path, numba_version: str) -> bool:
+def has_level() -> bool:
+    """Returns whether this machine's processor supports LEVEL."""
     try:
-        return (directory / _FINISHED).read_text() == fingerprint(numba_version)
+        with Path("/proc/cpuinfo").open() as lines:
+            flags = next((line for line in lines if line.startswith("flags")), "").split()
     except OSError:
         return False
+    return all(feature in flags for feature in _FEATURES)
 
 
 @contextlib.contextmanager
-def compiling(directory: Path, numba_version: str) -> Iterator[None]:
-    """Around a compilation into `directory`: one process at a time, on top of nothing outdated. An interrupted one goes on."""
-    if not os.access(directory, os.W_OK):
-        yield
-        return
-    wanted = fingerprint(numba_version)
-    with (directory / _BEGUN).open("a+") as begun:
-        fcntl.flock(begun, fcntl.LOCK_EX)
-        begun.seek(0)
-        if begun.read() != wanted:
-            for outdated in (directory / _FINISHED, *directory.glob(f"*.{_PYTHON}.*nb[ic]")):
-                outdated.unlink(missing_ok=True)
-            begun.truncate(0)
-            begun.write(wanted)
-            begun.flush()
-        yield
-        if not is_finished(directory, numba_version):
-            (directory / _FINISHED).write_text(wanted)
+def compiling() -> Iterator[Path]:
+    """Locks the first writable directory for a compilation, deletes outdated kernels in it, and yields it.
+
+    Raises:
+        PermissionError: None of the directories is writable.
+    """
+    directory, current = _writable_directory(), stem()
+    with (directory / "compiling.lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for path in directory.glob(f"{_prefix()}*"):
+            if path.stem != current:
+                path.unlink(missing_ok=True)
+        yield directory
 
 
-def _has_level() -> bool:
-    try:
-        flags = Path("/proc/cpuinfo").read_text().partition("flags")[2].partition("\n")[0].split()
-    except OSError:
-        return False
-    return all(_SAID_BY_LINUX.get(feature, feature) in flags for feature in FEATURES)
+def _prefix() -> str:
+    """Returns the start of the file names. Machines that share a directory do not delete each other's kernels."""
+    return f"kernels-{_PYTHON}-{LEVEL if has_level() else platform.machine()}-"
+
+
+def _writable_directory() -> Path:
+    places = _directories()
+    for directory in places:
+        with contextlib.suppress(OSError):
+            directory.mkdir(parents=True, exist_ok=True)
+            if os.access(directory, os.W_OK):
+                return directory
+    raise PermissionError(
+        f"cannot store the compiled kernels in {' or '.join(map(str, places))}. Set NUMBA_CACHE_DIR to a writable directory"
+    )
+
+
+def _directories() -> list[Path]:
+    """Returns the directory that the operator chose, the one in the package, and the one in the user's cache, in that order."""
+    chosen = os.environ.get("NUMBA_CACHE_DIR")
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
+    own = Path("taskquorum", "kernels", fingerprint())
+    return [
+        *([Path(chosen).absolute() / own] if chosen else []),
+        _HERE / "__pycache__",
+        *([cache / own] if cache.is_absolute() else []),
+    ]

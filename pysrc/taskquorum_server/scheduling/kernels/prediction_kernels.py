@@ -1,4 +1,4 @@
-"""Durations of tasks: what is kept of each class, and how a prediction comes of it; `prediction.py` says by which model."""
+"""Keeps duration statistics for each class and computes predictions from them. `prediction.py` describes the model."""
 
 from __future__ import annotations
 
@@ -10,45 +10,47 @@ from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import F64, I64, Times
 from taskquorum_server.scheduling.kernels.jit import kernel
 
-# Cells of a tracker.
+# Column indexes of a "tracker", which is a row of duration statistics for one task class or task type.
 WEIGHT = 0
-"""Samples, faded."""
+"""Effective number of samples, in which older samples count less."""
 SAMPLES = 1
 SIZE = 2
-"""Mean ln size, and of the durations (µs) the mean ln t; then the sums of squares about them."""
+"""SIZE is the mean of ln(input size), and MEAN is the mean of ln(duration in µs). SIZE_SIZE, SIZE_TIME and TIME_TIME are the sums
+of squares and products of the deviations from these means.
+"""
 MEAN = 3
 SIZE_SIZE = 4
 SIZE_TIME = 5
 TIME_TIME = 6
 FACTOR = 7
-"""q of the bound of 90 %, and of the one of 95 %."""
+"""Number of standard deviations from the median to the p90 bound. LATE is the equivalent for the p95 bound."""
 LATE = 8
 LONGEST = 9
-"""Largest ln t."""
+"""Logarithm of the longest observed duration."""
 USUAL = 10
-"""How many of the class run at a time: a running mean, with none before the first."""
+"""Running mean of the number of concurrent attempts of the class. It starts at 0."""
 TRANSFER = 11
-"""Mean time (µs) that an attempt takes beside its run; see `learn`."""
+"""Mean time in µs that an attempt occupies its slot without running (see `learn`)."""
 CELLS = 12
 
-# Cells of `Predictor.seen`.
+# Indexes into `Predictor.seen`.
 JUDGED = 0
 COVERED = 1
 ERROR = 2
 """Sum of |ln(actual / predicted p50)|."""
 ASKED = 3
-"""How often the prediction of a class was asked for, and how often it was not the one that was kept."""
+"""Number of times that a class's prediction was requested. MADE counts how often it had to be recomputed."""
 MADE = 4
 SEEN = 5
 
 _NINE_OF_TEN = 1.2816
-"""Of normally distributed values, in standard deviations."""
+"""90th percentile of the standard normal distribution."""
 _FAR_BELOW, _FAR_ABOVE = -3.0, 5.0
 _HALVINGS = 16
 
 
 def trackers(rows: int) -> F64:
-    """Trackers that have seen nothing."""
+    """Returns `rows` rows of duration statistics that have no samples yet."""
     made = np.zeros((rows, CELLS))
     made[:, FACTOR] = k.QUANTILE_START
     made[:, LATE] = k.LATE_START
@@ -57,7 +59,9 @@ def trackers(rows: int) -> F64:
 
 @kernel
 def _take_in(row: F64, log: float, size: float, transfer: float, memory: float) -> None:
-    """Moves the moments by one duration; `size` 0 is one that was not told, `memory` what a sample weighs after the next."""
+    """Adds one log duration to the running means and sums of squares in `row`. `size` is ln(input size), or 0 if unknown. The
+    weight of the earlier samples is multiplied by `memory`.
+    """
     if row[SAMPLES] == 0:
         row[LONGEST] = log
     if row[SIZE] == 0.0:
@@ -80,7 +84,7 @@ def _take_in(row: F64, log: float, size: float, transfer: float, memory: float) 
 
 @kernel
 def _hazard(z: float) -> float:
-    """Density over survival of the normal distribution."""
+    """Returns the hazard function (density divided by survival) of the standard normal distribution."""
     if z > 6.0:
         return z + 1.0 / z
     return math.exp(-0.5 * z * z) / math.sqrt(2.0 * math.pi) / (0.5 * math.erfc(z / math.sqrt(2.0)))
@@ -88,14 +92,18 @@ def _hazard(z: float) -> float:
 
 @kernel
 def fit_duration(row: F64, running: float, elapsed_us: float, prior: float) -> tuple[float, float, float]:
-    """(μ, σ, β) of a tracker whose class has `running` tasks that run for `elapsed_us` on average; `prior` is μ where
-    nothing else is known."""
+    """Fits a log-normal distribution to the duration statistics in `row`. Returns its parameters μ and σ, and the exponent with
+    which the duration grows with the input size.
+
+    The class has `running` unfinished tasks, which have run for `elapsed_us` on average. `prior` is the value of μ without data.
+    """
     weight = row[WEIGHT]
     slope = min(k.SLOPE_MAX, max(0.0, (row[SIZE_TIME] + k.SLOPE_RIDGE * k.SLOPE_START) / (row[SIZE_SIZE] + k.SLOPE_RIDGE)))
     left = max(0.0, row[TIME_TIME] - 2.0 * slope * row[SIZE_TIME] + slope * slope * row[SIZE_SIZE])
     center = row[MEAN] if weight > 0.0 else prior
     spread = k.SPREAD_START
-    # Only what has piled up: as many as usually run are made up for by the long ones among those that ended.
+    # More running attempts than usual suggest that tasks have become slower, so the excess is included in the estimate. The usual
+    # number is left out, because the finished samples already include attempts that ran long.
     longer = max(0.0, running - row[USUAL]) if elapsed_us >= 1.0 else 0.0
     log = math.log(max(elapsed_us, 1.0))
     for _ in range(k.FIT_ROUNDS if longer > 0.0 else 1):
@@ -114,7 +122,7 @@ def fit_duration(row: F64, running: float, elapsed_us: float, prior: float) -> t
 
 @kernel
 def _beyond(z: float) -> float:
-    """What nine of ten of the normally distributed values above `z` do not exceed, by what nine of ten of all do not exceed."""
+    """Returns the p90 of a standard normal distribution truncated below at `z`, divided by the p90 without truncation."""
     if z < _FAR_BELOW:
         return 1.0
     share = (1.0 - k.QUANTILE) * math.erfc(min(z, _FAR_ABOVE) / math.sqrt(2.0))
@@ -130,13 +138,13 @@ def _beyond(z: float) -> float:
 
 @kernel
 def bound_width(row: F64, center: float, spread: float) -> float:
-    """The bound of 90 % in p50s."""
+    """Returns the p90 duration bound as a multiple of the median."""
     return math.exp(max(0.0, row[FACTOR] * _beyond((math.log(k.JUDGED_US) - center) / spread) * spread))
 
 
 @kernel
 def _prior(tracker: F64, whole: F64) -> float:
-    """μ of a class that has seen nothing."""
+    """Returns the mean log duration μ to assume for a class without samples."""
     if tracker[SAMPLES] > 0:
         return float(tracker[MEAN])
     return float(whole[MEAN]) if whole[SAMPLES] > 0 else math.log(k.DURATION_US)
@@ -146,8 +154,7 @@ def _prior(tracker: F64, whole: F64) -> float:
 def settle(
     classes: F64, types: F64, whole: F64, seen: F64, kind: I64, count: int, median: F64, late: F64, s: Times, now_us: int
 ) -> None:  # fmt: skip
-    """Writes what each of `count` classes is predicted to take now: those of which a task has ended since, and those that have
-    seen nothing."""
+    """Recomputes the predictions of the first `count` classes that have new samples or no samples at all."""
     seen[ASKED] += count
     for klass in range(count):
         row = classes[klass]
@@ -174,10 +181,11 @@ def learn(
     classes: F64, types: F64, whole: F64, seen: F64, kind: I64, s: Times, klass: I64, run_us: I64, size: F64, expected: I64,
     bound: I64, held: I64,
 ) -> None:  # fmt: skip
-    """Takes in attempts that ended, of which `expected` and `bound` (µs, 0 for unknown) were predicted at their start.
+    """Adds finished attempts to the duration statistics of their class, of their task type and of all tasks.
 
-    `held` is how long each had its place, in µs. What of that is not its run went by while the decision, the task and its inputs
-    travelled to the agent, and the result back: its transfer.
+    `expected` and `bound` are the median and p90 that were predicted when each attempt started (µs, 0 if unknown). `held` is how
+    long the attempt occupied its slot (µs). The difference between `held` and the run time is the transfer time, which is spent
+    sending the task and its inputs to the agent and the result back.
     """
     for i in range(klass.size):
         row = classes[klass[i]]

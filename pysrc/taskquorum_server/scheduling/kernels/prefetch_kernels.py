@@ -1,7 +1,8 @@
-"""What agents without room fetch ahead: where an attempt is about to end, and which task would have its place.
+"""Kernels for prefetching, which find agents that will soon have a free slot and choose a task for each to hold in advance.
 
-What always holds: a task that was fetched ahead waits outside the queue's heaps (GATHERED, without a gang), counts as waiting and
-leases nothing; `t.agent` names who has it, and `lent[agent]` its row. A row that says otherwise has gone on meanwhile.
+A prefetched task waits outside the queue's heaps, in state GATHERED and without a gang. It counts as waiting and leases no
+capacity. `t.agent` is the agent that holds it, and `lent[agent]` is its row. If that row no longer matches this description, the
+task has since started or left the queue and the `lent` entry is stale.
 """
 
 import math
@@ -39,14 +40,17 @@ from taskquorum_server.scheduling.kernels.queue_kernels import twin
 
 @inlined
 def _bin(run_us: float) -> int:
-    """Durations are told apart in steps of half an octave."""
+    """Returns the histogram bin of a duration. Each bin spans a factor of √2."""
     return min(int(2.0 * math.log2(max(run_us, 1.0))), k.AHEAD_BINS - 1)
 
 
 @kernel
 def learn(ended: F64, rates: F64, klass: I64, run_us: I64) -> None:
-    """Takes in attempts that ended, i64[n] each: how many of a class ended in which bin, f64[classes + 1, bins], the last row for
-    all classes together; and the rate, per µs, at which attempts that have come so far end there."""
+    """Adds finished attempts to the duration histograms and recomputes the hazard rates.
+
+    `ended` (f64[classes + 1, bins]) counts the attempts per class and bin, and its last row covers all classes. `rates` receives
+    the rate per µs at which attempts that have reached a bin finish in it.
+    """
     every = ended.shape[0] - 1
     for i in range(klass.size):
         at = _bin(float(run_us[i]))
@@ -70,7 +74,7 @@ def learn(ended: F64, rates: F64, klass: I64, run_us: I64) -> None:
 
 @inlined
 def _ends_soon(t: Tasks, ended: F64, rates: F64, row: int, now_us: int) -> float:
-    """The chance that an attempt that has run until now ends within AHEAD_US, by how long others of its class ran."""
+    """Returns the probability that a running attempt finishes within AHEAD_US, based on the durations of its class."""
     ran = float(max(1, now_us - t.since[row]))
     at = _bin(ran)
     klass = t.klass[row]
@@ -82,7 +86,7 @@ def _ends_soon(t: Tasks, ended: F64, rates: F64, row: int, now_us: int) -> float
         known = 0.0
         for other in range(at, k.AHEAD_BINS):
             known += ended[klass, other]
-    # Nobody has run so long: it goes on for a share of the time it has run.
+    # If too few attempts have run this long, assume that this one continues for a fraction of its run time so far.
     rate = rates[klass, at] if known >= k.SAMPLES_MIN else 1.0 / (k.OVERDUE * ran)
     return 1.0 - math.exp(-k.AHEAD_US * rate)
 
@@ -91,8 +95,11 @@ def _ends_soon(t: Tasks, ended: F64, rates: F64, row: int, now_us: int) -> float
 def ends_soon(
     t: Tasks, a: Agents, agents: int, now_us: int, able: I8, lent: I64, ended: F64, rates: F64, chances: F64, ending: I64
 ) -> int:
-    """Writes, for each agent that may fetch a task ahead, the chance that something ends there soon, and its likeliest task; 0
-    for the others. Returns how many agents have one."""
+    """Finds the attempt that is most likely to finish soon on each agent that may prefetch.
+
+    Writes the attempt's row to `ending` and its probability to `chances`, which is 0 for other agents. Returns the number of
+    agents that currently hold a prefetched task.
+    """
     count = 0
     for agent in range(agents):
         chances[agent] = 0.0
@@ -115,14 +122,18 @@ def ends_soon(
 
 @kernel
 def vacate(t: Tasks, c: Classes, a: Agents, rows: I64, times: int) -> None:
-    """Counts the places of tasks i64[n] as free (`times` −1), to see who would have them, and as taken again (1)."""
+    """Temporarily frees the capacity of the running tasks in `rows` (`times` = −1), so that the scheduler can choose the tasks
+    that will run after them. Calling it with `times` = 1 undoes this.
+    """
     for row in rows:
         book(c, a, t.klass[row], t.agent[row], times)
 
 
 @inlined
 def _fits_after_any(t: Tasks, c: Classes, a: Agents, new: int, agent: int) -> bool:
-    """Whether a task that leases from an agent beyond its room has room there whichever of the others ends first."""
+    """Returns whether task `new` will fit on the agent as soon as any one of the agent's other tasks finishes. The agent's used
+    capacity must already include `new`.
+    """
     row = a.tasks[agent]
     while row >= 0:
         for r in range(c.demand.shape[1]):
@@ -134,9 +145,11 @@ def _fits_after_any(t: Tasks, c: Classes, a: Agents, new: int, agent: int) -> bo
 
 @kernel
 def lend(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, rows: I64, agents: I64, lent: I64, now_us: int, kept: I8) -> None:
-    """Takes PENDING rows i64[n], placed where something is about to end, for fetched ahead by their agents. `kept` u8[n] is 0 for
-    those that must not be, which stay PENDING: what may not run twice, what asks for more than an agent, and what finds its
-    place in other ways, by preemption or by its deadline."""
+    """Turns PENDING tasks that were placed on capacity that is about to become free into prefetched tasks.
+
+    A task cannot be prefetched if it is not idempotent, belongs to a gang, or has a concurrency or rate limit, a deadline or a
+    high priority. Such a task stays PENDING, and its entry in `kept` (u8[n]) is set to 0.
+    """
     for i in range(rows.size):
         row, agent = rows[i], agents[i]
         plain = t.limit[row] == 0 and t.gang[row] == 0 and t.deadline[row] == 0 and t.priority[row] < k.AHEAD_PRIORITY
@@ -157,7 +170,9 @@ def lend(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, rows: I64, agents
 def lend_elsewhere(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, agents: int, row: int, agent: int, lent: I64, terms: I16
 ) -> bool:  # fmt: skip
-    """Gives what one agent has fetched ahead to another one, if that may have it; `terms` i16[1, TERMS] get its score there."""
+    """Moves a prefetched task to `agent` if that agent can run it, and writes its score terms there to `terms`
+    (i16[1, TERMS]).
+    """
     klass = t.klass[row]
     if m.value[match_row(c, a, m, q.cell, agents, klass), agent] < 0 or is_excluded(q.pool, t.excluded[row], agent):
         return False
@@ -180,7 +195,7 @@ def lend_elsewhere(
 
 @kernel
 def set_aside(t: Tasks, q: Queue, row: int, agent: int, lent: I64) -> None:
-    """A QUEUED row has been fetched ahead by an agent. The caller has made room for one more row."""
+    """Marks a QUEUED task as prefetched by an agent. The caller must ensure that there is room for one more task row."""
     new = twin(t, q, row)
     t.size[new], t.since[new] = t.size[row], t.since[row]
     t.state[new] = GATHERED
@@ -190,7 +205,7 @@ def set_aside(t: Tasks, q: Queue, row: int, agent: int, lent: I64) -> None:
 
 @kernel
 def first_in_line(t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, agents: int, lent: I64) -> int:
-    """Of the tasks fetched ahead that have room on some agent now, the one that has waited longest; −1 for none."""
+    """Returns the longest-waiting prefetched task that could start on some agent now, or −1."""
     best = -1
     for free in range(agents):
         if not a.placeable[free] or a.leased[free, 0] >= a.total[free, 0]:

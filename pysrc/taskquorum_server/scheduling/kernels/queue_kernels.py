@@ -1,7 +1,7 @@
-"""The ready queue: a table from task id to row, and what a delta of the log does to a row.
+"""Maintains the ready queue's table from task id to row, and updates the queue as tasks change in the replicated state.
 
-What always holds: a row is in the table exactly while its state is QUEUED, STALLED, PENDING or HELD. `rebuild` sweeps when
-dead rows outnumber live ones.
+A row is in the table exactly as long as its task is waiting, pending or assigned. `rebuild` frees the rows of removed tasks when
+they outnumber the rows in use.
 """
 
 import numpy as np
@@ -55,7 +55,7 @@ _MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
 _SHIFT = np.uint64(32)
 
 
-# ---- the table --------------------------------------------------------------------------------------------------
+# ---- Hash table of tasks ----
 
 
 @inlined
@@ -66,7 +66,7 @@ def _home(table: I64, hi: np.uint64, lo: np.uint64) -> int:
 
 @inlined
 def find(t: Tasks, table: I64, hi: np.uint64, lo: np.uint64) -> int:
-    """The row of a task id, −1 when it is not known."""
+    """Returns the row of a task id, or −1 if the task is unknown."""
     at = _home(table, hi, lo)
     while table[at] >= 0:
         row = table[at]
@@ -86,7 +86,7 @@ def table_insert(t: Tasks, table: I64, row: int) -> None:
 
 @inlined
 def table_remove(t: Tasks, table: I64, row: int) -> None:
-    """Takes a row out and moves later entries of its run back, so that no tombstones pile up."""
+    """Removes a row from the hash table by shifting later entries back, which avoids tombstones."""
     mask = table.size - 1
     at = _home(table, t.hi[row], t.lo[row])
     while table[at] != row:
@@ -102,7 +102,7 @@ def table_remove(t: Tasks, table: I64, row: int) -> None:
     table[hole] = -1
 
 
-# ---- rows -------------------------------------------------------------------------------------------------------
+# ---- Rows ----
 
 
 @inlined
@@ -121,8 +121,9 @@ def new_row(t: Tasks, q: Queue) -> int:
 
 @kernel
 def twin(t: Tasks, q: Queue, row: int) -> int:
-    """Takes a QUEUED row out of the middle of its heap: a copy of it, in no heap, which the table names from now. The old row
-    is DEAD."""
+    """Removes a QUEUED task from the middle of its heap by copying it to a new row, which it returns. The old
+    row becomes DEAD.
+    """
     new = new_row(t, q)
     t.hi[new], t.lo[new], t.klass[new], t.priority[new], t.tenant[new] = (
         t.hi[row],
@@ -144,7 +145,9 @@ def twin(t: Tasks, q: Queue, row: int) -> int:
 
 @inlined
 def _leave(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, row: int, run_us: int) -> None:
-    """Ends a row's present state: its lease is given back, a row that is in no heap is freed, a linked one becomes DEAD."""
+    """Removes a task and releases its lease. The row is freed, or marked DEAD if it is still linked in a heap or the stalled
+    list.
+    """
     table_remove(t, q.table, row)
     if q.cell[HARD_ROW] == row:
         q.cell[HARD_ROW] = -1
@@ -168,7 +171,7 @@ def _leave(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, row:
 
 @inlined
 def _wait(t: Tasks, q: Queue, g: Groups, s: Shares, row: int) -> None:
-    """A row waits from now, in the queue or for its gang."""
+    """Marks a task as waiting, either in the queue or for the rest of its gang."""
     count_queued(t, s, row)
     if t.gang[row] > 0:
         gather(t, q, g, row)
@@ -185,21 +188,22 @@ def _requeue(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, ro
 
 @kernel
 def requeue(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, rows: I64) -> None:
-    """PENDING decisions, i64[n], did not come true: back into the queue."""
+    """Returns PENDING tasks to the queue after their assignments failed."""
     for row in rows:
         _requeue(t, q, g, c, a, s, row)
 
 
-# ---- deltas -----------------------------------------------------------------------------------------------------
+# ---- Deltas ----
 
 
 @kernel
 def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, u: UnitCosts, d: Deltas, now_us: int) -> None:
-    """Brings the queue up to the log at cluster time `now_us`.
+    """Applies a batch of committed task changes (`d`) to the queue at cluster time `now_us`.
 
-    The caller has made room: n more task rows, every class, agent, tenant and unit known. A delta that repeats what is
-    known changes nothing, and none is refused: the log is right and this view follows. The feed does not tell the class,
-    unit and place of a row that leaves: they are written to `d` (class −1 when the task is not known).
+    The caller must have allocated a task row for each change, and rows for every class, agent, tenant and graph that they
+    mention. Changes are never rejected, because they are already committed, and a change that is already known has no effect. A
+    change that removes a task does not include the task's class, graph and position, so this function writes them to `d` for the
+    caller. The class is −1 for an unknown task.
     """
     for i in range(d.op.size):
         row = find(t, q.table, d.ids[i, 0], d.ids[i, 1])
@@ -208,7 +212,7 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                 _leave(t, q, g, c, a, s, row, 0)
             _wait(t, q, g, s, _enter(t, q, u, d, i))
         elif d.op[i] == OP_GONE:
-            # What an agent holds is not in the queue, so it cannot leave it: its end is told as freed.
+            # OP_GONE removes a waiting task. It is ignored for an assigned task, which is removed by OP_FREED instead.
             if row >= 0 and t.state[row] != HELD:
                 d.unit[i], d.second[i] = t.unit[row], t.second[row]
                 _leave(t, q, g, c, a, s, row, 0)
@@ -240,7 +244,8 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                     a.succeeded[d.agent[i]] += 1
                 else:
                     a.failed[d.agent[i]] += 1
-            # A task that is already queued again was released when it came back.
+            # Only free the capacity if the task still holds it on this agent. A task that is back in the queue has already freed
+            # it.
             if row >= 0 and (t.state[row] == HELD or t.state[row] == PENDING) and t.agent[row] == d.agent[i]:
                 _leave(t, q, g, c, a, s, row, int(np.int64(d.run_us[i])))
 
@@ -277,7 +282,7 @@ def _enter(t: Tasks, q: Queue, u: UnitCosts, d: Deltas, i: int) -> int:
 
 @kernel
 def expire(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, proposed_before_us: int) -> int:
-    """Takes back decisions proposed before a moment and never confirmed or refused; how many."""
+    """Requeues the assignments proposed before `proposed_before_us` that are still unconfirmed, and returns their number."""
     count = 0
     for row in range(q.cell[USED]):
         if t.state[row] == PENDING and t.since[row] < proposed_before_us:
@@ -288,7 +293,7 @@ def expire(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, prop
 
 @kernel
 def unstall(t: Tasks, q: Queue, g: Groups) -> None:
-    """Puts stalled tasks back into their heaps once capacity has appeared since they were set aside."""
+    """Puts STALLED tasks, which excluded every agent that had room, back in the queue if capacity has been freed since then."""
     if q.cell[STALLED_COUNT] == 0 or q.cell[STALLED_AT] == q.cell[CAPACITY]:
         return
     for i in range(q.cell[STALLED_COUNT]):
@@ -303,7 +308,9 @@ def unstall(t: Tasks, q: Queue, g: Groups) -> None:
 
 @kernel
 def rebuild(t: Tasks, q: Queue, g: Groups) -> None:
-    """Links every live row anew and frees the dead ones, for a larger table or after many removals from the middle."""
+    """Rebuilds the queue's hash table and heaps, and frees the rows of removed tasks. It is called after the arrays have grown or
+    many tasks have been removed.
+    """
     q.table[:] = -1
     forget_groups(q, g)
     q.cell[QUEUED_COUNT] = 0

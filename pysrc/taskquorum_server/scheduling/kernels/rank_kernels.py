@@ -1,8 +1,8 @@
-"""Graphs of tasks: upward ranks, list scheduling, and better orders for small graphs.
+"""Computes upward ranks and list schedules for task graphs, and searches for better orders of small graphs.
 
-A graph is arrays: `children_from` i32[n+1] and `children` i32[e] hold the children of node i at
-`children[children_from[i]:children_from[i+1]]`, `parents_from` and `parents` likewise. Durations are whole microseconds.
-Everything is deterministic: ties go to the larger out-degree, then to the lower node.
+A graph is stored in compressed sparse row form. With `children_from` i32[n+1] and `children` i32[e], the children of node i are
+`children[children_from[i]:children_from[i+1]]`. `parents_from` and `parents` work the same way. Durations are whole microseconds.
+All results are deterministic, because ties go to the larger out-degree and then to the lower node index.
 """
 
 import numpy as np
@@ -15,7 +15,7 @@ from taskquorum_server.scheduling.kernels.noise_kernels import noise
 
 @allocating
 def reversed_edges(n: int, children_from: I32, children: I32) -> tuple[I32, I32]:
-    """The same edges by their heads: (parents_from i32[n+1], parents i32[e])."""
+    """Returns the reversed edges as (`parents_from` i32[n+1], `parents` i32[e])."""
     parents_from = np.zeros(n + 1, np.int32)
     for child in children:
         parents_from[child + 1] += 1
@@ -32,7 +32,7 @@ def reversed_edges(n: int, children_from: I32, children: I32) -> tuple[I32, I32]
 
 @allocating
 def topological(n: int, children_from: I32, children: I32, parents_from: I32) -> I32:
-    """Nodes so that parents come before children; shorter than n when there is a cycle (Kahn, CACM 1962)."""
+    """Returns the nodes in topological order (Kahn, CACM 1962). The result has fewer than n nodes if the graph has a cycle."""
     open_parents = parents_from[1:] - parents_from[:-1]
     order = np.empty(n, np.int32)
     count = 0
@@ -55,9 +55,11 @@ def topological(n: int, children_from: I32, children: I32, parents_from: I32) ->
 
 @allocating
 def ranks(order: I32, children_from: I32, children: I32, duration: I64) -> I64:
-    """Upward rank of each node, its duration plus the largest rank of its children, in µs (rank_u of Topcuoglu, Hariri and Wu,
-    TPDS 13(3), 2002, where the transfer into a node is the same from whomever, and part of its duration): the length of the
-    critical path from it on."""
+    """Returns the upward rank of each node in µs, which is the length of the critical path that starts at the node.
+
+    The rank is the node's duration plus the largest rank of its children. This is rank_u of Topcuoglu, Hariri and Wu (TPDS 13(3),
+    2002), with the transfer time into a node assumed constant and included in its duration.
+    """
     rank = np.zeros(duration.size, np.int64)
     for i in range(order.size - 1, -1, -1):
         node = order[i]
@@ -91,7 +93,7 @@ def _put(heap: I32, size: int, node: int, key: I64, degree: I32) -> None:
 
 @kernel
 def _take(heap: I32, size: int, key: I64, degree: I32) -> int:
-    """Takes the first of `size` nodes out of the heap."""
+    """Removes and returns the first node of a heap with `size` nodes."""
     first = heap[0]
     last = heap[size - 1]
     at = 0
@@ -113,8 +115,10 @@ def _take(heap: I32, size: int, key: I64, degree: I32) -> int:
 def list_schedule(
     children_from: I32, children: I32, parents_from: I32, duration: I64, key: I64, degree: I32, slots: int, start: I64
 ) -> int:
-    """Starts the ready node with the lowest `key` whenever one of `slots` identical slots is free (Graham 1969). Fills `start`
-    i64[n]; the makespan in µs."""
+    """Simulates list scheduling on `slots` identical slots (Graham, 1969), always starting the ready node with the lowest `key`.
+
+    Writes the start times to `start` (i64[n]) and returns the makespan in µs.
+    """
     n = duration.size
     open_parents = parents_from[1:] - parents_from[:-1]
     ready = np.empty(n, np.int32)
@@ -161,12 +165,13 @@ def list_schedule(
 def plan(
     children_from: I32, children: I32, parents_from: I32, parents: I32, duration: I64, rank: I64, slots: int, work_max: int
 ) -> I64:
-    """Keys i64[n] for `list_schedule` (lower first) with a makespan no longer than that of the ranks.
+    """Searches for a task order that finishes a graph sooner than ordering by rank. Returns sort keys (i64[n]) for
+    `list_schedule`, which are never worse than the ranks.
 
-    Forward–backward improvement (Li and Willis, EJOR 56, 1992; Tormos and Lova, Annals of OR 102, 2001): schedule the
-    reversed graph by the ends of the last schedule, then the graph by the starts of that one, until nothing gets shorter;
-    begun anew from ranks with growing noise, until the lower bound max(critical path, work / slots) is reached or about
-    `work_max` nodes were scheduled.
+    It uses forward–backward improvement (Li and Willis, EJOR 56, 1992; Tormos and Lova, Annals of OR 102, 2001). That method
+    alternately schedules the reversed graph and the original graph, each in the order of the previous schedule, until the total
+    duration stops improving. It then restarts from ranks with more and more random noise. The search stops when it reaches the
+    lower bound max(critical path, total work / slots), or after scheduling about `work_max` nodes.
     """
     n = duration.size
     degree = children_from[1:] - children_from[:-1]
@@ -181,7 +186,7 @@ def plan(
     turn = 0
     while shortest > bound and work < work_max:
         if turn > 0:
-            # A thousandth of noise at first, and up to a quarter.
+            # Perturb the ranks with noise that grows with each restart, up to a quarter of the rank.
             spread = 1 + turn % k.PLAN_SPREADS
             for node in range(n):
                 key[node] = -(rank[node] + rank[node] * (noise(turn, node) >> 21) * spread // (1024 * 4 * k.PLAN_SPREADS))
@@ -193,7 +198,7 @@ def plan(
                 best = key.copy()
             back_key = -(start + duration)
             list_schedule(parents_from, parents, children_from, duration, back_key, back_degree, slots, back)
-            # What ends last in the reversed schedule starts first.
+            # The node that finishes last in the reversed schedule starts first.
             forward = -(back + duration)
             again = list_schedule(children_from, children, parents_from, duration, forward, degree, slots, start)
             work += 2 * n

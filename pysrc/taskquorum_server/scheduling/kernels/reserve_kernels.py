@@ -1,8 +1,8 @@
-"""A place kept for the task that is next but does not fit: when an agent will have room, and what may run there until then.
+"""Reserves an agent for the next task in line when that task does not fit yet, and decides what may run there meanwhile.
 
-EASY backfilling (Lifka, JSSPP 1995), with the reservation made anew in every slice for whoever is next then. Critical tasks
-and those whose deadline made them urgent keep theirs until they start, counted by the p90 of what runs there. One agent is
-reserved at a time; all others are open to everyone.
+This is EASY backfilling (Lifka, JSSPP 1995). Only one agent is reserved at a time. The reservation is normally made anew in every
+scheduling round, for the task that is then next in line. Critical tasks and tasks close to their deadline keep their reservation
+until they start. For them, the running tasks are assumed to take their p90 duration.
 """
 
 import numpy as np
@@ -27,8 +27,9 @@ from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
 
 @inlined
 def needs_reservation(demand: I64) -> bool:
-    """Whether small tasks could pass a task for ever: it asks for more than one slot or for a divisible resource. Whoever
-    asks for one slot alone gets the first that is free."""
+    """Returns whether a task needs several slots or any other resource. Without a reserved agent, such a task could wait forever,
+    because smaller tasks would take the capacity as soon as it becomes free.
+    """
     if demand[0] > 1:
         return True
     for r in range(1, demand.size):
@@ -39,13 +40,15 @@ def needs_reservation(demand: I64) -> bool:
 
 @inlined
 def is_hard(t: Tasks, row: int) -> bool:
-    """Whether a task keeps its reservation until it starts."""
+    """Returns whether an agent reserved for this task stays reserved until the task starts. That is the case for critical tasks
+    and for tasks close to their deadline.
+    """
     return lane_of(t.priority[row]) == CRITICAL or t.flags[row] & URGENT != 0
 
 
 @inlined
 def kept_for(t: Tasks, q: Queue) -> int:
-    """The task for which an earlier slice kept a place, −1 when it waits no more."""
+    """Returns the task for which an earlier scheduling round reserved an agent, or −1 if no such task is still queued."""
     if q.cell[HARD_ROW] >= 0 and t.state[q.cell[HARD_ROW]] != QUEUED:
         q.cell[HARD_ROW] = -1
     return q.cell[HARD_ROW]
@@ -53,8 +56,10 @@ def kept_for(t: Tasks, q: Queue) -> int:
 
 @kernel
 def predicted_end(t: Tasks, s: Shares, row: int, now_us: int, late: bool) -> int:
-    """When a running task is predicted to end, with `late` in nine of ten cases; one that is past that goes on for OVERDUE of
-    what it ran."""
+    """Returns the predicted finish time of a running task, using the p90 duration if `late` is set.
+
+    An overdue task is assumed to continue for the fraction OVERDUE of its run time so far.
+    """
     ends = t.ends[row]
     if late and t.expected[row] == 0:
         ends = t.since[row] + int(s.late[t.klass[row]])
@@ -67,7 +72,9 @@ def predicted_end(t: Tasks, s: Shares, row: int, now_us: int, late: bool) -> int
 def room_at(
     t: Tasks, c: Classes, a: Agents, s: Shares, demand: I64, agent: int, now_us: int, late: bool, extra: I64
 ) -> int:  # fmt: skip
-    """When `agent` is predicted to have room for `demand`, and in `extra` what it has left besides then; −1 for never."""
+    """Returns when `agent` is predicted to have room for `demand`, or −1 for never. `extra` receives the
+    capacity left over then.
+    """
     count = 0
     row = a.tasks[agent]
     while row >= 0:
@@ -83,7 +90,8 @@ def room_at(
     for r in range(demand.size):
         extra[r] = a.total[agent, r] - a.leased[agent, r] - demand[r]
     at = now_us
-    # Tasks that end together all give back before the moment is told.
+    # Go through the running tasks in order of predicted finish time until enough capacity is free. Tasks that finish at the same
+    # time are all counted, so that `extra` includes their capacity.
     for i in np.argsort(ends, kind="mergesort"):
         if ends[i] > at and extra.min() >= 0:
             break
@@ -98,8 +106,10 @@ def room_at(
 def reserve(
     t: Tasks, c: Classes, a: Agents, s: Shares, matches: I16, demand: I64, agents: int, now_us: int, late: bool, extra: I64
 ) -> tuple[int, int]:  # fmt: skip
-    """The agent that is the first to have room for `demand` among those that can ever take it, and when (µs); (−1, 0) when
-    none is predicted to. `extra` gets what the agent has left then. At most RESERVE_AGENTS are looked at, in row order."""
+    """Returns the eligible agent that will first have room for `demand` and the time in µs, or (−1, 0) if there is none.
+
+    `extra` receives the capacity that the agent will have left over. At most RESERVE_AGENTS agents are considered, in row order.
+    """
     best = -1
     best_at = 0
     looked = 0
@@ -120,7 +130,9 @@ def reserve(
 
 @inlined
 def may_pass(demand: I64, ends_us: float, reserved_at_us: int, extra: I64) -> bool:
-    """Whether a task may run on the reserved agent: it ends in time, or needs only what the reserved task leaves."""
+    """Returns whether a task may run on an agent that is reserved for another task without delaying that task. It must either
+    finish before the reserved start time, or fit in the capacity that the other task will leave free.
+    """
     if ends_us <= reserved_at_us:
         return True
     for r in range(demand.size):

@@ -1,10 +1,11 @@
-"""Who takes a task: the agents with the best and the second best score for it.
+"""Finds the best and second-best agent for a task, using cached scores.
 
-A score has a part by class, the match, and one that is the same for all classes of a form (`Classes.form`). The latter is kept
-from one decision to the next for the forms decided last, so that a placement changes one agent in a few rows, and a task costs
-one addition an agent. What always holds: after `follow` the parts add up to what `evaluate` would answer now. What is leased
-from an agent counts in `Agents.changed`, everything static in `Agents.version`; when it reports another load, or closes or
-opens, the fleet clears `Scores.seen`.
+A score has two parts. The match term depends on the task's class. The rest is the same for all classes with the same hard
+requirements (`Classes.form`), and is cached for those that were placed recently. After a placement, only the chosen agent has to
+be scored again, and choosing an agent costs one addition per agent. `follow` brings the cache up to date.
+
+An agent is scored again when `Agents.changed` shows that its leases have changed, and the whole cache is cleared when
+`Agents.version` changes. `Fleet` also clears `Scores.seen` when an agent reports a new load, or starts or stops accepting tasks.
 """
 
 import numpy as np
@@ -34,12 +35,12 @@ from taskquorum_server.scheduling.kernels.match_kernels import (
 )
 from taskquorum_server.scheduling.kernels.pair_kernels import BLOCK
 
-# ---- what is kept -------------------------------------------------------------------------------------------------
+# ---- Score cache ----
 
 
 @kernel
 def follow(c: Classes, a: Agents, m: Match, v: Scores, weights: I64, agents: int, spread: I64) -> None:
-    """Brings everything kept up to what has changed; `spread` i64[nodes] gets that score term."""
+    """Updates the score cache for all changes since the last call, and writes each node's spread term to `spread`."""
     same = v.cell[SCORED_VERSION] == a.version[0]
     for term in range(weights.size):
         same = same and v.weights[term] == weights[term]
@@ -62,7 +63,7 @@ def follow(c: Classes, a: Agents, m: Match, v: Scores, weights: I64, agents: int
 
 @inlined
 def follow_lease(c: Classes, a: Agents, m: Match, v: Scores, agents: int, agent: int, spread: I64) -> None:
-    """The same after a lease on one agent."""
+    """Updates the score cache after a new lease on one agent."""
     _score_agent(c, a, m, v, agent)
     node = a.node[agent]
     spread[node] = spread_of(a, node)
@@ -77,7 +78,7 @@ def _spread_node(nodes: I32, spread: I32, node: np.int32, worth: np.int32, agent
 
 @inlined
 def _score_agent(c: Classes, a: Agents, m: Match, v: Scores, agent: int) -> None:
-    """Scores one agent anew for every kept form."""
+    """Recomputes one agent's score in every row of the score cache."""
     v.seen[agent] = a.changed[agent]
     stand(a, agent, agent + 1, v.standings)
     for row in range(v.cell[SCORED_USED]):
@@ -89,7 +90,7 @@ def _score_agent(c: Classes, a: Agents, m: Match, v: Scores, agent: int) -> None
 
 @inlined
 def row_of(v: Scores, form: int) -> int:
-    """The row of `Scores.value` for a form, −1 when none is kept."""
+    """Returns the row of the score cache for task classes with the given `Classes.form`, or −1 if there is none."""
     v.cell[SCORED_ASKED] += 1
     for row in range(v.cell[SCORED_USED]):
         if v.form[row] == form:
@@ -99,8 +100,11 @@ def row_of(v: Scores, form: int) -> int:
 
 @kernel
 def _score_form(c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int) -> int:
-    """Scores the form of a class, whose static match is known, with every agent and keeps it; its row. The one made first makes
-    room."""
+    """Scores all agents for a task class and returns the score cache row that holds the result, evicting the oldest row if
+    necessary.
+
+    The class must be in the `Match` cache.
+    """
     row = v.cell[SCORED_NEXT]
     v.cell[SCORED_NEXT] = (row + 1) % v.form.size
     v.cell[SCORED_USED] = max(v.cell[SCORED_USED], row + 1)
@@ -110,15 +114,18 @@ def _score_form(c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: 
     return row
 
 
-# ---- a choice -----------------------------------------------------------------------------------------------------
+# ---- Choosing an agent ----
 
 
 @inlined
 def choose(
     q: Queue, c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int, excluded: int, closed: int
 ) -> tuple[int, int]:
-    """The agents with the best and the second best score for a class; at ties the tightest fit, then the lowest id; −1 when none
-    fits. `excluded` is where a list of agents begins in `Queue.pool`, `closed` an agent that may not be taken (−1: none)."""
+    """Returns the best and second-best agent for a class, each −1 if there is none. Ties go to the tightest fit, then the lowest
+    id.
+
+    `excluded` is the offset of a list of excluded agents in `Queue.pool`, and `closed` is one more agent to skip. Both may be −1.
+    """
     matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
     row = row_of(v, c.form[klass])
     if row < 0:
@@ -143,7 +150,7 @@ def _add_up(value: I32, matches: I16, spread: I32, weight: np.int32, agents: int
 
 @kernel
 def _best_two(total: I32, top: I32, standings: I64, rank: I64, agents: int) -> tuple[int, int]:
-    """The best and the second best of `total`, where the best is taken out."""
+    """Returns the agents with the two highest scores in `total`. The best score is overwritten with −1."""
     blocks = (agents + BLOCK - 1) // BLOCK
     for block in range(blocks):
         top[block] = _highest(total, block * BLOCK)
@@ -166,7 +173,7 @@ def _highest(total: I32, start: int) -> int:
 
 @inlined
 def _first(total: I32, top: I32, blocks: int, standings: I64, rank: I64) -> int:
-    """The agent with the highest score, −1 when there is none."""
+    """Returns the agent with the highest score, or −1 if no agent is eligible."""
     highest = top[0]
     for block in range(blocks):
         highest = max(highest, top[block])
@@ -187,7 +194,9 @@ def _first(total: I32, top: I32, blocks: int, standings: I64, rank: I64) -> int:
 
 @inlined
 def _find(total: I32, start: int, score: int) -> tuple[int, int]:
-    """Where a score stands first in a block, and how often: without a branch, so that it compiles to vector instructions."""
+    """Returns the first position of a score in a block and its number of occurrences. It is branch-free so that LLVM vectorises
+    it.
+    """
     first, count = np.int32(BLOCK), np.int32(0)
     for at in range(BLOCK):
         here = total[start + at] == score
@@ -198,7 +207,7 @@ def _find(total: I32, start: int, score: int) -> tuple[int, int]:
 
 @inlined
 def _yields(standings: I64, rank: I64, agent: int, other: int) -> bool:
-    """Whether `agent` comes after `other` of the same score."""
+    """Returns whether `agent` loses the tie-break against `other`, which has the same score."""
     if standings[agent, 6] != standings[other, 6]:
         return standings[agent, 6] > standings[other, 6]
     return rank[agent] > rank[other]

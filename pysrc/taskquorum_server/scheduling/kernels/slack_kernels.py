@@ -1,7 +1,8 @@
-"""Deadlines: a queued task that is running out of time is served as if it were one service class up.
+"""Moves a queued task up one service class when its deadline is at risk.
 
-Slack is what is left until the deadline after the p90 of the task and of what follows it in its graph. Below another p90 the
-task is urgent: one bad run would break the promise.
+A task's slack is the time until its deadline, minus the p90 durations of the task and of the tasks that must follow it in its
+graph. The task becomes urgent when its slack is less than its own p90 duration, because there would then be no time to retry a
+failed attempt.
 """
 
 from taskquorum_server.scheduling import constants as k
@@ -30,14 +31,14 @@ from taskquorum_server.scheduling.kernels.queue_kernels import twin
 
 @inlined
 def urgent_at(t: Tasks, s: Shares, row: int) -> int:
-    """When the slack of a task with a deadline falls below its own p90, in µs of cluster time."""
+    """Returns the cluster time (µs) at which a task with a deadline becomes urgent."""
     late = t.expected[row] if t.expected[row] > 0 else int(s.late[t.klass[row]])
     return t.deadline[row] - t.path[row] - 2 * late
 
 
 @inlined
 def raised(priority: int) -> int:
-    """The least priority of the service class above."""
+    """Returns the lowest priority of the next higher service class. A critical priority is returned unchanged."""
     lane = lane_of(priority)
     if lane == BATCH:
         return 5
@@ -48,13 +49,16 @@ def raised(priority: int) -> int:
 
 @kernel
 def promote(t: Tasks, q: Queue, g: Groups, s: Shares, now_us: int) -> int:
-    """Moves queued tasks that have become urgent one class up, once each; how many. The caller has made room for PROMOTED_MAX
-    more rows. SLACK_AT gets when to look again: predictions move, so at least once in SLACK_LOOK_US."""
+    """Promotes queued tasks that have become urgent by one service class, at most once each, and returns their number.
+
+    The caller must ensure that there is room for PROMOTED_MAX more rows. SLACK_AT is set to the time of the next check, which is
+    at most SLACK_LOOK_US away because the predictions change.
+    """
     count = 0
     waits = False
     soon = now_us + k.SLACK_LOOK_US
     for row in range(q.cell[USED]):
-        # A gang's members move with their leader, which no deadline of one of them may change.
+        # Gangs are never promoted, because the deadline of one member must not change the position of the whole gang.
         if t.state[row] != QUEUED or t.deadline[row] == 0 or t.flags[row] & URGENT or t.gang[row] > 0:
             continue
         waits = True

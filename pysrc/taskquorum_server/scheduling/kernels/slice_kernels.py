@@ -1,8 +1,8 @@
-"""Where the tasks of a slice run best together, once the order has said which of them are served.
+"""Improves the placement of a batch of tasks (a "slice") by assigning all of them to agents together.
 
-The greedy answer takes the best agent for each task in turn; here the slice is taken apart and put together again. What always
-holds: the same tasks are served; the new answer stands only when the slice scores higher in total, term by term as it is
-proposed; tasks with excluded agents or devices, and the agent that is kept for somebody, are left alone.
+The initial, greedy placement gives each task in turn its best agent. These kernels undo it and look for a better combination for
+the same tasks. The new placement is only used if its total score is higher. Tasks that exclude agents, use devices or were placed
+on an agent that is reserved for a waiting task are not moved.
 """
 
 import numpy as np
@@ -29,18 +29,20 @@ from taskquorum_server.scheduling.kernels.match_kernels import (
 
 _SCALE = k.SCALE
 
-# What a slice is, see `shape_of`.
+# Results of `shape_of`, which determine how the placement of a batch of tasks is optimised.
 SETTLED = 0
-"""The greedy answer stands: fewer than two kinds of tasks that could change places, or room for all where they want to be."""
+"""The greedy placement is final, because the movable tasks all have one class or did not compete for capacity."""
 UNIT_SLOTS = 1
 UNEQUAL = 2
 
 
 @kernel
 def shape_of(t: Tasks, c: Classes, a: Agents, rows: I64, chosen: I64, kept: int, picks: I64) -> tuple[int, int]:
-    """Which tasks of a slice could change places, by their position in it, into `picks` i64[n]; how many, and the slice's shape.
-    `kept` is the agent that is kept for somebody, −1 for none. As long as every agent taken has room for one more of the same,
-    nobody stood in another's way."""
+    """Finds the tasks of a batch that may be moved to another agent, and decides how to optimise their placement.
+
+    Writes their positions to `picks` (i64[n]). Returns their number and one of SETTLED (no improvement is possible), UNIT_SLOTS
+    (each task needs just one slot) and UNEQUAL (other sizes). `kept` is the agent that is reserved for a waiting task, or −1.
+    """
     count = 0
     shape = SETTLED
     unit = True
@@ -69,8 +71,10 @@ def shape_of(t: Tasks, c: Classes, a: Agents, rows: I64, chosen: I64, kept: int,
 def settle(
     t: Tasks, c: Classes, a: Agents, m: Match, weights: I64, rows: I64, picks: I64, count: int, chosen: I64, terms: I16
 ) -> int:
-    """Books the picked tasks on `chosen` i64[count] in the order served and writes their `terms` i16[count, TERMS]; the total
-    score, −1 (and nothing booked) when one does not fit."""
+    """Takes capacity for the tasks in `picks` on the agents in `chosen`, in order, and writes their score terms to `terms`.
+
+    Returns the total score. If any task does not fit, takes no capacity and returns −1.
+    """
     standings = np.zeros((a.epoch.size, k.TERMS + 1), np.int64)
     total = 0
     for i in range(count):
@@ -99,8 +103,9 @@ def settle(
 def score_classes(
     c: Classes, a: Agents, m: Match, cell: I64, weights: I64, agents: int, kept: int, klasses: I64, cost: I64
 ) -> None:
-    """What each class loses on each agent against a perfect score, as things stand, into `cost` i64[classes, agents]; −1 where
-    it does not fit."""
+    """Writes the cost of running each task class on each agent to `cost` (i64[classes, agents]). The cost is the highest possible
+    score minus the agent's score, or −1 if the class does not fit on the agent.
+    """
     standings = np.zeros((agents, k.TERMS + 1), np.int64)
     stand(a, 0, agents, standings)
     best = weights.sum() * _SCALE
@@ -116,7 +121,9 @@ def score_classes(
 
 @allocating
 def classes_of(t: Tasks, rows: I64, picks: I64, count: int, kind: I64) -> I64:
-    """The classes of the picked tasks, and for each task the place of its class among them, into `kind` i64[count]."""
+    """Returns the distinct classes of the tasks in `picks`. For each task, writes the index of its class in that result to `kind`
+    (i64[count]).
+    """
     found = np.empty(count, np.int64)
     classes = 0
     for i in range(count):
@@ -134,9 +141,12 @@ def classes_of(t: Tasks, rows: I64, picks: I64, count: int, kind: I64) -> I64:
 
 @allocating
 def _by_flow(c: Classes, a: Agents, weights: I64, klasses: I64, cost: I64, kind: I64, old: I64, new: I64) -> bool:
-    """The least cost into `new` i64[count]; tasks stay where they are (`old`) if that costs no more. An agent has a place for
-    each time that it holds the largest demands of all classes; each further task on it loses what its load and its node's take
-    from the score. False when there are too few places, or the search gave up."""
+    """Computes the cheapest placement with a min-cost flow and writes it to `new` (i64[count]).
+
+    A task stays on its `old` agent when that costs no more. To decide how many tasks an agent can take, every task is treated as
+    being as large as the largest. Each further task on the same agent costs more, because it lowers the agent's load and spread
+    scores. Returns False if the tasks do not all fit or the search reached its work limit.
+    """
     classes, agents = cost.shape
     largest = np.zeros(c.demand.shape[1], np.int64)
     for klass in klasses:
@@ -168,7 +178,7 @@ def _by_flow(c: Classes, a: Agents, weights: I64, klasses: I64, cost: I64, kind:
                 amount[old[i], at] -= 1
                 new[i] = old[i]
                 break
-    # The others take the places that are left, both in their order.
+    # Assign the remaining tasks to the remaining slots, in order.
     for agent in range(agents):
         for at in range(kinds[agent]):
             for i in range(kind.size):
@@ -180,7 +190,7 @@ def _by_flow(c: Classes, a: Agents, weights: I64, klasses: I64, cost: I64, kind:
 
 @kernel
 def take_out(t: Tasks, c: Classes, a: Agents, rows: I64, picks: I64, count: int, chosen: I64, old: I64) -> None:
-    """Takes the picked tasks off their agents, which are kept in `old` i64[count]."""
+    """Frees the capacity that the tasks in `picks` hold on their agents, and saves those agents in `old` (i64[count])."""
     for i in range(count):
         old[i] = chosen[picks[i]]
         book(c, a, t.klass[rows[picks[i]]], old[i], -1)
@@ -191,8 +201,11 @@ def put_back(
     t: Tasks, c: Classes, a: Agents, m: Match, weights: I64, rows: I64, picks: I64, count: int, old: I64, new: I64, chosen: I64,
     terms: I16,
 ) -> int:  # fmt: skip
-    """Books the better of two answers for tasks that were taken out, the old one at a tie; by how much the new one is better
-    (0: the old one stands). `chosen` and `terms` are those of the slice: the old answer counts as it was scored there."""
+    """Places the tasks that `take_out` removed on either their `old` or their `new` agents, whichever has the higher total score.
+
+    Returns the gain in score, which is 0 if the old placement is kept. Ties go to the old placement. Its score is read from
+    `terms`. If the new placement wins, `chosen` and `terms` are updated.
+    """
     before = 0
     for i in range(count):
         for term in range(k.TERMS):
@@ -221,8 +234,11 @@ def rematch(
     t: Tasks, c: Classes, a: Agents, m: Match, cell: I64, weights: I64, agents: int, kept: int, rows: I64, picks: I64, count: int,
     chosen: I64, terms: I16,
 ) -> int:  # fmt: skip
-    """Puts tasks where they score the most together; by how much that is more than before, −1 (and nothing moved) where they
-    do not fit as if all were as large as the largest."""
+    """Moves the tasks in `picks` to the agents that give the highest total score, and returns the gain in score.
+
+    Every task is treated as being as large as the largest. If they do not all fit at that size, nothing moves and the result is
+    -1.
+    """
     old = np.empty(count, np.int64)
     new = np.empty(count, np.int64)
     kind = np.empty(count, np.int64)

@@ -1,4 +1,4 @@
-"""`taskquorum demo`: agents index files and summarize them with a fake paid model, while a leader and an agent are killed."""
+"""The demo, in which agents index files and summarize them with a fake paid model while a leader and an agent are killed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from taskquorum_server.tools.demo.options import DemoOptions as DemoOptions
 
 
 def run_demo(options: DemoOptions) -> int:
-    """Runs it; 0 only when nothing was lost or paid twice and the result equals that of one process."""
+    """Runs the demo. Returns 0 only if nothing was lost or paid twice, and the results match a single-process run."""
     from taskquorum_server.tools.demo.drive import drive
 
     return drive(options)

@@ -1,4 +1,4 @@
-"""What the demo knows of its job, from the watch alone: pure, events in and answers out."""
+"""Tracks the state of the demo's job from watch events. It does no I/O."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ HELD = frozenset({"assigned", "running", "cancelling"})
 
 @dataclass(slots=True)
 class TaskView:
-    """A task as its newest event showed it."""
+    """The state of a task according to its latest event."""
 
     status: str
     agent: str | None = None
@@ -24,33 +24,33 @@ class TaskView:
 
 @dataclass(slots=True)
 class Victim:
-    """A task that a killed agent held, and when another one had it."""
+    """A task that the killed agent was running, and when and by which agent it was taken over."""
 
     task_id: str
     epoch: int
     elsewhere_at: float | None = None
     by: str | None = None
     finished_before: bool = False
-    """Its result was on its way when the agent was killed."""
+    """True if the task's result had already been sent when the agent was killed."""
 
 
 @dataclass(slots=True)
 class Board:
-    """Statuses of the job's tasks and the fate of a killed agent's ones."""
+    """The statuses of the job's tasks, and what happened to those of the killed agent."""
 
     ids: Mapping[str, str]
-    """Task id → name, the parent included."""
+    """Maps the id of each task, including the parent, to its name."""
     tasks: dict[str, TaskView] = field(default_factory=dict)
     history: list[tuple[float, int]] = field(default_factory=list)
-    """(time, tasks completed by then), one per completion."""
+    """One entry for each completion, with its time and the number of tasks completed so far."""
     victims: dict[str, Victim] = field(default_factory=dict)
     revoked: int = 0
     by_agent: Counter[str] = field(default_factory=Counter)
-    """Tasks completed per agent."""
+    """Number of tasks that each agent has completed."""
     _killed: str = ""
 
     def apply(self, event: WatchEvent, now: float) -> None:
-        """Takes one event; those of other tasks are ignored."""
+        """Updates the board from an event. Events of tasks outside the job are ignored."""
         if event.kind != "task" or event.id not in self.ids:
             return
         status = str(event.object.get("status") or event.type)
@@ -79,18 +79,18 @@ class Board:
             victim.elsewhere_at, victim.by = now, agent
 
     def killed(self, agent: str) -> None:
-        """An agent was killed: what it held now are its victims."""
+        """Records that an agent was killed, and marks the tasks that it holds as victims."""
         self._killed = agent
         for task_id, task in self.tasks.items():
             if task.status in HELD and task.agent == agent:
                 self.victims[task_id] = Victim(task_id, task.epoch)
 
     def victims_left(self) -> int:
-        """Victims that no other agent runs yet."""
+        """Returns the number of the killed agent's tasks that no other agent has taken over yet."""
         return sum(victim.elsewhere_at is None and not victim.finished_before for victim in self.victims.values())
 
     def holder(self, task_id: str) -> str | None:
-        """The agent that holds the task now."""
+        """Returns the agent that currently holds the task, or None."""
         task = self.tasks.get(task_id)
         return task.agent if task is not None and task.status in HELD else None
 
@@ -104,7 +104,7 @@ class Board:
 
 
 def percentile(values: Iterable[float], share: float) -> float | None:
-    """The value below which `share` (0..1) of them lie, by nearest rank; None of none."""
+    """Returns the nearest-rank percentile for a `share` between 0 and 1, or None if there are no values."""
     ranked = sorted(values)
     if not ranked:
         return None

@@ -1,4 +1,4 @@
-"""Which files the demo works on: chosen the same way every time."""
+"""Selects the files that the demo processes. The selection is deterministic."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ SUFFIXES = frozenset(
     {".py", ".txt", ".md", ".rst", ".c", ".h", ".cpp", ".hpp", ".rs", ".go", ".js", ".ts", ".java", ".toml", ".cfg"}
 )
 FILE_BYTES_MIN, FILE_BYTES_MAX = 512, 256 << 10
-"""Smaller and larger files are left out: the first say nothing, the second are mostly tables."""
+"""Files outside this range are skipped. Smaller ones have too little text, and larger ones are mostly tables."""
 CORPUS_BYTES_MAX = 64 << 20
-"""The choice ends here whatever the number of files."""
+"""Maximum total size of the selected files."""
 LOOKED_AT_MAX = 100_000
-"""Files looked at below the folder before the choice is made from those seen."""
+"""Maximum number of files to scan in the folder. The selection is made from those."""
 FILES_MIN = 2
 SKIPPED_FOLDERS = frozenset({"site-packages", "dist-packages", "__pycache__", "node_modules", "target"})
 
 
 class NoCorpus(TaskquorumError):
-    """The folder has too little to work on."""
+    """Raised when the folder has too few suitable files for the demo."""
 
 
 @dataclass(frozen=True, slots=True)
 class SourceFile:
-    """One input: read by the agents from `path`, which is checked against `sha256`."""
+    """An input file. Agents read it from `path`, and verify it against `sha256`."""
 
     name: str
     path: str
@@ -39,12 +39,12 @@ class SourceFile:
 
 
 def default_folder() -> Path:
-    """The library of the running Python."""
+    """Returns the folder of the running Python's standard library."""
     return Path(sysconfig.get_paths()["stdlib"])
 
 
 def choose(folder: Path, count: int) -> list[SourceFile]:
-    """At most `count` files, spread evenly over the folder in the order of their names."""
+    """Selects up to `count` files, evenly spaced in the folder's files sorted by name."""
     candidates = sorted(_candidates(folder))
     step = max(1.0, len(candidates) / count)
     chosen, total = [], 0
@@ -56,7 +56,10 @@ def choose(folder: Path, count: int) -> list[SourceFile]:
             break
         chosen.append(SourceFile(name, str(path), len(raw), hashlib.sha256(raw).hexdigest()))
     if len(chosen) < FILES_MIN:
-        raise NoCorpus(f"{folder} has fewer than {FILES_MIN} text or source files of {FILE_BYTES_MIN} to {FILE_BYTES_MAX} bytes")
+        raise NoCorpus(
+            f"{folder} has fewer than {FILES_MIN} text or source files of {FILE_BYTES_MIN} to {FILE_BYTES_MAX} bytes. "
+            "Choose another folder, or leave it out"
+        )
     return chosen
 
 

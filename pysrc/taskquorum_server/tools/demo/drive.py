@@ -1,7 +1,6 @@
-"""The course of the demo: start the fleet, submit, kill, watch it recover, compare.
+"""Runs the demo: starts a cluster, submits the job, kills processes, waits for recovery and checks the results.
 
-`Course` acts; what it learns goes into `Findings`, which the screen (screen.py) shows and the
-report (report.py) tells.
+`Course` records its observations in `Findings`, which `screen.py` displays and `report.py` writes to the report.
 """
 
 from __future__ import annotations
@@ -46,24 +45,26 @@ _ABLE = {
     "author": {"compare": 0.6, "write": 0.9},
 }
 AGENTS = tuple(AgentSpec(name, "taskquorum.demo.work:agent", able, slots=1, niceness=5) for name, able in _ABLE.items())
-"""Every capability is there twice, so that any one agent can be lost. One slot each: functions that only compute would take
-turns at their process's interpreter lock."""
+"""The demo's agents. At least two have each capability, so any one of them can be killed.
+
+Each has one slot, because CPU-bound functions in the same process would only compete for the GIL.
+"""
 JOB_S = 600.0
-"""The demo fails when the job takes longer."""
+"""Time limit for the whole job."""
 RECOVERY_S = 60.0
 LEADER_S = 0.2
-"""How often the leader is asked for."""
+"""Interval between requests for the current leader."""
 FETCH_AT_ONCE = 16
 PROBE_S, KILLS_PROBE_S = 0.1, 0.02
-"""Time between two writes of the probe. After a leader's death it says how exactly its recovery is known."""
+"""Interval between the probe's writes, without and with faults. It is the resolution of the measured recovery time."""
 
 
 class DemoFailed(TaskquorumError):
-    """The demo did not show what it should; the text says what was different."""
+    """Raised when the demo cannot continue, because something did not behave as expected."""
 
 
 def drive(options: DemoOptions) -> int:
-    """Runs the demo and returns its exit code; SIGTERM and Ctrl-C end every child process."""
+    """Runs the demo and returns its exit code. SIGTERM and Ctrl-C stop all child processes."""
     directory = options.data_dir or Path(tempfile.mkdtemp(prefix="taskquorum-demo-"))
     directory.mkdir(parents=True, exist_ok=True)
     keep = options.keep or options.data_dir is not None
@@ -91,7 +92,7 @@ async def _guarded(options: DemoOptions, directory: Path) -> int:
 
 
 class Course:
-    """One run."""
+    """One run of the demo."""
 
     def __init__(self, options: DemoOptions, fleet: Fleet) -> None:
         self.options = options
@@ -133,9 +134,10 @@ class Course:
     def _introduce(self, plan: Plan) -> None:
         self.findings.calls_needed = len(plan.summaries) * PARTS
         self.screen.write(
-            "taskquorum hands tasks to AI agents and keeps their work when processes die.",
-            f"Here agents index {len(plan.files)} files and summarize {len(plan.summaries)}, in {PARTS} paid model calls each.",
-            "The model's provider is a fake on this machine: no account, no real money.",
+            "taskquorum runs tasks on AI agents, and resumes them from their recorded steps when a process dies.",
+            f"In this demo, agents index {len(plan.files)} files and summarize {len(plan.summaries)} of them. Each summary "
+            f"takes {PARTS} paid model calls, one per step.",
+            "The model provider is a local fake, so you need no account and pay nothing.",
             "",
         )
 
@@ -178,7 +180,9 @@ class Course:
     async def _follow_end(self, job_id: str) -> None:
         state = await self.client.wait(job_id)
         if not state.succeeded:
-            raise DemoFailed(f"the job ended as {state.status}: {state.error}")
+            raise DemoFailed(
+                f"the job did not complete (status {state.status}): {state.error}. See the logs in {self.fleet.directory}/logs"
+            )
         self.findings.ended_at = time.monotonic()
         self.findings.changed()
 
@@ -190,15 +194,15 @@ class Course:
                 self.findings.changed()
             await asyncio.sleep(LEADER_S)
 
-    # ---- the two deaths -------------------------------------------------------------------------
+    # ---- killing the leader and an agent --------------------------------------------------------
 
     async def _play(self, plan: Plan) -> Submitted:
-        """From the submit to the end of the job."""
+        """Submits the job, kills the leader and an agent if faults are enabled, and waits for the job to finish."""
         findings = self.findings
         holds = []
         if self.options.faults:
             holds.append(self.provider.hold(calls_min=findings.calls_needed // 5))
-            # Late in a task, so that it has checkpoints to resume from.
+            # The agent is killed late in a task, so that the task has recorded steps to resume from.
             holds.append(self.provider.hold(calls_min=findings.calls_needed // 2, part_min=PARTS - 1))
         submitted = await self._submit(plan)
         self._helpers.append(asyncio.create_task(self._follow_job(submitted.revision)))
@@ -208,19 +212,21 @@ class Course:
             await self.fleet.nodes[killed].start()
             await self._kill_agent(holds[1])
         board = findings.board
-        await self._wait(findings.until(lambda: findings.ended_at and board.completed >= board.total), "the job's end")
+        await self._wait(findings.until(lambda: findings.ended_at and board.completed >= board.total), "the job to finish")
         findings.note("all tasks are done")
         return submitted
 
     async def _wait(self, awaited: Awaitable[T], what: str, timeout_s: float = JOB_S) -> T:
-        """Raises the error of a helper that fails meanwhile, and DemoFailed when the time runs out."""
+        """Waits for a result. Raises the error of any background task that fails meanwhile, or DemoFailed on timeout."""
         waiting = asyncio.ensure_future(awaited)
         pending: set[asyncio.Future[Any]] = {waiting, *self._helpers}
         try:
             while waiting in pending:
                 done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
                 if not done:
-                    raise DemoFailed(f"waited {timeout_s:.0f} s in vain for {what}")
+                    raise DemoFailed(
+                        f"timed out after {timeout_s:.0f} s while waiting for {what}. See the logs in {self.fleet.directory}/logs"
+                    )
                 for ended in done:
                     ended.result()
             return waiting.result()
@@ -236,10 +242,13 @@ class Course:
         self.findings.note(f"SIGKILL to the leader {leader}, with {counted(self.provider.in_flight, 'model call')} in flight")
         accepted_at = await self.probe.first_after(killed_at, RECOVERY_S)
         if accepted_at is None:
-            raise DemoFailed(f"no write was accepted within {RECOVERY_S:.0f} s after the leader was killed")
+            raise DemoFailed(
+                f"no write was accepted within {RECOVERY_S:.0f} s after the leader was killed. See the logs in "
+                f"{self.fleet.directory}/logs"
+            )
         self.findings.leader_recovery_s = accepted_at - killed_at
         self.findings.mark("writes accepted", accepted_at)
-        self.findings.note(f"another node leads after {self.findings.leader_recovery_s:.2f} s; restarting {leader}")
+        self.findings.note(f"a new leader accepted writes after {self.findings.leader_recovery_s:.2f} s; restarting {leader}")
         return leader
 
     async def _kill_agent(self, hold: Hold) -> None:
@@ -252,17 +261,22 @@ class Course:
         findings.killed_agent = name
         findings.calls_before_kill = [sent for sent in findings.ledger.requests if sent.task_id == call.task_id]
         findings.mark(f"{name} killed", killed_at)
-        findings.note(f"SIGKILL to the agent {name}: call {call.part} of {PARTS} is charged, not answered")
+        findings.note(f"SIGKILL to the agent {name}, while it waits for call {call.part} of {PARTS}, which is already charged")
         await self._wait(findings.until(lambda: board.victims_left() == 0), "another agent to take over", RECOVERY_S)
         moved = [victim.elsewhere_at for victim in board.victims.values() if victim.elsewhere_at is not None]
         if not moved:
-            raise DemoFailed(f"the task of {name} ended without another attempt")
+            raise DemoFailed(
+                f"the task of the killed agent {name} finished without another attempt, so no recovery was shown. Run the "
+                "demo again"
+            )
         findings.agent_recovery_s = max(moved) - killed_at
         findings.mark("its task runs elsewhere", max(moved))
-        findings.note(f"the agent {board.victims[call.task_id].by} takes over its task after {findings.agent_recovery_s:.2f} s")
+        recorded = counted(call.part - 1, "recorded step")
+        findings.note(f"the agent {board.victims[call.task_id].by} took over after {findings.agent_recovery_s:.2f} s")
+        findings.note(f"it replays {recorded} without calling the model, and continues with call {call.part}")
 
     async def _zombie(self) -> None:
-        """Sends again what the killed agent would send if it were a zombie: each must be refused."""
+        """Sends a late result on behalf of the killed agent, as if it were still alive. The cluster must reject it."""
         agent = self.findings.killed_agent
         for victim in self.findings.board.victims.values():
             if victim.finished_before:
@@ -273,14 +287,17 @@ class Course:
             except ConflictError:
                 self.findings.duplicates_refused += 1
             except ProblemError as error:
-                raise DemoFailed(f"a late completion was answered with {error}") from error
+                raise DemoFailed(
+                    f"the killed agent's late result should have been rejected with 409, but got {error}. Please report "
+                    "this as a bug"
+                ) from error
             else:
                 self.findings.duplicates_accepted += 1
 
-    # ---- the end --------------------------------------------------------------------------------
+    # ---- checking the results -------------------------------------------------------------------
 
     async def _fetch(self, submitted: Submitted) -> Mapping[str, Any]:
-        """Every task's result, by name; a task without one counts as lost."""
+        """Returns the result of every task by name, and counts a task without a result as lost."""
         limit = asyncio.Semaphore(FETCH_AT_ONCE)
         results: dict[str, Any] = {}
 
@@ -295,7 +312,7 @@ class Course:
         return results
 
     async def _settle(self) -> None:
-        """The node that was killed catches up, and all nodes report the same state."""
+        """Waits for the restarted node to catch up, and records the nodes' state hashes."""
         started = time.monotonic()
         for name in self.fleet.nodes:
             await self.fleet.ready(name)

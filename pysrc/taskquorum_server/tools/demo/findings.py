@@ -1,4 +1,4 @@
-"""What a run of the demo found out."""
+"""Collects the observations of a demo run, and decides whether it passed."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from taskquorum_server.tools.plural import counted
 T = TypeVar("T")
 
 NOTES_MAX = 100
-KEY_CAVEAT = "A provider without such keys charges a killed agent's call in flight twice."
+KEY_CAVEAT = "Without idempotency keys, a provider would charge twice for the one call that was in flight."
 
 
 @dataclass(slots=True)
 class Findings:
-    """Times are seconds of the monotonic clock, durations seconds."""
+    """The observations of one run. Times are from the monotonic clock, and both times and durations are in seconds."""
 
     folder: str = ""
     files: int = 0
@@ -29,27 +29,27 @@ class Findings:
     agents: dict[str, dict[str, float]] = field(default_factory=dict)
     leader: str | None = None
     tasks: int = 0
-    """Without their parent, which the board counts too."""
+    """Number of tasks in the job. Unlike the board's total, it does not include the parent task."""
     ledger: Ledger = field(default_factory=Ledger)
     calls_needed: int = 0
-    """Model calls of the job when nothing fails."""
+    """Number of model calls that the job needs if nothing fails."""
     calls_before_kill: list[Call] = field(default_factory=list)
-    """What the killed agent's unfinished task had requested."""
+    """The model calls that the killed agent's unfinished task had already made."""
     summaries: dict[str, str] = field(default_factory=dict)
-    """The model's last answer, by file."""
+    """The model's last reply for each file."""
     started_at: float = 0.0
     ended_at: float = 0.0
     killed_agent: str = ""
     leader_recovery_s: float | None = None
-    """Leader killed → first accepted write that was sent afterwards."""
+    """Time from killing the leader until the cluster accepted a write that was sent afterwards."""
     agent_recovery_s: float | None = None
-    """Agent killed → the last of its tasks runs elsewhere."""
+    """Time from killing the agent until all of its tasks were running on other agents."""
     rejoined_s: float | None = None
     lost: int = 0
     duplicates_refused: int = 0
     duplicates_accepted: int = 0
     different: list[str] | None = None
-    """Names of tasks whose result differs from the one process's; None before the comparison."""
+    """Names of the tasks whose result differs from a single-process run. It is None before the comparison."""
     local_s: float = 0.0
     result: Mapping[str, Any] = field(default_factory=dict)
     state_hash: Mapping[str, Any] = field(default_factory=dict)
@@ -60,27 +60,27 @@ class Findings:
     _change: asyncio.Event = field(default_factory=asyncio.Event)
 
     def note(self, text: str) -> None:
-        """A line for the screen."""
+        """Adds a line to the event log on the screen."""
         self.notes.append((time.monotonic() - self.began_at, text))
         del self.notes[:-NOTES_MAX]
 
     def mark(self, text: str, moment: float) -> None:
-        """A point in the report's chart."""
+        """Adds a labeled marker to the report's chart."""
         self.marks.append((moment - self.started_at, text))
 
     def changed(self) -> None:
-        """Something that `until` may wait for has changed."""
+        """Wakes up the callers of `until`, so that they check their conditions again."""
         self._change.set()
 
     async def until(self, reached: Callable[[], T | None]) -> T:
-        """Waits until `reached()` is true, looking at every change, and returns that value."""
+        """Waits until `reached()` returns a true value, and returns that value. It is called again after every change."""
         while not (value := reached()):
             self._change.clear()
             await self._change.wait()
         return value
 
     def elapsed(self) -> float:
-        """Of the job, up to now while it runs."""
+        """Returns the job's duration, or the time so far if it is still running."""
         if not self.started_at:
             return 0.0
         return (self.ended_at or time.monotonic()) - self.started_at
@@ -89,21 +89,21 @@ class Findings:
         value = percentile(self.write_latencies, 0.99)
         return None if value is None else value * 1000
 
-    def spared_by_checkpoints(self) -> int:
-        """Calls of the killed agent's task that its next attempt did not send again."""
+    def spared_by_steps(self) -> int:
+        """Returns the number of the killed agent's calls that the next attempt did not repeat."""
         return self.ledger.requested_once(self.calls_before_kill)
 
     def failures(self) -> list[str]:
-        """Each check that did not hold."""
+        """Returns a description of each check that failed."""
         ledger, charges = self.ledger, self.ledger.charges.total()
         checks = [
             (self.lost, f"{counted(self.lost, 'task')} lost"),
             (self.different is None, "results not compared"),
-            (self.different, f"wrong results of {', '.join((self.different or [])[:5])}"),
-            (self.duplicates_accepted, "a result of the dead agent was accepted"),
+            (self.different, f"wrong results for {', '.join((self.different or [])[:5])}"),
+            (self.duplicates_accepted, "a late result from the killed agent was accepted"),
             (ledger.paid_twice, f"{counted(ledger.paid_twice, 'call')} paid twice"),
             (charges != self.calls_needed, f"{counted(charges, 'charge')} for {counted(self.calls_needed, 'call')}"),
-            (ledger.repeated_after_checkpoint, f"{counted(ledger.repeated_after_checkpoint, 'checkpointed call')} sent again"),
+            (ledger.repeated_after_recorded, f"{counted(ledger.repeated_after_recorded, 'recorded call')} sent again"),
         ]
         return [text for failed, text in checks if failed]
 
@@ -116,7 +116,7 @@ class Findings:
         return f"The demo did NOT pass: {'; '.join(self.failures())}"
 
     def bill(self) -> list[tuple[int, str]]:
-        """The provider's count, and which mechanism spared what."""
+        """Returns the rows of the provider's bill, including the calls that steps and idempotency keys saved."""
         ledger = self.ledger
         rows = [
             (ledger.requests.total(), "requests received"),
@@ -124,12 +124,12 @@ class Findings:
             (ledger.paid_twice, "paid twice"),
         ]
         if self.killed_agent or ledger.answered_by_key:
-            rows.append((self.spared_by_checkpoints(), "not sent again: taskquorum's checkpoint had the answers"))
-            rows.append((ledger.answered_by_key, "sent again, but free: the provider knew the idempotency key"))
+            rows.append((self.spared_by_steps(), "not repeated: the new attempt read their results from recorded steps"))
+            rows.append((ledger.answered_by_key, "repeated but not charged: the provider recognized the idempotency key"))
         return rows
 
     def summary(self) -> dict[str, Any]:
-        """For `--json`; durations in seconds."""
+        """Returns the output for `--json`. Durations are in seconds."""
         board = self.board
         return {
             "passed": self.passed(),
@@ -156,14 +156,15 @@ class Findings:
                 "requests": self.ledger.requests.total(),
                 "charges": self.ledger.charges.total(),
                 "paid_twice": self.ledger.paid_twice,
-                "spared_by_checkpoints": self.spared_by_checkpoints(),
+                # The two fields with "checkpoint" in their names count steps. Scripts rely on the names.
+                "spared_by_checkpoints": self.spared_by_steps(),
                 "answered_by_key": self.ledger.answered_by_key,
-                "repeated_after_checkpoint": self.ledger.repeated_after_checkpoint,
+                "repeated_after_checkpoint": self.ledger.repeated_after_recorded,
             },
         }
 
     def lines(self) -> list[str]:
-        """The end of the demo, for people."""
+        """Returns the closing lines that the demo prints."""
         equal = self.tasks - len(self.different or [])
         return [
             "",
@@ -171,7 +172,7 @@ class Findings:
             *(f"{count:7}  {label}" for count, label in self.bill()),
             *([KEY_CAVEAT] if self.killed_agent else []),
             "",
-            f"{self.lost} of {self.tasks} tasks lost; {equal} results equal those of one undisturbed process.",
+            f"{self.lost} of {self.tasks} tasks were lost, and {equal} results match those of a single-process run.",
         ]
 
 

@@ -1,4 +1,4 @@
-"""What `taskquorum demo` is asked for."""
+"""The options of `taskquorum demo`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pathlib import Path
 @dataclass(frozen=True, slots=True)
 class DemoOptions:
     folder: Path | None = None
-    """None: the library of the Python that runs this."""
+    """The folder of input files. None selects Python's standard library."""
     files: int = 24
     report: Path = Path("report.html")
     data_dir: Path | None = None
     keep: bool = False
     json: bool = False
     faults: bool = True
-    """Kill a leader and an agent on the way."""
+    """Whether to kill the leader and an agent while the job is running."""

@@ -1,6 +1,6 @@
-"""The demo's job as a DAG, and the same job in one process.
+"""Defines the demo's job both as a graph of tasks and as a single-process computation.
 
-Both come from the same `Plan`, so that each task of the cluster has a local twin by its name.
+Both come from the same `Plan`, so each task's result can be compared with the local result of the same name.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from taskquorum.demo import model, text
 from taskquorum_server.tools.demo.corpus import SourceFile
 
 GROUP_FILES = 16
-"""Files merged by one task."""
+"""Number of files that one merge task combines."""
 SHARES = 8
-"""Tasks among which the comparison of all files is divided."""
+"""Number of tasks that share the work of comparing all files."""
 SUMMARIES_MAX = 24
-"""Files that the model summarizes; the others are only indexed, so that a large folder does not wait for the model."""
+"""Maximum number of files to summarize. The rest are only indexed, so that a large folder does not take too long."""
 NEEDS: dict[str, dict[str, float]] = {
     "summarize": {},
     "extract": {"read": 0.5, "language": 0.5},
@@ -30,38 +30,38 @@ NEEDS: dict[str, dict[str, float]] = {
     "similar": {"compare": 0.5},
     "report": {"write": 0.5},
 }
-"""The least level of a capability that each stage needs."""
+"""The minimum capability levels that each stage requires."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The files, and how the work on them is divided."""
+    """The input files, and how the work on them is divided into tasks."""
 
     files: Sequence[SourceFile]
     provider: str | None = None
-    """URL of the model; without one the job has no summaries."""
+    """The URL of the model provider. Without it, the job has no summaries."""
 
     @property
     def summaries(self) -> dict[str, SourceFile]:
-        """The file of each *summarize* task, by task name: spread evenly over all files."""
+        """The file of each `summarize` task, by task name. The files are evenly spaced over the input."""
         count = min(len(self.files), SUMMARIES_MAX) if self.provider else 0
         return {f"summarize-{number:02}": self.files[number * len(self.files) // count] for number in range(count)}
 
     @property
     def groups(self) -> list[Sequence[int]]:
-        """Positions of the files of each group."""
+        """The indexes of the files in each merge group."""
         positions = range(len(self.files))
         return [positions[at : at + GROUP_FILES] for at in range(0, len(positions), GROUP_FILES)]
 
     @property
     def shares(self) -> list[list[str]]:
-        """Names of the files that each *similar* task compares with all."""
+        """For each `similar` task, the names of the files that it compares with all other files."""
         names = [file.name for file in self.files]
         shares = [names[at::SHARES] for at in range(SHARES)]
         return [share for share in shares if share]
 
     def dag(self, label: str) -> Dag:
-        """The job: summaries, and beside them the index: per file extract; per group merge; idf; similar; report."""
+        """Returns the job's graph: the summaries, and the index stages extract, merge, idf, similar and report."""
         dag = Dag(labels={"demo": label})
 
         def add(name: str, data: Any, after: Sequence[str]) -> None:
@@ -84,7 +84,7 @@ class Plan:
         return dag
 
     def compute(self, on_result: Callable[[int], None] = lambda done: None) -> dict[str, Any]:
-        """All results by task name, computed here and now, one after the other."""
+        """Computes all results sequentially in this process, and returns them by task name."""
         results: dict[str, Any] = {}
 
         def keep(name: str, result: Any) -> Any:
@@ -109,5 +109,5 @@ class Plan:
 
 
 def canonical(value: Any) -> bytes:
-    """The bytes by which two results are compared."""
+    """Encodes a result with sorted keys, so that equal results have equal bytes."""
     return orjson.dumps(value, option=orjson.OPT_SORT_KEYS)

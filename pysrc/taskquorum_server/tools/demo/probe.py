@@ -1,7 +1,7 @@
-"""A steady stream of small writes beside the job: its p99, and how long the cluster took none.
+"""Sends a steady stream of small writes during the demo, to measure write latency and the length of an outage.
 
-Writes start on a fixed beat whether or not earlier ones were answered (an open loop), so a pause is
-seen by every write that should have been done in it.
+Writes are sent at a fixed rate without waiting for earlier responses (an open loop), so an outage delays every write that falls
+into it.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from taskquorum.errors import ProblemError
 IN_FLIGHT_MAX = 200
 ATTEMPT_S = 8.0
 WINDOW_S = 10.0
-"""`first_after` sees the writes of the last so many seconds."""
+"""How long completed writes are kept for `first_after`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """One acknowledged write, in seconds of the monotonic clock."""
+    """An acknowledged write, with its times from the monotonic clock."""
 
     sent_at: float
     done_at: float
 
 
 class Probe:
-    """Writes to all servers in turn until it is cancelled."""
+    """Sends writes to each server in turn."""
 
     def __init__(self, servers: Sequence[str], interval_s: float) -> None:
         self._links = [Link(server) for server in servers]
@@ -44,7 +44,7 @@ class Probe:
         self._accepted = asyncio.Condition()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Sends writes until it is cancelled."""
         flying: set[asyncio.Task[None]] = set()
         number = 0
         try:
@@ -79,7 +79,7 @@ class Probe:
             self._accepted.notify_all()
 
     async def first_after(self, moment: float, timeout_s: float) -> float | None:
-        """When the first write that was sent after `moment` was accepted; None when the time runs out."""
+        """Returns the time at which the first write sent after `moment` was accepted, or None on timeout."""
 
         def accepted() -> list[float]:
             return [write.done_at for write in self.recent if write.sent_at > moment]

@@ -1,8 +1,8 @@
-"""A fake model provider on loopback HTTP that charges for calls and keeps its own count.
+"""A fake model provider on a local HTTP port, which charges for calls and keeps its own records.
 
-What always holds: a request is charged when it arrives, whether or not its caller lives to read the answer, unless its
-`Idempotency-Key` was charged before. The ledger tells calls apart by task and part, never by key, so a missing or changed key
-shows as a call paid twice. Nothing here reads the cluster's state.
+A request is charged when it arrives, even if the caller dies before the response, unless its `Idempotency-Key` was charged
+before. The ledger identifies calls by task and part instead of by key, so a missing or changed key shows up as a call paid twice.
+The provider never reads the cluster's state.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from aiohttp import web
 from taskquorum.demo import model
 
 ANSWER_S = 0.2
-"""How long the model takes for an answer."""
+"""The simulated latency of a model call."""
 
 
 class Provider:
@@ -29,13 +29,13 @@ class Provider:
         self._answers: dict[str, str] = {}
         self._holds: list[Hold] = []
         self.in_flight = 0
-        """Requests that are not answered yet."""
+        """Number of requests that are waiting for their response."""
         application = web.Application()
         application.router.add_post("/v1/complete", self._complete)
         self._runner = web.AppRunner(application, access_log=None)
 
     async def start(self) -> str:
-        """Listens on a free port; returns the URL to call."""
+        """Starts listening on a free port, and returns the endpoint's URL."""
         await self._runner.setup()
         await web.TCPSite(self._runner, "127.0.0.1", 0).start()
         return f"http://127.0.0.1:{self._runner.addresses[0][1]}/v1/complete"
@@ -46,7 +46,10 @@ class Provider:
         await self._runner.cleanup()
 
     def hold(self, *, calls_min: int, part_min: int = 1) -> Hold:
-        """Delays one answer, so that a kill meets a call in flight on a machine of any speed."""
+        """Arranges for one response to be delayed until the returned `Hold` is released.
+
+        The demo can then kill a process while that call is in flight, however fast the machine is.
+        """
         self._holds.append(Hold(calls_min, part_min))
         return self._holds[-1]
 
@@ -72,12 +75,12 @@ class Provider:
 
 
 def idempotency_key(request: web.Request) -> str:
-    """Empty when the request has none."""
+    """Returns the request's idempotency key, or an empty string if it has none."""
     return request.headers.get("Idempotency-Key", "")
 
 
 class Call(NamedTuple):
-    """One step of a task, however often it is requested. Parts count from 1."""
+    """Identifies one step's model call, however often it is requested. Parts are numbered from 1."""
 
     task_id: str
     part: int
@@ -85,7 +88,9 @@ class Call(NamedTuple):
 
 @dataclass(slots=True)
 class Hold:
-    """Once `calls_min` calls have arrived, the first for `part_min` or a later part waits until `released` is set."""
+    """A request to delay one model call until `released` is set. It applies to the first call for step `part_min` or later that
+    arrives after `calls_min` calls.
+    """
 
     calls_min: int
     part_min: int
@@ -95,22 +100,24 @@ class Hold:
 
 @dataclass(slots=True)
 class Ledger:
-    """Requests and charges per call."""
+    """Counts the requests and the charges for each call."""
 
     requests: Counter[Call] = field(default_factory=Counter)
     charges: Counter[Call] = field(default_factory=Counter)
-    repeated_after_checkpoint: int = 0
-    """Requests for a part that its task had gone past. Each is a lost checkpoint, which keys would hide from the bill."""
+    repeated_after_recorded: int = 0
+    """Number of model calls that were sent again although their step had already been recorded. They are counted separately
+    because the provider does not charge for a repeated idempotency key.
+    """
 
     def record(self, call: Call, *, charged: bool) -> None:
-        self.repeated_after_checkpoint += Call(call.task_id, call.part + 1) in self.requests
+        self.repeated_after_recorded += Call(call.task_id, call.part + 1) in self.requests
         self.requests[call] += 1
         if charged:
             self.charges[call] += 1
 
     @property
     def paid_twice(self) -> int:
-        """Charges beyond the first of each call."""
+        """The number of charges beyond the first one for each call."""
         return self.charges.total() - len(self.charges)
 
     @property
@@ -118,5 +125,5 @@ class Ledger:
         return self.requests.total() - self.charges.total()
 
     def requested_once(self, calls: Collection[Call]) -> int:
-        """How many of them were never repeated."""
+        """Returns how many of the given calls were requested exactly once."""
         return sum(self.requests[call] == 1 for call in calls)

@@ -1,4 +1,4 @@
-"""`report.html`: what the demo computed and what it survived, in one file that needs nothing else."""
+"""Writes `report.html`, a self-contained page with the demo's results and the failures that it survived."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from taskquorum_server.tools.demo.findings import KEY_CAVEAT, Findings
 
 WIDTH, HEIGHT, MARGIN = 900, 290, 40
 TOP = 76
-"""Room above the chart for the marks' labels."""
+"""Height of the space above the chart for the markers' labels."""
 POINTS_MAX = 600
-"""Points of the chart's line; more completions are thinned out."""
+"""Maximum number of points in the chart's line. Longer histories are sampled."""
 LABEL_STEP = 14
 PAIRS_SHOWN = 25
 
@@ -42,10 +42,10 @@ svg{width:100%;height:auto}svg text{font:11px system-ui,sans-serif;fill:var(--so
 <div class="cards">$cards</div>
 <section><h2>The provider's own count</h2>$bill</section>
 <section><h2>What happened</h2>$notes</section>
-<section><h2>Tasks completed since the submit</h2>$chart</section>
-<section><h2>Who did the work</h2>$agents</section>
+<section><h2>Tasks completed over time</h2>$chart</section>
+<section><h2>Tasks completed by each agent</h2>$agents</section>
 <section><h2>The fake model's summaries</h2>$summaries</section>
-<section><h2>The most telling terms</h2>$terms</section>
+<section><h2>The most distinctive terms</h2>$terms</section>
 <section><h2>The most similar files</h2>$pairs</section>
 <section><h2>The most repetitive files</h2>$repetitive</section>
 </main></body></html>
@@ -53,12 +53,12 @@ svg{width:100%;height:auto}svg text{font:11px system-ui,sans-serif;fill:var(--so
 
 
 def write_report(path: Path, findings: Findings) -> None:
-    """Writes the page. Raises OSError when the place cannot be written."""
+    """Writes the report. Raises OSError if the path is not writable."""
     path.write_text(render(findings), encoding="utf-8")
 
 
 def render(findings: Findings) -> str:
-    """The page as text; everything that came from files or servers is escaped."""
+    """Returns the report as HTML. All text that came from files or servers is escaped."""
     result = findings.result
     intro = (
         f"Three nodes and {len(findings.agents)} agents indexed {findings.files} files ({findings.bytes / 1e6:.1f} MB) of "
@@ -72,7 +72,7 @@ def render(findings: Findings) -> str:
         intro=escape(intro),
         cards="".join(_cards(findings)),
         bill=_table(("calls", ""), findings.bill()) + (f"<p>{escape(KEY_CAVEAT)}</p>" if findings.killed_agent else ""),
-        summaries=_table(("file", "last answer"), list(findings.summaries.items())),
+        summaries=_table(("file", "last reply"), list(findings.summaries.items())),
         chart=_chart(findings),
         agents=_agents(findings),
         terms=_weighted(result.get("terms", [])),
@@ -90,16 +90,16 @@ def _cards(findings: Findings) -> list[str]:
     equal = findings.different == []
     p99 = findings.write_p99_ms()
     faults: list[tuple[str, str, bool | None]] = [
-        (_seconds(findings.leader_recovery_s), "leader killed → next accepted write", None),
-        (_seconds(findings.agent_recovery_s), "agent killed → its task runs elsewhere", None),
-        (str(findings.duplicates_refused), "late completions of the dead agent refused", findings.duplicates_accepted == 0),
+        (_seconds(findings.leader_recovery_s), "from killing the leader to the next accepted write", None),
+        (_seconds(findings.agent_recovery_s), "from killing the agent until its task ran elsewhere", None),
+        (str(findings.duplicates_refused), "late results from the killed agent rejected", findings.duplicates_accepted == 0),
     ]
     cards: list[tuple[str, str, bool | None]] = [
         (str(findings.ledger.paid_twice), "model calls paid twice", findings.ledger.paid_twice == 0),
         (str(findings.lost), "tasks lost", findings.lost == 0),
-        ("equal" if equal else "different", "compared with one process", equal),
+        ("equal" if equal else "different", "results, compared with a single-process run", equal),
         *(faults if findings.killed_agent else ()),
-        ("–" if p99 is None else f"{p99:.0f} ms", f"p99 of {len(findings.write_latencies)} writes beside the job", None),
+        ("–" if p99 is None else f"{p99:.0f} ms", f"p99 latency of {len(findings.write_latencies)} writes during the job", None),
     ]
     classes = {True: "card good", False: "card bad", None: "card"}
     return [
@@ -112,7 +112,7 @@ def _seconds(value: float | None) -> str:
 
 
 def _chart(findings: Findings) -> str:
-    """Completions as a line, the deaths and recoveries as marks."""
+    """Returns an SVG chart of completed tasks over time, with markers for the kills and recoveries."""
     history = findings.board.history[: findings.tasks]
     span = max(findings.elapsed(), 0.1)
     across, down = (WIDTH - 2 * MARGIN) / span, (HEIGHT - MARGIN - TOP) / max(findings.tasks, 1)

@@ -1,4 +1,4 @@
-"""The demo's live view: a line per event, and below them on a terminal a progress line that is redrawn in place."""
+"""Displays the demo as it runs: one line per event and, on a terminal, a progress bar below them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REDRAW_S = 0.1
 
 
 class Screen:
-    """Shows findings until it is left."""
+    """A context manager that displays the findings while it is open."""
 
     def __init__(self, findings: Findings, *, quiet: bool) -> None:
         self._findings = findings
@@ -37,11 +37,11 @@ class Screen:
             self._live.stop()
 
     def write(self, *lines: str, style: str | None = None) -> None:
-        """Lines that stay."""
+        """Prints permanent lines above the progress bar."""
         self._console.print("\n".join(lines), style=style, soft_wrap=True, emoji=False)
 
     async def run(self) -> None:
-        """Keeps the view fresh until cancelled."""
+        """Redraws the display until it is cancelled."""
         while True:
             self._show()
             await asyncio.sleep(REDRAW_S)

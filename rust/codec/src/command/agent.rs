@@ -1,4 +1,4 @@
-//! Agents: that they come, go and are drained, and what they report of the assignments they hold.
+//! Commands that register, remove and drain agents, and the reports that agents send about their tasks.
 
 use prost::Message;
 use serde::Deserialize;
@@ -6,42 +6,43 @@ use serde::Deserialize;
 use super::need::{Amount, Label};
 use crate::json;
 
-/// Registers an agent, or registers it again under a new `agent_epoch` (which keeps nothing).
+/// Registers an agent. Registering again gives it a new `agent_epoch` and takes back all of its tasks.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RegisterAgent {
     #[prost(string, tag = "1")]
     pub agent_id: String,
-    /// The node whose failure domain the agent shares.
+    /// The id of the cluster node that the agent is likely to fail together with, for example because they share a machine.
     #[prost(string, tag = "2")]
     pub node_id: String,
-    /// Sorted by name: dimension → level in basis points.
+    /// The agent's level in each capability, in basis points, sorted by name.
     #[prost(message, repeated, tag = "3")]
     #[serde(deserialize_with = "json::amounts")]
     pub capabilities: Vec<Amount>,
-    /// Sorted by name; `slots` is always there.
+    /// The agent's resources, sorted by name. Always includes `slots`.
     #[prost(message, repeated, tag = "4")]
     #[serde(default = "json::one_slot", deserialize_with = "json::resources")]
     pub resources: Vec<Amount>,
     #[prost(message, repeated, tag = "5")]
     #[serde(deserialize_with = "json::labels")]
     pub labels: Vec<Label>,
-    /// Empty: any type.
+    /// The task types that the agent accepts. An empty list accepts all types.
     #[prost(string, repeated, tag = "6")]
     pub task_types: Vec<String>,
     #[prost(string, tag = "7")]
     pub version: String,
-    /// The address the agent registered through.
+    /// The node through which the agent registered.
     #[prost(string, tag = "8")]
     pub via_node_id: String,
-    /// Tasks that it can keep beyond its room and begin by itself: 0, or 1.
+    /// Number of extra tasks (0 or 1) that the agent accepts while all its slots are busy. It starts such a task as soon as a
+    /// slot is free, without asking the server.
     #[prost(uint32, tag = "100")]
     pub prefetch: u32,
-    /// 16 random bytes of the agent's process, drawn anew after a fork; empty for an agent that does not say.
+    /// 16 random bytes that identify the agent's process and are regenerated after a fork. Empty if the agent does not send them.
     #[prost(bytes = "vec", tag = "101")]
     #[serde(deserialize_with = "json::hex")]
     pub process: Vec<u8>,
-    /// 16 random bytes of this registration, the same in its repeats; empty for an agent that does not say.
+    /// 16 random bytes that identify this registration across retries. Empty if the agent does not send them.
     #[prost(bytes = "vec", tag = "102")]
     #[serde(deserialize_with = "json::hex")]
     pub request: Vec<u8>,
@@ -54,7 +55,7 @@ pub struct LeaveAgent {
     pub agent_id: String,
 }
 
-/// What the policy has learned of the agent counts for nothing from here on.
+/// Discards the statistics that the scheduler has learned about an agent.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResetAgent {
@@ -67,26 +68,26 @@ pub struct ResetAgent {
 pub struct DrainAgent {
     #[prost(string, tag = "1")]
     pub agent_id: String,
-    /// False ends the drain.
+    /// True to start draining the agent, false to stop.
     #[prost(bool, tag = "2")]
     pub drain: bool,
 }
 
-/// Takes the agents of a node out of service until the drain is ended.
+/// Takes a node's agents out of service until the drain is cancelled.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DrainNode {
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// False ends the drain.
+    /// True to start draining the node, false to stop.
     #[prost(bool, tag = "2")]
     pub drain: bool,
-    /// From now, in cluster time: what still runs then goes back to the queue.
+    /// Milliseconds of cluster time after which tasks that are still running on the node's agents are requeued.
     #[prost(uint64, tag = "3")]
     pub deadline_ms: u64,
 }
 
-/// The agent holds the assignment: assigned → running.
+/// Reports that the agent has picked up its assignment, which changes the task from assigned to running.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Start {
@@ -109,19 +110,19 @@ pub struct Progress {
     pub epoch: u32,
     #[prost(string, tag = "3")]
     pub agent_id: String,
-    /// Basis points; absent leaves it.
+    /// The task's progress in basis points. If absent, the progress is unchanged.
     #[prost(uint32, optional, tag = "4")]
     pub progress_bp: Option<u32>,
     #[prost(string, tag = "5")]
     pub message: String,
-    /// JSON text that the next attempt starts from; absent leaves the last one.
+    /// The checkpoint from which the next attempt starts, as JSON. If absent, the previous checkpoint is kept.
     #[prost(bytes = "vec", optional, tag = "6")]
     #[serde(deserialize_with = "json::optional_raw")]
     pub checkpoint: Option<Vec<u8>>,
     #[prost(message, repeated, tag = "7")]
     pub log: Vec<LogLine>,
-    /// Position among the attempt's reports, from 1: one that is not newer than the last is passed over. 0 for an agent that
-    /// does not count them.
+    /// The sequence number of this progress report within the attempt, starting at 1, or 0 if the agent does not number its
+    /// reports. A numbered report is ignored unless its number is higher than that of the previous report.
     #[prost(uint64, tag = "8")]
     pub sequence: u64,
 }
@@ -147,7 +148,7 @@ pub struct Complete {
     pub epoch: u32,
     #[prost(string, tag = "3")]
     pub agent_id: String,
-    /// JSON text.
+    /// The task's result, as JSON.
     #[prost(bytes = "vec", tag = "4")]
     #[serde(default = "json::null", deserialize_with = "json::raw")]
     pub result: Vec<u8>,
@@ -156,18 +157,18 @@ pub struct Complete {
     pub cost: Vec<Amount>,
     #[prost(uint32, optional, tag = "6")]
     pub quality_bp: Option<u32>,
-    /// Keys that the attempt read, as it found them: the result rests on them.
+    /// The keys that the attempt read, with their revisions. The result is stale if any of them has changed.
     #[prost(message, repeated, tag = "20")]
     #[serde(deserialize_with = "json::key_reads")]
     pub reads: Vec<KeyRead>,
 }
 
-/// A key as an attempt read it.
+/// A key that an attempt read, and the revision that it saw.
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyRead {
     #[prost(string, tag = "1")]
     pub key: String,
-    /// 0: it did not exist.
+    /// The key's revision, or 0 if the key did not exist.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }

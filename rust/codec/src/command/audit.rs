@@ -1,22 +1,23 @@
-//! What operators do, on record.
+//! The command that adds an operator's action to the audit log.
 
 use prost::Message;
 use serde::Deserialize;
 
-/// Records a call that changed something for others, beside the command that it made. Texts beyond 255 bytes are cut.
+/// Records an administrative request in the audit log, in addition to the request's own command. Strings are truncated to 255
+/// bytes.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Audit {
-    /// Whose things were changed; "" for the cluster's own.
+    /// The tenant that was affected, or an empty string for a cluster-wide change.
     #[prost(string, tag = "1")]
     pub tenant: String,
-    /// Id of the token that was shown.
+    /// The id of the token that authenticated the request.
     #[prost(string, tag = "2")]
     pub by: String,
-    /// The call: `PUT /settings`.
+    /// The request's method and route, such as `PUT /settings`.
     #[prost(string, tag = "3")]
     pub action: String,
-    /// What it named: an id, or "".
+    /// The id of the object that the request named, or an empty string.
     #[prost(string, tag = "4")]
     pub subject: String,
     #[prost(string, tag = "5")]

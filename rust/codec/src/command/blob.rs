@@ -1,24 +1,24 @@
-//! Blobs: their bytes stay out of the log, which says that they exist and where they are.
+//! Commands on blobs. The log records that a blob exists and where its copies are, but never contains its bytes.
 
 use prost::{Enumeration, Message};
 use serde::Deserialize;
 
 use crate::json;
 
-/// A blob is about to be uploaded: it counts toward the tenant's limits from now on. One that exists is kept for longer.
+/// Announces a blob upload. The blob counts toward the tenant's limits from now on. If it already exists, its expiry is extended.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BeginBlob {
     #[prost(string, tag = "1")]
     pub tenant: String,
-    /// Hexadecimal, in lower case.
+    /// The blob's SHA-256 in lowercase hexadecimal.
     #[prost(string, tag = "2")]
     pub sha256: String,
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
 }
 
-/// One life of a blob: the same bytes that are uploaded again after their deletion are another one, with another file.
+/// Identifies one instance of a blob. If the same bytes are uploaded again after deletion, they get a new id and a new file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BlobId {
@@ -30,7 +30,7 @@ pub struct BlobId {
     pub create_revision: u64,
 }
 
-/// A node says what became of its copy.
+/// Reports the state of a node's copy of a blob.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ReportBlob {
@@ -47,12 +47,14 @@ pub struct ReportBlob {
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum BlobCopy {
-    /// The file is whole and synced on the node's disk.
+    /// The complete file has been synced to the node's disk.
     OnNode = 0,
-    /// The node's file is gone or damaged.
+    /// The node's file is missing or damaged.
     Missing = 1,
-    /// The bucket has confirmed it: no node keeps a file.
+    /// The object storage bucket has confirmed that it stores the blob, so no node needs to keep a file.
     InBucket = 2,
+    /// The object storage bucket has reported that it does not have the blob.
+    NotInBucket = 3,
 }
 
 impl BlobCopy {
@@ -61,6 +63,17 @@ impl BlobCopy {
             Self::OnNode => "on_node",
             Self::Missing => "missing",
             Self::InBucket => "in_bucket",
+            Self::NotInBucket => "not_in_bucket",
         }
     }
+}
+
+/// Deletes a blob that no stored value refers to, without waiting until it expires.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DeleteBlob {
+    #[prost(string, tag = "1")]
+    pub tenant: String,
+    #[prost(string, tag = "2")]
+    pub sha256: String,
 }

@@ -1,4 +1,4 @@
-//! Budgets and quotas: how much tasks may spend, and how fast.
+//! Commands on budgets, which limit how much tasks may spend, and quotas, which limit how fast.
 
 use prost::Message;
 use serde::Deserialize;
@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::{Amount, KeyCondition};
 use crate::json;
 
-/// Writes a budget's limits, whole. What is reserved and spent stays.
+/// Creates a budget or replaces all of its limits. The reserved and spent amounts are kept.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PutBudget {
@@ -14,14 +14,15 @@ pub struct PutBudget {
     pub tenant: String,
     #[prost(string, tag = "2")]
     pub id: String,
-    /// By unit, each at most once; money is in millionths.
+    /// The limit for each unit, with each unit listed at most once. Money is in millionths.
     #[prost(message, repeated, tag = "3")]
     #[serde(deserialize_with = "json::amounts")]
     pub limits: Vec<Amount>,
-    /// The budget that it is a part of, "" for none; it stays as it was at first.
+    /// The id of the parent budget, or an empty string for none. It cannot be changed later.
     #[prost(string, tag = "4")]
     pub parent: String,
-    /// When it is exhausted, tasks wait and its owner is asked; else they fail.
+    /// Decides what happens when the budget is exhausted. If true, its tasks wait and its owner is asked to raise the limit. If
+    /// false, the tasks fail.
     #[prost(bool, tag = "5")]
     pub asks: bool,
     #[prost(oneof = "KeyCondition", tags = "10, 11")]
@@ -39,7 +40,7 @@ pub struct DeleteBudget {
     pub condition: Option<KeyCondition>,
 }
 
-/// The owner's answer to an exhausted budget's question.
+/// The owner's answer to an exhausted budget's request for a higher limit.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AnswerBudget {
@@ -47,16 +48,18 @@ pub struct AnswerBudget {
     pub tenant: String,
     #[prost(string, tag = "2")]
     pub id: String,
-    /// Revision of the question; 0 for whichever is open.
+    /// Identifies which of the budget's requests for a higher limit is being answered, by the revision at which the request was
+    /// made. 0 means whichever request is open.
     #[prost(uint64, tag = "3")]
     pub question: u64,
-    /// Added to the limits. Without any, tasks that do not fit fail until the limits are written again.
+    /// Amounts to add to the budget's limits. An empty list declines the increase. Tasks that the budget cannot pay for then
+    /// fail, until its limits are next changed.
     #[prost(message, repeated, tag = "4")]
     #[serde(deserialize_with = "json::amounts")]
     pub raise_by: Vec<Amount>,
 }
 
-/// Writes what a provider allows, whole; 0 is no bound.
+/// Creates a quota or replaces all of its limits. A limit of 0 means unlimited.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PutQuota {
@@ -85,7 +88,7 @@ pub struct DeleteQuota {
     pub condition: Option<KeyCondition>,
 }
 
-/// The attempt needs more than was reserved for it: `cost` on top, or nothing.
+/// Increases a running attempt's budget reservation by `cost`. Rejected as a whole if the budget has no room.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Spend {

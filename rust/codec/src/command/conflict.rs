@@ -1,26 +1,26 @@
-//! Conflicts that an operator settles.
+//! The command with which an operator resolves a conflict.
 
 use prost::Message;
 use serde::Deserialize;
 
 use crate::json;
 
-/// An operator says who goes on, where a conflict is still open.
+/// Chooses the winner of an open conflict on behalf of an operator.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResolveConflict {
     #[prost(string, tag = "1")]
     pub tenant: String,
-    /// The conflict's id: the revision and the position at which it was recorded.
+    /// The revision at which the conflict was recorded. Together with `position`, it forms the conflict's id.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     #[prost(uint32, tag = "3")]
     pub position: u32,
-    /// 16 bytes: the party that goes on.
+    /// The 16-byte id of the task that wins.
     #[prost(bytes = "vec", tag = "4")]
     #[serde(deserialize_with = "json::id")]
     pub winner: Vec<u8>,
-    /// What becomes of the others.
+    /// The action to take on the tasks that lose.
     #[prost(enumeration = "super::Loser", tag = "5")]
     #[serde(deserialize_with = "json::named::<super::Loser, _>")]
     pub loser: i32,

@@ -1,4 +1,4 @@
-//! The operator's documents (tags 60–69 of [`super::Body`]): see [`crate::document`].
+//! Commands on configuration documents (tags 60–69 of [`super::Body`]). See [`crate::document`].
 
 use prost::{Enumeration, Message};
 use serde::Deserialize;
@@ -7,24 +7,24 @@ use super::{KeyCondition, Submit};
 use crate::document::DocumentKind;
 use crate::json;
 
-/// Writes a document whole.
+/// Creates or replaces a document.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PutDocument {
     #[prost(enumeration = "DocumentKind", tag = "1")]
     #[serde(deserialize_with = "json::document_kind")]
     pub kind: i32,
-    /// Templates and schedules belong to a tenant; all others have "".
+    /// The tenant of a template or schedule. Empty for all other kinds of document.
     #[prost(string, tag = "2")]
     pub tenant: String,
-    /// "" for the settings, of which there are one.
+    /// The document's name. Empty for the settings, because there is only one settings document.
     #[prost(string, tag = "3")]
     pub name: String,
-    /// A JSON object.
+    /// The document's content, as a JSON object.
     #[prost(bytes = "vec", tag = "4")]
     #[serde(deserialize_with = "json::raw")]
     pub value: Vec<u8>,
-    /// Schedules: wall time of the next firing; 0 for none.
+    /// For a schedule, the wall time at which it next fires, or 0 for never.
     #[prost(uint64, tag = "5")]
     pub next_wall_us: u64,
     #[prost(oneof = "KeyCondition", tags = "10, 11")]
@@ -45,7 +45,7 @@ pub struct DeleteDocument {
     pub condition: Option<KeyCondition>,
 }
 
-/// A schedule's due time has come: its task is submitted, and the next due time is set, together or not at all.
+/// Fires a schedule that is due. Submits its task and sets its next due time atomically.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FireSchedule {
@@ -53,35 +53,36 @@ pub struct FireSchedule {
     pub tenant: String,
     #[prost(string, tag = "2")]
     pub name: String,
-    /// The schedule as the proposer read it; another one is not fired.
+    /// The revision of the schedule that the proposer read. The command is rejected if the schedule has changed.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// The due time: only the one that is next fires, and so only once.
+    /// The scheduled time for which this command submits the task. It must equal the schedule's next due time, which prevents the
+    /// same run from being submitted twice.
     #[prost(uint64, tag = "4")]
     pub due_wall_us: u64,
-    /// The due time after it; 0 for none.
+    /// The time at which the schedule is due again after this run, or 0 if it never is.
     #[prost(uint64, tag = "5")]
     pub next_wall_us: u64,
     #[prost(enumeration = "Overlap", tag = "6")]
     #[serde(deserialize_with = "json::named::<Overlap, _>")]
     pub overlap: i32,
-    /// None for a due time that is passed over.
+    /// The task to submit, or `None` if this run of the schedule is skipped.
     #[prost(message, optional, tag = "7")]
     pub submit: Option<Submit>,
-    /// Why the due time submits nothing, if its task could not be made or was refused. An older release passes over it.
+    /// The reason that nothing is submitted, if the task could not be built or was rejected. Older releases ignore this field.
     #[prost(string, tag = "8")]
     pub error: String,
 }
 
-/// What becomes of a firing while the task of the last one has not ended.
+/// What a schedule does when it is due while its previous task has not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Overlap {
-    /// There is none.
+    /// No new task is submitted.
     Skip = 0,
-    /// Its task waits for the last one's end.
+    /// The new task waits until the previous one has ended.
     Queue = 1,
-    /// The last one's task is cancelled, and the new one waits until it has stopped.
+    /// The previous task is cancelled, and the new one waits until it has stopped.
     Cancel = 2,
 }

@@ -1,18 +1,18 @@
-//! Writes to the key-value store.
+//! Commands that write to the key-value store.
 
 use prost::{Message, Oneof};
 use serde::Deserialize;
 
 use crate::json;
 
-/// What must hold of a key before it is written.
+/// A precondition that a key must meet for a write to succeed.
 #[derive(Clone, PartialEq, Oneof, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyCondition {
-    /// `If-Match`: the key's revision.
+    /// The key must have this revision (`If-Match`).
     #[prost(uint64, tag = "10")]
     Revision(u64),
-    /// `If-None-Match: *`: the key does not exist (the value is ignored).
+    /// The key must not exist (`If-None-Match: *`). The boolean is ignored.
     #[prost(bool, tag = "11")]
     Absent(bool),
 }
@@ -24,11 +24,11 @@ pub struct PutKey {
     pub tenant: String,
     #[prost(string, tag = "2")]
     pub key: String,
-    /// JSON text.
+    /// The key's value, as JSON.
     #[prost(bytes = "vec", tag = "3")]
     #[serde(deserialize_with = "json::raw")]
     pub value: Vec<u8>,
-    /// The key goes when this lease ends; "" for a key that stays.
+    /// The id of a lease. The key is deleted when the lease ends. Empty for a permanent key.
     #[prost(string, tag = "4")]
     pub lease: String,
     #[prost(oneof = "KeyCondition", tags = "10, 11")]

@@ -1,25 +1,27 @@
-//! What only the leader proposes (tags 40–49 of [`super::Body`]): decisions of its policy, of its clock and of its checks.
+//! Commands that only the leader proposes (tags 40–49 of [`super::Body`]): scheduling decisions, timers and integrity checks.
 
 use prost::{Enumeration, Message};
 
-/// The policy's decision. A stale item is refused alone; the rest stands.
+/// The scheduler's assignments of tasks to agents. An assignment that is no longer valid is skipped without affecting the others.
 #[derive(Clone, PartialEq, Message)]
 pub struct Assign {
     #[prost(message, repeated, tag = "1")]
     pub items: Vec<Assignment>,
-    /// Agents that may be handed tasks of a type as soon as they are ready, without a decision for each.
+    /// For each task type, the agents that may be given tasks as soon as they are ready, without involving the scheduler.
     #[prost(message, repeated, tag = "2")]
     pub direct: Vec<DirectType>,
 }
 
-/// The agents that take tasks of a type directly, in the order in which they are asked; none withdraws the type.
+/// The agents to which new tasks of one type may be assigned without waiting for the scheduler, in order of preference. If the
+/// list is empty, all tasks of that type go through the scheduler.
 #[derive(Clone, PartialEq, Message)]
 pub struct DirectType {
     #[prost(string, tag = "1")]
     pub task_type: String,
     #[prost(message, repeated, tag = "2")]
     pub agents: Vec<DirectAgent>,
-    /// See `DirectRow`.
+    /// The scheduler has found that all tasks that were queued at or before this cluster time are interchangeable, so an agent
+    /// that becomes free can simply take the oldest. See `DirectRow`.
     #[prost(uint64, tag = "3")]
     pub alike_until_cluster_us: u64,
 }
@@ -28,7 +30,7 @@ pub struct DirectType {
 pub struct DirectAgent {
     #[prost(string, tag = "1")]
     pub agent_id: String,
-    /// The registration that the policy read.
+    /// The epoch of the agent's registration when the scheduler read it.
     #[prost(uint64, tag = "2")]
     pub agent_epoch: u64,
 }
@@ -37,28 +39,32 @@ pub struct DirectAgent {
 pub struct Assignment {
     #[prost(bytes = "vec", tag = "1")]
     pub task_id: Vec<u8>,
-    /// The task's epoch that the policy read.
+    /// The task's epoch when the scheduler read it.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
     #[prost(string, tag = "3")]
     pub agent_id: String,
     #[prost(uint64, tag = "4")]
     pub agent_epoch: u64,
-    /// Terms of the score in basis points, in the order of `Weights::in_order`; then those of `instead_of`.
+    /// The components of the score for which the scheduler chose this agent, in basis points and in the order of
+    /// `Weights::in_order`. The components for the runner-up agent (`instead_of`) follow them.
     #[prost(sint32, repeated, tag = "5")]
     pub terms: Vec<i32>,
-    /// The task runs already, under this epoch: the agent gets a clone of it, and the first to complete ends the other.
+    /// If true, the task is already running elsewhere, and this agent gets a speculative second copy of it. The result of
+    /// whichever copy completes first is used.
     #[prost(bool, tag = "6")]
     pub clone: bool,
-    /// The agent has no room: it gets the task to begin it once an attempt ends there. Until then the task stays in the queue.
+    /// If true, the agent is full and prefetches the task, starting it when one of its attempts ends. The task stays queued until
+    /// then.
     #[prost(bool, tag = "100")]
     pub ahead: bool,
-    /// The agent with the next best score; "" when no other could take it.
+    /// The agent with the second best score, or an empty string if no other agent could take the task.
     #[prost(string, tag = "10")]
     pub instead_of: String,
 }
 
-/// Takes attempts back, so that their tasks run elsewhere or others in their place. A stale item is passed over.
+/// Takes running tasks away from their agents, so that they can run elsewhere or make room for other tasks. Items that no longer
+/// match the task's current attempt are skipped.
 #[derive(Clone, PartialEq, Message)]
 pub struct Revoke {
     #[prost(message, repeated, tag = "1")]
@@ -69,7 +75,7 @@ pub struct Revoke {
 pub struct Revocation {
     #[prost(bytes = "vec", tag = "1")]
     pub task_id: Vec<u8>,
-    /// The attempt's epoch that the policy read.
+    /// The attempt's epoch when the scheduler read it.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
     #[prost(string, tag = "3")]
@@ -81,16 +87,17 @@ pub struct Revocation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum RevokeReason {
-    /// A task two or more service classes up needs the place.
+    /// A much more urgent task needs the agent's capacity. Its service class (a band of priorities) is at least two levels
+    /// higher.
     Preempted = 0,
-    /// It ends sooner on another agent, although something is lost by moving.
+    /// The task will finish sooner on another agent, even though moving it loses some work.
     Rebalanced = 1,
-    /// Its node is drained before it could end.
+    /// The agent's node will be drained before the attempt could finish.
     Drained = 2,
 }
 
 impl RevokeReason {
-    /// The reason as timelines and agents read it.
+    /// Returns the reason as it appears in timelines and in messages to agents.
     pub fn name(self) -> &'static str {
         match self {
             Self::Preempted => "preempted",
@@ -100,7 +107,7 @@ impl RevokeReason {
     }
 }
 
-/// Tasks that the policy no longer expects to be in time. A stale item is passed over.
+/// Reports the tasks that the scheduler now expects to miss their deadlines. Items that are out of date are skipped.
 #[derive(Clone, PartialEq, Message)]
 pub struct Forecast {
     #[prost(message, repeated, tag = "1")]
@@ -111,13 +118,13 @@ pub struct Forecast {
 pub struct LateTask {
     #[prost(bytes = "vec", tag = "1")]
     pub task_id: Vec<u8>,
-    /// The task's epoch that the policy read.
+    /// The task's epoch when the scheduler read it.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Until it has ended, at the earliest.
+    /// The minimum time until the task ends, in milliseconds.
     #[prost(uint64, tag = "3")]
     pub ends_in_ms: u64,
-    /// Until what follows it in its graph has ended too.
+    /// The minimum time until the task and all of its successors in the graph have ended, in milliseconds.
     #[prost(uint64, tag = "4")]
     pub graph_ends_in_ms: u64,
 }
@@ -125,18 +132,19 @@ pub struct LateTask {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ExpireReason {
-    /// `not_before` or a backoff has passed: delayed → ready.
+    /// The task's `not_before` time or backoff has passed, so it becomes ready.
     Delay = 0,
-    /// Not held in time after the hand-over.
+    /// The agent did not pick up its assignment in time.
     Unclaimed = 1,
     RunTimeout = 2,
-    /// `queue_ms`, `total_ms` or `deadline` has passed.
+    /// The task's `queue_ms`, `total_ms` or `deadline` has passed.
     Deadline = 3,
-    /// The grace of a cooperative cancel is over.
+    /// The grace period of a cancellation has ended.
     CancelGrace = 4,
-    /// Nobody has answered the task's question in time.
+    /// The task's question was not answered by its deadline.
     Input = 5,
-    /// It has run alone, or waited for it, for as long as that may last.
+    /// The task is suspected of crashing agents and must run alone on one. It has now run alone, or waited for an idle agent, for
+    /// the maximum time.
     Isolation = 6,
 }
 
@@ -153,12 +161,12 @@ pub struct Expire {
     pub shared: Vec<ExpiredShared>,
 }
 
-/// A shared row whose time has come ([`crate::row::SharedKind`]).
+/// Identifies a lease, lock, quota or similar object whose timer has expired. See [`crate::row::SharedKind`].
 #[derive(Clone, PartialEq, Message)]
 pub struct ExpiredShared {
     #[prost(uint32, tag = "1")]
     pub kind: u32,
-    /// Its key without the kind.
+    /// The row's key without the kind prefix.
     #[prost(bytes = "vec", tag = "2")]
     pub name: Vec<u8>,
 }
@@ -173,7 +181,7 @@ pub struct ExpiredTask {
     pub reason: i32,
 }
 
-/// An agent whose lease ran out at the leader.
+/// An agent whose lease has expired on the leader.
 #[derive(Clone, PartialEq, Message)]
 pub struct ExpiredAgent {
     #[prost(string, tag = "1")]
@@ -182,51 +190,54 @@ pub struct ExpiredAgent {
     pub agent_epoch: u64,
 }
 
-/// Forgets what is past its retention; ≤ 1,000 items an entry.
+/// Deletes data that has exceeded its retention limits. One entry holds at most 1,000 items.
 #[derive(Clone, PartialEq, Message)]
 pub struct Retention {
-    /// Ended tasks, 16 bytes each.
+    /// The 16-byte ids of the ended tasks to delete.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub task_ids: Vec<Vec<u8>>,
-    /// Keys of rows of the idempotency column family.
+    /// The row keys of the idempotency records to delete.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub idempotency_keys: Vec<Vec<u8>>,
-    /// Events below this revision, at most `events_max` of them, oldest first; 0 for none.
+    /// Delete up to `events_max` events below this revision, oldest first. 0 deletes none.
     #[prost(uint64, tag = "3")]
     pub events_below_revision: u64,
     #[prost(uint32, tag = "4")]
     pub events_max: u32,
-    /// Agents that were lost or left before the retention, as ids.
+    /// The ids of the agents to delete, which were lost or left longer ago than the retention period.
     #[prost(string, repeated, tag = "5")]
     pub agent_ids: Vec<String>,
-    /// Records of conflicts in which no task took part, as the names of their rows; those with tasks go with them.
+    /// The row names of the conflict records to delete. This covers only conflicts that involve no task, because the others are
+    /// deleted together with their tasks.
     #[prost(bytes = "vec", repeated, tag = "20")]
     pub conflicts: Vec<Vec<u8>>,
-    /// Records of what operators did, as the names of their rows.
+    /// The row names of the audit records to delete.
     #[prost(bytes = "vec", repeated, tag = "21")]
     pub audits: Vec<Vec<u8>>,
 }
 
-/// The leader's state hash at an index, for every replica to compare with its own.
+/// Publishes the leader's state hash at a log index, so that every replica can compare it with its own.
 #[derive(Clone, PartialEq, Message)]
 pub struct HashCheck {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// 16 bytes, big-endian.
+    /// The state hash, as 16 big-endian bytes.
     #[prost(bytes = "vec", tag = "2")]
     pub hash: Vec<u8>,
-    /// Not 0: every replica also recomputes its hash over all rows, as of this entry, under this number.
+    /// The id of a full verification, or 0 for none. If set, every replica also recomputes its state hash from all stored rows as
+    /// of this log entry, and reports the result with this id.
     #[prost(fixed64, tag = "3")]
     pub verify: u64,
 }
 
-/// Every member can apply what this version of the machine does: from here on all of them do.
+/// Raises the version of the state machine's behaviour, once every member of the cluster supports the new version. All later
+/// commands follow the new version's rules.
 #[derive(Clone, PartialEq, Message)]
 pub struct RaiseVersion {
     #[prost(uint32, tag = "1")]
     pub machine_version: u32,
 }
 
-/// Moves cluster time while nothing else is proposed.
+/// Advances cluster time while no other commands are being proposed.
 #[derive(Clone, PartialEq, Message)]
 pub struct ClockAdvance {}

@@ -1,9 +1,9 @@
-//! Leases on keys.
+//! Commands on leases, which delete their attached keys when they end.
 
 use prost::Message;
 use serde::Deserialize;
 
-/// Grants a lease. The same id again is refused unless the lease is the same.
+/// Grants a lease. Reusing an existing id is rejected unless the time to live is the same.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GrantLease {
@@ -15,7 +15,7 @@ pub struct GrantLease {
     pub ttl_ms: u64,
 }
 
-/// The lease begins anew.
+/// Restarts a lease's time to live.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RenewLease {
@@ -25,7 +25,7 @@ pub struct RenewLease {
     pub id: String,
 }
 
-/// The lease ends now, and its keys with it.
+/// Ends a lease immediately and deletes its keys.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RevokeLease {

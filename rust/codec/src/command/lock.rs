@@ -1,18 +1,18 @@
-//! Locks: asked for by an owner, renewed and released with the token of the grant.
+//! Commands on locks. An owner acquires a lock, then renews and releases it with the token that it was granted.
 
 use prost::{Enumeration, Message};
 use serde::Deserialize;
 
 use crate::json;
 
-/// Who holds a lock or wants it: a name of the client's choice, or a task's attempt.
+/// The holder or requester of a lock, identified either by a name that the client chooses or by a task's attempt.
 #[derive(Clone, PartialEq, Eq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LockOwner {
-    /// Empty for an attempt.
+    /// The owner's name. Empty if the owner is an attempt.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// 16 bytes; empty for a name.
+    /// The 16-byte id of the owning task. Empty if the owner has a name.
     #[prost(bytes = "vec", tag = "2")]
     #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
@@ -24,24 +24,40 @@ pub struct LockOwner {
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum LockOrder {
-    /// Behind all that asked before, with priority 0.
+    /// The request is queued in order of arrival, with priority 0.
     Fifo = 0,
-    /// Before all of a lower priority.
+    /// The request is queued ahead of all requests with a lower priority.
     Priority = 1,
 }
 
-/// What becomes of those that hold the lock when it is asked for.
+/// Decides whether a lock request can take the lock from its current holders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum LockPolicy {
-    /// They keep it; whoever would close a circle of owners that wait for each other is refused.
+    /// The holders keep the lock. A request that would cause a deadlock is rejected.
     Wait = 0,
-    /// Wound-wait: they lose it if all of them are younger than whoever asks, and are waited for otherwise.
+    /// Wound-wait: the holders lose the lock if all of them are younger than the requester. Otherwise the requester waits.
     Wound = 1,
 }
 
-/// Asks for a lock. Again by the same owner it answers with what the owner has, and keeps its place in the queue.
+/// How long a task keeps a lock that one of its attempts acquired and did not release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[repr(i32)]
+pub enum LockKeep {
+    /// The lock is released when the attempt ends.
+    Attempt = 0,
+    /// The lock is also kept while the task is suspended between attempts.
+    Waits = 1,
+    /// The lock is also kept after a failed or lost attempt, if the task is retried automatically.
+    Retries = 2,
+    /// The attempt asked to keep the lock, but its task is configured to release everything while it waits. The lock is therefore
+    /// released when the attempt ends.
+    Declined = 3,
+}
+
+/// Requests a lock. If the same owner asks again, it gets its existing grant or keeps its position in the queue.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AcquireLock {
@@ -51,27 +67,37 @@ pub struct AcquireLock {
     pub name: String,
     #[prost(message, optional, tag = "3")]
     pub owner: Option<LockOwner>,
-    /// 0, for attempts alone: as long as the attempt.
+    /// The lock's time to live. An attempt may pass 0 to hold the lock until the attempt ends.
     #[prost(uint64, tag = "4")]
     pub ttl_ms: u64,
-    /// How long the place in the queue is kept; 0 refuses instead of queueing.
+    /// How long the request stays in the queue. If 0, the request is rejected when the lock is not available.
     #[prost(uint64, tag = "5")]
     pub wait_ms: u64,
-    /// Held together with others that share it.
+    /// If true, the lock can be held at the same time as other shared holders.
     #[prost(bool, tag = "6")]
     pub shared: bool,
     #[prost(enumeration = "LockOrder", tag = "7")]
     #[serde(deserialize_with = "json::named::<LockOrder, _>")]
     pub order: i32,
-    /// −10..=10, for an owner with a name; an attempt has its task's.
+    /// The request's priority, from -10 to 10, if the lock owner is a named client. If the owner is a task, the task's own
+    /// priority is used instead.
     #[prost(sint32, tag = "8")]
     pub priority: i32,
     #[prost(enumeration = "LockPolicy", tag = "9")]
     #[serde(deserialize_with = "json::named::<LockPolicy, _>")]
     pub policy: i32,
+    /// Whether the task keeps the lock after the current attempt ends. This may be set only if the owner is a task and `ttl_ms`
+    /// is 0.
+    #[prost(enumeration = "LockKeep", tag = "10")]
+    #[serde(deserialize_with = "json::named::<LockKeep, _>")]
+    pub keep: i32,
+    /// True if the task is doing nothing except waiting for this lock. The server may then stop its attempt to free the agent's
+    /// slot, and run the task again when the lock is available.
+    #[prost(bool, tag = "11")]
+    pub yields: bool,
 }
 
-/// The holder has it for its whole time again.
+/// Restarts the time to live of a held lock.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RenewLock {
@@ -81,7 +107,7 @@ pub struct RenewLock {
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub token: u64,
-    /// Tells holders apart that share the lock since the same revision; else it may be absent.
+    /// Selects one of several shared holders that have the same token. Optional otherwise.
     #[prost(message, optional, tag = "4")]
     pub owner: Option<LockOwner>,
 }
@@ -95,12 +121,16 @@ pub struct ReleaseLock {
     pub name: String,
     #[prost(uint64, tag = "3")]
     pub token: u64,
-    /// As in [`RenewLock`].
+    /// Selects one of several shared holders that have the same token, as in [`RenewLock`].
     #[prost(message, optional, tag = "4")]
     pub owner: Option<LockOwner>,
+    /// If true, the task is leaving the code that the lock protects only temporarily, for example to be suspended. The lock then
+    /// stays reserved for the task, provided that it was acquired with the option to keep it.
+    #[prost(bool, tag = "5")]
+    pub keep: bool,
 }
 
-/// Whoever asked at this revision has gone without an answer: its place, or the lock if it has it by now, is free.
+/// Withdraws the lock request made at revision `asked`, because its client has gone. Releases the lock if it was already granted.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LeaveLock {

@@ -1,4 +1,4 @@
-//! What a task needs and what an agent has: levels of capabilities, amounts of resources, labels.
+//! Types that describe a task's requirements and an agent's capacity: capability levels, resource amounts and labels.
 
 use prost::Message;
 use serde::Deserialize;
@@ -8,15 +8,15 @@ use crate::json;
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Requirements {
-    /// Sorted by dimension, each at most once.
+    /// The required capabilities, sorted by dimension and without duplicates.
     #[prost(message, repeated, tag = "1")]
     #[serde(deserialize_with = "json::needs")]
     pub capabilities: Vec<CapabilityNeed>,
-    /// Sorted by name, each at most once; `slots` is always there (default 1).
+    /// The required resources, sorted by name and without duplicates. Always includes `slots`, which defaults to 1.
     #[prost(message, repeated, tag = "2")]
     #[serde(default = "json::one_slot", deserialize_with = "json::resources")]
     pub resources: Vec<Amount>,
-    /// Sorted by key: the agent must carry each of them; the value `a|b` is carried by `a` and by `b`.
+    /// The labels that the agent must have, sorted by key. A value of `a|b` matches either `a` or `b`.
     #[prost(message, repeated, tag = "3")]
     #[serde(deserialize_with = "json::labels")]
     pub labels: Vec<Label>,
@@ -26,10 +26,10 @@ pub struct Requirements {
 pub struct CapabilityNeed {
     #[prost(string, tag = "1")]
     pub dimension: String,
-    /// Hard minimum of the declared level in basis points; 0 is a preference only.
+    /// The minimum level that the agent must declare, in basis points. 0 makes the capability only a preference.
     #[prost(uint32, tag = "2")]
     pub min_bp: u32,
-    /// Weight of the match in thousandths.
+    /// The weight of this capability in the match score, in thousandths.
     #[prost(uint32, tag = "3")]
     pub weight_milli: u32,
 }

@@ -1,18 +1,18 @@
-//! Tasks that agents bid for.
+//! Commands and options for tasks that agents bid for.
 
 use prost::{Enumeration, Message};
 use serde::Deserialize;
 
 use crate::json;
 
-/// The task is put out to bid before it is assigned.
+/// Options that make agents bid for a task before it is assigned.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Negotiate {
     #[prost(enumeration = "Matter", tag = "1")]
     #[serde(deserialize_with = "json::named::<Matter, _>")]
     pub matter: i32,
-    /// How long agents have to answer a call, and the submitter to offer another deadline; 0 for the default.
+    /// Time that agents have to bid, and that the submitter has to offer another deadline. 0 selects the default.
     #[prost(uint64, tag = "2")]
     pub round_ms: u64,
     #[prost(enumeration = "Unwanted", tag = "3")]
@@ -20,21 +20,21 @@ pub struct Negotiate {
     pub unwanted: i32,
 }
 
-/// What is negotiated: it decides which bid is the best.
+/// The subject of a negotiation, which determines how the best bid is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Matter {
-    /// The cheapest bid that keeps the deadline; if none does, the submitter may offer another one.
+    /// The cheapest bid that meets the deadline wins. If none does, the submitter may offer another deadline.
     Deadline = 0,
-    /// The cheapest bid.
+    /// The cheapest bid wins.
     Capability = 1,
-    /// The bid that ends first: others wait to write the same.
+    /// The bid that promises the earliest finish wins. This is used when other tasks are waiting to write the same resource.
     Writes = 2,
 }
 
 impl Matter {
-    /// The name in the API.
+    /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Deadline => "deadline",
@@ -44,18 +44,18 @@ impl Matter {
     }
 }
 
-/// What becomes of a task that nobody bids for.
+/// What happens to a task that receives no bids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Unwanted {
-    /// The policy assigns it like any other.
+    /// The scheduler assigns the task normally.
     Queue = 0,
     Fail = 1,
 }
 
 impl Unwanted {
-    /// The name in the API.
+    /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
@@ -64,7 +64,7 @@ impl Unwanted {
     }
 }
 
-/// An agent's answers to calls. One that comes too late is passed over.
+/// An agent's responses to calls for bids. A bid that arrives too late is ignored.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PlaceBids {
@@ -84,24 +84,24 @@ pub struct Bid {
     pub task_id: Vec<u8>,
     #[prost(uint32, tag = "2")]
     pub round: u32,
-    /// In whatever unit the agents of a tenant agree on.
+    /// The price of the bid, in whatever unit the tenant's agents agree on.
     #[prost(uint64, tag = "3")]
     pub cost: u64,
-    /// From the award until it can start.
+    /// Time in milliseconds that the agent needs to start the task after it wins the bidding.
     #[prost(uint64, tag = "4")]
     pub start_ms: u64,
-    /// From its start until it has ended, in nine of ten cases.
+    /// The 90th percentile of the time that the agent expects the task to run.
     #[prost(uint64, tag = "5")]
     pub p90_ms: u64,
-    /// From now; afterwards the agent is bound to nothing.
+    /// How long the agent's bid remains valid, in milliseconds from now.
     #[prost(uint64, tag = "6")]
     pub valid_ms: u64,
-    /// Not empty: the agent does not want the task, or no longer wants what it was awarded.
+    /// If not empty, the reason that the agent declines to bid or gives back a task that it was awarded.
     #[prost(string, tag = "7")]
     pub refusal: String,
 }
 
-/// The submitter offers another deadline: the next round begins.
+/// Sets a new deadline for a task under negotiation, and starts the next round of bidding.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct OfferDeadline {

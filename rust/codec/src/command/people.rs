@@ -1,11 +1,11 @@
-//! Tasks that wait for people or signals, and what they are told.
+//! Commands that suspend a task until a person or a signal answers it, and that deliver those answers.
 
 use prost::Message;
 use serde::Deserialize;
 
 use crate::json;
 
-/// A running attempt ends here: its task waits for an answer, and nothing is held for it meanwhile.
+/// Ends a running attempt so that its task can wait for an answer without occupying an agent.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Suspend {
@@ -16,53 +16,61 @@ pub struct Suspend {
     pub epoch: u32,
     #[prost(string, tag = "3")]
     pub agent_id: String,
-    /// What the answer is kept under; a signal's is the signal's name.
+    /// The name under which the answer is stored. For a signal, this is the signal's name.
     #[prost(string, tag = "4")]
     pub name: String,
-    /// For people; may be empty where a signal is waited for.
+    /// The question to show to people. May be empty when waiting for a signal.
     #[prost(string, tag = "5")]
     pub prompt: String,
-    /// JSON text that the edge checks answers against; empty for any answer.
+    /// The JSON schema against which the HTTP layer validates answers. If empty, any answer is accepted.
     #[prost(bytes = "vec", tag = "6")]
     #[serde(deserialize_with = "json::raw")]
     pub schema: Vec<u8>,
-    /// Wall time; 0 for none. Without an answer by then the task fails, or goes on with `otherwise`.
+    /// The wall time at which an unanswered task fails or continues with `otherwise`. 0 means no deadline.
     #[prost(uint64, tag = "7")]
     pub deadline_wall_us: u64,
-    /// JSON text.
+    /// The default answer to use when the deadline passes, as JSON.
     #[prost(bytes = "vec", optional, tag = "8")]
     #[serde(deserialize_with = "json::present_raw")]
     pub otherwise: Option<Vec<u8>>,
-    /// Empty for none: then only people answer.
+    /// The name of the signal that can answer the question. If empty, only people can answer.
     #[prost(string, tag = "9")]
     pub signal: String,
-    /// As in [`super::Progress`].
+    /// A checkpoint to save, as in [`super::Progress`].
     #[prost(bytes = "vec", optional, tag = "10")]
     #[serde(deserialize_with = "json::optional_raw")]
     pub checkpoint: Option<Vec<u8>>,
-    /// As in [`super::Complete`].
+    /// The cost of the attempt, as in [`super::Complete`].
     #[prost(message, repeated, tag = "11")]
     #[serde(deserialize_with = "json::amounts")]
     pub cost: Vec<super::Amount>,
 }
 
-/// The answer that a task waits for.
+/// Answers the question that a task is waiting on.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GiveInput {
     #[prost(bytes = "vec", tag = "1")]
     #[serde(deserialize_with = "json::id")]
     pub task_id: Vec<u8>,
-    /// The task's epoch when the answer was checked: a later question is another one.
+    /// The task's epoch at the time when the answer was validated. The answer is rejected if the epoch has changed, because the
+    /// task may be asking a different question by then.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// JSON text.
+    /// The answer, as JSON.
     #[prost(bytes = "vec", tag = "3")]
     #[serde(deserialize_with = "json::raw")]
     pub value: Vec<u8>,
+    /// The id of the question being answered, if the task recorded the question as a step. `epoch` is then ignored. 0 means the
+    /// question that the task asked with a [`Suspend`] command.
+    #[prost(uint32, tag = "4")]
+    pub question: u32,
+    /// True if the client did not specify a question and the HTTP layer chose this one.
+    #[prost(bool, tag = "5")]
+    pub is_unnamed: bool,
 }
 
-/// Answers every task that waits for the signal, and those that will within a day.
+/// Sends a signal to every task of the tenant that is waiting for it now or starts waiting within a day.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SendSignal {
@@ -70,7 +78,7 @@ pub struct SendSignal {
     pub tenant: String,
     #[prost(string, tag = "2")]
     pub name: String,
-    /// JSON text.
+    /// The signal's value, as JSON.
     #[prost(bytes = "vec", tag = "3")]
     #[serde(deserialize_with = "json::raw")]
     pub value: Vec<u8>,

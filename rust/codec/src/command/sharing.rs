@@ -1,43 +1,48 @@
-//! What a task shares with others: what it reads and writes, what it may spend, and what to do where tasks clash.
+//! The resources that a task shares with others (claims, budget and quotas), and the rules for resolving conflicts over them.
 
 use prost::{Enumeration, Message};
 use serde::Deserialize;
 
-use super::Negotiate;
+use super::{Amount, Negotiate};
 use crate::json;
 
-/// Absent for a task that shares nothing, which costs nothing then.
+/// The shared resources that a task uses: the resources that it reads and writes, its budget and its quotas. This is absent if
+/// the task uses none, so that such tasks have no overhead.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sharing {
-    /// Patterns over free resource names, `*` for any part; `state/<key>` names a key.
+    /// Patterns for the resources that the task reads. Names are arbitrary, `*` is a wildcard, and `state/<key>` refers to a key.
     #[prost(string, repeated, tag = "1")]
     pub reads: Vec<String>,
     #[prost(string, repeated, tag = "2")]
     pub writes: Vec<String>,
-    /// Absent: the default of each kind of conflict.
+    /// The task's conflict rule. If absent, the settings or the default for each kind of conflict apply.
     #[prost(message, optional, tag = "3")]
     #[serde(deserialize_with = "json::rule")]
     pub rule: Option<ConflictRule>,
-    /// The budget it spends from; empty for none.
+    /// The budget that the task is charged to. Empty for none.
     #[prost(string, tag = "4")]
     pub budget: String,
-    /// Quotas of its tenant that it may draw on, the first with room is taken; empty for none.
+    /// The quotas that the task may use, in order of preference. It takes the first one that has room.
     #[prost(string, repeated, tag = "5")]
     pub quotas: Vec<String>,
+    /// The most that the task and its descendants may spend together, per unit. Empty for no limit.
+    #[prost(message, repeated, tag = "6")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub max_cost: Vec<Amount>,
     #[prost(message, optional, tag = "30")]
     pub negotiate: Option<Negotiate>,
 }
 
-/// How a conflict is settled.
+/// A rule that decides how a conflict is resolved.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ConflictRule {
     #[prost(enumeration = "ConflictPolicy", tag = "1")]
     pub policy: i32,
-    /// For `Custom`: who wins.
+    /// Whether the oldest or the newest task wins under the `Custom` policy.
     #[prost(enumeration = "Prefer", tag = "2")]
     pub prefer: i32,
-    /// For `Custom`, `Priority` and `Timestamp`: what becomes of the other.
+    /// What happens to the losing task under the `Custom`, `Priority` and `Timestamp` policies.
     #[prost(enumeration = "Loser", tag = "3")]
     pub loser: i32,
 }
@@ -45,24 +50,25 @@ pub struct ConflictRule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ConflictPolicy {
-    /// The other goes first; nothing is undone.
+    /// The task that came second waits, and nothing is undone.
     Wait = 0,
-    /// The higher priority wins, then as `Timestamp`; the loser goes back to the queue.
+    /// The task with the higher priority wins, with ties broken as for `Timestamp`. The loser is requeued.
     Priority = 1,
-    /// The older wins: service class, first submit, id, all kept over retries, so that nobody starves.
+    /// The task in the higher service class (a band of priorities) wins, then the one submitted earlier, then the one with the
+    /// lower id. A retried task keeps its original submission time, so it cannot lose forever.
     Timestamp = 2,
-    /// Whoever comes second is refused.
+    /// The task that came second is rejected.
     Reject = 3,
-    /// The loser begins again at its last checkpoint, after a backoff.
+    /// The loser restarts from its last checkpoint after a backoff.
     RollbackRetry = 4,
-    /// Agents bid for it.
+    /// Agents bid for the task.
     Negotiate = 5,
-    /// `prefer` and `loser` say it.
+    /// The rule's `prefer` and `loser` fields decide the outcome.
     Custom = 6,
 }
 
 impl ConflictPolicy {
-    /// The name in the API.
+    /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Wait => "wait",

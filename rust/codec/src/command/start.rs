@@ -1,9 +1,9 @@
-//! What a task asks for its start besides an agent with room for it.
+//! Conditions for starting a task, in addition to an agent having room for it.
 
 use prost::Message;
 use serde::Deserialize;
 
-/// All of them must hold. An empty key or id is none.
+/// The conditions that must all be met before a task starts. A rule with an empty key or id counts as absent.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StartRules {
@@ -15,29 +15,29 @@ pub struct StartRules {
     pub gang: Option<Gang>,
 }
 
-/// The task starts only while fewer than `max` attempts of its tenant with this key are held by agents.
+/// The task starts only while fewer than `max` of its tenant's attempts with this key are running.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Concurrency {
     #[prost(string, tag = "1")]
     pub key: String,
-    /// ≥ 1.
+    /// Maximum number of concurrent attempts. Must be at least 1.
     #[prost(uint32, tag = "2")]
     pub max: u32,
 }
 
-/// Starts of its tenant with this key lie at least a minute / `per_minute` apart.
+/// Spaces out the starts of a tenant's tasks with this key by at least one minute divided by `per_minute`.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RateLimit {
     #[prost(string, tag = "1")]
     pub key: String,
-    /// ≥ 1.
+    /// Maximum number of starts per minute. Must be at least 1.
     #[prost(uint32, tag = "2")]
     pub per_minute: u32,
 }
 
-/// `size` tasks of one tenant with this id and size get their first agents in one command, or none does.
+/// A group of `size` tasks with the same tenant, id and size, whose first attempts are assigned all together or not at all.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Gang {

@@ -1,4 +1,4 @@
-//! A transaction: conditions, and what to do when they hold or do not, as one command.
+//! Transactions, which combine conditions and two alternative lists of operations in one command.
 
 use prost::{Enumeration, Message, Oneof};
 use serde::Deserialize;
@@ -6,19 +6,19 @@ use serde::Deserialize;
 use super::{AcquireLock, Cancel, Complete, DeleteKey, PutKey, ReleaseLock, Spend, Submit};
 use crate::json;
 
-/// All of it happens, in order, or nothing.
+/// A transaction. Its operations are applied in order, and either all of them take effect or none.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Txn {
     #[prost(string, tag = "1")]
     pub tenant: String,
-    /// "" for none: then a transaction that is sent again is applied again.
+    /// A key that makes retries safe. If empty, a transaction that is sent twice is applied twice.
     #[prost(string, tag = "2")]
     pub idempotency_key: String,
     #[prost(bytes = "vec", tag = "3")]
     #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
-    /// `then` is done when all of them hold, else `otherwise`.
+    /// If all conditions are true, the operations in `then` are applied. If not, those in `otherwise` are.
     #[prost(message, repeated, tag = "4")]
     pub conditions: Vec<TxnCondition>,
     #[prost(message, repeated, tag = "5")]
@@ -27,7 +27,7 @@ pub struct Txn {
     pub otherwise: Vec<TxnOperation>,
 }
 
-/// Compares a field of something with a value.
+/// A condition that compares a field of a key, task, lock or budget with a value.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TxnCondition {
@@ -38,7 +38,7 @@ pub struct TxnCondition {
     #[prost(enumeration = "Comparison", tag = "11")]
     #[serde(deserialize_with = "json::named::<Comparison, _>")]
     pub comparison: i32,
-    /// JSON text.
+    /// The value to compare with, as JSON.
     #[prost(bytes = "vec", tag = "12")]
     #[serde(deserialize_with = "json::raw")]
     pub value: Vec<u8>,
@@ -49,7 +49,7 @@ pub struct TxnCondition {
 pub enum TxnSubject {
     #[prost(string, tag = "1")]
     Key(String),
-    /// 16 bytes.
+    /// A task, identified by its 16-byte id.
     #[prost(bytes = "vec", tag = "2")]
     Task(#[serde(deserialize_with = "json::id")] Vec<u8>),
     #[prost(string, tag = "3")]
@@ -73,7 +73,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// The name in the API.
+    /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Equal => "eq",
@@ -84,7 +84,7 @@ impl Comparison {
     }
 }
 
-/// One operation: the command that would do it alone.
+/// One operation of a transaction, expressed as the equivalent standalone command.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(transparent)]
 pub struct TxnOperation {
@@ -93,7 +93,7 @@ pub struct TxnOperation {
 }
 
 #[derive(Clone, PartialEq, Oneof, Deserialize)]
-#[serde(rename_all = "snake_case")] // Named like the commands that they are.
+#[serde(rename_all = "snake_case")] // The JSON names match those of the standalone commands.
 pub enum TxnStep {
     #[prost(message, tag = "1")]
     #[serde(rename = "put_key")]
@@ -110,7 +110,7 @@ pub enum TxnStep {
     Cancel(Cancel),
     #[prost(message, tag = "6")]
     Complete(Complete),
-    /// It never waits.
+    /// Acquires a lock only if it is available immediately.
     #[prost(message, tag = "7")]
     #[serde(rename = "acquire_lock")]
     Acquire(AcquireLock),
@@ -123,7 +123,7 @@ pub enum TxnStep {
 }
 
 impl TxnStep {
-    /// The operation's name in the API.
+    /// Returns the operation's name as used in the API.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Put(_) => "put",
@@ -139,7 +139,7 @@ impl TxnStep {
     }
 }
 
-/// Reads a key as it stands after the operations before.
+/// Reads a key, including any changes made by earlier operations in the transaction.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GetKey {

@@ -1,4 +1,4 @@
-//! The record of a call that an operator made.
+//! The stored audit record of an administrative request.
 
 use prost::Message;
 

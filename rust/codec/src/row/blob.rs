@@ -1,4 +1,4 @@
-//! Blobs: what exists beside the log, who has it, and how many rows refer to it.
+//! Rows that describe blobs: their size, where their copies are, and how many rows refer to them.
 
 use prost::Message;
 
@@ -6,30 +6,41 @@ use prost::Message;
 pub struct BlobRow {
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
-    /// Part of its file's name: see [`crate::command::BlobId`].
+    /// The revision at which the blob was created, which is part of its file name. See [`crate::command::BlobId`].
     #[prost(uint64, tag = "2")]
     pub create_revision: u64,
-    /// A majority of the voters, or the bucket, has had it: values may refer to it.
+    /// True once the blob is stored on a majority of the voters or in the object storage bucket. Only then may values refer to
+    /// it.
     #[prost(bool, tag = "3")]
     pub stored: bool,
-    /// Raft ids that have reported its file, in order. One that is no member any more counts for nothing.
+    /// The sorted Raft ids of the nodes that have reported a copy. Ids of former members are ignored.
     #[prost(fixed64, repeated, tag = "4")]
     pub holders: Vec<u64>,
     #[prost(bool, tag = "5")]
     pub in_bucket: bool,
-    /// Rows that refer to it, however often each does.
+    /// Number of rows that refer to the blob. Several references within one row count once.
     #[prost(uint64, tag = "6")]
     pub references: u64,
-    /// Cluster time at which it is deleted if nothing refers to it then.
+    /// The cluster time at which the blob is deleted if nothing refers to it.
     #[prost(uint64, tag = "7")]
     pub kept_until_cluster_us: u64,
+    /// Number of `references` that come from tasks that have ended.
+    #[prost(uint64, tag = "8")]
+    pub ended_references: u64,
 }
 
-/// What a tenant's blobs come to, those that are being uploaded included.
+/// The number and total size of a tenant's blobs, including those that are still being uploaded.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct BlobUsageRow {
     #[prost(uint64, tag = "1")]
     pub blobs: u64,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+}
+
+/// The number of one task's rows that refer to one blob. Stored under [`super::ValueKind::BlobUse`].
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct BlobUseRow {
+    #[prost(uint64, tag = "1")]
+    pub references: u64,
 }

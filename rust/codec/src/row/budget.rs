@@ -1,35 +1,117 @@
-//! Budgets with what is reserved and spent of them, and quotas with what is taken of them.
+//! Rows for budgets and quotas, which hold their limits and their current usage.
 
 use prost::Message;
 
+use super::{Cf, SharedKind, ValueKind, key};
+use crate::TaskId;
 use crate::command::Amount;
+
+/// The unit that counts money, in millionths of the cluster's currency.
+pub const MONEY: &str = "money";
+/// The prefix of the ids of the internal budgets that enforce a task's `max_cost`. Users cannot put a control character in a
+/// budget's name, so these ids never collide with their budgets.
+const COST_LIMIT_MARK: char = '\u{1}';
 
 #[derive(Clone, PartialEq, Message)]
 pub struct BudgetRow {
-    /// Sorted by name.
+    /// The budget's units, sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub units: Vec<BudgetUnit>,
-    /// The budget that it is a part of; "" for none.
+    /// The id of the parent budget, or an empty string for none.
     #[prost(string, tag = "2")]
     pub parent: String,
-    /// Of the last change of its limits.
+    /// The revision at which the budget's limits were last changed.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
     #[prost(uint64, tag = "4")]
     pub create_revision: u64,
     #[prost(uint64, tag = "5")]
     pub version: u64,
-    /// See `PutBudget`.
+    /// If true, the budget asks its owner for more when it is exhausted. See `PutBudget`.
     #[prost(bool, tag = "6")]
     pub asks: bool,
     #[prost(message, optional, tag = "7")]
     pub question: Option<BudgetQuestion>,
-    /// The owner gave no more: it asks again only after its limits were written.
+    /// True if the owner declined to raise the limits. The budget asks again only after its limits have been rewritten.
     #[prost(bool, tag = "8")]
     pub declined: bool,
+    /// If this budget enforces a task's `max_cost`, the tenant of that task. It is stored because another tenant may reuse the
+    /// task's id after the task has been deleted.
+    #[prost(string, tag = "9")]
+    pub tenant: String,
 }
 
-/// What the first task that found a budget exhausted lacks.
+/// The `max_cost` limits that apply to a task, and the cost of its earlier attempts.
+#[derive(Clone, PartialEq, Message)]
+pub struct Spending {
+    /// The ids of the internal budgets that enforce the `max_cost` of this task and of its ancestors, nearest first.
+    #[prost(string, repeated, tag = "1")]
+    pub cost_limits: Vec<String>,
+    /// The cost reported by the task's earlier attempts. If an attempt reported nothing for a unit, such as tokens, the estimate
+    /// that was charged instead is included.
+    #[prost(message, repeated, tag = "2")]
+    pub past_cost: Vec<Amount>,
+}
+
+/// The id of a budget. It is either the name of a budget that a user created, or the generated id of the internal budget that
+/// enforces a task's `max_cost`.
+#[derive(Clone, Copy)]
+pub struct BudgetId<'a>(pub &'a str);
+
+impl BudgetId<'_> {
+    /// Returns the id of the internal budget that enforces a task's `max_cost`.
+    pub fn of_task(task: TaskId) -> String {
+        format!("{COST_LIMIT_MARK}{task}")
+    }
+
+    /// Returns the task whose `max_cost` this budget enforces, or `None` for a budget that a user created.
+    pub fn task(self) -> Option<TaskId> {
+        self.0.strip_prefix(COST_LIMIT_MARK).and_then(TaskId::parse)
+    }
+
+    /// Returns the column family and the key of the budget's row.
+    pub fn place(self, tenant: &str) -> (Cf, Vec<u8>) {
+        match self.task() {
+            Some(task) => (Cf::Value, key::value(task, ValueKind::CostLimit, 0)),
+            None => (Cf::Key, key::shared(SharedKind::Budget, &key::tenant_scoped(tenant, self.0))),
+        }
+    }
+
+    /// Returns the name under which the API shows the budget.
+    pub fn name(self) -> String {
+        self.task().map_or_else(|| self.0.to_owned(), |task| format!("max_cost/{task}"))
+    }
+
+    /// Returns a phrase that names the budget in an error message, such as "the budget research".
+    pub fn subject(self) -> String {
+        self.task().map_or_else(|| format!("the budget {}", self.0), |task| format!("the max_cost of task {task}"))
+    }
+}
+
+impl BudgetRow {
+    /// Returns whether this budget applies to the tenant's tasks. It does not if it enforces the `max_cost` of another tenant's
+    /// task.
+    pub fn applies_to(&self, tenant: &str) -> bool {
+        self.tenant.is_empty() || self.tenant == tenant
+    }
+
+    pub fn limits(&self) -> Vec<Amount> {
+        self.units.iter().map(|unit| Amount { name: unit.name.clone(), amount: unit.limit }).collect()
+    }
+}
+
+/// Formats an amount for a message, such as `0.50 USD` or `2000 tokens`.
+pub fn amount_text(unit: &str, amount: i128, currency: &str) -> String {
+    if unit != MONEY {
+        return format!("{amount} {unit}");
+    }
+    let (sign, millionths) = (if amount < 0 { "-" } else { "" }, amount.unsigned_abs());
+    let decimals = format!("{:06}", millionths % 1_000_000);
+    format!("{sign}{}.{:0<2} {currency}", millionths / 1_000_000, decimals.trim_end_matches('0'))
+}
+
+/// A request to raise the limit of an exhausted budget. It states how much was missing for the first task that the budget could
+/// not pay for.
 #[derive(Clone, PartialEq, Message)]
 pub struct BudgetQuestion {
     #[prost(string, tag = "1")]
@@ -48,7 +130,8 @@ pub struct BudgetUnit {
     pub name: String,
     #[prost(uint64, tag = "2")]
     pub limit: u64,
-    /// Of all reservations that are not older than the unit.
+    /// The total amount that tasks have currently reserved in this unit. Reservations made before the unit was added to the
+    /// budget are not included.
     #[prost(uint64, tag = "3")]
     pub reserved: u64,
     #[prost(uint64, tag = "4")]
@@ -59,16 +142,16 @@ pub struct BudgetUnit {
 }
 
 impl BudgetUnit {
-    /// What may still be reserved; below zero when more was spent than there was.
+    /// Returns the amount that can still be reserved. It is negative if the budget is overdrawn.
     pub fn left(&self) -> i128 {
         i128::from(self.limit) - i128::from(self.reserved) - i128::from(self.spent)
     }
 }
 
-/// What a task has reserved.
+/// The amounts that a task or step has reserved in its budgets.
 #[derive(Clone, PartialEq, Message)]
 pub struct Reservation {
-    /// The task's budget, and those that it is a part of.
+    /// The ids of the task's budget and of that budget's ancestors.
     #[prost(string, repeated, tag = "1")]
     pub budgets: Vec<String>,
     #[prost(message, repeated, tag = "2")]
@@ -77,41 +160,44 @@ pub struct Reservation {
     pub revision: u64,
 }
 
-/// What is used of a rate flows back evenly, a minute's worth in a minute; it is counted in 1/60,000,000, so that each µs
-/// gives back a whole number.
+/// A quota's limits and current usage. The usage of each per-minute limit drains steadily, so that a full minute's allowance is
+/// restored in one minute. Usage is stored multiplied by 60,000,000 (the microseconds in a minute), which keeps the arithmetic in
+/// integers.
 #[derive(Clone, PartialEq, Message)]
 pub struct QuotaRow {
-    /// 0 is no bound.
+    /// Maximum number of requests per minute. For this and the next two limits, 0 means unlimited.
     #[prost(uint64, tag = "1")]
     pub requests_per_minute: u64,
     #[prost(uint64, tag = "2")]
     pub tokens_per_minute: u64,
     #[prost(uint64, tag = "3")]
     pub concurrency: u64,
-    /// Tasks and steps that have it.
+    /// Number of tasks and steps that currently count toward the quota's concurrency limit.
     #[prost(uint64, tag = "4")]
     pub running: u64,
     #[prost(uint64, tag = "5")]
     pub requests_used: u64,
     #[prost(uint64, tag = "6")]
     pub tokens_used: u64,
-    /// Cluster time at which the two were so.
+    /// The cluster time at which `requests_used` and `tokens_used` were last updated.
     #[prost(uint64, tag = "7")]
     pub used_cluster_us: u64,
-    /// The provider takes nothing before this cluster time.
+    /// The cluster time until which the quota is closed because the provider is rate limiting.
     #[prost(uint64, tag = "8")]
     pub closed_until_cluster_us: u64,
-    /// Cluster time at which a task that waits may have room; 0 when none waits for time to pass.
+    /// The cluster time at which the quota's rate limits will next have room for a waiting task, or 0 if no task is waiting for
+    /// them.
     #[prost(uint64, tag = "9")]
     pub wake_cluster_us: u64,
-    /// Of the last change of its bounds.
+    /// The revision at which the quota's limits were last changed.
     #[prost(uint64, tag = "10")]
     pub revision: u64,
     #[prost(uint64, tag = "11")]
     pub create_revision: u64,
     #[prost(uint64, tag = "12")]
     pub version: u64,
-    /// The minute of cluster time in which a call was settled last, and what was settled in it.
+    /// The minute (cluster time divided by one minute) in which the quota's most recent call finished. `minute_requests` and
+    /// `minute_tokens` hold the usage in that minute.
     #[prost(uint64, tag = "13")]
     pub minute: u64,
     #[prost(uint64, tag = "14")]

@@ -1,14 +1,14 @@
-//! What happened, in the past tense: timelines and watch.
+//! Events, which record changes to the state for task timelines and for watches.
 
-use prost::encoding::encode_varint;
+use prost::encoding::{decode_varint, encode_varint};
 use prost::{Enumeration, Message};
 
-use super::{LockHold, Status, TaskRow};
+use super::{LockHold, Status, TaskRow, body_of};
 use crate::command::Label;
 use crate::frame::VERSION;
 use crate::id::TaskId;
 
-/// What happened, in the past tense. Used by timelines and watch.
+/// The kind of an event in a timeline or a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum EventKind {
@@ -26,24 +26,24 @@ pub enum EventKind {
     TaskParked = 11,
     TaskRescheduled = 12,
     TaskRetried = 13,
-    /// The lease was lost, or the hand-over was not claimed.
+    /// The task was taken from its agent, for example because the lease was lost or the assignment was not picked up.
     TaskRevoked = 14,
     TaskTimedOut = 15,
     TaskWaiting = 16,
     TaskBlocked = 17,
-    /// Forgotten by retention.
+    /// Retention deleted the task.
     TaskForgotten = 18,
-    /// Its attempt added children.
+    /// The task's attempt added children.
     TaskExpanded = 19,
-    /// An agent without room has it at hand; it is in the queue still.
+    /// The task was sent in advance to an agent that has no free slot yet. It remains in the queue until the agent starts it.
     TaskFetchedAhead = 30,
-    /// That agent must not begin it any more.
+    /// The task was taken back from the agent that had received it in advance, so that agent must not start it.
     TaskRecalled = 31,
-    /// Ready, but for something that it shares with others.
+    /// The task is ready but is waiting for a shared resource.
     TaskHeldBack = 20,
-    /// It has what held it back.
+    /// The task has obtained the shared resource that it was waiting for, and can now be assigned to an agent.
     TaskAdmitted = 21,
-    /// It waits for an answer of a person, or for a signal.
+    /// The task is waiting for a person's answer or for a signal.
     TaskSuspended = 26,
     AgentRegistered = 32,
     AgentLeft = 33,
@@ -54,46 +54,46 @@ pub enum EventKind {
     NodeDraining = 48,
     NodeDrained = 49,
     NodeResumed = 50,
-    /// A node is wanted in the cluster, in the role, or in the place of a lost one.
+    /// A node is joining the cluster, changing its role, or replacing a lost node.
     NodeJoining = 51,
-    /// It has the role.
+    /// The node has taken up its desired role.
     NodeJoined = 52,
     NodeLeaving = 53,
     NodeRemoved = 54,
-    /// Its state is not that of the others: it serves nothing until it has theirs.
+    /// The node's state differs from the others', so it serves no requests until it has been repaired.
     NodeFenced = 55,
-    /// It serves again.
+    /// A fenced node has been repaired and is serving again.
     NodeRestored = 56,
     KeyPut = 64,
     KeyDeleted = 65,
     LockGranted = 80,
     LockReleased = 81,
-    /// It was not renewed in time.
+    /// The lock was not renewed in time.
     LockExpired = 82,
-    /// An older owner took it.
+    /// The lock was taken from its holder, for example by an older owner.
     LockTaken = 83,
     ConflictFound = 96,
     ConflictResolved = 97,
     BudgetPut = 112,
     BudgetDeleted = 113,
-    /// More was spent than there was.
+    /// More was spent than the budget's limit allows.
     BudgetOverdrawn = 114,
-    /// It asks its owner for more.
+    /// The budget is exhausted and is asking its owner for more.
     BudgetExhausted = 115,
     QuotaPut = 116,
     QuotaDeleted = 117,
-    /// Its provider turned a task away, and takes nothing for a while.
+    /// The quota was closed temporarily because its provider is rate limiting.
     QuotaClosed = 118,
-    /// Agents are asked for bids: the beginning of a round.
+    /// A round of bidding started.
     BidsCalled = 120,
-    /// No bid keeps the deadline: the submitter may offer another one.
+    /// No agent's bid meets the task's deadline, so the submitter is asked for a later deadline.
     OfferWanted = 121,
     TaskAwarded = 122,
     NegotiationEnded = 123,
 }
 
 impl EventKind {
-    /// The aggregate's name in the watch API.
+    /// Returns the type of object that the event concerns, as named in the watch API.
     pub fn aggregate(self) -> &'static str {
         match self as i32 {
             0..=31 => "task",
@@ -108,7 +108,7 @@ impl EventKind {
         }
     }
 
-    /// The event's name in the API.
+    /// Returns the event's name as used in the API.
     pub fn name(self) -> &'static str {
         use EventKind::*;
         match self {
@@ -183,43 +183,98 @@ pub struct TimelineEvent {
     pub epoch: u32,
     #[prost(string, tag = "5")]
     pub agent_id: String,
-    /// Why, when it is not the plain course of things (an error code, `lease_lost`, `unclaimed`, …).
+    /// The reason for the event, such as an error code, `lease_lost` or `unclaimed`. Empty for routine events.
     #[prost(string, tag = "6")]
     pub reason: String,
 }
 
-/// All events of one revision.
+/// The events of consecutive commands of one log entry. Before machine version 10, each command (revision) has its own row.
 #[derive(Clone, PartialEq, Message)]
 pub struct EventRow {
     #[prost(message, repeated, tag = "1")]
     pub events: Vec<Event>,
     #[prost(uint64, tag = "2")]
     pub wall_us: u64,
+    /// The number of events of each consecutive revision, ending with the revision in the row's key. Empty if all events belong to
+    /// that revision.
+    #[prost(uint32, repeated, tag = "3")]
+    pub counts: Vec<u32>,
 }
 
-/// The value of an [`EventRow`], encoded event by event as they happen: a task changes several times a command, and copies of its
-/// names would cost more than the row.
+impl EventRow {
+    /// Returns false if an encoded row certainly has no event about a key. It reads only the start of each event, relying on fields
+    /// being encoded in the order of their tags.
+    pub fn may_have_key_events(value: &[u8]) -> bool {
+        const EVENTS: u8 = 1 << 3 | 2;
+        const KIND: u8 = 1 << 3;
+        let Ok(mut rest) = body_of(value) else { return true };
+        while let [EVENTS, after_tag @ ..] = rest {
+            rest = after_tag;
+            let length = decode_varint(&mut rest).ok().and_then(|length| usize::try_from(length).ok());
+            let Some((event, later)) = length.and_then(|length| rest.split_at_checked(length)) else { return true };
+            if matches!(event, [KIND, kind, ..] if [EventKind::KeyPut as u8, EventKind::KeyDeleted as u8].contains(kind)) {
+                return true;
+            }
+            rest = later;
+        }
+        false
+    }
+
+    /// Iterates over the revisions that have events, in order, each with its events. `last` is the revision in the row's key.
+    pub fn by_revision(&self, last: u64) -> impl Iterator<Item = (u64, &[Event])> {
+        let earlier = self.counts.split_last().map_or(&[][..], |(_, earlier)| earlier);
+        let counts = earlier.iter().map(|count| *count as usize).chain([usize::MAX]);
+        let mut rest = self.events.as_slice();
+        (last.saturating_sub(earlier.len() as u64)..=last).zip(counts).filter_map(move |(revision, count)| {
+            let events;
+            (events, rest) = rest.split_at(count.min(rest.len()));
+            (!events.is_empty()).then_some((revision, events))
+        })
+    }
+}
+
+/// Encodes an [`EventRow`] incrementally as events occur. A task can change several times in one command, and cloning its strings
+/// for each event would cost more than encoding the row.
 #[derive(Debug, Default)]
-pub struct EventRowBuilder(Vec<u8>);
+pub struct EventRowBuilder {
+    /// The encoded events, without the row's version byte.
+    encoded: Vec<u8>,
+    count: u32,
+}
 
 impl EventRowBuilder {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.count == 0
     }
 
-    fn begun(&mut self) -> &mut Vec<u8> {
-        if self.0.is_empty() {
-            self.0.reserve(256);
-            self.0.push(VERSION);
-        }
-        &mut self.0
+    /// Returns the number of events added so far.
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// Returns the encoded size of the events added so far, including the row's version byte if there are any.
+    pub fn bytes(&self) -> usize {
+        self.encoded.len() + usize::from(!self.is_empty())
+    }
+
+    /// Removes all events and keeps the allocated memory.
+    pub fn clear(&mut self) {
+        self.encoded.clear();
+        self.count = 0;
+    }
+
+    /// Moves all events of `later` to the end of this row.
+    pub fn append(&mut self, later: &mut Self) {
+        self.encoded.append(&mut later.encoded);
+        self.count += std::mem::take(&mut later.count);
     }
 
     pub fn push(&mut self, event: &Event) {
-        prost::encoding::message::encode(1, event, self.begun());
+        self.count += 1;
+        prost::encoding::message::encode(1, event, &mut self.encoded);
     }
 
-    /// The [`Event`] of a task whose row is `row` after it; `agent_id` is who has to do with it.
+    /// Appends a task's [`Event`]. `row` is the task's state after the event, and `agent_id` is the agent involved.
     pub fn push_task(&mut self, kind: EventKind, id: TaskId, agent_id: &str, row: &TaskRow) {
         const LENGTH: u8 = 2;
         fn number(out: &mut Vec<u8>, tag: u8, value: u64) {
@@ -235,8 +290,10 @@ impl EventRowBuilder {
                 out.extend_from_slice(value);
             }
         }
-        let out = self.begun();
-        out.push(1 << 3 | LENGTH);
+        self.count += 1;
+        let out = &mut self.encoded;
+        // Leave one byte for the event's length, which is enough unless the event has long names or labels.
+        out.extend_from_slice(&[1 << 3 | LENGTH, 0]);
         let begin = out.len();
         number(out, 1, kind as u64);
         bytes(out, 2, &id.0);
@@ -248,33 +305,41 @@ impl EventRowBuilder {
         bytes(out, 8, row.task_type.as_bytes());
         bytes(out, 9, &row.parent_id);
         prost::encoding::message::encode_repeated(10, &row.labels, out);
-        let mut length = [0; 10];
-        let mut rest = &mut length[..];
-        encode_varint((out.len() - begin) as u64, &mut rest);
-        let unused = rest.len();
-        out.splice(begin..begin, length[..length.len() - unused].iter().copied());
+        match out.len() - begin {
+            length @ ..0x80 => out[begin - 1] = length as u8,
+            length => {
+                let mut encoded = Vec::new();
+                encode_varint(length as u64, &mut encoded);
+                out.splice(begin - 1..begin, encoded);
+            }
+        }
     }
 
-    /// As [`super::encode`] would encode the row.
-    pub fn finish(mut self, wall_us: u64) -> Vec<u8> {
+    /// Returns the encoded row, which is identical to what [`super::encode`] would produce, and clears the builder.
+    pub fn finish(&mut self, wall_us: u64, counts: &[u32]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.encoded.len() + 2 * counts.len() + 24);
+        out.push(VERSION);
+        out.extend_from_slice(&self.encoded);
         if wall_us != 0 {
-            prost::encoding::uint64::encode(2, &wall_us, self.begun());
+            prost::encoding::uint64::encode(2, &wall_us, &mut out);
         }
-        self.0
+        prost::encoding::uint32::encode_packed(3, counts, &mut out);
+        self.clear();
+        out
     }
 }
 
-/// One event with the object's fields as they were after it.
+/// An event, together with the fields of the affected object as they were after the event.
 #[derive(Clone, PartialEq, Message)]
 pub struct Event {
     #[prost(enumeration = "EventKind", tag = "1")]
     pub kind: i32,
-    /// A task's 16 bytes, else the id's UTF-8.
+    /// The id of the affected object: 16 bytes for a task, and a UTF-8 string for anything else.
     #[prost(bytes = "vec", tag = "2")]
     pub id: Vec<u8>,
     #[prost(string, tag = "3")]
     pub tenant: String,
-    /// Tasks: status, epoch, agent, progress, type, parent, labels.
+    /// The task's status. This field and the following ones, up to `labels`, are set only for task events.
     #[prost(enumeration = "Status", tag = "4")]
     pub status: i32,
     #[prost(uint32, tag = "5")]
@@ -289,20 +354,21 @@ pub struct Event {
     pub parent_id: Vec<u8>,
     #[prost(message, repeated, tag = "10")]
     pub labels: Vec<Label>,
-    /// Keys: the new value.
+    /// For a key event, the key's new value.
     #[prost(bytes = "vec", tag = "11")]
     pub value: Vec<u8>,
     #[prost(uint64, tag = "12")]
     pub key_version: u64,
     #[prost(uint64, tag = "13")]
     pub create_revision: u64,
-    /// Locks: the hold that began or ended.
+    /// For a lock event, the owner and token of the lock grant that started or ended.
     #[prost(message, optional, boxed, tag = "20")]
     pub lock: Option<Box<LockHold>>,
-    /// Keys: revision of the row that was replaced and lies in the history as long as this event is kept; 0 for none.
+    /// For a key event, the revision of the key's previous value, or 0 for none. The previous value stays in the key's history
+    /// until this event is deleted.
     #[prost(uint64, tag = "22")]
     pub replaced: u64,
-    /// Keys: the lease that the key goes with.
+    /// For a key event, the lease that the key is attached to.
     #[prost(string, tag = "21")]
     pub lease: String,
 }
@@ -313,7 +379,7 @@ mod tests {
     use crate::row;
 
     #[test]
-    fn a_row_is_built_as_it_is_encoded() {
+    fn builder_produces_the_same_bytes_as_encode() {
         let label = |key: &str| Label { key: key.into(), value: "v".repeat(200) };
         let (id, agent_id) = (TaskId([7; 16]), "agent-1".to_owned());
         let plain = TaskRow { tenant: "default".into(), task_type: "a".into(), ..TaskRow::default() };
@@ -345,6 +411,28 @@ mod tests {
         let other = Event { kind: EventKind::KeyPut as i32, value: b"1".to_vec(), ..Event::default() };
         builder.push(&other);
         events.push(other);
-        assert_eq!(builder.finish(5), row::encode(&EventRow { events, wall_us: 5 }));
+        assert_eq!(builder.finish(5, &[2, 0, 1]), row::encode(&EventRow { events, wall_us: 5, counts: vec![2, 0, 1] }));
+    }
+
+    #[test]
+    fn key_events_are_found_without_decoding() {
+        let event = |kind: EventKind| Event { kind: kind as i32, value: vec![EventKind::KeyPut as u8; 300], ..Event::default() };
+        let encoded =
+            |kinds: [EventKind; 2]| row::encode(&EventRow { events: kinds.map(event).into(), wall_us: 5, counts: vec![] });
+        for kind in (0..256).filter_map(|kind| EventKind::try_from(kind).ok()) {
+            for kinds in [[EventKind::TaskSubmitted, kind], [kind, EventKind::TaskReady]] {
+                assert_eq!(EventRow::may_have_key_events(&encoded(kinds)), kind.aggregate() == "kv", "{kinds:?}");
+            }
+        }
+        assert!(EventRow::may_have_key_events(&encoded([EventKind::TaskReady; 2])[..400]), "a damaged row must be decoded");
+    }
+
+    #[test]
+    fn events_are_split_by_revision() {
+        let events: Vec<Event> = (0..3).map(|epoch| Event { epoch, ..Event::default() }).collect();
+        let single = EventRow { events: events.clone(), ..EventRow::default() };
+        assert!(single.by_revision(9).eq([(9, &events[..])]));
+        let several = EventRow { counts: vec![2, 0, 1], ..single };
+        assert!(several.by_revision(9).eq([(7, &events[..2]), (9, &events[2..])]));
     }
 }

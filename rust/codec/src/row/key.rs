@@ -1,18 +1,18 @@
-//! Keys of the rows: made here and nowhere else, big-endian, so that byte order is the order of the domain.
+//! Builds and parses all row keys. Numbers are big-endian, so that byte order matches numeric order.
 
 use super::{SharedKind, ValueKind};
 use crate::command::StepId;
 use crate::document::DocumentKind;
 use crate::id::TaskId;
 
-/// Length-prefixed tenant. Tenants are at most 255 bytes long.
+/// Appends a length-prefixed tenant name, which must be at most 255 bytes long.
 pub fn tenant(tenant: &str, out: &mut Vec<u8>) {
-    let length = u8::try_from(tenant.len()).expect("tenants are at most 255 bytes");
+    let length = u8::try_from(tenant.len()).expect("a name in a row key must be at most 255 bytes long");
     out.push(length);
     out.extend_from_slice(tenant.as_bytes());
 }
 
-/// Task ids are unique over all tenants, so the row is found by id alone.
+/// Returns the key of a task's row. Task ids are unique across tenants, so the key has no tenant prefix.
 pub fn task(id: TaskId) -> Vec<u8> {
     id.to_vec()
 }
@@ -27,18 +27,35 @@ pub fn value(id: TaskId, kind: ValueKind, attempt: u32) -> Vec<u8> {
     key
 }
 
-/// Below [`value`] of [`ValueKind::Step`].
+/// Returns the key of a step's row. Its prefix is [`value`] with [`ValueKind::Step`].
 pub fn step(id: TaskId, number: u32) -> Vec<u8> {
     [&id.0[..], &[ValueKind::Step as u8], &number.to_be_bytes()].concat()
 }
 
-/// Below [`value`] of [`ValueKind::StepIndex`]. Names and keys of steps are at most 255 bytes long.
+/// Returns the key of a step's index row. Its prefix is [`value`] with [`ValueKind::StepIndex`]. The step's name and key must be
+/// at most 255 bytes long.
 pub fn step_index(id: TaskId, step: &StepId) -> Vec<u8> {
     let mut key = value(id, ValueKind::StepIndex, 0);
     tenant(&step.name, &mut key);
     tenant(&step.key, &mut key);
     key.extend_from_slice(&step.n.to_be_bytes());
     key
+}
+
+/// Returns the key of a queued signal. Its prefix is [`value`] with [`ValueKind::QueuedSignal`].
+pub fn queued_signal(id: TaskId, sequence: u64) -> Vec<u8> {
+    [&id.0[..], &[ValueKind::QueuedSignal as u8], &sequence.to_be_bytes()].concat()
+}
+
+/// Returns the key of the row which records that a task has received a signal broadcast to its tenant. Its prefix is [`value`]
+/// with [`ValueKind::Heard`].
+pub fn heard(id: TaskId, signal: &str) -> Vec<u8> {
+    [&id.0[..], &[ValueKind::Heard as u8], signal.as_bytes()].concat()
+}
+
+/// Returns the key of a task's reference count for a blob. Its prefix is [`value`] with [`ValueKind::BlobUse`].
+pub fn blob_use(id: TaskId, sha256: &str) -> Vec<u8> {
+    [&id.0[..], &[ValueKind::BlobUse as u8], sha256.as_bytes()].concat()
 }
 
 pub fn session(session: u64) -> Vec<u8> {
@@ -56,29 +73,30 @@ pub fn tenant_scoped(tenant_name: &str, name: &str) -> Vec<u8> {
     key
 }
 
-/// Tenant and name in a key of [`tenant_scoped`].
+/// Splits a key built by [`tenant_scoped`] into the tenant and the name.
 pub fn scoped_name(key: &[u8]) -> Option<(&str, &str)> {
     let (length, rest) = key.split_first()?;
     let (tenant, name) = rest.split_at_checked(usize::from(*length))?;
     Some((std::str::from_utf8(tenant).ok()?, std::str::from_utf8(name).ok()?))
 }
 
-/// All shared rows of a kind.
+/// Returns the key prefix of all rows of one kind, such as all locks or all leases.
 pub fn all_shared(kind: SharedKind) -> Vec<u8> {
     vec![0, kind as u8]
 }
 
-/// `name` is what tells the rows of a kind apart: [`tenant_scoped`], with more behind it for some kinds.
+/// Returns the row key of a lock, lease, budget or similar object. `name` is usually built with [`tenant_scoped`], with a suffix
+/// for some kinds.
 pub fn shared(kind: SharedKind, name: &[u8]) -> Vec<u8> {
     [&[0, kind as u8], name].concat()
 }
 
-/// The name of an operator's record: the newest first.
+/// Returns the row name of an audit record. Names sort newest first.
 pub fn audit(revision: u64) -> Vec<u8> {
     (!revision).to_be_bytes().to_vec()
 }
 
-/// The name of a conflict's record: the newest first within a tenant.
+/// Returns the row name of a conflict record. Within a tenant, names sort newest first.
 pub fn conflict(tenant_name: &str, revision: u64, position: u32) -> Vec<u8> {
     let mut name = tenant_scoped(tenant_name, "");
     name.extend_from_slice(&(!revision).to_be_bytes());
@@ -86,18 +104,18 @@ pub fn conflict(tenant_name: &str, revision: u64, position: u32) -> Vec<u8> {
     name
 }
 
-/// Revision and position at the end of such a name.
+/// Returns the revision and position from the row name of a conflict record.
 pub fn conflict_at_end(name: &[u8]) -> Option<(u64, u32)> {
     let (revision, position) = name.get(name.len().checked_sub(12)?..)?.split_at(8);
     Some((!u64::from_be_bytes(revision.try_into().ok()?), !u32::from_be_bytes(position.try_into().ok()?)))
 }
 
-/// All past rows of a tenant's keys that begin with `prefix`; below [`all_shared`].
+/// Returns the row key prefix for the history of the tenant's keys that start with `prefix`. It extends [`all_shared`].
 pub fn key_history_prefix(tenant_name: &str, prefix: &str) -> Vec<u8> {
     shared(SharedKind::KeyHistory, &tenant_scoped(tenant_name, prefix))
 }
 
-/// Name of a key's past row. No key holds a NUL, so that one ends it; newest first.
+/// Returns the name of a key's history row. A NUL, which no key contains, terminates the key. Revisions sort newest first.
 pub fn key_history(tenant_name: &str, name: &str, revision: u64) -> Vec<u8> {
     let mut out = tenant_scoped(tenant_name, name);
     out.push(0);
@@ -105,14 +123,13 @@ pub fn key_history(tenant_name: &str, name: &str, revision: u64) -> Vec<u8> {
     out
 }
 
-/// The key's name in the row key of a past row that begins with `tenant_prefix`
-/// ([`key_history_prefix`] of no name).
+/// Extracts the key's name from the row key of a history row. `tenant_prefix` is [`key_history_prefix`] with an empty prefix.
 pub fn key_of_history<'a>(row_key: &'a [u8], tenant_prefix: &[u8]) -> Option<&'a str> {
     let named = row_key.get(tenant_prefix.len()..row_key.len().checked_sub(9)?)?;
     std::str::from_utf8(named).ok()
 }
 
-/// All documents of a kind. Keys of clients never begin like this: no client has an empty tenant.
+/// Returns the key prefix of all documents of one kind. It cannot collide with client keys, because their tenant is never empty.
 pub fn documents(kind: DocumentKind) -> Vec<u8> {
     vec![0, kind as i32 as u8]
 }
@@ -121,12 +138,12 @@ pub fn document(kind: DocumentKind, tenant_name: &str, name: &str) -> Vec<u8> {
     [documents(kind), tenant_scoped(tenant_name, name)].concat()
 }
 
-/// Tenant and name in a document's key.
+/// Returns the tenant and the name from a document's row key.
 pub fn document_name(key: &[u8]) -> Option<(&str, &str)> {
     tenant_and_name(key.get(2..)?)
 }
 
-/// What [`tenant_scoped`] was made of.
+/// Splits a key built by [`tenant_scoped`] into the tenant and the name.
 pub fn tenant_and_name(key: &[u8]) -> Option<(&str, &str)> {
     scoped_name(key)
 }

@@ -1,33 +1,33 @@
-//! Members: which nodes the cluster wants, and how far Raft's configuration has followed.
+//! Member rows, which describe the desired cluster membership and whether the Raft configuration has caught up with it.
 
 use prost::{Enumeration, Message};
 use serde::Deserialize;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct MemberRow {
-    /// 0 while the node is invited and has not been met.
+    /// The node's Raft id, or 0 if it has been added but has not connected yet.
     #[prost(fixed64, tag = "1")]
     pub raft_id: u64,
-    /// host:port of the Raft port.
+    /// The node's Raft address, as host:port.
     #[prost(string, tag = "2")]
     pub address: String,
     #[prost(enumeration = "DrainState", tag = "3")]
     pub drain: i32,
-    /// Cluster time.
+    /// The deadline of the node's drain, in cluster time.
     #[prost(uint64, tag = "4")]
     pub drain_until_cluster_us: u64,
     #[prost(uint64, tag = "5")]
     pub revision: u64,
-    /// The role that is wanted; whether Raft's configuration has it yet says `state`.
+    /// The member's desired role. `state` shows whether the Raft configuration has it yet.
     #[prost(enumeration = "MemberRole", tag = "6")]
     pub role: i32,
     #[prost(enumeration = "MemberState", tag = "7")]
     pub state: i32,
-    /// Raft ids whose place this member takes: they leave in the configuration change that gives it
-    /// the role. One that another row names becomes a learner, any other is gone for good.
+    /// The Raft ids of the nodes that this member replaces. They lose their role in the same Raft configuration change that gives
+    /// this member its role. A replaced node that is still a member becomes a learner. Any other is removed permanently.
     #[prost(fixed64, repeated, tag = "8")]
     pub replaces: Vec<u64>,
-    /// It has fenced itself, and takes another state.
+    /// True if the node has fenced itself and is replacing its state with a healthy copy.
     #[prost(bool, tag = "9")]
     pub fenced: bool,
 }
@@ -40,22 +40,22 @@ pub enum DrainState {
     Drained = 2,
 }
 
-/// What a member is wanted to be. A row without a role is from before roles: all were voters.
+/// A member's desired role. Rows written before roles existed have no role and count as voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum MemberRole {
     Voter = 0,
-    /// Gets the log and does not vote: on its way to be a voter, or a spare for one.
+    /// Receives the log but does not vote. A learner is either catching up to become a voter or is a spare.
     Learner = 1,
-    /// Is no part of Raft's configuration: it follows the applied log through other members.
+    /// Follows the applied log through other members, and is not part of the Raft configuration.
     Observer = 2,
 }
 
 impl MemberRole {
     pub const ALL: [MemberRole; 3] = [MemberRole::Voter, MemberRole::Learner, MemberRole::Observer];
 
-    /// The role's name in the API.
+    /// Returns the role's name as used in the API.
     pub fn name(self) -> &'static str {
         match self {
             MemberRole::Voter => "voter",
@@ -68,18 +68,18 @@ impl MemberRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum MemberState {
-    /// Raft's configuration is what the row wants.
+    /// The Raft configuration matches the member's row.
     Active = 0,
-    /// On its way into its role: invited (`raft_id` 0), catching up, or about to change it.
+    /// The member does not have its desired role yet. It has not connected (`raft_id` is 0), is catching up, or is changing role.
     Joining = 1,
-    /// On its way out; the row goes once Raft's configuration has let it go.
+    /// The member is being removed. Its row is deleted once it has left the Raft configuration.
     Leaving = 2,
-    /// Lost for good: waits for an empty directory of its name.
+    /// The member is permanently lost, and is waiting for a new node with the same name and an empty data directory.
     Replacing = 3,
 }
 
 impl MemberState {
-    /// The state's name in the API.
+    /// Returns the state's name as used in the API.
     pub fn name(self) -> &'static str {
         match self {
             MemberState::Active => "active",

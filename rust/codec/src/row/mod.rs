@@ -1,11 +1,10 @@
-//! Rows of the state store: column families, keys and values.
+//! The rows of the state store: its column families, keys and values.
 //!
-//! A value is a version byte and a message. Keys are made by the functions of [`key`] and
-//! [`index`] and nowhere else: big-endian numbers, so that byte order is the order of the domain.
-//! Tenant-scoped keys begin with the tenant's length and bytes.
+//! A value is a version byte followed by a protobuf message. All keys are built by the functions in [`key`] and [`index`].
+//! Numbers in keys are big-endian, so that byte order matches numeric order. Tenant-scoped keys start with the tenant's length
+//! and name.
 
-use prost::bytes::BufMut;
-use prost::bytes::buf::UninitSlice;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{Enumeration, Message};
 
 use crate::command::{Amount, Label};
@@ -17,10 +16,13 @@ mod blob;
 mod budget;
 mod conflict;
 mod document;
+mod encoder;
 mod event;
+mod holding;
 pub mod index;
 pub mod key;
 mod lease;
+mod live;
 mod lock;
 mod member;
 mod negotiation;
@@ -31,44 +33,49 @@ mod task;
 
 pub use access::{Change, ReadError, StateRead, row_hash};
 pub use audit::AuditRow;
-pub use blob::{BlobRow, BlobUsageRow};
-pub use budget::{BudgetQuestion, BudgetRow, BudgetUnit, QuotaRow, Reservation};
+pub use blob::{BlobRow, BlobUsageRow, BlobUseRow};
+pub use budget::{BudgetId, BudgetQuestion, BudgetRow, BudgetUnit, MONEY, QuotaRow, Reservation, Spending, amount_text};
 pub use conflict::{ConflictKind, ConflictParty, ConflictRow};
 pub use document::DocumentRow;
+pub use encoder::{Encoder, encode};
 pub use event::{Event, EventKind, EventRow, EventRowBuilder, TimelineEvent};
+pub use holding::{Holding, WantedLock};
 pub use lease::LeaseRow;
+pub use live::{each_live_task, live_ranges};
 pub use lock::{LockHold, LockRow, LockWait};
 pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use negotiation::{BidRow, NegotiationRow};
-pub use people::{Dialogue, Heard, Question, SignalRow};
-pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, SharedKind};
-pub use step::{OpenStep, STEPS_LABEL, StepIndexRow, StepRow, Steps};
-pub use task::{HeldBack, Status, TaskError, TaskRow};
+pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow, WaitPosition};
+pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
+pub use step::{AskedQuestion, JOURNAL_LABEL, OpenStep, STEPS_LABEL, StepIndexRow, StepRow, Steps};
+pub use task::{HeldBack, Status, TaskError, TaskRow, WarningsRow, task_value};
 
-/// Column families of the state store. The name is on disk.
+/// The column families of the state store. Their names are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Cf {
-    /// [`MetaRow`] under the empty key: applied index, configuration, revision, time, hash. Not hashed.
+    /// Holds one [`MetaRow`] under the empty key, with the applied index, configuration, revision, time and hash. Not hashed.
     Meta = 0,
-    /// task key → [`TaskRow`].
+    /// Maps a task id to its [`TaskRow`].
     Task = 1,
-    /// task id + [`ValueKind`] (+ attempt) → raw bytes (no version byte): payload, result, checkpoint, logs, answers, steps.
+    /// Holds tasks' payloads, results, checkpoints, logs, answers and steps, as raw bytes without a version byte. The key is a
+    /// task id and a [`ValueKind`], plus the attempt number for logs. A small payload or result may be in the task's row instead
+    /// (see [`task_value`]).
     Value = 2,
-    /// agent id → [`AgentRow`].
+    /// Maps an agent id to its [`AgentRow`].
     Agent = 3,
-    /// node id → [`MemberRow`].
+    /// Maps a node id to its [`MemberRow`].
     Member = 4,
-    /// session id (+ entry index) → [`SessionRow`], [`SessionOutcomes`].
+    /// Maps a session id to its [`SessionRow`], and a session id plus a log index to [`SessionOutcomes`].
     Session = 5,
-    /// tenant, key → [`KeyRow`]; below an empty tenant lie the operator's [`DocumentRow`]s and the rows
-    /// of each [`SharedKind`].
+    /// Maps a tenant and key to a [`KeyRow`]. Configuration documents ([`DocumentRow`]) and the objects listed in [`SharedKind`]
+    /// are stored here too, under an empty tenant name.
     Key = 6,
-    /// tenant, idempotency key → [`IdempotencyRow`].
+    /// Maps a tenant and idempotency key to an [`IdempotencyRow`].
     Idempotency = 7,
-    /// revision → [`EventRow`]. What watch streams.
+    /// Holds each [`EventRow`] under the last revision that it covers. Watches stream these rows.
     Event = 8,
-    /// Index rows with empty values, derived from tasks: not hashed. See [`index`].
+    /// Index rows. They are derived from other rows, so they are not hashed. See [`index`].
     Index = 9,
 }
 
@@ -91,59 +98,36 @@ impl Cf {
         }
     }
 
-    /// Whether its rows count in the state hash (invariants.md: equal-state-hash).
+    /// Returns whether this column family's rows are included in the state hash (invariants.md: equal-state-hash).
     pub fn hashed(self) -> bool {
         !matches!(self, Cf::Meta | Cf::Index)
     }
 }
 
-/// Encodes a row's value.
-pub fn encode(message: &impl Message) -> Vec<u8> {
-    let mut out = vec![0; 1 + message.encoded_len()];
-    out[0] = VERSION;
-    let mut filled = Filled { out: &mut out, bytes: 1 };
-    message.encode_raw(&mut filled);
-    assert!(filled.bytes == filled.out.len(), "a message has the length that it says");
-    out
-}
-
-/// A buffer as long as what is written to it. A vector would look for room before each byte, and rows are mostly numbers, which are
-/// written byte by byte.
-struct Filled<'a> {
-    out: &'a mut [u8],
-    bytes: usize,
-}
-
-// SAFETY: `chunk_mut` is what `out` has behind the bytes that are written, and `remaining_mut` its length.
-unsafe impl BufMut for Filled<'_> {
-    fn remaining_mut(&self) -> usize {
-        self.out.len() - self.bytes
-    }
-
-    unsafe fn advance_mut(&mut self, bytes: usize) {
-        self.bytes += bytes;
-    }
-
-    fn chunk_mut(&mut self) -> &mut UninitSlice {
-        UninitSlice::new(&mut self.out[self.bytes..])
-    }
-
-    fn put_slice(&mut self, bytes: &[u8]) {
-        self.out[self.bytes..self.bytes + bytes.len()].copy_from_slice(bytes);
-        self.bytes += bytes.len();
-    }
-
-    fn put_u8(&mut self, byte: u8) {
-        self.out[self.bytes] = byte;
-        self.bytes += 1;
-    }
-}
-
-/// Decodes a row's value.
+/// Decodes a row's value, after checking its version byte.
 pub fn decode<M: Message + Default>(value: &[u8]) -> Result<M, DecodeError> {
+    Ok(M::decode(body_of(value)?)?)
+}
+
+/// Decodes a row's value into an empty message, without the fields whose tags are in `skipped`. Unlike [`decode`], it does not move
+/// the message, which matters for large ones.
+pub fn decode_into(message: &mut impl Message, value: &[u8], skipped: &[u32]) -> Result<(), DecodeError> {
+    let mut rest = body_of(value)?;
+    while !rest.is_empty() {
+        let (tag, wire_type) = decode_key(&mut rest)?;
+        if skipped.contains(&tag) {
+            skip_field(wire_type, tag, &mut rest, DecodeContext::default())?;
+        } else {
+            message.merge_field(tag, wire_type, &mut rest, DecodeContext::default())?;
+        }
+    }
+    Ok(())
+}
+
+fn body_of(value: &[u8]) -> Result<&[u8], DecodeError> {
     match value.split_first() {
         None => Err(DecodeError::Incomplete { needed: 1 }),
-        Some((&VERSION, rest)) => Ok(M::decode(rest)?),
+        Some((&VERSION, rest)) => Ok(rest),
         Some((&found, _)) => Err(DecodeError::UnknownVersion { found }),
     }
 }
@@ -165,7 +149,7 @@ pub struct AgentRow {
     pub agent_epoch: u64,
     #[prost(message, repeated, tag = "3")]
     pub capabilities: Vec<Amount>,
-    /// Declared totals; what is taken follows from the tasks it holds.
+    /// The agent's declared total resources. Its usage is derived from the tasks that it holds.
     #[prost(message, repeated, tag = "4")]
     pub resources: Vec<Amount>,
     #[prost(message, repeated, tag = "5")]
@@ -186,43 +170,45 @@ pub struct AgentRow {
     pub failed: u64,
     #[prost(uint64, tag = "13")]
     pub leases_lost: u64,
-    /// Wall time of the last status change.
+    /// Wall time of the agent's last status change.
     #[prost(uint64, tag = "14")]
     pub changed_wall_us: u64,
-    /// Revision of its newest ResetAgent: what the policy learned of it before is forgotten.
+    /// The revision of the latest `ResetAgent` command. The scheduler discards what it learned about the agent before then.
     #[prost(uint64, tag = "30")]
     pub reset_revision: u64,
-    /// See `RegisterAgent`.
+    /// Number of tasks that the agent can prefetch. See `RegisterAgent`.
     #[prost(uint32, tag = "100")]
     pub prefetch: u32,
-    /// How far its bids were from what came of them, in basis points; 0 for a bidder that keeps its word.
+    /// Moving average of how much longer the agent's tasks ran than it promised in its bids, in basis points. 0 if it always
+    /// finishes on time.
     #[prost(uint32, tag = "40")]
     pub bid_gap_bp: u32,
-    /// Cluster times at which its lease was lost of late, oldest first.
+    /// The cluster times of the agent's recent lease losses, oldest first.
     #[prost(uint64, repeated, tag = "50")]
     pub losses_cluster_us: Vec<u64>,
-    /// It gets no work before this cluster time; 0 for never cordoned.
+    /// The cluster time until which the agent is cordoned and gets no work, or 0 if it has never been cordoned.
     #[prost(uint64, tag = "51")]
     pub cordoned_until_cluster_us: u64,
-    /// How often in a row.
+    /// Number of consecutive times that the agent has been cordoned.
     #[prost(uint32, tag = "52")]
     pub cordons: u32,
-    /// See `RegisterAgent`: by these a repeated registration, and another process that claims the id, are recognised.
+    /// A random id of the agent's process. Together with `request`, it distinguishes a retried registration from another process
+    /// that registers under the same agent id. See `RegisterAgent`.
     #[prost(bytes = "vec", tag = "101")]
     pub process: Vec<u8>,
     #[prost(bytes = "vec", tag = "102")]
     pub request: Vec<u8>,
-    /// 16 bytes: the task that it runs, or is kept free for, and beside which it gets no other (`TaskRow::suspect`); empty for
-    /// none.
+    /// The 16-byte id of a task that is suspected of crashing agents, if this agent is reserved to run that task alone. Empty
+    /// otherwise. See `TaskRow::suspect`.
     #[prost(bytes = "vec", tag = "103")]
     pub isolates: Vec<u8>,
 }
 
-/// Label of an agent that works for one tenant alone.
+/// The label that dedicates an agent to a single tenant.
 pub const TENANT_LABEL: &str = "taskquorum.tenant";
 
 impl AgentRow {
-    /// The only tenant that the agent works for; `None` for all.
+    /// Returns the tenant that the agent is dedicated to, or `None` if it serves all tenants.
     pub fn only_tenant(&self) -> Option<&str> {
         self.labels.iter().find(|label| label.key == TENANT_LABEL && !label.value.is_empty()).map(|label| &*label.value)
     }
@@ -232,17 +218,17 @@ impl AgentRow {
 pub struct SessionRow {
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// Sequences below are resolved.
+    /// The node has received the results of all commands in this session whose sequence number is below this value.
     #[prost(uint64, tag = "2")]
     pub resolved_below: u64,
     #[prost(uint64, tag = "3")]
     pub opened_revision: u64,
-    /// A newer session of the node has taken over: nothing of this one is applied any more.
+    /// True if a newer session of the same node has replaced this one, so that its commands are no longer applied.
     #[prost(bool, tag = "4")]
     pub retired: bool,
 }
 
-/// Outcomes of one session's commands in one entry.
+/// The outcomes of the commands that one session had in one log entry.
 #[derive(Clone, PartialEq, Message)]
 pub struct SessionOutcomes {
     #[prost(uint64, repeated, tag = "1")]
@@ -253,7 +239,7 @@ pub struct SessionOutcomes {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyRow {
-    /// JSON text.
+    /// The key's value, as JSON.
     #[prost(bytes = "vec", tag = "1")]
     pub value: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -262,10 +248,10 @@ pub struct KeyRow {
     pub create_revision: u64,
     #[prost(uint64, tag = "4")]
     pub version: u64,
-    /// The lease that it goes with, "" for none.
+    /// The id of the lease that the key is attached to, or an empty string for none.
     #[prost(string, tag = "5")]
     pub lease: String,
-    /// In the history: revision of the write that replaced this one, or deleted the key.
+    /// In a history row, the revision at which this value was overwritten or deleted.
     #[prost(uint64, tag = "6")]
     pub replaced_revision: u64,
 }
@@ -274,14 +260,14 @@ pub struct KeyRow {
 pub struct IdempotencyRow {
     #[prost(bytes = "vec", tag = "1")]
     pub body_hash: Vec<u8>,
-    /// The first submit's outcome.
+    /// The outcome of the original request.
     #[prost(message, optional, tag = "2")]
     pub outcome: Option<crate::outcome::Outcome>,
     #[prost(uint64, tag = "3")]
     pub created_cluster_us: u64,
 }
 
-/// Saved in the batch of the rows it belongs to.
+/// The state machine's position, clocks and counters. It is written atomically with the rows of each batch.
 #[derive(Clone, PartialEq, Message)]
 pub struct MetaRow {
     #[prost(uint64, tag = "1")]
@@ -290,64 +276,80 @@ pub struct MetaRow {
     pub applied_term: u64,
     #[prost(message, optional, tag = "3")]
     pub configuration: Option<crate::log::ConfState>,
-    /// Applied commands.
+    /// The current revision, which increases by one with every command.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     #[prost(uint64, tag = "5")]
     pub cluster_us: u64,
     #[prost(uint64, tag = "6")]
     pub wall_us: u64,
-    /// 16 bytes, big-endian.
+    /// The state hash, as 16 big-endian bytes.
     #[prost(bytes = "vec", tag = "7")]
     pub hash: Vec<u8>,
     #[prost(uint32, tag = "8")]
     pub machine_version: u32,
     #[prost(fixed64, tag = "9")]
     pub cluster_id: u64,
-    /// Oldest revision that watch can still replay.
+    /// The oldest revision that a watch can still replay.
     #[prost(uint64, tag = "10")]
     pub events_first_revision: u64,
     #[prost(uint64, tag = "11")]
     pub tasks_submitted: u64,
     #[prost(uint64, tag = "12")]
     pub tasks_forgotten: u64,
-    /// Tasks by status, in the order of [`Status::ALL`].
+    /// Number of tasks in each status, in the order of [`Status::ALL`].
     #[prost(uint64, repeated, tag = "13")]
     pub tasks_by_status: Vec<u64>,
-    /// Rows of the idempotency column family, and stored payload and result bytes of ended tasks:
-    /// what retention counts.
+    /// Number of stored idempotency keys. `ended_bytes` is the stored size of all ended tasks. The retention settings limit both.
     #[prost(uint64, tag = "14")]
     pub idempotency_rows: u64,
     #[prost(uint64, tag = "15")]
     pub ended_bytes: u64,
-    /// The operator's documents, all kinds together.
+    /// Total number of configuration documents of all kinds.
     #[prost(uint64, tag = "16")]
     pub documents: u64,
-    /// Revision from which on the history of keys is whole; 0 for a cluster that has always kept it.
+    /// The revision from which old values of keys have been recorded, or 0 if the cluster has recorded them since it was created.
     #[prost(uint64, tag = "40")]
     pub key_history_from: u64,
-    /// Records of what operators did.
+    /// Number of audit records.
     #[prost(uint64, tag = "41")]
     pub audits: u64,
+    /// The revision that raised the cluster to machine version 10, or 0 if it was created at that version or has not reached it. A
+    /// task that has not changed since then still has index rows for its status and its agent.
+    #[prost(uint64, tag = "42")]
+    pub groups_from: u64,
 }
 
-/// What a row of [`Cf::Value`] holds.
+/// The kind of data in a row of [`Cf::Value`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ValueKind {
     Payload = 1,
     Result = 2,
     Checkpoint = 3,
-    /// Per attempt: the newest 64 KiB of NDJSON lines `{"t","level","text"}`.
+    /// The newest 64 KiB of one attempt's log, as NDJSON lines of the form `{"t","level","text"}`.
     Log = 4,
-    /// What a task waits for: the schema of the answer, and the answer that counts when nobody gives one.
+    /// The schema for the answer that a suspended task is waiting for. `Otherwise` holds the default answer.
     Schema = 5,
     Otherwise = 6,
-    /// A JSON array of `{"name","from","value"}`, oldest first.
+    /// The answers that a task has received, as a JSON array of `{"name","from","value"}` objects, oldest first.
     Answers = 7,
-    /// The last [`NegotiationRow`] of the task, encoded as a row's value.
+    /// The task's latest [`NegotiationRow`], encoded as a row value.
     Negotiation = 8,
-    /// A [`StepRow`] by number, and its [`StepIndexRow`] by identity, encoded as rows' values.
+    /// An encoded [`StepRow`], keyed by its number. `StepIndex` holds its [`StepIndexRow`], keyed by the step's id.
     Step = 9,
     StepIndex = 10,
+    /// A JSON object with metadata that the SDK stores about the task's recorded steps as a whole.
+    Notes = 11,
+    /// The task's warnings, as an encoded [`WarningsRow`].
+    Warnings = 12,
+    /// The JSON value of a signal that was addressed to the task, keyed by its sequence number.
+    QueuedSignal = 13,
+    /// An encoded [`Heard`], keyed by signal name. It records the latest signal with that name that was broadcast to the tenant
+    /// and received by this task.
+    Heard = 14,
+    /// An encoded [`BlobUseRow`], keyed by SHA-256, which counts the task's references to one blob.
+    BlobUse = 15,
+    /// The encoded [`BudgetRow`] that enforces the task's `max_cost`.
+    CostLimit = 16,
 }

@@ -1,45 +1,48 @@
-//! What clients and tasks share besides keys: rows below an empty tenant, behind the operator's documents.
+//! The kinds of shared objects other than keys, such as leases and locks. Their rows are stored in the same column family as
+//! keys, under an empty tenant name.
 
 use crate::command::DirectAgent;
 
-/// The second byte of such a row's key. [`crate::document::DocumentKind`] has the numbers below 64.
+/// The kind of a shared row, which is the second byte of its key. [`crate::document::DocumentKind`] uses the numbers below 64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum SharedKind {
-    /// tenant, id → [`super::LeaseRow`].
+    /// A [`super::LeaseRow`], keyed by tenant and id.
     Lease = 64,
-    /// tenant, name → [`super::LockRow`].
+    /// A [`super::LockRow`], keyed by tenant and name.
     Lock = 65,
-    /// tenant, id → [`super::BudgetRow`].
+    /// A [`super::BudgetRow`], keyed by tenant and id.
     Budget = 66,
-    /// tenant, id → [`super::QuotaRow`].
+    /// A [`super::QuotaRow`], keyed by tenant and id.
     Quota = 67,
-    /// tenant, task id → [`super::NegotiationRow`].
+    /// A [`super::NegotiationRow`], keyed by tenant and task id.
     Negotiation = 68,
-    /// tenant, revision, position, both inverted → [`super::ConflictRow`].
+    /// A [`super::ConflictRow`], keyed by tenant, inverted revision and inverted position.
     Conflict = 69,
-    /// tenant, name → [`super::SignalRow`].
+    /// A [`super::SignalRow`], keyed by tenant and name.
     Signal = 70,
-    /// tenant, key, revision → [`super::KeyRow`] as it was written there, from when another took its place.
+    /// A [`super::KeyRow`] that has since been overwritten or deleted, keyed by tenant, key and revision.
     KeyHistory = 71,
-    /// tenant, name → the JSON text that came with the signal.
+    /// The JSON value of a tenant-wide signal, keyed by tenant and name.
     SignalValue = 72,
-    /// revision, inverted → [`super::AuditRow`].
+    /// A [`super::AuditRow`], keyed by inverted revision.
     Audit = 73,
-    /// what is waited for, as the machine names it → [`AdmissionBacklogRow`].
+    /// An [`AdmissionBacklogRow`], keyed by the resource that the remaining tasks are waiting for.
     AdmissionBacklog = 74,
-    /// id of a task that has ended → [`DependentsRow`].
+    /// A [`DependentsRow`], keyed by the id of the task that ended.
     Dependents = 75,
-    /// task type → [`DirectRow`].
+    /// A [`DirectRow`], keyed by task type.
     Direct = 76,
-    /// tenant, SHA-256 in hexadecimal → [`super::BlobRow`].
+    /// A [`super::BlobRow`], keyed by tenant and hexadecimal SHA-256.
     Blob = 77,
-    /// tenant → [`super::BlobUsageRow`].
+    /// A [`super::BlobUsageRow`], keyed by tenant.
     BlobUsage = 78,
+    /// A [`PendingCancelRow`], keyed by task id.
+    PendingCancel = 79,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 15] = [
+    pub const ALL: [SharedKind; 16] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -55,6 +58,7 @@ impl SharedKind {
         Self::Direct,
         Self::Blob,
         Self::BlobUsage,
+        Self::PendingCancel,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {
@@ -62,41 +66,58 @@ impl SharedKind {
     }
 }
 
-/// Something is free for which more tasks wait than one command lets in: the next ones follow at once.
+/// Records that a resource was freed and that some of the tasks waiting for it have not been checked yet, because there were too
+/// many for one command. The next command checks the rest.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct AdmissionBacklogRow {
-    /// Cluster time since when.
+    /// The cluster time from which the leader should propose a command to check the remaining tasks.
     #[prost(uint64, tag = "1")]
     pub since_cluster_us: u64,
 }
 
-/// More tasks depend on one that has ended than one command tells: the others are told at once.
+/// Records that a task has ended and that some of the tasks that depend on it have not been updated yet, because there were too
+/// many for one command. The next command updates the rest.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct DependentsRow {
-    /// Cluster time of the end.
+    /// The cluster time at which the task ended.
     #[prost(uint64, tag = "1")]
     pub ended_cluster_us: u64,
     #[prost(uint64, tag = "2")]
     pub ended_revision: u64,
-    /// The first who has not been told.
+    /// The id of the first dependent that has not been updated yet.
     #[prost(bytes = "vec", tag = "3")]
     pub next: Vec<u8>,
 }
 
-/// Agents that take tasks of a type as soon as they are ready, without a decision for each, as long as nobody waits.
+/// Records that a task still has to be cancelled, because its cancelled ancestor had too many descendants for one command. A
+/// later command cancels it.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct PendingCancelRow {
+    #[prost(uint64, tag = "1")]
+    pub since_cluster_us: u64,
+    /// The reason that the task is killed. If empty, the task is asked to stop instead and has `grace_ms` to do so.
+    #[prost(string, tag = "2")]
+    pub kill_reason: String,
+    #[prost(uint64, tag = "3")]
+    pub grace_ms: u64,
+}
+
+/// The agents to which new tasks of one type are assigned immediately, without waiting for the scheduler. This shortcut is used
+/// only while no other task is waiting for those agents.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DirectRow {
-    /// Of the leader whose policy said so: it counts no longer than that one leads.
+    /// The term of the leader whose scheduler wrote this row. The row is valid only during that term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Tasks that have waited since before this cluster time cannot be taken by these agents.
+    /// The scheduler has examined all tasks that were queued before this cluster time. Any that are still waiting cannot run on
+    /// these agents, so new tasks may overtake them.
     #[prost(uint64, tag = "2")]
     pub seen_cluster_us: u64,
-    /// All that waits, and has since before or at this cluster time, are tasks of this type, and it makes no difference which of them
-    /// is next: an agent that reports a result takes the one that has waited longest. 0 where that is not so.
+    /// If not 0, all tasks that started waiting at or before this cluster time are of this type and are interchangeable. An agent
+    /// that reports a result then takes the one that has waited longest.
     #[prost(uint64, tag = "4")]
     pub alike_until_cluster_us: u64,
-    /// Whom the policy prefers first.
+    /// The agents, in the scheduler's order of preference.
     #[prost(message, repeated, tag = "3")]
     pub agents: Vec<DirectAgent>,
 }

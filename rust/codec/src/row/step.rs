@@ -1,15 +1,19 @@
-//! A task's recorded steps: one row each in the order of their records, found by identity through a second, small one.
+//! A task's recorded steps. Each step has a row, numbered in the order of recording, and a small index row to find it by id.
 
 use prost::Message;
 
 use super::{Reservation, TaskError, TaskRow};
-use crate::command::{Amount, KeyRead, StepId, StepState};
+use crate::command::{Amount, Ask, KeyRead, StepId, StepKind, StepState};
 
-/// Label of an agent that replays steps, with the value `true`. A task with steps requires it: another agent would begin from
-/// nothing and pay again.
+/// The label, set to `true`, of an agent that can replay steps. A task with steps requires it, because any other agent would
+/// start from the beginning and pay for the steps again.
 pub const STEPS_LABEL: &str = "taskquorum.steps";
+/// The agent label, with the value `true`, which declares that the agent supports the newer (journal) format of recorded steps.
+/// Once a task has a step in that format, only agents with this label can run it.
+pub const JOURNAL_LABEL: &str = "taskquorum.journal";
 
-/// Under [`super::key::step`]. A step that changes its state moves to a new number, so readers need only ask for newer ones.
+/// A recorded step, stored under [`super::key::step`]. Whenever the step's state changes, it is rewritten under a new, higher
+/// number. A reader can therefore find all changes by fetching the numbers above the last one it saw.
 #[derive(Clone, PartialEq, Message)]
 pub struct StepRow {
     #[prost(message, optional, tag = "1")]
@@ -22,75 +26,181 @@ pub struct StepRow {
     pub revision: u64,
     #[prost(uint64, tag = "5")]
     pub wall_us: u64,
-    /// JSON text; empty for a child whose result is composed of its own children's.
+    /// The step's result, as JSON. Empty for a child task whose result is assembled from its own children's results.
     #[prost(bytes = "vec", tag = "6")]
     pub result: Vec<u8>,
     #[prost(message, optional, tag = "7")]
     pub error: Option<TaskError>,
-    /// When a sleep ends.
+    /// For a sleep, the cluster time at which it ends.
     #[prost(uint64, tag = "8")]
     pub until_cluster_us: u64,
-    /// 16 bytes; empty for a step that is no call.
+    /// The 16-byte id of the child task that the step called. Empty for other steps.
     #[prost(bytes = "vec", tag = "9")]
     pub child_id: Vec<u8>,
-    /// What was settled for it.
+    /// The cost that was charged for the step.
     #[prost(message, repeated, tag = "10")]
     pub cost: Vec<Amount>,
     #[prost(message, repeated, tag = "11")]
     pub reads: Vec<KeyRead>,
-    /// It had an intention: a rollback keeps it, because it has changed the outside.
+    /// True if the step has external side effects. Such a step is kept when the task is rolled back, because its effects cannot
+    /// be undone.
     #[prost(bool, tag = "12")]
     pub is_effect: bool,
+    /// The kind of call. This field and the next three are described in [`crate::command::Entry`].
+    #[prost(enumeration = "StepKind", tag = "13")]
+    pub kind: i32,
+    #[prost(uint32, tag = "14")]
+    pub called_after: u32,
+    #[prost(message, optional, tag = "15")]
+    pub parent: Option<StepId>,
+    #[prost(bytes = "vec", tag = "16")]
+    pub notes: Vec<u8>,
+    /// The step's position in the order in which steps finished, which is the step number that it had when its result or error
+    /// was recorded. 0 if the step has not finished. It can also be 0 for a step recorded by an older SDK, whose current number
+    /// is then used instead.
+    #[prost(uint32, tag = "17")]
+    pub order: u32,
+    /// JSON from which the SDK rebuilds the step's exception.
+    #[prost(bytes = "vec", tag = "18")]
+    pub error_details: Vec<u8>,
+    /// Set if the task's function cancelled this step. The value is the `order` of the last finished step that the function had
+    /// seen at that moment.
+    #[prost(uint32, optional, tag = "19")]
+    pub cancelled_after: Option<u32>,
+    /// True if the step was reset to run again and has not recorded a new result or error since.
+    #[prost(bool, tag = "20")]
+    pub reopened: bool,
+    #[prost(bool, tag = "21")]
+    pub reopens_at_retry: bool,
+    #[prost(message, optional, boxed, tag = "22")]
+    pub question: Option<Box<AskedQuestion>>,
 }
 
-/// Under [`super::key::step_index`].
+impl StepRow {
+    /// Returns whether the step was recorded by an older SDK, which does not record the kind and order of steps.
+    pub fn is_old(&self) -> bool {
+        self.kind() == StepKind::Unspecified
+    }
+
+    /// Returns this step's position in the order in which the task's steps finished, or `None` if it has not finished. `number`
+    /// is the step number under which the row is stored.
+    pub fn outcome_order(&self, number: u32) -> Option<u32> {
+        self.state().has_outcome().then_some(if self.order > 0 { self.order } else { number })
+    }
+
+    /// Builds the index row that points to this row under `number`.
+    pub fn index(&self, number: u32) -> StepIndexRow {
+        StepIndexRow { number, state: self.state, is_marked: self.cancelled_after.is_some() || self.reopens_at_retry }
+    }
+}
+
+/// The question that a recorded step asked.
+#[derive(Clone, PartialEq, Message)]
+pub struct AskedQuestion {
+    /// The question's id, which is the number that its row had when it was asked. It is unique within the task.
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(message, optional, tag = "2")]
+    pub ask: Option<Ask>,
+    #[prost(uint64, tag = "3")]
+    pub asked_wall_us: u64,
+    /// If the answer was a signal sent to this particular task, that signal's sequence number. 0 for any other answer.
+    #[prost(uint64, tag = "4")]
+    pub signal_sequence: u64,
+    /// True if the step received a signal but was then cancelled, so that the signal was put back in the task's queue.
+    #[prost(bool, tag = "5")]
+    pub signal_returned: bool,
+}
+
+/// Maps a step's id to its current number and state. Stored under [`super::key::step_index`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct StepIndexRow {
     #[prost(uint32, tag = "1")]
     pub number: u32,
     #[prost(enumeration = "StepState", tag = "2")]
     pub state: i32,
+    /// True if the step was cancelled or is flagged to run again when the task is retried. A retry must then examine the step's
+    /// full row, whatever its state.
+    #[prost(bool, tag = "3")]
+    pub is_marked: bool,
 }
 
-/// What a task's row knows of its steps; absent for a task that never had one.
+/// The summary of a task's steps that is kept in the task's row. Absent for a task that has never had a step.
 #[derive(Clone, PartialEq, Message)]
 pub struct Steps {
-    /// Grows whenever steps are deleted.
+    /// A counter that increases whenever steps are deleted.
     #[prost(uint32, tag = "1")]
     pub generation: u32,
-    /// Of the newest row; rows count from 1.
+    /// The number of the newest step row. Numbers start at 1.
     #[prost(uint32, tag = "2")]
     pub last_number: u32,
-    /// Rows, and the bytes of their values.
+    /// Number of step rows. `bytes` is the total size of their values.
     #[prost(uint32, tag = "3")]
     pub count: u32,
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
-    /// Awaited children that live, and that have ended in the task's life.
+    /// Number of awaited children that are still live. `calls_ended` counts those that have ended over the task's lifetime.
     #[prost(uint32, tag = "5")]
     pub calls_open: u32,
     #[prost(uint64, tag = "6")]
     pub calls_ended: u64,
-    /// `calls_ended` of the last `AwaitSteps`.
+    /// The suspended task wakes up when `calls_ended` reaches this value. It is set by the `AwaitSteps` command.
     #[prost(uint64, tag = "7")]
     pub calls_awaited: u64,
-    /// Epoch of that command: the same again is answered 200.
+    /// The epoch of the last `AwaitSteps` command, used to recognize a retry of that request.
     #[prost(uint32, tag = "8")]
     pub awaited_epoch: u32,
-    /// Calls of the attempt that have room and are not settled.
+    /// The steps of the current attempt that have reserved budget or quota and whose actual cost has not been charged yet.
     #[prost(message, repeated, tag = "9")]
     pub open: Vec<OpenStep>,
-    /// All that was settled for steps, and the part of it for calls whose attempt ended before their record.
+    /// The total cost charged for the task's steps. `lost` is the part of that total for steps that were still running when their
+    /// attempt ended.
     #[prost(message, repeated, tag = "10")]
     pub spent: Vec<Amount>,
     #[prost(message, repeated, tag = "11")]
     pub lost: Vec<Amount>,
-    /// See `AwaitSteps`.
+    /// The budget that the task's next step needs. See `AwaitSteps`.
     #[prost(message, repeated, tag = "12")]
     pub needs: Vec<Amount>,
-    /// Rows from this number on rest on keys that were read; 0 for none.
+    /// The number of the first step that was recorded after the task read a key, or 0 for none. If such a key changes, this step
+    /// and all later steps are rolled back.
     #[prost(uint32, tag = "13")]
     pub reads_from_number: u32,
+    /// The number of the task's first step in the newer (journal) format, or 0 for none. A task with such a step can run only on
+    /// agents with [`JOURNAL_LABEL`].
+    #[prost(uint32, tag = "14")]
+    pub first_entry_number: u32,
+    /// The highest `called_after` value among the task's steps. If a step's `order` is at most this value, the task's function
+    /// saw that step finish and went on to call another step.
+    #[prost(uint32, tag = "15")]
+    pub called_after_max: u32,
+    /// The epoch of the newest `RecordSteps` command that had a sequence number. `record_sequence` is that number.
+    #[prost(uint32, tag = "16")]
+    pub record_epoch: u32,
+    #[prost(uint64, tag = "17")]
+    pub record_sequence: u64,
+    /// True if the task's function was suspended partway through and has not returned or raised an error since. If the task is
+    /// cancelled, it then gets one more attempt in which to run its cleanup code.
+    #[prost(bool, tag = "18")]
+    pub may_clean_up: bool,
+    /// The value of `last_number` when the newest checkpoint was saved.
+    #[prost(uint32, tag = "19")]
+    pub checkpoint_number: u32,
+    /// Number of times that a retry or fork has changed the task's data while it had steps.
+    #[prost(uint32, tag = "20")]
+    pub data_version: u32,
+    /// Number of times that the task's steps were rolled back because a key that it read had changed, since the last manual
+    /// retry. Completing a step normally resets the task's failure count. These failures are not reset, because the task is only
+    /// redoing the steps that were rolled back.
+    #[prost(uint32, tag = "21")]
+    pub stale_rollbacks: u32,
+}
+
+impl Steps {
+    /// Returns whether the task has ever recorded a step in the newer (journal) format, which includes the step's kind and order.
+    pub fn has_entries(&self) -> bool {
+        self.first_entry_number > 0
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -103,21 +213,26 @@ pub struct OpenStep {
     pub estimate: Vec<Amount>,
     #[prost(message, optional, tag = "4")]
     pub reservation: Option<Reservation>,
-    /// Empty for none; the revision at which it was created.
+    /// The quota that the step uses, or empty for none. `quota_revision` is the revision at which that quota was created.
     #[prost(string, tag = "5")]
     pub quota: String,
     #[prost(uint64, tag = "6")]
     pub quota_revision: u64,
-    /// Its turn in the quota's rate.
+    /// The cluster time at which the quota's rate limits allow this step to start.
     #[prost(uint64, tag = "7")]
     pub starts_cluster_us: u64,
-    /// The agent was told that it may call.
+    /// True once the agent has been allowed to make the call.
     #[prost(bool, tag = "8")]
     pub is_running: bool,
+    /// True if the step does not count toward the quota's concurrency limit, because the step that encloses it already does. See
+    /// `BeginStep::borrows`.
+    #[prost(bool, tag = "20")]
+    pub borrows: bool,
 }
 
 impl TaskRow {
-    /// What the task reserves of its budget when it enters the queue: its estimate without what its steps have cost.
+    /// Returns the amounts to reserve when the task enters the queue: its estimate minus what its steps have already cost, but at
+    /// least what its next step needs.
     pub fn to_reserve(&self) -> Vec<Amount> {
         let mut amounts = self.cost_estimate.clone();
         let Some(steps) = &self.steps else { return amounts };
@@ -130,12 +245,14 @@ impl TaskRow {
         amounts
     }
 
-    /// Whether its join counts this child: it came with the task, or the attempt that added it stands or has completed.
+    /// Returns whether `child` counts when deciding if this parent task completes. It counts if it was submitted together with
+    /// the parent, or was added by an attempt of the parent that is still running or has completed.
     pub fn joins(&self, child: &TaskRow) -> bool {
         child.call.is_none() && self.joins_epoch(child.parent_epoch)
     }
 
-    /// The same of the children that were added under an epoch, and are not awaited.
+    /// Returns whether the children that this task added in the attempt with this `epoch` count when deciding if the task
+    /// completes. This does not apply to children that the task awaits as steps, which never count.
     pub fn joins_epoch(&self, epoch: u32) -> bool {
         let completed = self.result_bytes > 0 && epoch == self.finished_epoch;
         epoch == 0 || (self.join.is_some() && (epoch == self.epoch || completed))

@@ -1,9 +1,10 @@
-//! A task's row and its status.
+//! The stored row of a task, and the statuses that a task can have.
 
 use prost::{Enumeration, Message};
 
-use super::{Dialogue, Reservation, Steps, TimelineEvent};
-use crate::command::{Amount, Join, Label, Requirements, RetryPolicy, Sharing, StartRules, StepId};
+use super::{Cf, Dialogue, ReadError, Reservation, Spending, StateRead, Steps, TimelineEvent, ValueKind, decode, key};
+use crate::command::{Amount, Join, Label, Requirements, RetryPolicy, Sharing, StartRules, StepId, Warning};
+use crate::id::TaskId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
@@ -40,7 +41,7 @@ impl Status {
         Status::Cancelled,
     ];
 
-    /// The name in the API.
+    /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
             Status::Blocked => "blocked",
@@ -63,19 +64,22 @@ impl Status {
         Self::ALL.into_iter().find(|s| s.name() == name)
     }
 
-    /// Completed, failed, skipped or cancelled: kept in the store alone, not in memory.
+    /// Returns true for completed, failed, skipped and cancelled. Tasks in these statuses are kept only in the store, not in
+    /// memory.
+    #[inline]
     pub fn ended(self) -> bool {
         matches!(self, Status::Completed | Status::Failed | Status::Skipped | Status::Cancelled)
     }
 
-    /// An agent works on it and its resources are taken.
+    /// Returns true if a task in this status is held by an agent and uses that agent's resources.
+    #[inline]
     pub fn held(self) -> bool {
         matches!(self, Status::Assigned | Status::Running | Status::Cancelling)
     }
 }
 
-/// A task but for its payload, result, checkpoint and logs (rows of their own). What few tasks have is boxed: each command copies
-/// the rows that it touches.
+/// A task. Its checkpoint and logs have their own rows, and so do its payload and result unless they are small. Rarely used fields
+/// are boxed, because every command copies the rows that it touches.
 #[derive(Clone, PartialEq, Message)]
 pub struct TaskRow {
     #[prost(string, tag = "1")]
@@ -90,7 +94,7 @@ pub struct TaskRow {
     pub status: i32,
     #[prost(string, tag = "6")]
     pub assigned_agent_id: String,
-    /// Wall times in µs; 0 for not yet.
+    /// The wall time at which the task was created. The next two fields are 0 until the task has started or ended.
     #[prost(uint64, tag = "7")]
     pub created_wall_us: u64,
     #[prost(uint64, tag = "8")]
@@ -101,12 +105,12 @@ pub struct TaskRow {
     pub dependencies: Vec<Vec<u8>>,
     #[prost(sint32, tag = "11")]
     pub priority: i32,
-    /// Fails + timeouts + lease losses.
+    /// Number of attempts that failed, timed out or were lost.
     #[prost(uint32, tag = "12")]
     pub retry_count: u32,
     #[prost(uint32, tag = "13")]
     pub epoch: u32,
-    /// Revision of the last change.
+    /// The revision at which the task was last changed.
     #[prost(uint64, tag = "14")]
     pub revision: u64,
     #[prost(message, optional, tag = "15")]
@@ -137,22 +141,23 @@ pub struct TaskRow {
     pub size_hint: u64,
     #[prost(message, optional, tag = "28")]
     pub join: Option<Join>,
-    /// Revision of the submit: the order among equals (`submit_index`), kept over retries.
+    /// The revision at which the task was submitted (`submit_index`). It orders tasks of equal priority and is kept across
+    /// retries.
     #[prost(uint64, tag = "29")]
     pub submit_revision: u64,
-    /// Position in its Submit command: breaks ties of `submit_revision`.
+    /// The task's position in its `Submit` command, which breaks ties in `submit_revision`.
     #[prost(uint32, tag = "30")]
     pub submit_position: u32,
     #[prost(bytes = "vec", tag = "31")]
     pub body_hash: Vec<u8>,
     #[prost(message, optional, boxed, tag = "32")]
     pub error: Option<Box<TaskError>>,
-    /// Basis points.
+    /// The task's progress, in basis points.
     #[prost(uint32, tag = "33")]
     pub progress_bp: u32,
     #[prost(string, tag = "34")]
     pub progress_message: String,
-    /// Cluster times in µs that timers count from; 0 for not running.
+    /// The cluster time from which the total timeout is measured. This and the next three fields are 0 when they do not apply.
     #[prost(uint64, tag = "35")]
     pub created_cluster_us: u64,
     #[prost(uint64, tag = "36")]
@@ -161,68 +166,78 @@ pub struct TaskRow {
     pub assigned_cluster_us: u64,
     #[prost(uint64, tag = "38")]
     pub started_cluster_us: u64,
-    /// Delayed tasks that wait for a backoff: ready at this cluster time.
+    /// The cluster time at which a task that is backing off or sleeping becomes ready.
     #[prost(uint64, tag = "39")]
     pub delayed_until_cluster_us: u64,
-    /// Cancelling: killed at this cluster time.
+    /// The cluster time at which a task that is being cancelled is killed.
     #[prost(uint64, tag = "40")]
     pub grace_until_cluster_us: u64,
-    /// Fails + timeouts, counted against `max_attempts`.
+    /// Number of attempts that failed or timed out, which counts toward `max_attempts`.
     #[prost(uint32, tag = "41")]
     pub failures: u32,
-    /// Attempts handed out so far (1 for the first).
+    /// Number of attempts that have been assigned so far, including the current one.
     #[prost(uint32, tag = "42")]
     pub attempts: u32,
-    /// Distinct agents whose lease was lost with this task; 3 park it.
+    /// The distinct agents that were lost while running this task. Before machine version 5, the task is parked once three agents
+    /// are listed.
     #[prost(string, repeated, tag = "43")]
     pub lost_agents: Vec<String>,
     #[prost(string, repeated, tag = "44")]
     pub excluded_agents: Vec<String>,
-    /// Dependencies not yet ended (blocked tasks).
+    /// For a blocked task, the number of dependencies that have not ended.
     #[prost(uint32, tag = "45")]
     pub open_dependencies: u32,
-    /// Parents: children in all, and by how they ended.
+    /// Number of child tasks that decide whether this task completes. The next three fields count those children by how they
+    /// ended.
     #[prost(uint32, tag = "46")]
     pub children: u32,
     #[prost(uint32, tag = "47")]
     pub children_completed: u32,
     #[prost(uint32, tag = "48")]
     pub children_ended: u32,
-    /// A required child failed, was skipped or cancelled.
+    /// Number of required children that failed, were skipped or were cancelled.
     #[prost(uint32, tag = "49")]
     pub children_failed: u32,
-    /// Bytes of the stored payload and result.
+    /// Size of the task's stored payload, in bytes.
     #[prost(uint64, tag = "50")]
     pub payload_bytes: u64,
     #[prost(uint64, tag = "51")]
     pub result_bytes: u64,
-    /// The last Assign's terms, for `explain`; see `instead_of`.
+    /// The components of the score for which the scheduler chose the task's latest agent. The `explain` command displays them.
+    /// See also `instead_of`.
     #[prost(sint32, repeated, tag = "52")]
     pub score_terms: Vec<i32>,
-    /// Oldest first, at most 64: when full, the middle is dropped.
+    /// Up to 64 of the task's events, oldest first. When the list is full, events are dropped from the middle.
     #[prost(message, repeated, tag = "53")]
     pub timeline: Vec<TimelineEvent>,
     #[prost(message, repeated, tag = "54")]
     pub cost_estimate: Vec<Amount>,
     #[prost(message, repeated, tag = "55")]
     pub cost: Vec<Amount>,
-    /// Whether a checkpoint exists.
+    /// True if the task has a stored checkpoint.
     #[prost(bool, tag = "56")]
     pub has_checkpoint: bool,
-    /// The agent and epoch whose result was accepted: the same result again is answered 200.
+    /// The agent whose report ended the last attempt. Together with `finished_epoch`, it is used to recognize a duplicate of that
+    /// report.
     #[prost(string, tag = "57")]
     pub finished_by: String,
     #[prost(uint32, tag = "58")]
     pub finished_epoch: u32,
-    /// agent_epoch of the holder.
+    /// The `agent_epoch` of the agent that holds the task.
     #[prost(uint64, tag = "59")]
     pub assigned_agent_epoch: u64,
+    /// The payload, if it is small and was written at machine version 10 or later. Read it with [`TaskRow::value`].
+    #[prost(bytes = "vec", tag = "60")]
+    pub payload: Vec<u8>,
+    /// The result, under the same conditions as `payload`.
+    #[prost(bytes = "vec", tag = "61")]
+    pub result: Vec<u8>,
     #[prost(message, optional, boxed, tag = "70")]
     pub start: Option<Box<StartRules>>,
-    /// Cluster time at which the policy last took it back from an agent; 0 for never.
+    /// The cluster time at which the scheduler last revoked the task from an agent, or 0 for never.
     #[prost(uint64, tag = "71")]
     pub moved_cluster_us: u64,
-    /// Epoch of the parent's attempt that added it; 0 for a child that came with its parent.
+    /// The epoch of the parent's attempt that added this task, or 0 if it was submitted together with its parent.
     #[prost(uint32, tag = "80")]
     pub parent_epoch: u32,
     #[prost(string, repeated, tag = "81")]
@@ -233,93 +248,189 @@ pub struct TaskRow {
     pub expected_ms: u64,
     #[prost(bool, tag = "84")]
     pub plans: bool,
-    /// 16 bytes: the clone that does the same work beside its attempt; empty for none.
+    /// The 16-byte id of the speculative copy (clone) of this task that is running on another agent. Empty for none.
     #[prost(bytes = "vec", tag = "72")]
     pub clone_id: Vec<u8>,
-    /// Of a clone, the task whose work it does, 16 bytes; its payload and checkpoint lie there.
+    /// If this task is a speculative copy (clone) of another task, the 16-byte id of that task. The payload and checkpoint are
+    /// stored only with the original.
     #[prost(bytes = "vec", tag = "73")]
     pub clone_of: Vec<u8>,
-    /// The agent that the last Assign's was chosen against; "" when no other could take it. `score_terms` then goes on with its
-    /// terms.
+    /// The agent with the second best score when the task was last assigned, or empty if there was none. The components of its
+    /// score follow those of the chosen agent in `score_terms`.
     #[prost(string, tag = "90")]
     pub instead_of: String,
-    /// Of a ready task, the agent that has fetched it ahead; "" for none. It would begin it under the next epoch.
+    /// The agent that has received this queued task in advance, and will start it as soon as it has a free slot. Empty for none.
     #[prost(string, tag = "100")]
     pub ahead_agent_id: String,
     #[prost(message, optional, boxed, tag = "110")]
     pub sharing: Option<Box<Sharing>>,
-    /// It has what `sharing` asks for: from when it enters the queue until its attempt is over.
+    /// True while the task holds the resources in `sharing`, which is from entering the queue until its attempt ends.
     #[prost(bool, tag = "111")]
     pub admitted: bool,
-    /// What keeps a ready task out of the queue, and the name of it.
+    /// The kind of resource, such as a budget or quota, that this task is waiting for before it can be assigned. `held_back_by`
+    /// names the resource.
     #[prost(enumeration = "HeldBack", tag = "112")]
     pub held_back: i32,
     #[prost(string, tag = "113")]
     pub held_back_by: String,
-    /// Cluster time at which it was admitted after it had been held back; 0 for at once.
+    /// The cluster time at which the task obtained the shared resources that it was waiting for, or 0 if it did not have to wait.
     #[prost(uint64, tag = "114")]
     pub admitted_cluster_us: u64,
-    /// What it has of its budget, and the quota that it draws on, while it is admitted.
+    /// The amounts that the task has reserved in its budgets while it is queued or running. `quota` is the quota that it is
+    /// using.
     #[prost(message, optional, boxed, tag = "120")]
     pub reservation: Option<Box<Reservation>>,
     #[prost(string, tag = "121")]
     pub quota: String,
-    /// Revision at which that quota was created.
+    /// The revision at which the task's quota was created, which distinguishes it from a later quota with the same name.
     #[prost(uint64, tag = "122")]
     pub quota_revision: u64,
-    /// The open conflict in which it waits: revision and position of the record; 0 for none.
+    /// With `conflict_position`, identifies the open conflict in which the task is waiting. 0 for none.
     #[prost(uint64, tag = "126")]
     pub conflict_revision: u64,
     #[prost(uint32, tag = "127")]
     pub conflict_position: u32,
     #[prost(message, optional, boxed, tag = "140")]
     pub dialogue: Option<Box<Dialogue>>,
-    /// Agents have bid for it, or could not: it goes through the queue like any other from here on.
+    /// True once bidding for the task is over or has proved impossible, after which it is queued normally.
     #[prost(bool, tag = "141")]
     pub negotiated: bool,
-    /// It is not expected to end by its deadline, and a conflict says so.
+    /// True if the task is predicted to miss its deadline and a conflict has been recorded for that.
     #[prost(bool, tag = "142")]
     pub expected_late: bool,
-    /// `Progress::sequence` of the newest report of its attempt.
+    /// The `Progress::sequence` of the newest report from the current attempt.
     #[prost(uint64, tag = "150")]
     pub progress_sequence: u64,
-    /// Attempts in a row that began and ended without a word from their agents; a saved checkpoint sets it back to 0.
+    /// Number of consecutive attempts that started and were then lost with their agent. Saving a checkpoint resets it.
     #[prost(uint32, tag = "151")]
     pub losses: u32,
-    /// The last attempt ended without a word from its agent: the next one may call the function only once its start is committed.
+    /// True if the task's last attempt was lost. The next agent must then wait for the cluster to confirm its start report before
+    /// it runs the task, so that another crash is counted.
     #[prost(bool, tag = "152")]
     pub confirm_start: bool,
-    /// One more lost attempt may park it: the next one runs alone on its agent, so that no other task is blamed for it, nor it for
-    /// another.
+    /// True if the task is suspected of crashing agents, and would be parked if one more attempt were lost. Its next attempt runs
+    /// alone on an agent, so that a crash can be attributed to the right task.
     #[prost(bool, tag = "153")]
     pub suspect: bool,
+    #[prost(message, optional, boxed, tag = "180")]
+    pub holding: Option<Box<super::Holding>>,
+    /// True if the task releases its resource claims, concurrency key and locks whenever it is suspended.
+    #[prost(bool, tag = "181")]
+    pub releases_while_waiting: bool,
     #[prost(message, optional, boxed, tag = "160")]
     pub steps: Option<Box<Steps>>,
-    /// Of a child that its parent awaits, the parent's step. It takes no part in the parent's join.
+    /// If the parent task started this task and awaits its result as a step, the id of that step. Such a child does not count
+    /// toward the parent's `join` rule.
     #[prost(message, optional, boxed, tag = "161")]
     pub call: Option<Box<StepId>>,
+    /// True if the task was cancelled while suspended. It gets a last attempt to clean up, and is cancelled by
+    /// `grace_until_cluster_us` at the latest.
+    #[prost(bool, tag = "170")]
+    pub cancel_requested: bool,
+    /// True if the task has a [`WarningsRow`].
+    #[prost(bool, tag = "171")]
+    pub has_warnings: bool,
+    /// The 16-byte id of the task that this one was forked from. Empty for none.
+    #[prost(bytes = "vec", tag = "172")]
+    pub forked_from: Vec<u8>,
+    /// True if the task may have a [`super::BlobUseRow`].
+    #[prost(bool, tag = "173")]
+    pub has_blobs: bool,
+    #[prost(message, optional, boxed, tag = "190")]
+    pub spending: Option<Box<Spending>>,
 }
 
-/// Why a task that is ready is given to no agent.
+impl TaskRow {
+    /// Returns the task's value of the given kind if it is stored inside this row.
+    pub fn small_value(&self, kind: ValueKind) -> Option<&[u8]> {
+        let value = match kind {
+            ValueKind::Payload => &self.payload,
+            ValueKind::Result => &self.result,
+            _ => return None,
+        };
+        (!value.is_empty()).then_some(value)
+    }
+
+    /// Returns a value of the task `id`, whose row this is. Only a value that has a row of its own is read from `rows`.
+    ///
+    /// # Errors
+    /// Fails if that row cannot be read.
+    pub fn value(&self, rows: &dyn StateRead, id: TaskId, kind: ValueKind) -> Result<Option<Vec<u8>>, ReadError> {
+        self.small_value(kind).map_or_else(|| rows.get(Cf::Value, &key::value(id, kind, 0)), |value| Ok(Some(value.to_vec())))
+    }
+
+    /// Returns the ids of the internal budgets that enforce the `max_cost` of this task and of its ancestors, nearest first.
+    pub fn cost_limits(&self) -> &[String] {
+        self.spending.as_ref().map_or(&[], |spending| &spending.cost_limits)
+    }
+
+    /// Returns whether the task was submitted with a `max_cost` of its own.
+    pub fn has_max_cost(&self) -> bool {
+        self.sharing.as_ref().is_some_and(|sharing| !sharing.max_cost.is_empty())
+    }
+
+    /// Returns whether the task has been asked to stop but has not ended yet.
+    pub fn is_being_cancelled(&self) -> bool {
+        self.cancel_requested || self.status() == Status::Cancelling
+    }
+}
+
+/// The fields of a [`TaskRow`] that hold small values.
+#[derive(Message)]
+struct SmallValues {
+    #[prost(bytes = "vec", tag = "60")]
+    payload: Vec<u8>,
+    #[prost(bytes = "vec", tag = "61")]
+    result: Vec<u8>,
+}
+
+/// Returns a task's value, from the task's row or from a row of its own. [`TaskRow::value`] saves a read if the row is at hand.
+///
+/// # Errors
+/// Fails if a row cannot be read or decoded.
+pub fn task_value(rows: &dyn StateRead, id: TaskId, kind: ValueKind) -> Result<Option<Vec<u8>>, ReadError> {
+    if matches!(kind, ValueKind::Payload | ValueKind::Result)
+        && let Some(stored) = rows.get(Cf::Task, &id.0)?
+    {
+        let small: SmallValues =
+            decode(&stored).map_err(|e| ReadError::Damaged(format!("the stored row of task {id} cannot be decoded: {e}")))?;
+        let value = if kind == ValueKind::Payload { small.payload } else { small.result };
+        if !value.is_empty() {
+            return Ok(Some(value));
+        }
+    }
+    rows.get(Cf::Value, &key::value(id, kind, 0))
+}
+
+/// A task's warnings, oldest first. Stored under [`super::ValueKind::Warnings`].
+#[derive(Clone, PartialEq, Message)]
+pub struct WarningsRow {
+    #[prost(message, repeated, tag = "1")]
+    pub warnings: Vec<Warning>,
+}
+
+/// The reason that a ready task cannot be assigned to an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum HeldBack {
-    /// It is not.
+    /// The task is not held back.
     Not = 0,
-    /// A task that reads or writes the same has it; named by its id.
+    /// Another task has a conflicting claim. `held_back_by` is that task's id.
     Claim = 1,
-    /// The budget has too little left that is not promised.
+    /// The task's budget has too little left after existing reservations.
     Budget = 2,
-    /// The quotas have no room.
+    /// None of the task's quotas has room.
     Quota = 3,
-    /// Agents are bidding for it.
+    /// Agents are bidding for the task.
     Negotiation = 4,
-    /// It is to run alone (`TaskRow::suspect`), and no agent is free; named by the agent that is kept for it.
+    /// The task must run alone (see `TaskRow::suspect`) and no agent is idle. `held_back_by` is the agent reserved for it.
     Isolation = 5,
+    /// The task gave up its slot while waiting for a lock. `held_back_by` is the lock's name.
+    Lock = 6,
 }
 
 impl HeldBack {
-    /// The name in the API.
+    /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Not => "",
@@ -328,6 +439,7 @@ impl HeldBack {
             Self::Quota => "quota",
             Self::Negotiation => "negotiation",
             Self::Isolation => "isolation",
+            Self::Lock => "lock",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Samples of blobs' commands, rows and messages.
+//! Sample commands, rows and peer messages for blobs.
 
 use codec::command::*;
 use codec::peer::{BlobChunk, BlobRead, PeerBody};
@@ -33,6 +33,17 @@ pub fn samples() -> Vec<Sample> {
         in_bucket: true,
         references: 6,
         kept_until_cluster_us: 7,
+        ended_references: 0,
     };
-    vec![row_sample("blob", blob), row_sample("blob_usage", BlobUsageRow { blobs: 1, bytes: 2 })]
+    vec![
+        row_sample("blob_ended", BlobRow { ended_references: 8, ..blob.clone() }),
+        row_sample("blob", blob),
+        row_sample("blob_usage", BlobUsageRow { blobs: 1, bytes: 2 }),
+        row_sample("blob_use", codec::row::BlobUseRow { references: 1 }),
+        row_sample("task_blobs", codec::row::TaskRow { has_blobs: true, ..Default::default() }),
+        row_sample(
+            "pending_cancel",
+            codec::row::PendingCancelRow { since_cluster_us: 1, kill_reason: text("killed"), grace_ms: 3 },
+        ),
+    ]
 }

@@ -1,4 +1,4 @@
-//! Samples of commands.
+//! Sample commands.
 
 use codec::command::*;
 use codec::document::DocumentKind;
@@ -8,7 +8,7 @@ use codec::{Command, EntryPayload};
 
 use super::sample::*;
 
-/// Of the attempt that reports.
+/// Epoch of the attempt that sends the sample reports.
 const EPOCH: u32 = 4;
 
 pub fn task_spec() -> TaskSpec {
@@ -56,12 +56,12 @@ pub fn negotiate() -> Negotiate {
     Negotiate { matter: Matter::Writes as i32, round_ms: 500, unwanted: Unwanted::Fail as i32 }
 }
 
-/// With the fields that came after the first samples.
+/// Returns a task spec that also sets the fields added after the first golden files were written.
 fn new_task_spec() -> TaskSpec {
     TaskSpec { consumes: vec![text("in")], produces: vec![text("out")], expected_ms: 42, plans: true, ..task_spec() }
 }
 
-/// Every command body.
+/// Returns one sample of every command.
 pub fn bodies() -> Vec<Body> {
     let groups = [
         vec![Body::OpenSession(OpenSession { node_id: text("node-1") })],
@@ -86,6 +86,7 @@ pub fn bodies() -> Vec<Body> {
         budgets(),
         super::steps::bodies(),
         super::blobs::bodies(),
+        super::journal::bodies(),
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,
@@ -141,7 +142,7 @@ fn agents() -> Vec<Body> {
     ]
 }
 
-/// What the holder of a task reports.
+/// Returns the commands with which an agent reports on an attempt.
 fn attempts() -> Vec<Body> {
     let log = vec![LogLine { wall_us: 1, level: text("info"), text: text("line") }];
     vec![
@@ -191,7 +192,7 @@ fn keys() -> Vec<Body> {
     ]
 }
 
-/// What the holder of a task adds to its graph.
+/// Returns the commands with which a running task adds tasks to its graph.
 fn graphs() -> Vec<Body> {
     vec![
         Body::Expand(Expand {
@@ -211,7 +212,7 @@ fn graphs() -> Vec<Body> {
     ]
 }
 
-/// What the leader proposes by itself.
+/// Returns the commands that only the leader proposes.
 fn leader() -> Vec<Body> {
     let assignment = Assignment {
         task_id: id(1),
@@ -322,9 +323,16 @@ fn locks() -> Vec<Body> {
             order: LockOrder::Priority as i32,
             priority: -8,
             policy: LockPolicy::Wound as i32,
+            ..AcquireLock::default()
         }),
         Body::RenewLock(RenewLock { tenant: text("default"), name: text("door"), token: 3, owner: Some(lock_owner()) }),
-        Body::ReleaseLock(ReleaseLock { tenant: text("default"), name: text("door"), token: 3, owner: Some(lock_owner()) }),
+        Body::ReleaseLock(ReleaseLock {
+            tenant: text("default"),
+            name: text("door"),
+            token: 3,
+            owner: Some(lock_owner()),
+            keep: false,
+        }),
         Body::LeaveLock(LeaveLock { tenant: text("default"), name: text("door"), asked: 3 }),
     ]
 }
@@ -360,7 +368,7 @@ fn budgets() -> Vec<Body> {
     ]
 }
 
-/// What tasks and people say to each other.
+/// Returns the commands for questions, answers and signals.
 fn dialogue() -> Vec<Body> {
     vec![
         Body::Suspend(Suspend {
@@ -376,7 +384,7 @@ fn dialogue() -> Vec<Body> {
             checkpoint: Some(b"1".to_vec()),
             cost: vec![amount()],
         }),
-        Body::GiveInput(GiveInput { task_id: id(1), epoch: 2, value: b"true".to_vec() }),
+        Body::GiveInput(GiveInput { task_id: id(1), epoch: 2, value: b"true".to_vec(), ..GiveInput::default() }),
         Body::SendSignal(SendSignal { tenant: text("default"), name: text("paid"), value: b"1".to_vec() }),
     ]
 }
@@ -403,7 +411,7 @@ fn txn() -> Txn {
         TxnStep::Cancel(Cancel { task_id: id(1), kill: true, grace_ms: 2 }),
         TxnStep::Complete(Complete { task_id: id(1), epoch: 2, agent_id: text("agent"), ..Complete::default() }),
         TxnStep::Acquire(AcquireLock { tenant: tenant.clone(), name: text("l"), ttl_ms: 3, ..AcquireLock::default() }),
-        TxnStep::Release(ReleaseLock { tenant: tenant.clone(), name: text("l"), token: 4, owner: None }),
+        TxnStep::Release(ReleaseLock { tenant: tenant.clone(), name: text("l"), token: 4, owner: None, keep: false }),
         TxnStep::Reserve(Spend { task_id: id(1), epoch: 2, agent_id: text("agent"), ..Spend::default() }),
     ];
     let subjects = [TxnSubject::Key(key), TxnSubject::Task(id(1)), TxnSubject::Lock(text("l")), TxnSubject::Budget(text("b"))];
@@ -428,7 +436,7 @@ pub fn entry(body: Body) -> EntryPayload {
     EntryPayload { cluster_us: 1_000_000, wall_us: 1_700_000_000_000_000, seed: u64::MAX - 1, commands: vec![command] }
 }
 
-/// Commands that have grown since their first sample.
+/// Returns samples of commands that have gained fields since their first golden file was written.
 pub fn grown_commands() -> Vec<Sample> {
     let check = Body::HashCheck(HashCheck { index: 4_096, hash: id(7), verify: 8 });
     let spec = TaskSpec { start: Some(start_rules().into()), ..task_spec() };

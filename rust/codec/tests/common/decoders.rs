@@ -1,11 +1,11 @@
-//! Every decoder of the crate, for hostile bytes: the property tests and the fuzz targets share it.
+//! Calls every decoder of the crate on untrusted bytes. The property tests and the fuzz targets share this file.
 
 use codec::log::*;
 use codec::peer::PeerMessage;
 use codec::row::*;
 use codec::{Command, EntryPayload, Frame, Message, Outcome};
 
-/// Hands the bytes to every decoder of the crate.
+/// Passes the bytes to every decoder and ignores the results. No decoder may panic.
 pub fn decode_all(bytes: &[u8]) {
     let _ = Frame::decode(bytes);
     let _ = Command::decode(bytes);

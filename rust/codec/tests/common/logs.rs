@@ -1,4 +1,4 @@
-//! Samples of what lies beside and in the Raft log.
+//! Samples of Raft log records and of the metadata that is stored next to the log.
 
 use codec::frame::FrameKind;
 use codec::log::*;

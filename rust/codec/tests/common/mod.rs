@@ -1,9 +1,12 @@
-//! One sample of every type that is written to a disk or a socket, with every field set: a field
-//! that is added must be given a value here, and so gets its bytes into a golden file.
+//! One sample of every type that is written to disk or sent over the network, with every field set. When you add a field, give it
+//! a value here so that a golden file covers its encoding.
 #![allow(dead_code)]
 
 pub mod blobs;
 pub mod commands;
+pub mod cost_limits;
+pub mod holds;
+pub mod journal;
 mod logs;
 mod peers;
 mod rows;
@@ -22,6 +25,9 @@ pub fn samples() -> Vec<Sample> {
         rows::row_samples(),
         steps::samples(),
         blobs::samples(),
+        journal::samples(),
+        holds::samples(),
+        cost_limits::samples(),
         log_samples(),
         peer_samples(),
     ]

@@ -103,7 +103,7 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
     bodies
 }
 
-/// By which members check each other.
+/// Returns the messages that nodes use to compare their states and logs.
 fn integrity_bodies() -> Vec<(&'static str, PeerBody)> {
     let result = VerifyResult { verify: 1, index: 2, kept: id(3), computed: id(4), rows: 5, bytes: 6, error: text("none") };
     vec![
@@ -114,7 +114,7 @@ fn integrity_bodies() -> Vec<(&'static str, PeerBody)> {
     ]
 }
 
-/// What observers and those they follow say to each other.
+/// Returns the messages between observers and the nodes that they follow.
 fn tail_bodies() -> Vec<(&'static str, PeerBody)> {
     let subscribe = TailSubscribe { subscription: 1, index: 2, term: 3, hash: id(4), snapshot: true, catch_up: true };
     let batch = TailBatch {

@@ -43,7 +43,7 @@ fn task_row() -> TaskRow {
     }
 }
 
-/// What has become of the task since it was submitted.
+/// Returns a task row with the fields that change after the task is submitted.
 fn task_progress() -> TaskRow {
     TaskRow {
         status: Status::Running as i32,
@@ -114,7 +114,7 @@ fn event_row() -> EventRow {
         lock: None,
         ..Event::default()
     };
-    EventRow { events: vec![event], wall_us: 2 }
+    EventRow { events: vec![event], wall_us: 2, counts: Vec::new() }
 }
 
 fn lock_event() -> Event {
@@ -131,6 +131,7 @@ fn lock_row() -> LockRow {
         asked: 6,
         place: 7,
         priority: -8,
+        ..LockWait::default()
     };
     LockRow { holders: vec![lock_hold()], waiting: vec![wait], revision: 3 }
 }
@@ -189,6 +190,7 @@ fn meta_row() -> MetaRow {
         documents: 0,
         key_history_from: 0,
         audits: 0,
+        groups_from: 0,
     }
 }
 
@@ -291,7 +293,7 @@ pub fn row_samples() -> Vec<Sample> {
     [scheduling_samples(), shared_samples()].into_iter().flatten().collect()
 }
 
-/// Tasks, agents and members.
+/// Returns sample rows for tasks, agents and cluster members.
 fn scheduling_samples() -> Vec<Sample> {
     let member = MemberRow {
         raft_id: 1,
@@ -311,10 +313,10 @@ fn scheduling_samples() -> Vec<Sample> {
     let question =
         Question { name: text("approve"), prompt: text("Pay?"), signal: text("paid"), deadline_wall_us: 4, asked_wall_us: 5 };
     let heard = vec![Heard { signal: text("paid"), revision: 2 }];
-    let dialogue = Some(Dialogue { question: Some(question), asked_epoch: 2, answers: 3, heard });
+    let dialogue = Some(Dialogue { question: Some(question), asked_epoch: 2, answers: 3, heard, ..Dialogue::default() });
     vec![
         row_sample("task_dialogue", TaskRow { dialogue: dialogue.map(Box::new), negotiated: true, ..TaskRow::default() }),
-        row_sample("signal", SignalRow { revision: 1, sent_cluster_us: 2, waking: true }),
+        row_sample("signal", SignalRow { revision: 1, sent_cluster_us: 2, waking: true, ..SignalRow::default() }),
         row_sample("negotiation", negotiation_row()),
         row_sample("agent_bids", AgentRow { bid_gap_bp: 40, ..AgentRow::default() }),
         row_sample("meta", meta_row()),
@@ -355,7 +357,7 @@ fn scheduling_samples() -> Vec<Sample> {
     ]
 }
 
-/// What clients and tasks share: sessions, keys, documents, budgets, locks, and the records of them.
+/// Returns sample rows for shared state: sessions, keys, documents, budgets and locks, and their events and audit records.
 fn shared_samples() -> Vec<Sample> {
     let session = SessionRow { node_id: text("node-1"), resolved_below: 2, opened_revision: 3, retired: true };
     let document = DocumentRow {
@@ -381,9 +383,12 @@ fn shared_samples() -> Vec<Sample> {
         row_sample("key", KeyRow { value: b"1".to_vec(), revision: 2, create_revision: 3, version: 4, ..KeyRow::default() }),
         row_sample("event_of_key", {
             let event = Event { kind: EventKind::KeyPut as i32, replaced: 20, lease: text("worker"), ..Event::default() };
-            EventRow { events: vec![event], wall_us: 2 }
+            EventRow { events: vec![event], wall_us: 2, counts: Vec::new() }
         }),
         row_sample("meta_raised", MetaRow { machine_version: 2, key_history_from: 40, ..MetaRow::default() }),
+        row_sample("meta_groups", MetaRow { machine_version: 10, groups_from: 42, ..MetaRow::default() }),
+        row_sample("event_of_entry", EventRow { events: vec![Event::default(); 3], wall_us: 2, counts: vec![2, 0, 1] }),
+        row_sample("task_small_values", TaskRow { payload: b"{}".to_vec(), result: b"1".to_vec(), ..TaskRow::default() }),
         row_sample("key_past", KeyRow { lease: text("worker"), replaced_revision: 5, ..KeyRow::default() }),
         row_sample("document_schedule_error", DocumentRow { last_error: text("there is no template"), ..document.clone() }),
         row_sample("document", document),
@@ -397,7 +402,7 @@ fn shared_samples() -> Vec<Sample> {
         row_sample("lease", LeaseRow { ttl_ms: 1, expires_cluster_us: 2, revision: 3, create_revision: 4, ending: false }),
         row_sample("lease_ending", LeaseRow { ending: true, ..LeaseRow::default() }),
         row_sample("lock", lock_row()),
-        row_sample("event_lock", EventRow { events: vec![lock_event()], wall_us: 2 }),
+        row_sample("event_lock", EventRow { events: vec![lock_event()], wall_us: 2, counts: Vec::new() }),
         row_sample("session_outcomes_lock", SessionOutcomes { sequences: vec![1], outcomes: vec![lock_outcome()] }),
     ]
 }

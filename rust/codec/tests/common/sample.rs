@@ -1,4 +1,4 @@
-//! What a sample is, and the values that samples of several kinds share.
+//! The `Sample` type, and values that several kinds of samples use.
 
 use codec::command::*;
 use codec::frame::{FrameKind, to_frame};
@@ -8,7 +8,7 @@ use codec::{Message, Outcome};
 
 type Reader = Box<dyn Fn(&[u8]) -> bool>;
 
-/// A type's name, its bytes as written, and a check that bytes read as the same message.
+/// A named sample: its encoded bytes, and a function that checks whether given bytes decode to the same message.
 pub struct Sample {
     pub name: String,
     pub bytes: Vec<u8>,
@@ -86,6 +86,7 @@ pub fn lock_hold() -> LockHold {
         since: 5,
         asked: 6,
         granted_wall_us: 7,
+        ..LockHold::default()
     }
 }
 

@@ -1,4 +1,5 @@
-//! Samples of what machine version 6 brought: steps, awaited children, questions of budgets, retries with new terms.
+//! Samples for the features of machine version 6: steps, awaited child tasks, budget questions, and retries with new data or
+//! limits.
 
 use codec::command::*;
 use codec::frame::FrameKind;
@@ -31,6 +32,7 @@ pub fn bodies() -> Vec<Body> {
         cost: tokens(7),
         sleep_ms: 8,
         retry_after_ms: 9,
+        ..StepRecord::default()
     };
     let (epoch, generation, agent) = (2, 4, || text("agent"));
     vec![
@@ -41,6 +43,7 @@ pub fn bodies() -> Vec<Body> {
             generation,
             steps: vec![record],
             reads: reads(),
+            ..RecordSteps::default()
         }),
         Body::BeginStep(BeginStep {
             task_id: id(1),
@@ -51,6 +54,7 @@ pub fn bodies() -> Vec<Body> {
             round: 6,
             quota: text("openai"),
             estimate: tokens(8),
+            borrows: false,
         }),
         Body::CallTasks(CallTasks {
             task_id: id(1),
@@ -60,6 +64,7 @@ pub fn bodies() -> Vec<Body> {
             steps: vec![step_id()],
             tasks: vec![task_spec()],
             reads: reads(),
+            ..CallTasks::default()
         }),
         Body::AwaitSteps(AwaitSteps {
             task_id: id(1),
@@ -69,6 +74,7 @@ pub fn bodies() -> Vec<Body> {
             until_cluster_us: 5,
             needs: tokens(6),
             cost: tokens(7),
+            ..AwaitSteps::default()
         }),
         Body::ForgetSteps(ForgetSteps { task_id: id(1), epoch, agent_id: agent(), generation, checkpoint: b"5".to_vec() }),
         Body::AnswerBudget(AnswerBudget { tenant: text("default"), id: text("part"), question: 3, raise_by: tokens(4) }),
@@ -76,12 +82,15 @@ pub fn bodies() -> Vec<Body> {
     ]
 }
 
-/// Older commands with their new fields, by the names of their samples.
+/// Returns older commands with their version 6 fields set, each with the name of its sample.
 pub fn grown_bodies() -> [(&'static str, Body); 3] {
     [
         ("command_put_budget_asks", Body::PutBudget(PutBudget { id: text("part"), asks: true, ..PutBudget::default() })),
-        ("command_retry_payload", Body::Retry(Retry { task_id: id(1), payload: Some(b"2".to_vec()), limits: Vec::new() })),
-        ("command_retry_limits", Body::Retry(Retry { task_id: id(1), payload: None, limits: tokens(3) })),
+        (
+            "command_retry_payload",
+            Body::Retry(Retry { task_id: id(1), payload: Some(b"2".to_vec()), limits: Vec::new(), ..Retry::default() }),
+        ),
+        ("command_retry_limits", Body::Retry(Retry { task_id: id(1), payload: None, limits: tokens(3), ..Retry::default() })),
     ]
 }
 
@@ -99,6 +108,7 @@ fn step_row() -> StepRow {
         cost: tokens(10),
         reads: reads(),
         is_effect: true,
+        ..StepRow::default()
     }
 }
 
@@ -112,6 +122,7 @@ fn steps() -> Steps {
         quota_revision: 6,
         starts_cluster_us: 7,
         is_running: true,
+        borrows: false,
     };
     Steps {
         generation: 1,
@@ -127,16 +138,18 @@ fn steps() -> Steps {
         lost: tokens(11),
         needs: tokens(12),
         reads_from_number: 13,
+        ..Steps::default()
     }
 }
 
 pub fn samples() -> Vec<Sample> {
     let question = Some(BudgetQuestion { unit: text("tokens"), missing: 2, revision: 3, asked_wall_us: 4 });
-    let step = StepOutcome { calls_ended: 1, held_back: HeldBack::Quota as i32, wait_ms: 3, cluster_us: 4 };
+    let step =
+        StepOutcome { calls_ended: 1, held_back: HeldBack::Quota as i32, wait_ms: 3, cluster_us: 4, ..StepOutcome::default() };
     let outcomes = vec![Outcome { step: Some(step.into()), ..Outcome::default() }];
     let rows = [
         row_sample("step", step_row()),
-        row_sample("step_index", StepIndexRow { number: 1, state: StepState::Retried as i32 }),
+        row_sample("step_index", StepIndexRow { number: 1, state: StepState::Retried as i32, ..StepIndexRow::default() }),
         row_sample("task_steps", TaskRow { steps: Some(steps().into()), call: Some(step_id().into()), ..TaskRow::default() }),
         row_sample("budget_question", BudgetRow { asks: true, question, declined: true, ..BudgetRow::default() }),
         row_sample("quota_minute", QuotaRow { minute: 13, minute_requests: 14, minute_tokens: 15, ..QuotaRow::default() }),

@@ -1,4 +1,4 @@
-//! What a member knows of its group: roles, indexes, configuration, and the others' progress.
+//! Read-only accessors for a member's role, log indexes and configuration, and for the progress of its peers.
 
 use codec::log::ConfState;
 use raft::StateRole;
@@ -14,7 +14,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The role's name in the API.
+    /// Returns the name that the API uses for this role.
     pub fn name(self) -> &'static str {
         match self {
             Role::Leader => "leader",
@@ -25,15 +25,15 @@ impl Role {
     }
 }
 
-/// Progress of one peer as the leader sees it.
+/// Replication progress of one peer, as tracked by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
     pub raft_id: u64,
     pub match_index: u64,
-    /// Heard from within the last check-quorum interval.
+    /// Whether the leader received a message from the peer within the last check-quorum interval.
     pub recently_active: bool,
     pub snapshotting: bool,
-    /// It takes entries as they come.
+    /// Whether the peer is receiving new entries as they are appended, rather than being probed or sent a snapshot.
     pub replicating: bool,
 }
 
@@ -51,7 +51,7 @@ impl Consensus {
         self.raft_id
     }
 
-    /// Raft id of the leader, 0 for none known.
+    /// Returns the Raft id of the leader, or 0 if no leader is known.
     pub fn leader(&self) -> u64 {
         self.raw.raft.leader_id
     }
@@ -64,7 +64,7 @@ impl Consensus {
         self.raw.raft.raft_log.committed
     }
 
-    /// Up to here this member's own log is durable.
+    /// Returns the index of the last durable entry in this member's own log.
     pub fn persisted_index(&self) -> u64 {
         self.raw.raft.raft_log.persisted
     }
@@ -73,7 +73,7 @@ impl Consensus {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// (index, term) before the first entry.
+    /// Returns the index and term of the position just before the first log entry.
     pub fn base(&self) -> (u64, u64) {
         self.raw.store().base()
     }
@@ -82,22 +82,22 @@ impl Consensus {
         &self.configuration
     }
 
-    /// Whether leadership is being handed over.
+    /// Returns whether a leadership transfer is in progress.
     pub fn transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Whether the leader has committed an entry of its own term (reads and policy wait for it).
+    /// Returns whether the leader has committed an entry in its own term. Reads and policy decisions wait for this.
     pub fn committed_in_term(&self) -> bool {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Ticks of the election timeout drawn for the current term.
+    /// Returns the randomized election timeout of the current term, in ticks.
     pub fn election_timeout_ticks(&self) -> usize {
         self.raw.raft.randomized_election_timeout()
     }
 
-    /// Every member's progress, by raft id; meaningful on the leader.
+    /// Returns the progress of every member, sorted by Raft id. The result is only meaningful on the leader.
     pub fn progress(&self) -> Vec<PeerProgress> {
         let last_index = self.last_index();
         let mut all: Vec<_> = self
@@ -110,7 +110,8 @@ impl Consensus {
                 match_index: progress.matched,
                 recently_active: *id == self.raft_id || progress.recent_active,
                 snapshotting: progress.state == raft::ProgressState::Snapshot,
-                // One that was brought up by a snapshot is probed until the next entry, even if it has all there is.
+                // After sending a snapshot, raft-rs keeps the peer in the `Probe` state until the next entry is appended. Count
+                // such a peer as replicating if it already has the whole log.
                 replicating: *id == self.raft_id
                     || progress.state == raft::ProgressState::Replicate
                     || (progress.state == raft::ProgressState::Probe && progress.matched >= last_index),

@@ -1,18 +1,18 @@
-//! One inode: what every call sees, what a power loss leaves, and the operations that lie between the two.
+//! An inode, with its current contents, its durable contents, and the pending operations that lead from one to the other.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
 pub type Ino = u64;
 
-/// A change of a file's bytes that is not durable yet.
+/// A change to a file's contents that is not durable yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DataOp {
     Write { offset: usize, data: Vec<u8> },
     Resize { bytes: usize },
 }
 
-/// A change of a directory's names that is not durable yet. A rename within the directory is one change.
+/// A change to a directory's entries that is not durable yet. A rename within one directory is a single change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NameOp {
     Link { name: OsString, ino: Ino },
@@ -44,12 +44,13 @@ pub enum Body {
 pub struct Inode {
     pub body: Body,
     pub mode: u32,
-    /// Microseconds since 1970 of the last change.
+    /// Time of the last modification, in microseconds since the Unix epoch.
     pub changed_us: u64,
-    /// Current names.
+    /// Number of directory entries that currently refer to the inode.
     pub links: u32,
     pub open: u32,
-    /// Where it was linked last, for rules that name a path.
+    /// The directory in which the inode was created or to which it was last moved. It is used to rebuild the path that fault
+    /// injection rules match against.
     pub(super) parent: Ino,
     pub(super) name: OsString,
 }

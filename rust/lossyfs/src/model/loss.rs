@@ -1,22 +1,24 @@
-//! What of the pending operations a power loss lets through, by chance from a seed.
+//! Decides which pending operations survive a power loss, using a seeded random generator.
 
 use super::inode::DataOp;
 
-/// The largest unit that a disk writes whole.
+/// The largest unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// What a power loss does with operations that were not synced.
+/// The way in which a power loss affects unsynced operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// All are lost.
+    /// All unsynced operations are lost.
     Clear,
-    /// Of each file a prefix of them survives, and of the next write only some of its sectors. Of each directory a prefix.
+    /// Each file keeps its unsynced operations up to a random point, plus random sectors of the next write. Each directory keeps
+    /// its unsynced changes up to a random point.
     TornOp,
-    /// Of each file any of them survive, whatever their order. Of each directory a prefix.
+    /// Each file keeps a random subset of its unsynced operations. Each directory keeps its unsynced changes up to a random
+    /// point.
     TornSequence,
 }
 
-/// What a power loss came to.
+/// Counts of the data that a power loss discarded and kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
     pub operations_lost: u64,
@@ -54,7 +56,7 @@ pub(super) fn survivors(pending: Vec<DataOp>, loss: Loss, chance: &mut Chance, l
     kept
 }
 
-/// Some of the sectors that a write covers.
+/// Splits a write into sectors and returns a random subset of them.
 fn sectors(offset: usize, data: &[u8], chance: &mut Chance) -> Vec<DataOp> {
     let mut kept = Vec::new();
     let mut at = 0;
@@ -68,7 +70,7 @@ fn sectors(offset: usize, data: &[u8], chance: &mut Chance) -> Vec<DataOp> {
     kept
 }
 
-/// SplitMix64 (Steele, Lea, Flood 2014): small, and the same everywhere.
+/// The SplitMix64 random generator (Steele, Lea, Flood 2014). It is small and gives the same results on every platform.
 pub(super) struct Chance(u64);
 
 impl Chance {

@@ -1,44 +1,64 @@
-//! Budgets: what tasks may spend, by unit (tokens, money in millionths, calls …).
+//! Budgets, which limit what tasks may spend in each unit (tokens, money in millionths, calls and so on).
 //!
-//! What always holds:
-//! * a task reserves what it is expected to cost before it enters the queue, in its budget and in every budget above, and only
-//!   where that fits in what is left of all of them;
-//! * when its attempt is over, the reservation becomes what the attempt cost, once. A unit that the attempt did not report cost
-//!   what was reserved of it, and nothing if no agent had begun;
-//! * the reservation of a task with steps is a deposit on which they draw: its attempts cost only what they report;
-//! * only the report of an attempt can overdraw a budget. That leaves a conflict, and nothing is reserved until there is room.
+//! Invariants:
+//! * Before a task enters the queue, it reserves its estimated cost in its budget and in all ancestor budgets. The reservation
+//!   must fit in every one of them.
+//! * When an attempt ends, its reservation is replaced by its actual cost, exactly once. A unit that the attempt did not report
+//!   is charged the reserved amount, or nothing if no agent started the task.
+//! * A task needs no estimate. It reserves nothing in a unit without one, and does not start while that unit is overdrawn.
+//! * For a task with steps, the reservation is a deposit that the steps draw on. Its attempts are charged only what they report.
+//! * Only the cost reported by an attempt can overdraw a budget. An overdraft is recorded as a conflict, and blocks new
+//!   reservations until the budget has room again.
 
 use codec::command::{Amount, DeleteBudget, PutBudget, TaskSpec};
 use codec::row::{
-    BudgetRow, BudgetUnit, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, KeyRow, Reservation, Status, TaskError,
-    TaskRow, key,
+    BudgetId, BudgetRow, BudgetUnit, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, KeyRow, Reservation, Status,
+    TaskError, TaskRow, amount_text, key,
 };
 use codec::{Outcome, Refusal, TaskId};
 
+use crate::admission::cost_limit::{check_max_cost, inherit_cost_limits};
 use crate::admission::queue::Blocked;
-use crate::core::apply_context::{Step, broken, refuse};
-use crate::core::limits::{AMOUNT_MAX, BUDGET_DEPTH_MAX, BUDGET_UNITS_MAX, BUDGETS_MAX, NAME_BYTES_MAX};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::{ApplyResult, broken, refuse};
+use crate::core::limits::{AMOUNT_MAX, BUDGET_DEPTH_MAX, BUDGET_UNITS_MAX, NAME_BYTES_MAX};
 use crate::core::state_context::StateContext;
 use crate::state::entities::{Entity, TableEntity, entity_name};
 use crate::state::key::{check, with_row};
+use crate::steps::cost::add_amounts;
 use crate::tasks::submit::Shape;
 use crate::tasks::task::status_of;
 
 impl Entity for BudgetRow {}
 
-/// A unit that has too little left for a reservation.
+/// Describes a budget unit that has too little left for a reservation.
 pub(super) struct Shortage {
     pub(super) budget: String,
     pub(super) unit: String,
     pub(super) left: i128,
     pub(super) needed: u64,
-    /// What others have reserved may come back.
+    /// True if the shortage is temporary: the amount would fit once other reservations are released.
     pub(super) for_now: bool,
 }
 
-impl Shortage {
-    pub(super) fn detail(&self) -> String {
-        format!("the budget {} has {} {} left, {} are needed", self.budget, self.left, self.unit, self.needed)
+/// The budget and the `max_cost` limits that a parent task passes on to its children.
+#[derive(Default)]
+pub(crate) struct Funding {
+    pub(crate) budget: String,
+    pub(crate) cost_limits: Vec<String>,
+}
+
+impl Funding {
+    pub(crate) fn of(parent: &TaskRow) -> Self {
+        Self { budget: budget_of(parent).to_owned(), cost_limits: parent.cost_limits().to_vec() }
+    }
+
+    /// Applies the parent's `max_cost` limits to a child task. The child also gets the parent's budget, unless it names its own.
+    pub(crate) fn pass_to(&self, row: &mut TaskRow) {
+        if !self.budget.is_empty() && budget_of(row).is_empty() {
+            row.sharing.get_or_insert_default().budget.clone_from(&self.budget);
+        }
+        inherit_cost_limits(row, &self.cost_limits);
     }
 }
 
@@ -46,13 +66,14 @@ pub(crate) fn amount_of(amounts: &[Amount], name: &str) -> Option<u64> {
     amounts.iter().find(|amount| amount.name == name).map(|amount| amount.amount)
 }
 
-/// What a reservation counts for in a unit: nothing if the unit is younger.
+/// Returns the amount that a reservation holds in a unit, or 0 if the unit was added after the reservation was made.
 fn counted(reservation: Option<&Reservation>, unit: &BudgetUnit) -> u64 {
     let counts = reservation.filter(|r| r.revision >= unit.since_revision);
     counts.and_then(|r| amount_of(&r.amounts, &unit.name)).unwrap_or(0)
 }
 
-/// What conditions and answers look at.
+/// Copies the budget's revisions and version into a `KeyRow`, so that the code that checks preconditions on keys can be reused
+/// for budgets.
 pub(super) fn standing(row: &BudgetRow) -> KeyRow {
     let (revision, create_revision, version) = (row.revision, row.create_revision, row.version);
     KeyRow { revision, create_revision, version, ..KeyRow::default() }
@@ -62,19 +83,21 @@ pub(crate) fn budget_of(row: &TaskRow) -> &str {
     row.sharing.as_ref().map_or("", |sharing| &sharing.budget)
 }
 
-/// A child spends from its parent's budget unless it names one.
-pub(crate) fn inherit_budget(row: &mut TaskRow, budget: &str) {
-    if !budget.is_empty() && budget_of(row).is_empty() {
-        row.sharing.get_or_insert_default().budget = budget.to_owned();
+/// Adds `cost` to the task's accumulated past cost, which covers its earlier attempts and any estimates charged in place of a
+/// reported cost.
+pub(crate) fn add_past_cost(row: &mut TaskRow, cost: &[Amount]) {
+    if cost.iter().any(|unit| unit.amount > 0) {
+        add_amounts(&mut row.spending.get_or_insert_default().past_cost, cost);
     }
 }
 
-/// Whether anything was paid for in the attempt that ends; the task's status is still the attempt's.
+/// Returns whether the ending attempt may have incurred a cost. Call this before changing the task's status.
 pub(super) fn has_run(row: &TaskRow) -> bool {
     status_of(row) == Status::Running || (status_of(row).held() && (row.started_cluster_us > 0 || !row.cost.is_empty()))
 }
 
-/// The attempt got nothing for its money: what it does not report cost nothing.
+/// Reports a cost of 0 for each budget unit (such as tokens) that the attempt reserved but reported no cost for. Without this,
+/// the attempt would be charged the full reserved amount.
 pub(crate) fn waive_cost(row: &mut TaskRow) {
     let reserved = row.reservation.iter().flat_map(|reservation| &reservation.amounts);
     let waived = reserved.filter(|amount| amount_of(&row.cost, &amount.name).is_none());
@@ -82,26 +105,26 @@ pub(crate) fn waive_cost(row: &mut TaskRow) {
     row.cost.extend(waived);
 }
 
-fn check_limits(limits: &[Amount]) -> Step {
+pub(super) fn check_limits(limits: &[Amount], field: &str) -> ApplyResult {
     if limits.is_empty() || limits.len() > BUDGET_UNITS_MAX {
-        return refuse(Refusal::Invalid, "/limits", format!("a budget has 1 to {BUDGET_UNITS_MAX} units"));
+        return refuse(Refusal::Invalid, field, format!("a budget has 1 to {BUDGET_UNITS_MAX} units"));
     }
     for (at, limit) in limits.iter().enumerate() {
         let named = (1..=NAME_BYTES_MAX).contains(&limit.name.len()) && !limits[..at].iter().any(|l| l.name == limit.name);
         if !named || limit.amount > AMOUNT_MAX {
             let detail = format!("each unit once, with 1 to {NAME_BYTES_MAX} bytes and at most {AMOUNT_MAX}");
-            return refuse(Refusal::Invalid, format!("/limits/{}", limit.name), detail);
+            return refuse(Refusal::Invalid, format!("{field}/{}", limit.name), detail);
         }
     }
     Ok(())
 }
 
 impl StateContext<'_> {
-    pub(crate) fn put_budget(&mut self, command: &PutBudget) -> Step<Outcome> {
+    pub(crate) fn put_budget(&mut self, command: &PutBudget) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/id", &command.id)?;
         let found = self.entity::<BudgetRow>(&name);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
-        check_limits(&command.limits)?;
+        check_limits(&command.limits, "/limits")?;
         let revision = self.revision;
         let before = match found {
             Some(row) if row.parent != command.parent => {
@@ -126,23 +149,22 @@ impl StateContext<'_> {
             .collect();
         units.sort_by(|a, b| a.name.cmp(&b.name));
         let row = BudgetRow { units, asks: command.asks, ..before };
-        Ok(self.write_limits(&command.tenant, &command.id, row))
+        self.write_limits(&command.tenant, &command.id, row)
     }
 
-    /// Writes a budget whose limits are new: what waits for it is looked at again, and may ask again.
-    pub(super) fn write_limits(&mut self, tenant: &str, id: &str, row: BudgetRow) -> Outcome {
+    /// Stores a budget whose limits have changed, and checks again whether the tasks waiting for it can proceed. Also clears any
+    /// pending or declined request for a higher limit, so that the budget can make a new one.
+    pub(super) fn write_limits(&mut self, tenant: &str, id: &str, row: BudgetRow) -> ApplyResult<Outcome> {
         let row = BudgetRow { revision: self.revision, version: row.version + 1, question: None, declined: false, ..row };
         let outcome = with_row(Outcome::accepted(self.revision), &standing(&row));
-        self.upsert(key::tenant_scoped(tenant, id), row);
-        self.push_event_of(EventKind::BudgetPut, tenant, id.as_bytes().to_vec());
+        self.write_budget(tenant, id, row)?;
+        self.budget_event(EventKind::BudgetPut, tenant, BudgetId(id).name());
         self.free(tenant, HeldBack::Budget, id);
-        outcome
+        Ok(outcome)
     }
 
-    fn check_new_budget(&self, command: &PutBudget) -> Step {
-        if self.count_entities::<BudgetRow>() >= BUDGETS_MAX {
-            return refuse(Refusal::TooMany, "", format!("there are {BUDGETS_MAX} budgets"));
-        }
+    fn check_new_budget(&self, command: &PutBudget) -> ApplyResult {
+        self.check_one_more(Stock::Budgets, &command.tenant)?;
         if command.parent.is_empty() {
             return Ok(());
         }
@@ -155,7 +177,7 @@ impl StateContext<'_> {
         }
     }
 
-    pub(crate) fn delete_budget(&mut self, command: &DeleteBudget) -> Step<Outcome> {
+    pub(crate) fn delete_budget(&mut self, command: &DeleteBudget) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/id", &command.id)?;
         let found = self.entity::<BudgetRow>(&name);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
@@ -168,12 +190,12 @@ impl StateContext<'_> {
             return refuse(Refusal::WrongState, "", format!("the budget {part} is a part of it: delete that first"));
         }
         self.delete::<BudgetRow>(name);
-        self.push_event_of(EventKind::BudgetDeleted, &command.tenant, command.id.clone().into_bytes());
+        self.budget_event(EventKind::BudgetDeleted, &command.tenant, command.id.clone());
         self.free(&command.tenant, HeldBack::Budget, &command.id);
         Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))
     }
 
-    /// A budget and those that it is a part of, itself first; `None` if there is none of that name.
+    /// Returns the budget's id followed by the ids of its ancestors, or `None` if the budget does not exist.
     fn budgets_above(&self, tenant: &str, id: &str) -> Option<Vec<String>> {
         let mut budgets = Vec::new();
         let mut next = id.to_owned();
@@ -184,23 +206,32 @@ impl StateContext<'_> {
         Some(budgets)
     }
 
-    /// Refuses tasks whose budget is unknown, or counts something that they do not estimate. `inherited` is their parent's.
-    pub(crate) fn check_budgets(&self, shape: Shape, specs: &[TaskSpec], tenant: &str, inherited: &str) -> Step {
+    /// Rejects tasks whose budget does not exist or whose `max_cost` is invalid. Before machine version 9, this also rejects a
+    /// task that has no cost estimate for one of the units (such as tokens) that its budget limits.
+    pub(crate) fn check_budgets(&self, shape: Shape, specs: &[TaskSpec], tenant: &str, parent: &Funding) -> ApplyResult {
+        let mut inherited_limits = parent.cost_limits.len();
         for (position, spec) in specs.iter().enumerate() {
             let named = spec.sharing.as_ref().map_or("", |sharing| &sharing.budget);
-            let budget = if named.is_empty() { inherited } else { named };
-            if budget.is_empty() {
+            let budget = if named.is_empty() { &parent.budget } else { named };
+            if budget.is_empty() && inherited_limits == 0 && spec.sharing.is_none() {
                 continue;
             }
             let at = shape.pointer(position);
+            let cost_limits = check_max_cost(spec, &at, inherited_limits)?;
+            if matches!(shape, Shape::Dag) && position == 0 {
+                inherited_limits = cost_limits;
+            }
+            if budget.is_empty() && cost_limits == 0 {
+                continue;
+            }
             if spec.start.as_ref().is_some_and(|rules| rules.gang.is_some()) {
                 return refuse(Refusal::Invalid, at + "/gang", "its members would hold what the others wait for in the budget");
             }
             let Some(budgets) = self.budgets_above(tenant, budget) else {
                 return refuse(Refusal::UnknownBudget, at + "/budget", format!("there is no budget {budget}"));
             };
-            // Who waits for children spends nothing.
-            for id in budgets.iter().filter(|_| spec.join.is_none()) {
+            // A task that only waits for its children spends nothing, so it needs no estimate.
+            for id in budgets.iter().filter(|_| spec.join.is_none() && !self.knows_cost_limits()) {
                 let row = self.entity::<BudgetRow>(&key::tenant_scoped(tenant, id)).unwrap_or_default();
                 if let Some(unit) = row.units.iter().find(|unit| amount_of(&spec.cost_estimate, &unit.name).is_none()) {
                     let detail = format!("the budget {id} counts {}: say how many the task may cost", unit.name);
@@ -211,12 +242,26 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    /// The first unit in which `new` does not fit, in place of `old`.
-    pub(super) fn shortage(&self, tenant: &str, old: Option<&Reservation>, new: &Reservation) -> Option<Shortage> {
+    /// Describes a shortage for an error message.
+    pub(super) fn shortage_text(&self, Shortage { budget, unit, left, needed, .. }: &Shortage) -> String {
+        if !self.knows_cost_limits() {
+            return format!("the budget {budget} has {left} {unit} left, {needed} are needed");
+        }
+        let text = |amount| amount_text(unit, amount, &self.machine.documents.settings().currency.0);
+        let state = match *left {
+            ..0 => format!("is exceeded by {}", text(-left)),
+            _ => format!("has {} left, which is less than the estimate of {}", text(*left), text(i128::from(*needed))),
+        };
+        format!("{} {state}. Retry the task with a higher limit", BudgetId(budget).subject())
+    }
+
+    /// Checks whether the budgets have room to replace the reservation `old` with `new`. If not, returns the budget and unit
+    /// (such as tokens) whose limit would be exceeded.
+    pub(super) fn shortage(&self, tenant: &str, old: Option<&Reservation>, new: &Reservation) -> ApplyResult<Option<Shortage>> {
         let mut found: Option<Shortage> = None;
         for id in &new.budgets {
-            // One that was deleted meanwhile bounds nothing any more.
-            let row = self.entity::<BudgetRow>(&key::tenant_scoped(tenant, id)).unwrap_or_default();
+            // A budget that has since been deleted imposes no limit.
+            let row = self.budget(tenant, id)?.unwrap_or_default();
             for unit in &row.units {
                 let (has, wants) = (counted(old, unit), amount_of(&new.amounts, &unit.name).unwrap_or(0));
                 let left = unit.left() + i128::from(has);
@@ -224,50 +269,72 @@ impl StateContext<'_> {
                     continue;
                 }
                 let for_now = i128::from(unit.spent) + i128::from(wants) <= i128::from(unit.limit);
-                // What never fits decides.
+                // Several limits may be exceeded. A permanent shortage takes precedence over a temporary one, because the task
+                // must then fail or ask for more instead of waiting.
                 if found.as_ref().is_none_or(|short| short.for_now && !for_now) {
                     let (left, needed) = (left - i128::from(has), wants - has.min(wants));
                     found = Some(Shortage { budget: id.clone(), unit: unit.name.clone(), left, needed, for_now });
                 }
             }
         }
-        found
+        Ok(found)
     }
 
-    /// What the task would reserve, if that fits. Changes nothing but a budget's question.
-    pub(super) fn room_in_budget(&mut self, row: &TaskRow) -> Result<Option<Reservation>, Blocked> {
+    /// Returns whether a queued task must have its budget checked again before it starts. That is the case if the budget is
+    /// overspent in a unit (such as tokens) for which the task gave no estimate. The task reserved nothing in that unit, so
+    /// without this check any number of such tasks could start after the budget is spent.
+    pub(crate) fn lacks_cover(&self, row: &TaskRow) -> ApplyResult<bool> {
+        let Some(reservation) = &row.reservation else { return Ok(false) };
+        if !self.knows_cost_limits() || row.cancel_requested || row.suspect {
+            return Ok(false);
+        }
+        let is_uncovered = |unit: &BudgetUnit| unit.spent > unit.limit && amount_of(&reservation.amounts, &unit.name).is_none();
+        for id in &reservation.budgets {
+            if self.budget(&row.tenant, id)?.is_some_and(|budget| budget.units.iter().any(is_uncovered)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the reservation that the task needs if its budgets have room, and otherwise the reason that it is blocked. This
+    /// does not reserve anything, but it may ask the budget's owner for a higher limit.
+    pub(super) fn room_in_budget(&mut self, row: &TaskRow) -> ApplyResult<Result<Option<Reservation>, Blocked>> {
         let budget = budget_of(row);
-        if budget.is_empty() {
-            return Ok(None);
+        if budget.is_empty() && row.cost_limits().is_empty() {
+            return Ok(Ok(None));
         }
         let exhausted = |message| Blocked::Fails(TaskError { code: "budget_exhausted".into(), message, retryable: false });
-        let Some(budgets) = self.budgets_above(&row.tenant, budget) else {
-            return Err(exhausted(format!("there is no budget {budget} any more")));
+        let Some(named) = self.budgets_above(&row.tenant, budget) else {
+            return Ok(Err(exhausted(self.reworded(
+                format!("there is no budget {budget} any more"),
+                format!("the budget {budget} has been deleted. Create it again, and then retry the task"),
+            ))));
         };
+        let budgets = [row.cost_limits(), &named].concat();
         let reservation = Reservation { budgets, amounts: row.to_reserve(), revision: self.revision };
-        match self.shortage(&row.tenant, None, &reservation) {
+        Ok(match self.shortage(&row.tenant, None, &reservation)? {
             None => Ok(Some(reservation)),
             Some(short) if short.for_now || self.ask_owner(&row.tenant, &short) => {
                 Err(Blocked::Waits((HeldBack::Budget, short.budget)))
             }
-            Some(short) => Err(exhausted(short.detail())),
-        }
+            Some(short) => Err(exhausted(self.shortage_text(&short))),
+        })
     }
 
-    /// Puts `new` in the place of `old` in the budgets that they name, and adds to what is spent there.
+    /// Replaces the reservation `old` with `new` in all of their budgets, and charges `spent` to those budgets.
     pub(super) fn move_reservation(
         &mut self,
         tenant: &str,
         old: Option<&Reservation>,
         new: Option<&Reservation>,
         spent: &[Amount],
-    ) -> Step {
+    ) -> ApplyResult {
         let Some(budgets) = new.or(old).map(|reservation| &reservation.budgets) else { return Ok(()) };
         for id in budgets {
-            let name = key::tenant_scoped(tenant, id);
-            // One that was deleted meanwhile counts nothing any more.
-            let Some(row) = self.entity::<BudgetRow>(&name) else { continue };
-            let mut row = BudgetRow::clone(&row);
+            // Skip a budget that has since been deleted.
+            let Some(before) = self.budget(tenant, id)? else { continue };
+            let mut row = BudgetRow::clone(&before);
             for unit in &mut row.units {
                 let Some(others) = unit.reserved.checked_sub(counted(old, unit)) else {
                     return broken(format!("budget {id}: more {} given back than were reserved", unit.name));
@@ -275,21 +342,23 @@ impl StateContext<'_> {
                 unit.reserved = others + counted(new, unit);
                 unit.spent = unit.spent.saturating_add(amount_of(spent, &unit.name).unwrap_or(0)).min(AMOUNT_MAX);
             }
-            self.upsert(name, row);
+            if row != *before || !self.knows_cost_limits() {
+                self.write_budget(tenant, id, row)?;
+            }
         }
         Ok(())
     }
 
-    /// Takes what [`StateContext::room_in_budget`] found.
-    pub(super) fn reserve(&mut self, row: &mut TaskRow, reservation: Option<Reservation>) -> Step {
+    /// Makes the reservation that [`StateContext::room_in_budget`] returned.
+    pub(super) fn reserve(&mut self, row: &mut TaskRow, reservation: Option<Reservation>) -> ApplyResult {
         self.move_reservation(&row.tenant, None, reservation.as_ref(), &[])?;
         row.reservation = reservation.map(Box::new);
         Ok(())
     }
 
-    /// Adds to what a running attempt has reserved, if that fits; false for a task without a budget, which may spend what it
-    /// likes.
-    pub(crate) fn extend_reservation(&mut self, row: &mut TaskRow, cost: &[Amount]) -> Step<bool> {
+    /// Increases the reservation of a running attempt, or rejects the command if the budget has no room. Returns false for a task
+    /// without a budget, whose spending is unlimited.
+    pub(crate) fn extend_reservation(&mut self, row: &mut TaskRow, cost: &[Amount]) -> ApplyResult<bool> {
         let Some(old) = &row.reservation else { return Ok(false) };
         let mut new = Reservation { revision: self.revision, ..Reservation::clone(old) };
         for Amount { name, amount } in cost {
@@ -298,22 +367,26 @@ impl StateContext<'_> {
                 None => new.amounts.push(Amount { name: name.clone(), amount: *amount }),
             }
         }
-        if let Some(short) = self.shortage(&row.tenant, Some(old), &new) {
-            return refuse(Refusal::BudgetExhausted, format!("/cost/{}", short.unit), short.detail());
+        if let Some(short) = self.shortage(&row.tenant, Some(old), &new)? {
+            return refuse(Refusal::BudgetExhausted, format!("/cost/{}", short.unit), self.shortage_text(&short));
         }
         self.move_reservation(&row.tenant, Some(old), Some(&new), &[])?;
         row.reservation = Some(new.into());
         Ok(true)
     }
 
-    /// The task's attempt is over: what it had reserved is free, and what it cost is spent.
-    pub(super) fn charge_budget(&mut self, id: TaskId, row: &mut TaskRow) -> Step {
+    /// Releases the reservation of a finished attempt and charges its actual cost to the budget.
+    pub(super) fn charge_budget(&mut self, id: TaskId, row: &mut TaskRow) -> ApplyResult {
         let Some(reservation) = row.reservation.take() else { return Ok(()) };
         let mut spent = Vec::new();
         if has_run(row) {
             spent.clone_from(&row.cost);
             let unreported = reservation.amounts.iter().filter(|a| amount_of(&row.cost, &a.name).is_none());
             spent.extend(unreported.filter(|_| row.steps.is_none()).cloned());
+            self.measure_cost(row, &spent[row.cost.len()..]);
+            if self.knows_cost_limits() {
+                add_past_cost(row, &spent[row.cost.len()..]);
+            }
         }
         let party = ConflictParty { task_id: id.to_vec(), epoch: row.epoch, name: row.finished_by.clone() };
         self.move_reservation(&row.tenant, Some(&reservation), None, &spent)?;
@@ -324,21 +397,31 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    pub(super) fn record_overdraft(&mut self, tenant: &str, budget: &str, spent: &[Amount], party: &ConflictParty) -> Step {
-        let Some(row) = self.entity::<BudgetRow>(&key::tenant_scoped(tenant, budget)) else { return Ok(()) };
+    pub(super) fn record_overdraft(
+        &mut self,
+        tenant: &str,
+        budget: &str,
+        spent: &[Amount],
+        party: &ConflictParty,
+    ) -> ApplyResult {
+        let Some(row) = self.budget(tenant, budget)? else { return Ok(()) };
         let over =
             row.units.iter().find(|unit| unit.spent > unit.limit && amount_of(spent, &unit.name).is_some_and(|cost| cost > 0));
         let Some(unit) = over else { return Ok(()) };
+        let name = BudgetId(budget).name();
+        let currency = &self.machine.documents.settings().currency.0;
+        let text =
+            |amount: u64| self.reworded(format!("{amount} {}", unit.name), amount_text(&unit.name, amount.into(), currency));
         let record = ConflictRow {
             kind: ConflictKind::Resource as i32,
-            subject: format!("budget/{budget}"),
+            subject: if name == budget { format!("budget/{name}") } else { name.clone() },
             parties: vec![party.clone()],
-            expected: format!("at most {} {} spent", unit.limit, unit.name),
-            found: format!("{} {} spent", unit.spent, unit.name),
+            expected: format!("at most {} spent", text(unit.limit)),
+            found: format!("{} spent", text(unit.spent)),
             why: "the attempt had cost more before it said so: nothing is reserved until there is room".into(),
             ..ConflictRow::default()
         };
-        self.push_event_of(EventKind::BudgetOverdrawn, tenant, budget.as_bytes().to_vec());
+        self.push_event_of(EventKind::BudgetOverdrawn, tenant, name.into_bytes());
         self.record_conflict(tenant, record)?;
         Ok(())
     }

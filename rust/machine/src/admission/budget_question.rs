@@ -1,26 +1,33 @@
-//! A budget that asks its owner for more instead of failing its tasks.
+//! Budgets that ask their owner for a higher limit when they are exhausted, instead of failing their tasks.
 //!
-//! What always holds: it has one question at a time, however many tasks wait; the command that answers looks at all of them in
-//! the order of their turns.
+//! A budget has at most one open question, however many tasks are waiting. The command that answers the question checks all
+//! waiting tasks again, in queue order.
 
 use codec::command::{Amount, AnswerBudget};
-use codec::row::{BudgetQuestion, BudgetRow, EventKind, HeldBack, key};
+use codec::row::{BudgetId, BudgetQuestion, BudgetRow, EventKind, HeldBack, key};
 use codec::{Outcome, Refusal};
 
 use crate::admission::budget::{Shortage, standing};
-use crate::core::apply_context::{Step, refuse};
+use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits::AMOUNT_MAX;
 use crate::core::state_context::StateContext;
 use crate::state::entities::entity_name;
 use crate::state::key::with_row;
 
 impl StateContext<'_> {
-    /// Whether tasks wait for more when the budget is exhausted.
+    /// Emits an event about a change that may have opened or closed a budget's question, and signals the change.
+    pub(super) fn budget_event(&mut self, kind: EventKind, tenant: &str, id: String) {
+        self.push_event_of(kind, tenant, id.clone().into_bytes());
+        self.signals.push(crate::Signal::Budget { tenant: tenant.to_owned(), id });
+    }
+
+    /// Returns whether tasks wait for a higher limit, instead of failing, when this budget is exhausted.
     pub(super) fn budget_asks(&self, tenant: &str, id: &str) -> bool {
         self.entity::<BudgetRow>(&key::tenant_scoped(tenant, id)).is_some_and(|row| row.asks && !row.declined)
     }
 
-    /// Asks for what is missing, unless the budget has asked already; false if it does not ask.
+    /// Asks the budget's owner for the missing amount, unless a question is already open. Returns false if the budget is not
+    /// configured to ask or its owner has declined.
     pub(super) fn ask_owner(&mut self, tenant: &str, short: &Shortage) -> bool {
         if !self.budget_asks(tenant, &short.budget) {
             return false;
@@ -31,12 +38,12 @@ impl StateContext<'_> {
             let question =
                 BudgetQuestion { unit: short.unit.clone(), missing, revision: self.revision, asked_wall_us: self.wall_us };
             self.upsert(name, BudgetRow { question: Some(question), ..BudgetRow::clone(&row) });
-            self.push_event_of(EventKind::BudgetExhausted, tenant, short.budget.clone().into_bytes());
+            self.budget_event(EventKind::BudgetExhausted, tenant, short.budget.clone());
         }
         true
     }
 
-    pub(crate) fn answer_budget(&mut self, command: &AnswerBudget) -> Step<Outcome> {
+    pub(crate) fn answer_budget(&mut self, command: &AnswerBudget) -> ApplyResult<Outcome> {
         let (tenant, id) = (&command.tenant, &command.id);
         let name = entity_name(tenant, "/id", id)?;
         let Some(row) = self.entity::<BudgetRow>(&name) else {
@@ -53,12 +60,12 @@ impl StateContext<'_> {
             return self.change_limits(tenant, id, "/raise_by", &command.raise_by, u64::saturating_add);
         }
         self.upsert(name, BudgetRow { question: None, declined: true, ..BudgetRow::clone(&row) });
-        self.push_event_of(EventKind::BudgetPut, tenant, id.clone().into_bytes());
+        self.budget_event(EventKind::BudgetPut, tenant, id.clone());
         self.free(tenant, HeldBack::Budget, id);
         Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))
     }
 
-    /// Gives each named unit the limit that `change` makes of the one it has and the amount.
+    /// Sets the limit of each unit named in `amounts` to `change(current_limit, amount)`.
     pub(crate) fn change_limits(
         &mut self,
         tenant: &str,
@@ -66,17 +73,19 @@ impl StateContext<'_> {
         field: &str,
         amounts: &[Amount],
         change: fn(u64, u64) -> u64,
-    ) -> Step<Outcome> {
-        let Some(row) = self.entity::<BudgetRow>(&key::tenant_scoped(tenant, id)) else {
-            return refuse(Refusal::UnknownBudget, field, format!("there is no budget {id}"));
+    ) -> ApplyResult<Outcome> {
+        let found = self.budget(tenant, id)?;
+        let shown = BudgetId(id).name();
+        let Some(row) = found else {
+            return refuse(Refusal::UnknownBudget, field, format!("there is no budget {shown}"));
         };
         let mut row = BudgetRow::clone(&row);
         for Amount { name, amount } in amounts {
             let Some(unit) = row.units.iter_mut().find(|unit| unit.name == *name) else {
-                return refuse(Refusal::Invalid, format!("{field}/{name}"), format!("the budget {id} counts no {name}"));
+                return refuse(Refusal::Invalid, format!("{field}/{name}"), format!("the budget {shown} counts no {name}"));
             };
             unit.limit = change(unit.limit, *amount).min(AMOUNT_MAX);
         }
-        Ok(self.write_limits(tenant, id, row))
+        self.write_limits(tenant, id, row)
     }
 }

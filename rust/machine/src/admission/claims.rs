@@ -1,9 +1,10 @@
-//! Who reads and writes what: an index over the tasks that have their resources, and those that wait for them.
+//! An index of claims: the resources that tasks read and write, whether they hold them or are still waiting for them.
 //!
-//! What always holds: it follows from the live tasks' rows alone, so it is not stored; an entry stands under the part of its
-//! pattern before the first `*`, so that a check looks only at what can meet; within one such part, those that have the
-//! resource come first, then those that wait, each in the order of their [`QueuePosition`].
+//! The index is derived from the rows of live tasks and is not stored. Each entry is keyed by the literal prefix of its pattern
+//! (the part before the first `*`), so a conflict check only visits patterns that can overlap. For a given prefix, holders sort
+//! before waiters, and each group is ordered by [`QueuePosition`].
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +13,18 @@ use codec::command::Sharing;
 use codec::pattern::Pattern;
 use codec::row::{HeldBack, TaskRow, key};
 
+use crate::admission::holds::keeps_claims;
 use crate::admission::queue::{QueuePosition, queue_position};
 use crate::core::limits::{CLAIMS_MAX, RESOURCE_BYTES_MAX};
 
-/// Whether the task still waits, and when its turn is.
+/// The sort key of a task's claim on a resource. The flag is true if the task is still waiting for the resource, so holders sort
+/// before waiters. The task's queue position breaks ties.
 type ClaimPosition = (bool, QueuePosition);
 
 const FIRST: ClaimPosition = (false, (Reverse(i32::MAX), 0, 0, TaskId([0; 16])));
 const LAST: ClaimPosition = (true, (Reverse(i32::MIN), u64::MAX, u32::MAX, TaskId([0xff; 16])));
 
-/// One task's resources.
+/// The resource patterns that one task reads and writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claimant {
     pub(super) place: ClaimPosition,
@@ -29,11 +32,11 @@ pub(crate) struct Claimant {
     writes: Vec<Pattern>,
 }
 
-/// Two tasks that cannot both have what they ask for.
+/// Describes another task whose claim conflicts with the claim being checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Clash {
     place: ClaimPosition,
-    /// The other writes it, or reads it; as the other names it, without its tenant.
+    /// True if the other task writes `resource`, false if it reads it. `resource` is that task's pattern, without the tenant.
     pub(super) writes: bool,
     pub(super) resource: String,
 }
@@ -42,9 +45,14 @@ impl Clash {
     pub(super) fn task(&self) -> TaskId {
         self.place.1.3
     }
+
+    /// Returns true if the other task does not hold the resource yet but is ahead in the queue for it.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.place.0
+    }
 }
 
-/// What is wrong with the patterns that a task reads or writes.
+/// Validates a task's `reads` or `writes` patterns, and returns an error message if they are invalid.
 pub(crate) fn fault(patterns: &[String]) -> Option<String> {
     if patterns.len() > CLAIMS_MAX {
         return Some(format!("at most {CLAIMS_MAX} patterns"));
@@ -64,7 +72,11 @@ fn names_resources(sharing: Option<&Sharing>) -> Option<&Sharing> {
     sharing.filter(|sharing| !sharing.reads.is_empty() || !sharing.writes.is_empty())
 }
 
-/// What a task claims, whatever its state.
+pub(super) fn has_patterns(row: &TaskRow) -> bool {
+    names_resources(row.sharing.as_deref()).is_some()
+}
+
+/// Returns the resource patterns that a task declares in `reads` and `writes`, whether or not it currently holds them.
 pub(super) fn wanted(id: TaskId, row: &TaskRow, waits: bool) -> Option<Claimant> {
     let sharing = names_resources(row.sharing.as_deref())?;
     let scope = key::tenant_scoped(&row.tenant, "");
@@ -72,16 +84,24 @@ pub(super) fn wanted(id: TaskId, row: &TaskRow, waits: bool) -> Option<Claimant>
     Some(Claimant { place: (waits, queue_position(id, row)), reads: patterns(&sharing.reads), writes: patterns(&sharing.writes) })
 }
 
-/// What a task has or waits for as its row stands.
+/// Returns the claims that a task currently holds or is waiting for, according to its row.
 pub(crate) fn standing(id: TaskId, row: &TaskRow) -> Option<Claimant> {
     let waits = row.held_back == HeldBack::Claim as i32;
-    if row.admitted || waits { wanted(id, row, !row.admitted) } else { None }
+    let has = row.admitted || keeps_claims(row);
+    if has || waits { wanted(id, row, !has) } else { None }
 }
 
-/// Is given an entry's place and pattern, and says whether it is enough.
+/// A callback that receives an index entry's position and pattern, and returns true to stop the search.
 type Visit<'v> = &'v mut dyn FnMut(&ClaimPosition, &[u8], &[u8]) -> bool;
 
-/// Patterns by their literal part.
+/// Adds the cost of comparing `pattern` with one index entry to `effort`, the counter that limits the work of one command.
+/// Patterns that start with the same text are all compared with each other, so even a small request can be slow.
+fn count_comparison(effort: &Cell<usize>, pattern: &Pattern, entry_bytes: usize) {
+    effort.set(effort.get() + 8 + (pattern.rest.len() + entry_bytes) / 4);
+}
+
+/// An index of the resource patterns that tasks read, or of those that they write. Patterns are ordered by their text before the
+/// first `*`.
 #[derive(Debug, Default, PartialEq)]
 struct Side {
     names: BTreeSet<(Vec<u8>, ClaimPosition)>,
@@ -99,9 +119,9 @@ impl Side {
         };
     }
 
-    /// Visits every entry that meets the pattern and comes before `mine`, until `visit` says that it is enough.
-    /// Under the pattern's own literal part the last one comes first.
-    fn meeting(&self, pattern: &Pattern, mine: ClaimPosition, visit: Visit<'_>) -> bool {
+    /// Calls `visit` for each indexed claim that overlaps `pattern` and is ahead of the queue position `mine`, until `visit`
+    /// returns true. Claims that have the same text before the first `*` as `pattern` are visited in reverse order.
+    fn meeting(&self, pattern: &Pattern, mine: ClaimPosition, effort: &Cell<usize>, visit: Visit<'_>) -> bool {
         let literal = &pattern.literal;
         if pattern.is_name() {
             let found = self.names.range((literal.clone(), FIRST)..(literal.clone(), mine)).rev();
@@ -111,6 +131,7 @@ impl Side {
         } else {
             let below = self.names.range((literal.clone(), FIRST)..).take_while(|(name, _)| name.starts_with(literal));
             for (name, place) in below {
+                count_comparison(effort, pattern, name.len());
                 if *place < mine && pattern.meets(name, &[]) && visit(place, name, &[]) {
                     return true;
                 }
@@ -118,22 +139,25 @@ impl Side {
             let below =
                 self.globs.range((literal.clone(), LAST, Vec::new())..).take_while(|(start, ..)| start.starts_with(literal));
             for (start, place, rest) in below {
+                count_comparison(effort, pattern, start.len() + rest.len());
                 if *place < mine && pattern.meets(start, rest) && visit(place, start, rest) {
                     return true;
                 }
             }
         }
-        self.globs_above(pattern, mine, visit)
+        self.globs_above(pattern, mine, effort, visit)
     }
 
-    /// Globs whose literal part is a beginning of the pattern's, or all of it: found by jumping from one to the next shorter.
-    fn globs_above(&self, pattern: &Pattern, mine: ClaimPosition, visit: Visit<'_>) -> bool {
+    /// Visits the wildcard patterns whose text before the first `*` is a prefix of the same text in `pattern`. The longest prefix
+    /// is visited first.
+    fn globs_above(&self, pattern: &Pattern, mine: ClaimPosition, effort: &Cell<usize>, visit: Visit<'_>) -> bool {
         let mut probe = pattern.literal.clone();
         loop {
             let Some((start, ..)) = self.globs.range(..(probe.clone(), LAST, Vec::new())).next_back() else { return false };
             if probe.starts_with(start) {
                 let group = self.globs.range((start.clone(), FIRST, Vec::new())..(start.clone(), mine, Vec::new())).rev();
                 for (start, place, rest) in group {
+                    count_comparison(effort, pattern, pattern.literal.len() + rest.len());
                     if pattern.meets(start, rest) && visit(place, start, rest) {
                         return true;
                     }
@@ -151,7 +175,7 @@ impl Side {
     }
 }
 
-/// The index.
+/// The index of all read and write claims.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Claims {
     reads: Side,
@@ -172,10 +196,12 @@ impl Claims {
         claimant.writes.iter().for_each(|pattern| self.writes.set(pattern, claimant.place, present));
     }
 
-    /// Visits the claimants that come first and conflict with this one, until `visit` says that it is enough.
-    fn clashing(&self, with: &Claimant, visit: &mut dyn FnMut(Clash) -> bool) -> bool {
+    /// Calls `visit` for each resource claim that conflicts with the claims in `with` and is ahead of them in the queue. Stops
+    /// when `visit` returns true.
+    fn clashing(&self, with: &Claimant, effort: &Cell<usize>, visit: &mut dyn FnMut(Clash) -> bool) -> bool {
         let mut meeting = |side: &Side, pattern: &Pattern, writes: bool| {
-            side.meeting(pattern, with.place, &mut |place, literal, rest| {
+            side.meeting(pattern, with.place, effort, &mut |place, literal, rest| {
+                effort.set(effort.get() + 32 + literal.len() / 4);
                 let scope = 1 + usize::from(literal.first().copied().unwrap_or_default());
                 let name = [literal.get(scope..).unwrap_or_default(), rest].concat();
                 visit(Clash { place: *place, writes, resource: String::from_utf8_lossy(&name).into_owned() })
@@ -186,16 +212,20 @@ impl Claims {
     }
 }
 
-/// What a command changes in the index, over the machine's own.
+/// The current command's uncommitted changes to the index of resources that tasks read and write. They take precedence over the
+/// committed index.
 #[derive(Default)]
 pub(super) struct ClaimEdits {
-    /// Tasks whose entries in the machine's index do not count any more, with what they have now.
+    /// The new resource claims of each task that the command changed. They override that task's entries in the committed index.
     moved: BTreeMap<TaskId, Option<Claimant>>,
     now: Claims,
+    /// The estimated work that the command has done comparing resource patterns. It counts toward the per-command limit in
+    /// [`crate::core::effort`].
+    pub(super) effort: Cell<usize>,
 }
 
 impl ClaimEdits {
-    /// What the command has said of the task so far.
+    /// Returns the task's claims if the current command has changed them.
     pub(super) fn get(&self, id: TaskId) -> Option<&Option<Claimant>> {
         self.moved.get(&id)
     }
@@ -212,19 +242,20 @@ impl ClaimEdits {
         }
     }
 
-    /// Those that clash with the claimant at this point of the command, `most` of them and no more.
-    pub(super) fn clashes(&self, machine: &Claims, with: &Claimant, most: usize) -> Vec<Clash> {
+    /// Returns up to `most` other tasks that read or write a resource in a way that conflicts with `with`. Only conflicts for
+    /// which `counts` returns true are returned. The current command's uncommitted changes are included.
+    pub(super) fn clashes(&self, machine: &Claims, with: &Claimant, most: usize, counts: impl Fn(&Clash) -> bool) -> Vec<Clash> {
         let own = with.place.1.3;
         let mut found: Vec<Clash> = Vec::new();
         let mut take = |clash: Clash| {
-            if clash.task() != own && !found.iter().any(|known| known.task() == clash.task()) {
+            if clash.task() != own && !found.iter().any(|known| known.task() == clash.task()) && counts(&clash) {
                 found.push(clash);
             }
             found.len() >= most
         };
-        let full = self.now.clashing(with, &mut take);
+        let full = self.now.clashing(with, &self.effort, &mut take);
         if !full {
-            machine.clashing(with, &mut |clash| !self.moved.contains_key(&clash.task()) && take(clash));
+            machine.clashing(with, &self.effort, &mut |clash| !self.moved.contains_key(&clash.task()) && take(clash));
         }
         found
     }

@@ -1,29 +1,29 @@
-//! Records of conflicts: one row and one event, in the command that settled the conflict.
+//! Conflict records. The command that detects a conflict writes one row and one event for it.
 //!
-//! A record is open while one of its parties still waits for another; the command that lets that one in, or ends it, closes the
-//! record. Records go when the first of their tasks is forgotten; those without a task go by their age.
+//! A record stays open while one of its tasks is waiting for another, and is closed by the command that admits or ends the
+//! waiting task. A record is deleted when retention deletes the first of its tasks. Records without a task are deleted by age.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
 use codec::row::{self, Cf, ConflictParty, ConflictRow, EventKind, ReadError, SharedKind, TaskRow, index, key};
 
-use crate::core::apply_context::Step;
+use crate::core::apply_context::ApplyResult;
 use crate::core::state_context::StateContext;
 
-/// Where a record lies: revision and position.
+/// Identifies a conflict record by the revision of the command that created it and its position within that command.
 type ConflictId = (u64, u32);
 
 pub(crate) fn party(id: TaskId, row: &TaskRow) -> ConflictParty {
     ConflictParty { task_id: id.to_vec(), epoch: row.epoch, name: row.assigned_agent_id.clone() }
 }
 
-/// What a command makes of records.
+/// A command's uncommitted changes to conflict records.
 #[derive(Default)]
 pub(crate) struct ConflictEdits {
-    /// Records that it has made.
+    /// Number of conflict records that the command has created.
     count: u32,
-    /// Those that it made or changed, by name.
+    /// The records that the command has created or changed, by name.
     records: BTreeMap<Vec<u8>, ConflictRow>,
     forgotten: BTreeSet<Vec<u8>>,
 }
@@ -33,8 +33,8 @@ fn tasks_of(record: &ConflictRow) -> impl Iterator<Item = TaskId> + '_ {
 }
 
 impl StateContext<'_> {
-    /// Keeps the record of a conflict; its id is made of the revision and its position in the command.
-    pub(crate) fn record_conflict(&mut self, tenant: &str, record: ConflictRow) -> Step<ConflictId> {
+    /// Records a conflict and returns its id, which consists of the revision and the record's position within the command.
+    pub(crate) fn record_conflict(&mut self, tenant: &str, record: ConflictRow) -> ApplyResult<ConflictId> {
         let record = ConflictRow { revision: self.revision, wall_us: self.wall_us, ..record };
         let id = (self.revision, self.conflicts.count);
         self.conflicts.count += 1;
@@ -43,7 +43,7 @@ impl StateContext<'_> {
         Ok(id)
     }
 
-    /// A record as it stands at this point of the command.
+    /// Returns a conflict record, including any changes made by the current command.
     pub(super) fn conflict(&self, tenant: &str, id: ConflictId) -> Result<Option<ConflictRow>, ReadError> {
         let name = key::conflict(tenant, id.0, id.1);
         match self.conflicts.records.get(&name) {
@@ -59,8 +59,8 @@ impl StateContext<'_> {
         self.conflicts.records.insert(key::conflict(tenant, id.0, id.1), record);
     }
 
-    /// Writes the records that the command made or changed.
-    pub(crate) fn write_conflicts(&mut self) -> Step {
+    /// Writes the conflict records that the command created or changed.
+    pub(crate) fn write_conflicts(&mut self) -> ApplyResult {
         for (name, record) in std::mem::take(&mut self.conflicts.records) {
             if record.revision == self.revision {
                 self.index_conflict(&name, &record, true);
@@ -81,8 +81,8 @@ impl StateContext<'_> {
         }
     }
 
-    /// Retention forgets the task: its conflicts go with it.
-    pub(crate) fn forget_conflicts_of(&mut self, id: TaskId, tenant: &str) -> Step {
+    /// Deletes the conflict records of a task that retention is deleting.
+    pub(crate) fn forget_conflicts_of(&mut self, id: TaskId, tenant: &str) -> ApplyResult {
         let prefix = index::by_conflict_prefix(id);
         for (index_key, _) in self.view.scan(Cf::Index, &prefix, &prefix, usize::MAX)? {
             if let Some((revision, position)) = index::conflict_at_end(&index_key) {
@@ -92,8 +92,8 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    /// Deletes a record, unless a task still waits in it; the second of its tasks that goes by the same command finds none.
-    pub(crate) fn forget_conflict(&mut self, name: &[u8]) -> Step {
+    /// Deletes a conflict record unless it is still open. Does nothing if the command has already deleted the record.
+    pub(crate) fn forget_conflict(&mut self, name: &[u8]) -> ApplyResult {
         let row_key = key::shared(SharedKind::Conflict, name);
         let Some(record) = self.view.decode::<ConflictRow>(Cf::Key, &row_key)? else { return Ok(()) };
         if !record.open && self.conflicts.forgotten.insert(name.to_vec()) {
@@ -104,7 +104,7 @@ impl StateContext<'_> {
     }
 }
 
-/// The id in the API.
+/// Formats a conflict's id as it appears in the API.
 pub(super) fn conflict_name((revision, position): ConflictId) -> String {
     format!("{revision}-{position}")
 }

@@ -1,18 +1,18 @@
-//! How a conflict of a task is settled, and when it is over.
+//! Chooses the rule that resolves a task's conflict, and closes the conflict when the task stops waiting.
 
 use codec::TaskId;
 use codec::command::{ConflictPolicy, ConflictRule};
 use codec::row::{ConflictKind, ConflictRow};
 
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 
 pub(super) fn default_rule(kind: ConflictKind) -> ConflictRule {
     ConflictRule { policy: kind.default_policy() as i32, ..ConflictRule::default() }
 }
 
 impl ApplyContext<'_> {
-    /// The task waits no more, or has ended: the conflict in which it waited is over.
-    pub(super) fn close_conflict(&mut self, id: TaskId) -> Step {
+    /// Closes the conflict that a task was waiting on, because the task has been admitted or has ended.
+    pub(super) fn close_conflict(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
         let found = (std::mem::take(&mut row.conflict_revision), std::mem::take(&mut row.conflict_position));
         if found.0 == 0 {
@@ -25,9 +25,9 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// How a conflict of this task is settled: as it says itself, else as the settings say for the resource or for its type,
-    /// else by the default of the kind.
-    pub(super) fn rule_of(&mut self, id: TaskId, kind: ConflictKind, subject: &str) -> Step<ConflictRule> {
+    /// Returns the rule that resolves a conflict of this task. The first match wins: the task's own rule, the setting for the
+    /// resource, the setting for the task type, and the default for the kind of conflict.
+    pub(super) fn rule_of(&mut self, id: TaskId, kind: ConflictKind, subject: &str) -> ApplyResult<ConflictRule> {
         let machine = self.machine;
         let settings = &machine.documents.settings().conflicts;
         let row = self.task(id)?;
@@ -40,8 +40,9 @@ impl ApplyContext<'_> {
         Ok(by_key.or(by_type).unwrap_or(default_rule(kind)))
     }
 
-    /// [`ApplyContext::rule_of`] where there is nothing that agents could bid for: then `negotiate` is the default of the kind.
-    pub(crate) fn rule_for(&mut self, id: TaskId, kind: ConflictKind, subject: &str) -> Step<ConflictRule> {
+    /// Like [`ApplyContext::rule_of`], but for conflicts that cannot be resolved by agents bidding for the task. If the
+    /// configured policy is `negotiate`, the default rule is returned instead.
+    pub(crate) fn rule_for(&mut self, id: TaskId, kind: ConflictKind, subject: &str) -> ApplyResult<ConflictRule> {
         let rule = self.rule_of(id, kind, subject)?;
         Ok(if rule.policy() == ConflictPolicy::Negotiate { default_rule(kind) } else { rule })
     }

@@ -1,11 +1,19 @@
-//! What a ready task must get before an agent may have it: its claims on resources, room in its budget, quotas and concurrency
-//! key. [`queue`] asks for all of it and holds back who must wait; conflicts that come up leave a record.
+//! Admission: a ready task must obtain its resource claims and room in its budget, quotas and concurrency key before it can run.
+//!
+//! [`queue`] requests these and holds back the tasks that must wait. Any conflict that arises is recorded. [`holds`] decides what
+//! a task keeps while it is suspended between attempts.
 
 pub(crate) mod budget;
 mod budget_question;
 pub(crate) mod claims;
 pub(crate) mod conflict_record;
 mod conflict_rules;
+pub(crate) mod cost_limit;
+mod hold_deadlocks;
+pub(crate) mod hold_index;
+mod holds;
+pub(crate) mod key_places;
+mod lock_yield;
 pub(crate) mod queue;
 mod quota;
 pub(crate) mod read_conflicts;
@@ -13,3 +21,4 @@ mod resource_conflicts;
 pub(crate) mod start_limits;
 mod step_budget;
 mod step_quota;
+mod wait_graph;

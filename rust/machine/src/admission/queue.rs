@@ -1,9 +1,12 @@
-//! What a task that is ready needs besides an agent: the resources that it reads and writes, room in its budget and quota.
+//! Admits ready tasks to the queue once they have their resource claims and room in their budget and quota.
 //!
-//! What always holds: a task has all of it or nothing, so that no two wait for each other; it has it from when it enters the
-//! queue until its attempt is over, across changes of leader; what is held back waits for one thing by name, and is looked at
-//! again, in the order of [`QueuePosition`], by the very command that frees that thing. A backlog is admitted by several
-//! commands, one right after the other, so that other commands wait briefly.
+//! Invariants:
+//! * A task acquires all of these or none, so two tasks never wait for each other. The exception is a suspended task that keeps
+//!   its claims; see [`super::holds`].
+//! * A task holds them from when it enters the queue until its attempt ends, even if the leader changes.
+//! * A task that is held back waits for one named obstacle. The command that frees the obstacle checks the waiting tasks again,
+//!   in [`QueuePosition`] order.
+//! * A large backlog is admitted over several consecutive commands, so that other commands are only briefly delayed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,36 +16,43 @@ use codec::TaskId;
 use codec::row::{AdmissionBacklogRow, EventKind, HeldBack, Status, TaskError, TaskRow, key};
 
 use crate::admission::claims::ClaimEdits;
+use crate::admission::hold_deadlocks::SEARCH;
+use crate::admission::hold_index::{ClaimTenure, Tenures};
+use crate::admission::holds::HoldEdits;
 use crate::admission::quota::{SEPARATOR, quotas_of};
 use crate::admission::resource_conflicts::ClaimDecision;
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::admission::start_limits::StartCounts;
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::ADMITTED_MAX;
 use crate::core::state_context::StateContext;
 use crate::state::entities::Entity;
 use crate::tasks::task::status_of;
 
-/// Who comes first: the higher priority, then the older submit, then the lower id. Kept over retries, so none starves.
+/// Queue order: higher priority first, then earlier submission, then lower id. Retries keep their position, so no task starves.
 pub(crate) type QueuePosition = (Reverse<i32>, u64, u32, TaskId);
 
-/// The first position there is.
+/// The lowest possible queue position, used as the start of range scans.
 const FIRST: QueuePosition = (Reverse(i32::MAX), 0, 0, TaskId([0; 16]));
 
-/// What tasks that are to run alone wait for: an agent without tasks, whatever their tenants.
+/// The key under which the index of waiting tasks lists the tasks that must run alone and therefore need an idle agent. All
+/// tenants share this key.
 pub(crate) const ISOLATED: &[u8] = &[0, HeldBack::Isolation as u8, 0];
 
-/// What is waited for: the reason, and its name within the tenant.
+/// The resource that a task is waiting for before it can be assigned: its kind (such as a budget or quota) and its name within
+/// the tenant.
 type Obstacle = (HeldBack, String);
 
-/// (what is waited for, whose turn) of all tasks that are held back or wait for a signal.
+/// An index of all tasks that are waiting for a shared resource or a signal. Each entry has a key that identifies the awaited
+/// resource or signal, and the task's queue position.
 pub(crate) type Waiting = BTreeSet<(Vec<u8>, QueuePosition)>;
 
-/// Why a task does not enter the queue.
+/// The reason that a task cannot enter the queue.
 pub(crate) enum Blocked {
-    /// Until the obstacle is gone.
+    /// The task waits until the given resource becomes available.
     Waits(Obstacle),
-    /// It never can.
+    /// The task can never be admitted, and fails with this error.
     Fails(TaskError),
-    /// It is cancelled in favour of another.
+    /// The task lost a conflict with another task, and is cancelled.
     Cancelled(TaskError),
 }
 
@@ -50,31 +60,38 @@ pub(crate) fn queue_position(id: TaskId, row: &TaskRow) -> QueuePosition {
     (Reverse(row.priority), row.submit_revision, row.submit_position, id)
 }
 
-fn obstacle_key(tenant: &str, why: HeldBack, name: &str) -> Vec<u8> {
-    // Agents work for all tenants, so there is one queue for each of them.
+pub(super) fn obstacle_key(tenant: &str, why: HeldBack, name: &str) -> Vec<u8> {
+    // Tasks that wait for the agent that won the bidding are not separated by tenant, because one agent can serve several
+    // tenants.
     let tenant = if why == HeldBack::Negotiation { "" } else { tenant };
     let mut out = key::tenant_scoped(tenant, "");
     out.push(why as i32 as u8);
     out.extend_from_slice(name.as_bytes());
-    // Names have different lengths: none begins another's range.
+    // The terminator prevents one name from being a prefix of another in range scans.
     out.push(0);
     out
 }
 
-/// What tasks that wait for a signal wait for; `name` is the signal's row.
+/// Decodes a key from the index of waiting tasks. If it means "waiting for the resources that another task reads or writes",
+/// returns that other task's id. Returns `None` for any other kind of wait.
+fn claimant_of(obstacle: &[u8]) -> Option<TaskId> {
+    let (why, name) = obstacle.get(1 + usize::from(*obstacle.first()?)..)?.split_first()?;
+    let name = name.strip_suffix(&[0]).filter(|_| *why == HeldBack::Claim as i32 as u8)?;
+    TaskId::parse(std::str::from_utf8(name).ok()?)
+}
+
+/// Returns the key under which the tasks that are waiting for a signal are indexed. `name` is the name of the signal's row.
 pub(crate) fn signal_key(name: &[u8]) -> Vec<u8> {
     let mut out = name.to_vec();
-    // No reason to be held back has this number, and names have no byte like it.
+    // The other keys in the index of waiting tasks consist of names and a `HeldBack` value. The byte 0xff occurs in neither, so a
+    // signal's key cannot collide with them.
     out.push(0xff);
     out
 }
 
-/// Where a task stands among those that are held back, or wait for the same signal.
+/// Returns the task's entry in the index of waiting tasks: the key of the resource that blocks it, and its queue position.
+/// Returns `None` if no resource blocks the task.
 pub(crate) fn place_of(id: TaskId, row: &TaskRow) -> Option<(Vec<u8>, QueuePosition)> {
-    let question = row.dialogue.as_ref().and_then(|dialogue| dialogue.question.as_ref());
-    if let Some(question) = question.filter(|question| !question.signal.is_empty()) {
-        return Some((signal_key(&key::tenant_scoped(&row.tenant, &question.signal)), queue_position(id, row)));
-    }
     let why = HeldBack::try_from(row.held_back).ok().filter(|why| *why != HeldBack::Not)?;
     if why == HeldBack::Isolation {
         return Some((ISOLATED.to_vec(), queue_position(id, row)));
@@ -88,42 +105,59 @@ impl Entity for AdmissionBacklogRow {
     }
 }
 
-/// Who comes to the queue by a command.
+/// The current command's working state for deciding which tasks get their shared resources and enter the queue.
 #[derive(Default)]
 pub(crate) struct AdmissionEdits {
-    /// Backlogs that go on where the last command stopped, and how many tasks this one has admitted.
+    /// Keys of the freed resources for which an earlier command checked only some of the waiting tasks. This command checks the
+    /// rest. `admitted_count` is the number of tasks that it has let into the queue so far.
     backlogs: BTreeSet<Vec<u8>>,
     admitted_count: usize,
-    /// Tasks that the command holds back, by what they wait for.
+    /// The tasks that this command has kept out of the queue, grouped by the key of the resource that they are waiting for.
     pub(crate) held_back: BTreeMap<Vec<u8>, BTreeSet<QueuePosition>>,
     pub(super) claims: ClaimEdits,
-    /// Tasks that come to the queue now only wait for their turn, see [`crate::admission::resource_conflicts`].
+    pub(super) holds: HoldEdits,
+    /// The net change to the number of running attempts, by concurrency key.
+    pub(crate) running: StartCounts,
+    /// If true, tasks entering the queue must wait instead of preempting others. See [`crate::admission::resource_conflicts`].
     pub(super) no_preemption: bool,
-    /// An operator gives this one its resources.
+    /// The task that an operator has chosen as the winner of a conflict.
     pub(super) operator_choice: Option<TaskId>,
-    /// [`ApplyContext::admit`] is at work: agents are as the command leaves them.
+    /// True once the command has reached its final phase, [`ApplyContext::admit`], which moves waiting tasks into the queue. By
+    /// then the command's own changes to agents are complete.
     pub(crate) admitting: bool,
 }
 
-/// An agent works on it, or may at any moment.
-fn in_play(status: Status) -> bool {
+impl AdmissionEdits {
+    /// Returns the estimated work that the command has done comparing the resource patterns of tasks.
+    pub(crate) fn claims_effort(&self) -> usize {
+        self.claims.effort.get()
+    }
+}
+
+/// Returns true if a task with this status is held by an agent or could be assigned to one at any moment.
+pub(super) fn in_play(status: Status) -> bool {
     status == Status::Ready || status.held()
 }
 
 impl ApplyContext<'_> {
-    /// The task is ready now: it takes its resources, or waits for them.
-    pub(crate) fn enter_queue(&mut self, id: TaskId) -> Step {
+    /// Reserves the shared resources that a newly ready task needs and adds it to the queue. If they are not available, the task
+    /// waits outside the queue.
+    pub(crate) fn enter_queue(&mut self, id: TaskId) -> ApplyResult {
+        if self.waits_for_lock(id)? {
+            return Ok(());
+        }
         let row = self.task(id)?;
         if row.sharing.is_some() {
             if !row.admitted {
                 self.request_admission(id)?;
+                self.check_effort()?;
             }
             self.update_claims(id)?;
         }
         self.isolate(id)
     }
 
-    fn request_admission(&mut self, id: TaskId) -> Step {
+    fn request_admission(&mut self, id: TaskId) -> ApplyResult {
         match self.reserve_resources(id)? {
             None => {
                 self.close_conflict(id)?;
@@ -137,23 +171,27 @@ impl ApplyContext<'_> {
                 }
                 self.assign_to_winner(id)?;
             }
-            Some(Blocked::Waits((why, name))) => {
-                let row = self.task(id)?;
-                if row.held_back != why as i32 || row.held_back_by != name {
-                    (row.held_back, row.held_back_by) = (why as i32, name);
-                    self.record_event(id, EventKind::TaskHeldBack, why.name())?;
-                }
-                if let Some((obstacle, turn)) = place_of(id, self.task(id)?) {
-                    self.admission.held_back.entry(obstacle).or_default().insert(turn);
-                }
-            }
+            Some(Blocked::Waits((why, name))) => self.hold_back(id, why, name)?,
             Some(Blocked::Fails(error)) => self.fail_permanently(id, error, Status::Failed, EventKind::TaskFailed)?,
             Some(Blocked::Cancelled(error)) => self.fail_permanently(id, error, Status::Cancelled, EventKind::TaskCancelled)?,
         }
         Ok(())
     }
 
-    fn fail_permanently(&mut self, id: TaskId, error: TaskError, status: Status, kind: EventKind) -> Step {
+    /// Keeps the task out of the queue until the resource identified by `why` and `name` becomes available.
+    pub(super) fn hold_back(&mut self, id: TaskId, why: HeldBack, name: String) -> ApplyResult {
+        let row = self.task(id)?;
+        if row.held_back != why as i32 || row.held_back_by != name {
+            (row.held_back, row.held_back_by) = (why as i32, name);
+            self.record_event(id, EventKind::TaskHeldBack, why.name())?;
+        }
+        if let Some((obstacle, turn)) = place_of(id, self.task(id)?) {
+            self.admission.held_back.entry(obstacle).or_default().insert(turn);
+        }
+        Ok(())
+    }
+
+    fn fail_permanently(&mut self, id: TaskId, error: TaskError, status: Status, kind: EventKind) -> ApplyResult {
         let code = error.code.clone();
         let row = self.task(id)?;
         row.held_back = HeldBack::Not as i32;
@@ -162,16 +200,18 @@ impl ApplyContext<'_> {
         self.end_task(id, status, kind, &code)
     }
 
-    /// The task's status is changing: what it had is given back when its attempt is over.
-    pub(crate) fn leave_queue(&mut self, id: TaskId, from: Status, to: Status) -> Step {
+    /// Releases the task's claims, budget and quota if this status change ends its attempt or removes it from the queue.
+    pub(crate) fn leave_queue(&mut self, id: TaskId, from: Status, to: Status) -> ApplyResult {
+        self.update_holds(id, from, to)?;
         if !in_play(from) {
             return Ok(());
         }
         self.leave_isolation(id)?;
         let row = self.task(id)?;
-        // An attempt that is over is paid for, and the next one pays for itself.
+        // Each attempt is charged separately, so a task that becomes ready again must release its budget and quota first.
         let has_quota = !row.quota.is_empty() || (row.steps.is_some() && !quotas_of(row).is_empty());
-        let pays = from.held() && to == Status::Ready && (row.reservation.is_some() || has_quota);
+        let yields = row.holding.as_ref().is_some_and(|holding| holding.wanted_lock.is_some());
+        let pays = from.held() && to == Status::Ready && (row.reservation.is_some() || has_quota || yields);
         if row.sharing.is_none() || (in_play(to) && !pays) {
             return Ok(());
         }
@@ -181,21 +221,21 @@ impl ApplyContext<'_> {
         let (tenant, name) = (row.tenant.clone(), std::mem::take(&mut row.held_back_by));
         row.admitted_cluster_us = 0;
         if matches!(why, HeldBack::Budget | HeldBack::Quota) {
-            // Others stood behind it.
+            // Other tasks may have been queued behind this one.
             self.state.free(&tenant, why, name.split(SEPARATOR).next().unwrap_or_default());
         }
         if !in_play(to) {
             self.cancel_negotiation(id, to)?;
         }
         if !self.revoke_admission(id)? && waited {
-            // Others wait for it, as it was before them.
+            // Other tasks may be waiting for this one because it was ahead of them in the queue.
             self.free_claims(id)?;
         }
         self.close_conflict(id)
     }
 
-    /// The task has nothing of what it shares any more; false if it had nothing.
-    pub(crate) fn revoke_admission(&mut self, id: TaskId) -> Step<bool> {
+    /// Releases the task's resource claims, budget reservation and quota. Returns false if the task did not hold them.
+    pub(crate) fn revoke_admission(&mut self, id: TaskId) -> ApplyResult<bool> {
         let had = std::mem::take(&mut self.task(id)?.admitted);
         if had {
             self.free_resources(id)?;
@@ -203,9 +243,22 @@ impl ApplyContext<'_> {
         Ok(had)
     }
 
-    /// Admits tasks that wait for what the command has freed: in order, until one must go on waiting for it.
-    pub(crate) fn admit(&mut self) -> Step {
+    /// Moves the tasks that were waiting for resources freed by this command into the queue. For each resource, tasks are taken
+    /// in priority order until one cannot get what it needs.
+    pub(crate) fn admit(&mut self) -> ApplyResult {
         (self.admission.no_preemption, self.admission.admitting) = (true, true);
+        self.admit_freed()?;
+        if std::mem::take(&mut self.admission.holds.is_search_due) {
+            self.break_deadlocks()?;
+            self.cascade()?;
+            self.admit_freed()?;
+        }
+        self.admission.no_preemption = false;
+        self.schedule_deadlock_search();
+        Ok(())
+    }
+
+    fn admit_freed(&mut self) -> ApplyResult {
         loop {
             let obstacles = match (self.admission.backlogs.pop_first(), self.state.freed.pop_first()) {
                 (None, None) => break,
@@ -214,23 +267,31 @@ impl ApplyContext<'_> {
             for obstacle in obstacles.collect::<Vec<_>>() {
                 self.admit_from(&obstacle)?;
             }
-            // Who is let in may end at once, which frees more.
+            // A task that was just checked may have failed or been cancelled, which can free further resources.
             self.cascade()?;
         }
-        self.admission.no_preemption = false;
         Ok(())
     }
 
-    /// A backlog goes on where the last command stopped.
+    /// Continues admitting waiting tasks to the queue from the point where an earlier command reached its limit.
     pub(crate) fn resume_backlog(&mut self, name: &[u8]) {
         self.state.delete::<AdmissionBacklogRow>(name.to_vec());
-        self.admission.backlogs.insert(name.to_vec());
+        if name == SEARCH {
+            self.admission.holds.is_search_due = true;
+        } else {
+            self.admission.backlogs.insert(name.to_vec());
+        }
     }
 
-    fn admit_from(&mut self, obstacle: &[u8]) -> Step {
+    fn admit_from(&mut self, obstacle: &[u8]) -> ApplyResult {
+        let keeper = claimant_of(obstacle).filter(|id| self.claim_tenure(*id) == ClaimTenure::Kept);
         let mut before = None;
         while let Some(turn) = self.next_waiting(obstacle, before) {
-            if self.admission.admitted_count == ADMITTED_MAX {
+            if keeper.is_some_and(|keeper| !self.are_in_line(turn.3, keeper)) {
+                before = Some(turn);
+                continue;
+            }
+            if self.admission.admitted_count == ADMITTED_MAX || self.has_had_its_portion() {
                 let since_cluster_us = self.state.cluster_us;
                 self.state.upsert(obstacle.to_vec(), AdmissionBacklogRow { since_cluster_us });
                 break;
@@ -254,7 +315,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// What tasks wait for that may be gone now that something is free: that thing; for a quota, all sets with it.
+    /// Returns the keys of the wait queues to check after a resource has been freed. This is usually just the resource's own key.
+    /// A task can wait for any one of several quotas, so a freed quota affects every queue whose list of quotas includes it.
     fn obstacles_of(&self, freed: Vec<u8>) -> Vec<Vec<u8>> {
         let (kind, name) = freed.split_at(freed.len().min(2 + usize::from(freed[0])));
         if kind.last() != Some(&(HeldBack::Quota as i32 as u8)) {
@@ -267,7 +329,8 @@ impl ApplyContext<'_> {
                 found.insert(obstacle.to_vec());
             }
         };
-        // One look at each set: from the first who waits for it to the next set.
+        // Waiting tasks are indexed by the list of quotas that they can use. To visit each distinct list only once, skip ahead
+        // past all other tasks with the same list.
         let mut from = kind.to_vec();
         while let Some((obstacle, _)) = self.machine.waiting.range((from, FIRST)..).next().filter(|(o, _)| o.starts_with(kind)) {
             add(obstacle);
@@ -278,7 +341,8 @@ impl ApplyContext<'_> {
         found.into_iter().collect()
     }
 
-    /// Who waits for it after the one whose turn is given, or first.
+    /// Returns the queue position of the next task that is waiting for the resource with the key `obstacle`. The search starts
+    /// after the position `after`, or at the beginning if that is `None`.
     pub(crate) fn next_waiting(&self, obstacle: &[u8], after: Option<QueuePosition>) -> Option<QueuePosition> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let own = self.admission.held_back.get(obstacle).and_then(|turns| turns.range((from, Bound::Unbounded)).next()).copied();
@@ -288,8 +352,9 @@ impl ApplyContext<'_> {
         own.into_iter().chain(stored.map(|(_, turn)| *turn)).min()
     }
 
-    /// Whether others wait for the same, and come before: then there is no room yet, whatever is left.
-    fn is_behind_others(&mut self, id: TaskId, why: HeldBack, name: &str) -> Step<bool> {
+    /// Returns whether a task that is ahead in the queue is waiting for the same budget or quota. If so, this task must wait too,
+    /// even if there is enough room for it.
+    fn is_behind_others(&mut self, id: TaskId, why: HeldBack, name: &str) -> ApplyResult<bool> {
         if self.admission.admitting || self.admission.operator_choice == Some(id) {
             return Ok(false);
         }
@@ -298,9 +363,9 @@ impl ApplyContext<'_> {
         Ok(self.next_waiting(&obstacle, None).is_some_and(|first| first < turn))
     }
 
-    /// Takes everything that the task shares with others, or nothing.
-    fn reserve_resources(&mut self, id: TaskId) -> Step<Option<Blocked>> {
-        let reservation = match self.task_and_state(id).map(|(row, state)| state.room_in_budget(row))? {
+    /// Acquires the task's budget, quota and claims, either all of them or none.
+    fn reserve_resources(&mut self, id: TaskId) -> ApplyResult<Option<Blocked>> {
+        let reservation = match self.task_and_state(id).map(|(row, state)| state.room_in_budget(row))?? {
             Ok(reservation) => reservation,
             Err(blocked) => return Ok(Some(blocked)),
         };
@@ -321,28 +386,28 @@ impl ApplyContext<'_> {
             ClaimDecision::Blocked(blocked) => return Ok(Some(blocked)),
             ClaimDecision::Free(won) => won,
         };
-        // Bids are asked for when nothing else bars the task.
+        // Ask agents for bids only when nothing else blocks the task.
         if let Some(blocked) = self.await_bids(id)? {
             return Ok(Some(blocked));
         }
         let (row, state) = self.task_and_state(id)?;
         state.reserve(row, reservation)?;
         state.draw_on_quota(row, quota);
-        // Tasks are preempted last, when nothing else can fail.
+        // Preempt other tasks last, when nothing else can fail.
         self.take_claims(id, won)?;
         Ok(None)
     }
 
-    /// What [`ApplyContext::reserve_resources`] took is free again.
-    pub(super) fn free_resources(&mut self, id: TaskId) -> Step {
+    /// Releases everything that [`ApplyContext::reserve_resources`] acquired.
+    pub(super) fn free_resources(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         state.charge_budget(id, row)?;
         state.free_quota(row)?;
         self.free_claims(id)
     }
 
-    /// A task in the queue gives back what it has, and takes it again or waits for it.
-    pub(crate) fn readmit(&mut self, id: TaskId) -> Step {
+    /// Makes a queued task release its resource claims, budget and quota, and then request them again.
+    pub(crate) fn readmit(&mut self, id: TaskId) -> ApplyResult {
         self.record_event(id, EventKind::TaskReady, "again")?;
         self.task(id)?.admitted = false;
         self.free_resources(id)?;
@@ -351,7 +416,8 @@ impl ApplyContext<'_> {
 }
 
 impl StateContext<'_> {
-    /// Something that tasks wait for is free: [`ApplyContext::admit`] looks at them when the command is done.
+    /// Records that a resource has been freed, so that [`ApplyContext::admit`] checks the tasks waiting for it at the end of the
+    /// command.
     pub(crate) fn free(&mut self, tenant: &str, why: HeldBack, name: &str) {
         self.freed.insert(obstacle_key(tenant, why, name));
     }

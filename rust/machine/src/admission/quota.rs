@@ -1,8 +1,8 @@
-//! Quotas: what a provider allows to all agents together, in requests and tokens a minute and in calls at once.
+//! Quotas: a provider's limits on requests per minute, tokens per minute and concurrent calls, shared by all agents.
 //!
-//! What always holds: a task draws on one quota at a time, the first of those it names that has room when it enters the queue;
-//! `running` counts those who have it. What is used of a rate flows back by cluster time, in whole numbers; who waits for that
-//! is looked at when enough has flowed back, and not before.
+//! A task uses one quota at a time: the first in its list that has room when the task enters the queue. `running` counts the
+//! tasks that are using a quota. Rates refill with cluster time, using integer arithmetic. A task that is waiting for a rate is
+//! checked again only when enough has been refilled.
 
 use std::cmp::min;
 
@@ -12,19 +12,20 @@ use codec::{Outcome, Refusal};
 
 use crate::admission::budget::{amount_of, has_run};
 use crate::admission::queue::Blocked;
-use crate::core::apply_context::{Step, refuse};
-use crate::core::limits::{BACKOFF_MS_MAX, QUOTA_DEBT_MINUTES_MAX, QUOTA_RATE_MAX, QUOTAS_MAX, TASK_QUOTAS_MAX};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::{ApplyResult, refuse};
+use crate::core::limits::{BACKOFF_MS_MAX, QUOTA_DEBT_MINUTES_MAX, QUOTA_RATE_MAX, TASK_QUOTAS_MAX};
 use crate::core::state_context::StateContext;
 use crate::state::entities::{Entity, entity_name};
 use crate::state::key::{check, with_row};
 use crate::tasks::submit::Shape;
 
 const MINUTE_US: u64 = 60_000_000;
-/// The unit of a cost that counts against `tokens_per_minute`.
+/// Name of the cost unit that counts toward `tokens_per_minute`.
 pub(super) const TOKENS: &str = "tokens";
-/// Codes by which an agent says that its provider takes no more for a while.
+/// Error codes that an agent uses to report that its provider is rate limiting it.
 const RATE_LIMITED: [&str; 2] = ["429", "rate_limited"];
-/// Between the names of the quotas that a task waits for: no name holds it.
+/// Separates the names of the quotas that a task is waiting for. A quota name cannot contain this character.
 pub(super) const SEPARATOR: &str = "\n";
 
 impl Entity for QuotaRow {
@@ -38,13 +39,15 @@ fn standing(row: &QuotaRow) -> KeyRow {
     KeyRow { revision, create_revision, version, ..KeyRow::default() }
 }
 
-/// Uses an amount of a rate, or gives some back (`amount` below zero). Without a bound nothing is counted.
+/// Returns the usage of a per-minute rate limit after consuming `amount`. A negative amount is a refund. If the rate is
+/// unlimited, the usage is always zero.
 pub(super) fn used_after(used: u64, per_minute: u64, amount: i128) -> u64 {
     let most = per_minute * MINUTE_US * QUOTA_DEBT_MINUTES_MAX;
     (i128::from(used) + amount.saturating_mul(MINUTE_US.into())).clamp(0, most.into()) as u64
 }
 
-/// µs until an amount fits in a rate. One above a minute's worth fits once nothing is used.
+/// Returns the number of microseconds until a per-minute rate limit has room for `amount`. An amount that exceeds the whole limit
+/// is allowed once the usage has dropped to zero.
 pub(super) fn fits_in_us(used: u64, per_minute: u64, amount: u64) -> u64 {
     if per_minute == 0 {
         return 0;
@@ -53,7 +56,8 @@ pub(super) fn fits_in_us(used: u64, per_minute: u64, amount: u64) -> u64 {
     used.saturating_sub(free).div_ceil(per_minute)
 }
 
-/// The row with what has flowed back until now.
+/// Returns a copy of the quota as of `cluster_us`, with its usage reduced by the requests and tokens that have been replenished
+/// since the last update.
 pub(super) fn at(row: &QuotaRow, cluster_us: u64) -> QuotaRow {
     let elapsed_us = cluster_us.saturating_sub(row.used_cluster_us);
     QuotaRow {
@@ -64,7 +68,8 @@ pub(super) fn at(row: &QuotaRow, cluster_us: u64) -> QuotaRow {
     }
 }
 
-/// Cluster time from which a task that needs so many tokens has room; `None` for when another has given its place back.
+/// Returns the cluster time at which the quota has room for a task that needs `tokens`. Returns `None` if the concurrency limit
+/// is reached, because the task must then wait for another task to finish.
 fn opens_us(row: &QuotaRow, tokens: u64, cluster_us: u64) -> Option<u64> {
     if row.concurrency > 0 && row.running >= row.concurrency {
         return None;
@@ -74,7 +79,8 @@ fn opens_us(row: &QuotaRow, tokens: u64, cluster_us: u64) -> Option<u64> {
     Some(row.closed_until_cluster_us.max(cluster_us.saturating_add(requests_us.max(tokens_us))))
 }
 
-/// Counts a call that has ended in the use of this minute; `row` is as of now.
+/// Adds a finished call to the quota's usage statistics for the current minute. `row` must already have been brought up to the
+/// current time with `at`.
 pub(super) fn count_in_minute(row: &mut QuotaRow, tokens: u64) {
     let minute = row.used_cluster_us / MINUTE_US;
     if row.minute != minute {
@@ -89,7 +95,7 @@ pub(super) fn quotas_of(row: &TaskRow) -> &[String] {
 }
 
 impl StateContext<'_> {
-    pub(crate) fn put_quota(&mut self, command: &PutQuota) -> Step<Outcome> {
+    pub(crate) fn put_quota(&mut self, command: &PutQuota) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/id", &command.id)?;
         let found = self.entity::<QuotaRow>(&name);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "quota")?;
@@ -99,8 +105,8 @@ impl StateContext<'_> {
                 return refuse(Refusal::Invalid, field, format!("at most {QUOTA_RATE_MAX}"));
             }
         }
-        if found.is_none() && self.count_entities::<QuotaRow>() >= QUOTAS_MAX {
-            return refuse(Refusal::TooMany, "", format!("there are {QUOTAS_MAX} quotas"));
+        if found.is_none() {
+            self.check_one_more(Stock::Quotas, &command.tenant)?;
         }
         let revision = self.revision;
         let before = match found {
@@ -124,7 +130,7 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    pub(crate) fn delete_quota(&mut self, command: &DeleteQuota) -> Step<Outcome> {
+    pub(crate) fn delete_quota(&mut self, command: &DeleteQuota) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/id", &command.id)?;
         let found = self.entity::<QuotaRow>(&name);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "quota")?;
@@ -135,7 +141,7 @@ impl StateContext<'_> {
         Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))
     }
 
-    pub(crate) fn check_quotas(&self, shape: Shape, specs: &[TaskSpec], tenant: &str) -> Step {
+    pub(crate) fn check_quotas(&self, shape: Shape, specs: &[TaskSpec], tenant: &str) -> ApplyResult {
         for (position, spec) in specs.iter().enumerate() {
             let quotas: &[String] = spec.sharing.as_ref().map_or(&[], |sharing| &sharing.quotas);
             if quotas.len() > TASK_QUOTAS_MAX {
@@ -151,7 +157,7 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    /// Enough of the rate is free again for a task that waits for the quota.
+    /// Wakes the tasks that are waiting for a quota, now that its rate has refilled enough for one of them.
     pub(crate) fn reopen_quota(&mut self, name: &[u8]) {
         if let Some(row) = self.entity::<QuotaRow>(name) {
             self.upsert(name.to_vec(), QuotaRow { wake_cluster_us: 0, ..QuotaRow::clone(&row) });
@@ -161,7 +167,7 @@ impl StateContext<'_> {
         }
     }
 
-    /// The first of the task's quotas with room. Changes nothing but when to look again.
+    /// Returns the first of the task's quotas that has room. Consumes nothing, but sets a wake-up time if the task must wait.
     pub(super) fn room_in_quotas(&mut self, task: &TaskRow) -> Result<Option<String>, Blocked> {
         let cluster_us = self.cluster_us;
         let (tenant, quotas) = (&task.tenant, quotas_of(task));
@@ -193,7 +199,7 @@ impl StateContext<'_> {
         Err(Blocked::Waits((HeldBack::Quota, quotas.join(SEPARATOR))))
     }
 
-    /// Takes what [`StateContext::room_in_quotas`] found.
+    /// Consumes capacity from the quota that [`StateContext::room_in_quotas`] returned.
     pub(super) fn draw_on_quota(&mut self, row: &mut TaskRow, quota: Option<String>) {
         let Some(quota) = quota else { return };
         let tokens = amount_of(&row.cost_estimate, TOKENS).unwrap_or(0);
@@ -203,14 +209,16 @@ impl StateContext<'_> {
         self.upsert(name, use_quota(now, 1, tokens.into()));
     }
 
-    /// The task's attempt is over: its place is free, and its tokens count as what they were.
-    pub(super) fn free_quota(&mut self, row: &mut TaskRow) -> Step {
+    /// Stops counting a finished attempt toward its quota's concurrency limit, and replaces its estimated token usage with the
+    /// actual usage.
+    pub(super) fn free_quota(&mut self, row: &mut TaskRow) -> ApplyResult {
         let ran = has_run(row);
         self.give_back_quota(row, ran)
     }
 
-    /// Unless the task `ran` on it, the quota is as if the task had never had it.
-    pub(super) fn give_back_quota(&mut self, row: &mut TaskRow, ran: bool) -> Step {
+    /// Stops counting the task toward its quota's concurrency limit. If `ran` is false, the request and tokens that it reserved
+    /// are refunded too.
+    pub(super) fn give_back_quota(&mut self, row: &mut TaskRow, ran: bool) -> ApplyResult {
         let (quota, created) = (std::mem::take(&mut row.quota), std::mem::take(&mut row.quota_revision));
         if quota.is_empty() {
             return Ok(());
@@ -237,7 +245,8 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    /// The quota that a task in the queue has is closed: it looks for another one.
+    /// Returns whether the quota reserved by a queued task is paused because the provider is rate limiting. If so, the task
+    /// should look for another quota.
     pub(crate) fn has_closed_quota(&self, row: &TaskRow) -> bool {
         if row.quota.is_empty() {
             return false;
@@ -246,8 +255,8 @@ impl StateContext<'_> {
         self.entity::<QuotaRow>(&name).is_some_and(|row| row.closed_until_cluster_us > self.cluster_us)
     }
 
-    /// A provider that takes no more for a while closes the quota that the attempt draws on; false when the report says
-    /// something else.
+    /// Temporarily closes the attempt's quota if the failure report says that the provider is rate limiting. Returns false for
+    /// any other failure.
     pub(crate) fn close_rate_limited(&mut self, task: &TaskRow, report: &Fail) -> bool {
         let Some(pause_ms) = report.retry_after_ms.filter(|ms| *ms > 0 && RATE_LIMITED.contains(&report.code.as_str())) else {
             return false;
@@ -259,7 +268,7 @@ impl StateContext<'_> {
         true
     }
 
-    /// Nobody begins a call on the quota for so long.
+    /// Prevents new calls from starting on the quota for `pause_ms` milliseconds.
     pub(crate) fn close_quota(&mut self, tenant: &str, quota: &str, pause_ms: u64) {
         let name = key::tenant_scoped(tenant, quota);
         if let Some(row) = self.entity::<QuotaRow>(&name) {
@@ -288,9 +297,9 @@ mod tests {
         QuotaRow { requests_per_minute, tokens_per_minute, concurrency, ..QuotaRow::default() }
     }
 
-    /// Scenario: 60 a minute, all used at once → the next one has room after exactly a second, and ten after ten.
+    /// After a quota of 60 requests per minute is used up, it has room for one request after a second and ten after ten seconds.
     #[test]
-    fn a_rate_flows_back_evenly() {
+    fn rate_refills_evenly() {
         let mut row = quota(60, 0, 0);
         for _ in 0..60 {
             assert_eq!(opens_us(&row, 0, 0), Some(0));
@@ -302,9 +311,10 @@ mod tests {
         assert_eq!(later.requests_used, 50 * MINUTE_US);
     }
 
-    /// Scenario: a task that needs more than a minute's worth starts on an unused quota, which then is in debt.
+    /// A task that needs more tokens than the per-minute limit can still start if the quota is unused. Later tasks then wait
+    /// until the excess has been replenished.
     #[test]
-    fn what_is_larger_than_the_rate_has_its_turn() {
+    fn amount_above_the_rate_fits_an_unused_quota() {
         let row = use_quota(quota(0, 1_000, 0), 1, 3_000);
         assert_eq!(opens_us(&row, 1, 0), Some(2 * MINUTE_US + MINUTE_US / 1_000));
         assert_eq!(opens_us(&row, 5_000, 0), Some(3 * MINUTE_US));
@@ -312,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_place_waits_for_no_time() {
+    fn full_concurrency_has_no_wake_up_time() {
         let row = use_quota(quota(0, 0, 1), 1, 0);
         assert_eq!(opens_us(&row, 0, 5), None);
         assert_eq!(opens_us(&QuotaRow { running: 0, closed_until_cluster_us: 9, ..row }, 0, 5), Some(9));

@@ -1,8 +1,8 @@
-//! State and dependency conflicts: a result that rests on what has changed since, an input that was made again, a producer that
-//! failed.
+//! State and dependency conflicts: a result based on keys that have since changed, a dependency that was run again, or a
+//! dependency that failed.
 //!
-//! They are found where the change itself is applied: at a completion and at a producer's end. The other party has already acted,
-//! so the task at hand is the one that goes on or begins again.
+//! These conflicts are detected when a task completes or a dependency ends. The other party has already acted by then, so the
+//! only decision is whether the affected task continues or starts again.
 
 use codec::command::{Complete, ConflictPolicy, ConflictRule, Loser, Prefer};
 use codec::row::{self, Cf, ConflictKind, ConflictRow, KeyRow, ReadError, Status, TaskError, key};
@@ -10,14 +10,14 @@ use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::conflict_record::{conflict_name, party};
 use crate::admission::resource_conflicts::loser_of;
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{KEY_BYTES_MAX, READS_MAX};
 use crate::tasks::task::{backoff_ms, default_retry, status_of};
 
-/// Records of what old commands come to are kept from this behaviour of apply on, so that old logs replay to the same rows.
+/// First machine version that records state and dependency conflicts. Older logs must replay to the same rows as before.
 pub(crate) const RECORDS_VERSION: u32 = 2;
 
-/// What becomes of an attempt that rests on something old; `None`: it stands.
+/// Returns what happens to an attempt that used stale data, or `None` if the attempt remains valid.
 fn verdict(rule: ConflictRule) -> Option<Loser> {
     match rule.policy() {
         ConflictPolicy::Wait => None,
@@ -27,9 +27,9 @@ fn verdict(rule: ConflictRule) -> Option<Loser> {
 }
 
 impl ApplyContext<'_> {
-    /// Whether a completion rests on keys that have changed since they were read. Then it does not count, unless the policy lets
-    /// it stand: the answer names the conflict and what became of the task.
-    pub(crate) fn check_read_revisions(&mut self, id: TaskId, command: &Complete) -> Step<Option<Outcome>> {
+    /// Checks whether any key that a completing task read has changed since. If so, and unless the policy accepts stale reads,
+    /// discards the completion and returns an outcome with the conflict's id and the task's new status.
+    pub(crate) fn check_read_revisions(&mut self, id: TaskId, command: &Complete) -> ApplyResult<Option<Outcome>> {
         if command.reads.len() > READS_MAX {
             return refuse(Refusal::Invalid, "/read_revisions", format!("at most {READS_MAX} keys"));
         }
@@ -42,7 +42,7 @@ impl ApplyContext<'_> {
             if read.key.len() > KEY_BYTES_MAX {
                 return refuse(Refusal::Invalid, "/read_revisions", format!("a key has at most {KEY_BYTES_MAX} bytes"));
             }
-            // What a transaction writes together with its result is no change by others.
+            // Read the state before this command, so that a transaction's own writes do not count as conflicting changes.
             let found = self.state.view.get_before(Cf::Key, &key::tenant_scoped(&tenant, &read.key))?;
             let now =
                 found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision);
@@ -57,6 +57,7 @@ impl ApplyContext<'_> {
         }
         self.mark_started(id)?;
         self.task(id)?.cost.clone_from(&command.cost);
+        self.measure_cost(id, &command.cost)?;
         let subject = format!("state/{}", read.key);
         let rule = self.rule_for(id, ConflictKind::State, &subject)?;
         let there = |revision: u64| if revision == 0 { "no such key".to_owned() } else { format!("revision {revision}") };
@@ -86,7 +87,8 @@ impl ApplyContext<'_> {
         let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
         self.roll_back_stale_steps(id)?;
         match loser {
-            // Counted as a failure, so that a key that never rests ends it at last.
+            // Count the rollback as a failed attempt. Otherwise a task that reads a frequently changing key could be retried
+            // forever.
             Loser::Rollback => self.fail_attempt(id, stale_read(&read.key, true), None, false)?,
             Loser::Wait => self.revoke_attempt(id, "stale_read")?,
             Loser::Cancel => self.cancel_now(id, "stale_read")?,
@@ -94,13 +96,14 @@ impl ApplyContext<'_> {
         self.answer_with_conflict(id, conflict_name(found)).map(Some)
     }
 
-    fn answer_with_conflict(&mut self, id: TaskId, conflict: String) -> Step<Outcome> {
+    fn answer_with_conflict(&mut self, id: TaskId, conflict: String) -> ApplyResult<Outcome> {
         self.cascade()?;
         Ok(Outcome { conflict, ..self.answer(id)? })
     }
 
-    /// A dependency was run again and has completed, while the task already works with what it had come to before.
-    pub(crate) fn input_changed(&mut self, id: TaskId, dependency: TaskId) -> Step {
+    /// Handles a task that is already running when one of its dependencies completes for a second time. The task may be working
+    /// with an outdated result, so its conflict rule decides whether it continues.
+    pub(crate) fn input_changed(&mut self, id: TaskId, dependency: TaskId) -> ApplyResult {
         if self.machine.meta().machine_version < RECORDS_VERSION {
             return Ok(());
         }
@@ -134,8 +137,8 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// A dependency failed by itself, and a task that needs it fails with it. What falls behind it is not recorded once more.
-    pub(crate) fn record_failed_dependency(&mut self, id: TaskId, dependency: TaskId, ended_as: Status) -> Step {
+    /// Records a conflict for a task that fails because its dependency failed. Failures further downstream are not recorded.
+    pub(crate) fn record_failed_dependency(&mut self, id: TaskId, dependency: TaskId, ended_as: Status) -> ApplyResult {
         if self.machine.meta().machine_version < RECORDS_VERSION {
             return Ok(());
         }
@@ -159,8 +162,9 @@ impl ApplyContext<'_> {
         self.state.record_conflict(&tenant, record).map(drop)
     }
 
-    /// A held task begins again at its last checkpoint, after the pause that its own retry policy names. It counts as no failure.
-    pub(super) fn roll_back(&mut self, id: TaskId, reason: &str) -> Step {
+    /// Restarts an assigned task from its last checkpoint, after the backoff in its retry policy. This does not count as a
+    /// failure.
+    pub(super) fn roll_back(&mut self, id: TaskId, reason: &str) -> ApplyResult {
         let row = self.task(id)?;
         if status_of(row) == Status::Cancelling || !row.clone_of.is_empty() {
             return self.cancel_now(id, reason);

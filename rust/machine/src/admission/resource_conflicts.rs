@@ -1,9 +1,12 @@
-//! Resource conflicts: what becomes of a task that would enter the queue while others have what it reads or writes.
+//! Resource conflicts, which occur when a task enters the queue while other tasks hold resources that it reads or writes.
 //!
-//! What always holds: no two tasks hold conflicting resources: a loser has freed everything before the winner
-//! takes it, and its attempt is void by its epoch. A rule is asked once, when the task comes to the queue; one that was preempted
-//! or waits already only waits for its turn, so that two rules cannot preempt two tasks in turns for ever. No task preempts
-//! what it is a part of.
+//! Invariants:
+//! * No two tasks hold conflicting claims. The loser releases everything before the winner acquires it, and the loser's epoch is
+//!   raised to invalidate its attempt.
+//! * The conflict rule is applied once, when a task first reaches the queue. A task that was preempted or is already waiting just
+//!   waits its turn, so two tasks with different rules cannot preempt each other forever.
+//! * A task never preempts a task that it descends from.
+//! * A suspended task that keeps its claims is treated like a running task, except by its own descendants and ancestors.
 
 use std::cmp::Reverse;
 
@@ -12,33 +15,37 @@ use codec::row::{ConflictKind, ConflictRow, HeldBack, Status, TaskError, TaskRow
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
-use crate::admission::claims::{self, Clash};
+use crate::admission::claims::{self, Claimant, Clash};
 use crate::admission::conflict_record::{conflict_name, party};
 use crate::admission::conflict_rules::default_rule;
+use crate::admission::hold_index::{ClaimTenure, Tenures};
+use crate::admission::holds::{change_holding, keeps_claims};
 use crate::admission::queue::{self, Blocked};
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::CLAIMS_UNDONE_MAX;
+use crate::core::task_edits::TaskEdit;
 use crate::state::entities::check_tenant;
 use crate::tasks::task::{parent_of, status_of};
 
-/// Service class, first submit, id: what the rule `timestamp` goes by.
+/// The sort key that decides conflicts under the `timestamp` rule: the task's service class (a band of priorities), then the time
+/// at which it was first submitted, then its id.
 type Age = (Reverse<u8>, u64, u32, TaskId);
 
-/// What a task's resources came to.
+/// The result of checking a task's claims against those of other tasks.
 pub(super) enum ClaimDecision {
-    /// It may have them, once these have given them back.
+    /// The task can acquire its claims, after preempting the given tasks, if any.
     Free(Option<Preemption>),
     Blocked(Blocked),
 }
 
-/// Whom a task takes its resources from.
+/// The tasks that must be preempted before a task can acquire its claims.
 pub(super) struct Preemption {
     losers: Vec<Clash>,
     rule: ConflictRule,
     loser: Loser,
 }
 
-/// critical, interactive, batch and best effort, highest first.
+/// Maps a priority to its service class: critical (3), interactive (2), batch (1) or best effort (0).
 fn service_class(priority: i32) -> u8 {
     match priority {
         9.. => 3,
@@ -52,7 +59,7 @@ fn age_of(id: TaskId, row: &TaskRow) -> Age {
     (Reverse(service_class(row.priority)), row.submit_revision, row.submit_position, id)
 }
 
-/// Whether the first task goes before the second.
+/// Returns whether task `one` wins against task `other` under `rule`.
 fn beats(rule: ConflictRule, one: (TaskId, &TaskRow), other: (TaskId, &TaskRow)) -> bool {
     let submitted = |(id, row): (TaskId, &TaskRow)| (row.submit_revision, row.submit_position, id);
     match rule.policy() {
@@ -60,8 +67,8 @@ fn beats(rule: ConflictRule, one: (TaskId, &TaskRow), other: (TaskId, &TaskRow))
         ConflictPolicy::Timestamp | ConflictPolicy::RollbackRetry => age_of(one.0, one.1) < age_of(other.0, other.1),
         ConflictPolicy::Custom if rule.prefer() == Prefer::Newest => submitted(one) > submitted(other),
         ConflictPolicy::Custom => submitted(one) < submitted(other),
-        // An agent has promised when it ends the first one; the other still waits for an agent.
-        ConflictPolicy::Negotiate => status_of(other.1) == Status::Ready,
+        // A task that an agent has already won by bidding takes precedence over a task that is still waiting for an agent.
+        ConflictPolicy::Negotiate => status_of(other.1) == Status::Ready && !keeps_claims(other.1),
         ConflictPolicy::Wait | ConflictPolicy::Reject => false,
     }
 }
@@ -70,7 +77,7 @@ pub(super) fn loser_of(rule: ConflictRule) -> Loser {
     if rule.policy() == ConflictPolicy::RollbackRetry { Loser::Rollback } else { rule.loser() }
 }
 
-/// The rule in words.
+/// Returns a description of the rule for the conflict record.
 fn said(rule: ConflictRule) -> &'static str {
     match (rule.policy(), rule.prefer()) {
         (ConflictPolicy::Custom, Prefer::Newest) => "the newest first",
@@ -84,15 +91,16 @@ fn does(clash: &Clash) -> String {
 }
 
 impl ApplyContext<'_> {
-    /// Whether a task may have what it reads and writes. Nothing changes yet but the record of a conflict that it loses.
-    pub(super) fn check_claims(&mut self, id: TaskId) -> Step<ClaimDecision> {
+    /// Decides whether a task can acquire its claims. Acquires nothing, but records the conflict if the task loses.
+    pub(super) fn check_claims(&mut self, id: TaskId) -> ApplyResult<ClaimDecision> {
         let row = self.task(id)?;
-        let (attempts, waits_already) = (row.attempts, row.held_back == HeldBack::Claim as i32);
+        let has_had_its_turn = row.holding.as_ref().is_some_and(|holding| holding.claims || holding.displaced);
+        let (attempts, waits_already) = (row.attempts, row.held_back == HeldBack::Claim as i32 || has_had_its_turn);
         let Some(mine) = claims::wanted(id, row, true) else { return Ok(ClaimDecision::Free(None)) };
         if self.admission.operator_choice == Some(id) {
             return Ok(ClaimDecision::Free(None));
         }
-        let Some(first) = self.admission.claims.clashes(&self.machine.claims, &mine, 1).pop() else {
+        let Some(first) = self.rivals(id, &mine, 1).pop() else {
             return Ok(ClaimDecision::Free(None));
         };
         let promised = self.has_award(id)?;
@@ -115,12 +123,13 @@ impl ApplyContext<'_> {
         }
         match rule.policy() {
             ConflictPolicy::Wait => return self.block_on(id, &first, rule),
-            // One that has begun was first: it waits for the task that came in its place.
+            // The `Reject` policy is meant for tasks that have not started. This task has run before, so it held the resource
+            // earlier. Make it wait for the resource instead of failing it.
             ConflictPolicy::Reject if attempts > 0 => return self.block_on(id, &first, rule),
             ConflictPolicy::Reject => return self.reject(id, &first, rule, false),
             _ => {}
         }
-        let rivals = self.admission.claims.clashes(&self.machine.claims, &mine, CLAIMS_UNDONE_MAX + 1);
+        let rivals = self.rivals(id, &mine, CLAIMS_UNDONE_MAX + 1);
         let row = self.task(id)?.clone();
         let mut wins = rivals.len() <= CLAIMS_UNDONE_MAX;
         for rival in &rivals {
@@ -128,7 +137,7 @@ impl ApplyContext<'_> {
                 return self.block_on(id, rival, rule);
             }
             let other = self.task(rival.task())?;
-            // One that was asked to stop is on its way out.
+            // Do not preempt a task that is already being cancelled.
             wins &= status_of(other) != Status::Cancelling && beats(rule, (id, &row), (rival.task(), other));
         }
         let loser = loser_of(rule);
@@ -139,9 +148,27 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Whether the task would not outlive the other's attempt: it descends from it, or the other is about to plan it.
-    fn ends_with_attempt(&mut self, id: TaskId, other: TaskId) -> Step<bool> {
-        let is_new = self.tasks.get(&id).is_some_and(|edit| edit.before.is_none());
+    /// Returns up to `most` tasks that prevent this task from acquiring its claims.
+    fn rivals(&self, id: TaskId, mine: &Claimant, most: usize) -> Vec<Clash> {
+        let has_claims = |task: &TaskId| self.claim_tenure(*task) != ClaimTenure::None;
+        let keeps = self.claim_tenure(id) == ClaimTenure::Kept;
+        // A child task must not queue behind unrelated tasks if one of its ancestors holds resource claims. Those tasks may be
+        // waiting for the ancestor, which is in turn waiting for the child.
+        let family = self.ancestors(id).find(has_claims).filter(|_| self.state.knows_journal());
+        self.admission.claims.clashes(&self.machine.claims, mine, most, |clash| {
+            let other = clash.task();
+            if clash.is_waiting() {
+                !keeps && family.is_none_or(|head| self.descends_from(other, head))
+            } else {
+                self.claim_tenure(other) != ClaimTenure::Kept || !self.are_in_line(id, other)
+            }
+        })
+    }
+
+    /// Returns whether stopping the attempt of task `other` would also cancel this task. That is the case if this task descends
+    /// from `other`, or if `other` is a planning task that is adding this task to its graph.
+    fn ends_with_attempt(&mut self, id: TaskId, other: TaskId) -> ApplyResult<bool> {
+        let is_new = self.tasks.get(&id).is_some_and(TaskEdit::is_new);
         let row = self.task(other)?;
         let planned = parent_of(row).filter(|_| row.plans && is_new);
         let mut at = id;
@@ -156,7 +183,7 @@ impl ApplyContext<'_> {
         Ok(false)
     }
 
-    fn conflict_record(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule) -> Step<(String, ConflictRow)> {
+    fn conflict_record(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule) -> ApplyResult<(String, ConflictRow)> {
         let row = self.task(id)?;
         let (tenant, own) = (row.tenant.clone(), party(id, row));
         let parties = vec![own, party(clash.task(), self.task(clash.task())?)];
@@ -173,9 +200,10 @@ impl ApplyContext<'_> {
         Ok((tenant, record))
     }
 
-    /// Agents are asked when they would end the task: the earliest promise gets it, and precedes tasks that still wait
-    /// for an agent. `None` when no agent can be asked, or all have been.
-    fn negotiate_claims(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule) -> Step<Option<Blocked>> {
+    /// Resolves a conflict over a resource by asking agents to bid on how soon they could finish the task. Once an agent has won,
+    /// the task takes precedence over conflicting tasks that have no agent yet. Returns `None` if no agent can be asked or
+    /// bidding is already over.
+    fn negotiate_claims(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule) -> ApplyResult<Option<Blocked>> {
         let terms = Negotiate { matter: Matter::Writes as i32, ..Negotiate::default() };
         let blocked = self.start_negotiation(id, terms, &clash.resource)?;
         if blocked.is_some() {
@@ -184,15 +212,15 @@ impl ApplyContext<'_> {
         Ok(blocked)
     }
 
-    /// The task waits for the other; one record says so, however often the other changes while it waits.
-    fn block_on(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule) -> Step<ClaimDecision> {
+    /// Makes the task wait for the conflicting task. Only one conflict is recorded, even if the blocking task changes later.
+    fn block_on(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule) -> ApplyResult<ClaimDecision> {
         if self.task(id)?.conflict_revision == 0 {
             self.open_record(id, clash, rule, "the other was first: this one waits until it is done")?;
         }
         Ok(ClaimDecision::Blocked(Blocked::Waits((HeldBack::Claim, clash.task().to_string()))))
     }
 
-    fn open_record(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule, why: &str) -> Step {
+    fn open_record(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule, why: &str) -> ApplyResult {
         let (tenant, record) = self.conflict_record(id, clash, rule)?;
         let found = self.state.record_conflict(&tenant, ConflictRow { why: why.to_owned(), open: true, ..record })?;
         let row = self.task(id)?;
@@ -200,8 +228,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// The task does not get to run at all.
-    fn reject(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule, cancelled: bool) -> Step<ClaimDecision> {
+    /// Records the conflict, and returns a decision to fail or cancel the task without running it.
+    fn reject(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule, cancelled: bool) -> ApplyResult<ClaimDecision> {
         let (tenant, record) = self.conflict_record(id, clash, rule)?;
         let why = if cancelled { "the other goes first, and the loser is cancelled" } else { "whoever comes second is refused" };
         self.state.record_conflict(&tenant, ConflictRow { why: why.to_owned(), ..record })?;
@@ -210,8 +238,8 @@ impl ApplyContext<'_> {
         Ok(ClaimDecision::Blocked(if cancelled { Blocked::Cancelled(error) } else { Blocked::Fails(error) }))
     }
 
-    /// Nothing bars the task any more: it has its resources from here on, and those it preempts have not.
-    pub(super) fn take_claims(&mut self, id: TaskId, won: Option<Preemption>) -> Step {
+    /// Gives the task its claims, and preempts any tasks that lost to it.
+    pub(super) fn take_claims(&mut self, id: TaskId, won: Option<Preemption>) -> ApplyResult {
         let taken = claims::wanted(id, self.task(id)?, false);
         if taken.is_none() {
             return Ok(());
@@ -232,7 +260,7 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         let found = (std::mem::take(&mut row.conflict_revision), std::mem::take(&mut row.conflict_position));
         match if found.0 == 0 { None } else { self.state.conflict(&tenant, found)? } {
-            // Agents have bid for it meanwhile.
+            // A conflict record is already open because agents were bidding for the task.
             Some(open) => {
                 let resolved_revision = self.state.revision;
                 let record = ConflictRow { winner: 1, why, undone, open: false, resolved_revision, ..open };
@@ -245,14 +273,18 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Takes a task's place in the queue, or its attempt; what that undid, in words.
-    fn preempt(&mut self, id: TaskId, loser: Loser) -> Step<Option<String>> {
+    /// Removes a task from the queue or revokes its attempt. Returns a description of what was undone, for the conflict record.
+    fn preempt(&mut self, id: TaskId, loser: Loser) -> ApplyResult<Option<String>> {
         let revision = self.state.revision;
         let row = self.task(id)?;
         if status_of(row).ended() {
-            // It was a part of one that was preempted before.
+            // The task has already ended because an ancestor was preempted before it.
             return Ok(None);
         }
+        let kept = keeps_claims(row);
+        self.release_claims(id)?;
+        self.release_key(id)?;
+        let row = self.task(id)?;
         let (held, admitted) = (status_of(row).held(), std::mem::take(&mut row.admitted));
         let agent = row.assigned_agent_id.clone();
         row.revision = revision;
@@ -263,8 +295,13 @@ impl ApplyContext<'_> {
             self.cancel_now(id, "conflict")?;
             return Ok(Some(format!("task {id} was cancelled")));
         }
+        if kept && !held && !admitted {
+            change_holding(self.task(id)?, |holding| holding.displaced = true);
+            return Ok(Some(format!("task {id} lost the claims that it kept during a wait")));
+        }
         if !held {
-            // It is ready: it waits for its turn again, and the policy no longer sees it.
+            // The preempted task was queued but not running. It now waits for its resources again, and the scheduler does not see
+            // it until it has them.
             if admitted {
                 self.enter_queue(id)?;
                 self.state.signals.push(Signal::Ready { task: id });
@@ -284,8 +321,8 @@ impl ApplyContext<'_> {
         Ok(Some(format!("the attempt of {agent} at task {id}, back to its last checkpoint{pause}")))
     }
 
-    /// The index follows what admission has decided.
-    pub(super) fn update_claims(&mut self, id: TaskId) -> Step {
+    /// Updates the index of resource claims to show whether the task now holds its resources, is waiting for them, or neither.
+    pub(super) fn update_claims(&mut self, id: TaskId) -> ApplyResult {
         let stored = self.machine.tasks.get(&id).and_then(|task| task.claims());
         let before = self.admission.claims.get(id).map_or(stored, Option::as_ref).cloned();
         let row = self.task(id)?;
@@ -293,7 +330,7 @@ impl ApplyContext<'_> {
         if now == before {
             return Ok(());
         }
-        // Its turn is another one, or it does not wait for resources any more: those behind it may go first.
+        // The task has changed position or stopped waiting, so tasks that were behind it may now be admitted.
         if before.is_some() && now.as_ref().is_none_or(|claimant| claimant.place.0) {
             let tenant = row.tenant.clone();
             self.state.free(&tenant, HeldBack::Claim, &id.to_string());
@@ -302,16 +339,18 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// What a task had is free again.
-    pub(super) fn free_claims(&mut self, id: TaskId) -> Step {
-        self.admission.claims.set(id, None);
-        let tenant = self.task(id)?.tenant.clone();
+    /// Releases the task's resource claims. If the task keeps its claims while suspended, they continue to block unrelated tasks,
+    /// but no longer block its descendants and ancestors.
+    pub(super) fn free_claims(&mut self, id: TaskId) -> ApplyResult {
+        let row = self.task(id)?;
+        let (tenant, kept) = (row.tenant.clone(), claims::wanted(id, row, false).filter(|_| keeps_claims(row)));
+        self.admission.claims.set(id, kept);
         self.state.free(&tenant, HeldBack::Claim, &id.to_string());
         Ok(())
     }
 
-    /// An operator decides an open conflict.
-    pub(crate) fn resolve_conflict(&mut self, command: &codec::command::ResolveConflict) -> Step<Outcome> {
+    /// Applies an operator's decision on an open conflict.
+    pub(crate) fn resolve_conflict(&mut self, command: &codec::command::ResolveConflict) -> ApplyResult<Outcome> {
         let found = (command.revision, command.position);
         let name = conflict_name(found);
         check_tenant(&command.tenant)?;
@@ -326,7 +365,8 @@ impl ApplyContext<'_> {
             return refuse(Refusal::Invalid, "/winner", "none of the conflict's parties");
         };
         let (loser, revision) = (command.loser(), self.state.revision);
-        // The record is closed here, with the decision, whatever becomes of the task.
+        // Unlink the conflict record from the task first. Otherwise starting or cancelling the task would close the record, which
+        // must instead be closed below with the operator's decision.
         let row = self.task(waits)?;
         (row.conflict_revision, row.conflict_position) = (0, 0);
         row.revision = revision;
@@ -338,14 +378,14 @@ impl ApplyContext<'_> {
         Ok(Outcome::accepted(self.state.revision))
     }
 
-    /// The waiting task goes before all that stand in its way.
-    fn admit_over_others(&mut self, id: TaskId, loser: Loser) -> Step<Vec<String>> {
+    /// Admits a waiting task by preempting all tasks that block it. Returns descriptions of what was undone.
+    fn admit_over_others(&mut self, id: TaskId, loser: Loser) -> ApplyResult<Vec<String>> {
         let row = self.task(id)?;
         let mine = claims::wanted(id, row, true).filter(|_| row.held_back == HeldBack::Claim as i32);
         let Some(mine) = mine else {
             return self.refuse_task(id, Refusal::WrongState, "the task does not wait for a resource");
         };
-        let rivals = self.admission.claims.clashes(&self.machine.claims, &mine, CLAIMS_UNDONE_MAX + 1);
+        let rivals = self.rivals(id, &mine, CLAIMS_UNDONE_MAX + 1);
         if rivals.len() > CLAIMS_UNDONE_MAX {
             let detail = format!("more than {CLAIMS_UNDONE_MAX} tasks stand in its way");
             return refuse(Refusal::TooMany, "", detail);
@@ -370,8 +410,8 @@ impl ApplyContext<'_> {
         Ok(undone)
     }
 
-    /// The waiting task has lost: it goes on waiting, or is cancelled.
-    fn cancel_waiting(&mut self, id: TaskId, loser: Loser) -> Step<Vec<String>> {
+    /// Handles a waiting task that lost a conflict. Depending on `loser`, the task is cancelled or keeps waiting.
+    fn cancel_waiting(&mut self, id: TaskId, loser: Loser) -> ApplyResult<Vec<String>> {
         if loser != Loser::Cancel {
             return Ok(Vec::new());
         }

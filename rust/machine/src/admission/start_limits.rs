@@ -1,7 +1,9 @@
-//! What must hold besides an agent with room before a task starts: room for its concurrency key, and its whole gang.
+//! Limits on starting a task. Its concurrency limit must not be exceeded, and tasks that form a group (a gang) must all start
+//! together.
 //!
-//! How many attempts run with a key is not stored: it follows from the tasks that are held, as what is taken of an agent
-//! does. Rates are the policy's alone: a count of starts would be a row written with each of them.
+//! The number of running attempts per concurrency key is not stored. Like an agent's resource usage, it is derived from the
+//! assigned tasks. Rate limits are enforced only by the scheduler, because counting starts here would write an extra row for
+//! every start.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +13,16 @@ use codec::row::{TaskRow, key};
 use crate::core::limits::{GANG_SIZE_MAX, NAME_BYTES_MAX};
 use crate::core::machine::Machine;
 
-/// Attempts by (tenant, concurrency key).
+/// Number of running attempts for each tenant-prefixed concurrency key.
 pub(crate) type Running = BTreeMap<Vec<u8>, u32>;
 
-/// The key under which a task's attempts are counted, and how many there may be when it starts.
+/// Returns the task's tenant-prefixed concurrency key and the maximum number of concurrent attempts that the task allows.
 pub(crate) fn concurrency_of(row: &TaskRow) -> Option<(Vec<u8>, u32)> {
     let rule = row.start.as_ref()?.concurrency.as_ref()?;
     Some((key::tenant_scoped(&row.tenant, &rule.key), rule.max))
 }
 
-/// What is wrong with the rules of a spec: the field below `start`'s own names, and why.
+/// Validates a task's start rules. Returns the relative path of the first invalid field and an error message.
 pub(crate) fn fault(rules: &StartRules) -> Option<(&'static str, String)> {
     let named = |name: &str| (1..=NAME_BYTES_MAX).contains(&name.len());
     let name = || format!("must have 1 to {NAME_BYTES_MAX} bytes");
@@ -50,7 +52,7 @@ pub(crate) fn fault(rules: &StartRules) -> Option<(&'static str, String)> {
     }
 }
 
-/// Adds to the attempts of a key; an entry that falls to 0 is removed.
+/// Adds `by` to a concurrency key's count of running attempts, and removes the entry if it reaches 0.
 pub(crate) fn count(running: &mut Running, key: Vec<u8>, by: i64) {
     let now = running.get(&key).copied().unwrap_or(0);
     match u32::try_from(i64::from(now) + by).unwrap_or(0) {
@@ -60,19 +62,18 @@ pub(crate) fn count(running: &mut Running, key: Vec<u8>, by: i64) {
 }
 
 impl Machine {
-    /// Attempts that agents hold of a tenant's tasks with this concurrency key.
+    /// Returns the number of the tenant's running attempts that have this concurrency key.
     pub fn running_with(&self, tenant: &str, concurrency_key: &str) -> u32 {
         self.running.get(&key::tenant_scoped(tenant, concurrency_key)).copied().unwrap_or(0)
     }
 }
 
-/// Attempts that a command begins (+) and ends (−), by concurrency key.
+/// The net change that a command makes to the number of running attempts, by concurrency key.
 #[derive(Default)]
 pub(crate) struct StartCounts(pub(crate) BTreeMap<Vec<u8>, i64>);
 
 impl StartCounts {
-    /// Counts an attempt that is about to begin beside those that are `running`; false, and nothing counted, when its key is
-    /// full.
+    /// Counts a new attempt in addition to those in `running`. Returns false, and counts nothing, if its concurrency key is full.
     pub(crate) fn begin(&mut self, running: &Running, concurrency: Option<(Vec<u8>, u32)>) -> bool {
         let Some((key, max)) = concurrency else { return true };
         let before = i64::from(running.get(&key).copied().unwrap_or(0));
@@ -84,7 +85,7 @@ impl StartCounts {
         true
     }
 
-    /// An attempt ended, or never began.
+    /// Stops counting an attempt that has ended or was never started.
     pub(crate) fn end(&mut self, concurrency: Option<(Vec<u8>, u32)>) {
         if let Some((key, _)) = concurrency {
             *self.0.entry(key).or_default() -= 1;

@@ -1,35 +1,42 @@
-//! What steps take of their task's budget; the rules are in `steps::cost`.
+//! Reserves and charges the cost of steps in their task's budget. The rules are described in `steps::cost`.
 
 use codec::command::Amount;
 use codec::row::{ConflictParty, HeldBack, Reservation, TaskRow};
 use codec::{Refusal, TaskId};
 
 use crate::admission::budget::amount_of;
-use crate::core::apply_context::{Step, refuse};
+use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::state_context::StateContext;
 
 impl StateContext<'_> {
-    /// Whether a step's estimate fits now; false if it may later. Refuses one that never will.
-    pub(crate) fn has_room_for_step(&self, row: &TaskRow, estimate: &[Amount]) -> Step<bool> {
+    /// Returns true if a step's estimated cost fits in the budget now, and false if it may fit later. Rejects the command if the
+    /// cost can never fit.
+    pub(crate) fn has_room_for_step(&self, row: &TaskRow, estimate: &[Amount]) -> ApplyResult<bool> {
         let Some(deposit) = &row.reservation else { return Ok(true) };
         let wanted = Reservation { budgets: deposit.budgets.clone(), amounts: estimate.to_vec(), revision: self.revision };
-        match self.shortage(&row.tenant, Some(deposit), &wanted) {
+        match self.shortage(&row.tenant, Some(deposit), &wanted)? {
             None => Ok(true),
             Some(short) if short.for_now || self.budget_asks(&row.tenant, &short.budget) => Ok(false),
-            Some(short) => refuse(Refusal::BudgetExhausted, format!("/estimate/{}", short.unit), short.detail()),
+            Some(short) => refuse(Refusal::BudgetExhausted, format!("/estimate/{}", short.unit), self.shortage_text(&short)),
         }
     }
 
-    /// Reserves what [`StateContext::has_room_for_step`] found room for; `None` for a task without a budget.
-    pub(crate) fn reserve_for_step(&mut self, row: &mut TaskRow, estimate: &[Amount]) -> Step<Option<Reservation>> {
+    /// Reserves a step's estimate after [`StateContext::has_room_for_step`] succeeded. Returns `None` if the task has no budget.
+    pub(crate) fn reserve_for_step(&mut self, row: &mut TaskRow, estimate: &[Amount]) -> ApplyResult<Option<Reservation>> {
         let Some(budgets) = self.draw_on_deposit(row, estimate, &[])? else { return Ok(None) };
         let reservation = Reservation { budgets, amounts: estimate.to_vec(), revision: self.revision };
         self.move_reservation(&row.tenant, None, Some(&reservation), &[])?;
         Ok(Some(reservation))
     }
 
-    /// A step has ended: what it had reserved is free, and what it cost is spent.
-    pub(crate) fn charge_step(&mut self, id: TaskId, row: &mut TaskRow, reserved: Option<&Reservation>, cost: &[Amount]) -> Step {
+    /// Releases the reservation of a finished step and charges its actual cost to the budget.
+    pub(crate) fn charge_step(
+        &mut self,
+        id: TaskId,
+        row: &mut TaskRow,
+        reserved: Option<&Reservation>,
+        cost: &[Amount],
+    ) -> ApplyResult {
         let budgets = match reserved {
             Some(reserved) => {
                 self.move_reservation(&row.tenant, Some(reserved), None, cost)?;
@@ -45,8 +52,8 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    /// Lowers what the task has reserved by `amounts`, as far as that goes, and adds to what is spent; the budgets that it is in.
-    fn draw_on_deposit(&mut self, row: &mut TaskRow, amounts: &[Amount], spent: &[Amount]) -> Step<Option<Vec<String>>> {
+    /// Reduces the task's reservation by up to `amounts` and charges `spent`. Returns the ids of the affected budgets.
+    fn draw_on_deposit(&mut self, row: &mut TaskRow, amounts: &[Amount], spent: &[Amount]) -> ApplyResult<Option<Vec<String>>> {
         let Some(deposit) = &mut row.reservation else { return Ok(None) };
         let before = Reservation::clone(deposit);
         for own in &mut deposit.amounts {

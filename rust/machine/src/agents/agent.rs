@@ -1,8 +1,7 @@
-//! Agents: registration, drain, leaving and loss.
+//! The lifecycle of agents: registering, draining, leaving and losing a lease.
 //!
-//! What is taken of an agent's resources is not stored: it follows from the tasks it holds, so it
-//! cannot drift from them. An `agent_epoch` is the revision of the registration, which makes it
-//! grow even when retention has forgotten the agent in between.
+//! An agent's resource usage is not stored. It is derived from the tasks that the agent holds, so the two cannot drift apart. An
+//! `agent_epoch` is the revision of the registration, so it keeps increasing even if retention deletes the agent in between.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,14 +10,17 @@ use codec::command::{Amount, DrainAgent, Label, LeaveAgent, RegisterAgent, Reset
 use codec::row::{AgentRow, AgentStatus, DrainState, EventKind, TaskRow};
 use codec::{Outcome, Refusal, TaskId};
 
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::cluster::shares::Stock;
+use crate::core::agent_edits::AgentEdits;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits;
+use crate::core::state_context::StateContext;
 use crate::tasks::task::needs_of;
 
-/// From this behaviour of apply on, agents that lose their leases again and again get no work for a while.
+/// First machine version that cordons agents that repeatedly lose their lease, so that they get no work for a while.
 const CORDON_VERSION: u32 = 2;
 
-/// An agent in memory.
+/// The in-memory state of an agent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AgentState {
     pub(crate) row: Arc<AgentRow>,
@@ -33,17 +35,17 @@ impl AgentState {
         &self.row
     }
 
-    /// Amounts taken by held tasks, in the order of `row().resources`.
+    /// Returns the amount of each resource that the agent's tasks are using, in the order of `row().resources`.
     pub fn used(&self) -> &[u64] {
         &self.used
     }
 
-    /// Tasks that are assigned to it, run on it, or are being cancelled on it.
+    /// Returns the tasks that are assigned to this agent, running on it or being cancelled on it.
     pub fn held(&self) -> impl Iterator<Item = TaskId> + '_ {
         self.held.iter().copied()
     }
 
-    /// The task that it has fetched ahead: one that is ready and takes nothing of it yet.
+    /// Returns the task that the agent has prefetched. That task is still ready and uses none of the agent's resources yet.
     pub fn ahead(&self) -> Option<TaskId> {
         self.ahead
     }
@@ -57,7 +59,7 @@ pub(crate) fn agent_status(row: &AgentRow) -> AgentStatus {
     AgentStatus::try_from(row.status).unwrap_or(AgentStatus::Lost)
 }
 
-/// Takes `needs` from what is free; false (and nothing taken) when they do not fit.
+/// Adds `needs` to the agent's used resources. Returns false, and changes nothing, if they do not fit.
 pub(crate) fn take_capacity(resources: &[Amount], used: &mut [u64], needs: &[Amount]) -> bool {
     let fits = needs.iter().all(|need| {
         need.amount == 0
@@ -76,7 +78,7 @@ pub(crate) fn take_capacity(resources: &[Amount], used: &mut [u64], needs: &[Amo
     fits
 }
 
-/// Gives `needs` back; false when more would be free than there is.
+/// Subtracts `needs` from the agent's used resources. Returns false if that would release more than is in use.
 pub(crate) fn free_capacity(resources: &[Amount], used: &mut [u64], needs: &[Amount]) -> bool {
     needs.iter().filter(|n| n.amount > 0).all(|need| {
         let Some(at) = resources.iter().position(|r| r.name == need.name) else { return false };
@@ -90,43 +92,43 @@ pub(crate) fn free_capacity(resources: &[Amount], used: &mut [u64], needs: &[Amo
     })
 }
 
-/// How many such tasks an agent without any other could run together; 0 if none at all.
+/// Returns how many tasks like `task` an otherwise idle agent could run at once, or 0 if it cannot run the task.
 pub fn tasks_at_once(agent: &AgentRow, task: &TaskRow) -> u64 {
     if mismatch("", agent, task).is_some() {
         return 0;
     }
     let total = |name: &str| agent.resources.iter().find(|r| r.name == name).map_or(0, |r| r.amount);
     let needs = needs_of(task).iter().filter(|need| need.amount > 0);
-    // What needs nothing is bounded by the slots all the same: no agent runs an unbounded number.
+    // A task that needs no resources is still limited by the number of slots.
     needs.map(|need| total(&need.name) / need.amount).min().unwrap_or_else(|| total("slots"))
 }
 
-/// Why the agent may not run the task whatever its load, or `None`.
+/// Returns the reason that the agent cannot run the task regardless of its load, or `None` if it can.
 pub(crate) fn mismatch(agent_id: &str, agent: &AgentRow, task: &TaskRow) -> Option<&'static str> {
     if task.excluded_agents.iter().any(|a| a == agent_id) {
-        return Some("the agent is excluded");
+        return Some("the task excludes this agent");
     }
     if !agent.task_types.is_empty() && !agent.task_types.contains(&task.task_type) {
-        return Some("the agent does not take this type");
+        return Some("the agent does not accept this task type");
     }
     let needs = task.requirements.as_ref()?;
     let level = |dimension: &str| agent.capabilities.iter().find(|c| c.name == dimension).map_or(0, |c| c.amount);
     if needs.capabilities.iter().any(|need| level(&need.dimension) < u64::from(need.min_bp)) {
-        return Some("a capability is below its minimum");
+        return Some("one of the agent's capabilities is below the task's minimum");
     }
     if needs.labels.iter().any(|wanted| !has_label(agent, wanted)) {
-        return Some("a label is missing");
+        return Some("the agent lacks a label that the task requires");
     }
     None
 }
 
-/// Whether the agent has a label that is asked for; `a|b` as its value asks for one of them.
+/// Returns whether the agent has the wanted label. A wanted value of `a|b` matches either `a` or `b`.
 fn has_label(agent: &AgentRow, wanted: &Label) -> bool {
     let values = || wanted.value.split('|').chain([&*wanted.value]);
     agent.labels.iter().any(|label| label.key == wanted.key && values().any(|value| value == label.value))
 }
 
-/// The used amounts that follow from held tasks, or `None` if they do not fit.
+/// Sums the resource usage of the given tasks. Returns `None` if it exceeds `resources`.
 pub(crate) fn used_by<'a>(resources: &[Amount], rows: impl Iterator<Item = &'a TaskRow>) -> Option<Vec<u64>> {
     let mut used = vec![0; resources.len()];
     for row in rows {
@@ -138,16 +140,15 @@ pub(crate) fn used_by<'a>(resources: &[Amount], rows: impl Iterator<Item = &'a T
 }
 
 impl ApplyContext<'_> {
-    /// Registers, or registers again: then what it held goes back, and what it was *running* counts
-    /// as a lost lease, because an agent that starts over in the middle of a task may have been
-    /// brought down by it.
-    pub(crate) fn register_agent(&mut self, command: &RegisterAgent) -> Step<Outcome> {
+    /// Registers an agent. If the agent was already registered, its tasks are taken back. Any that were running count as lost
+    /// attempts, because the task may be the reason that the agent restarted.
+    pub(crate) fn register_agent(&mut self, command: &RegisterAgent) -> ApplyResult<Outcome> {
         check_registration(command)?;
         let id: Arc<str> = command.agent_id.as_str().into();
         let known = self.machine.agents.contains_key(&id);
-        let most = self.machine.documents.settings().limits.agents.min(limits::AGENTS_MAX as u64);
-        if !known && self.machine.agents.len() as u64 >= most {
-            return refuse(Refusal::LimitExceeded, "", format!("at most {most} agents may be registered"));
+        if !known {
+            let described = AgentRow { labels: command.labels.clone(), ..AgentRow::default() };
+            self.state.check_one_more(Stock::Agents, described.only_tenant().unwrap_or_default())?;
         }
         if known {
             if let Some(same) = self.same_registration(&id, command)? {
@@ -156,7 +157,7 @@ impl ApplyContext<'_> {
             self.lose_all_attempts(&id, "registered_again")?;
         }
         let (revision, wall_us) = (self.state.revision, self.state.wall_us);
-        let agent = self.agent_or_new(&id);
+        let agent = self.agents.edit(&id);
         let row = Arc::make_mut(&mut agent.row);
         row.node_id.clone_from(&command.node_id);
         row.agent_epoch = revision;
@@ -176,13 +177,13 @@ impl ApplyContext<'_> {
         row.registered_wall_us = wall_us;
         row.changed_wall_us = wall_us;
         agent.used = vec![0; agent.row.resources.len()];
-        self.agent_event(&id, EventKind::AgentRegistered);
+        self.agents.record_event(&mut self.state, &id, EventKind::AgentRegistered);
         Ok(Outcome { agent_epoch: revision, agent_id: command.agent_id.clone(), ..Outcome::accepted(revision) })
     }
 
-    /// The answer to a registration that was applied before; refused while another process works under the id.
-    fn same_registration(&self, id: &Arc<str>, command: &RegisterAgent) -> Step<Option<Outcome>> {
-        let row = self.agent_row(id);
+    /// Returns the original outcome if this registration is a retry. Rejects it if another live process is using the agent id.
+    fn same_registration(&self, id: &Arc<str>, command: &RegisterAgent) -> ApplyResult<Option<Outcome>> {
+        let row = self.agents.row(id);
         if !command.request.is_empty() && row.request == command.request {
             let same = Outcome { agent_epoch: row.agent_epoch, agent_id: id.to_string(), ..Outcome::accepted(row.revision) };
             return Ok(Some(Outcome { replayed: true, ..same }));
@@ -197,36 +198,23 @@ impl ApplyContext<'_> {
         Ok(None)
     }
 
-    /// The agent says goodbye: its tasks go back at once and count toward nothing.
-    pub(crate) fn leave_agent(&mut self, command: &LeaveAgent) -> Step<Outcome> {
-        let id = self.known_agent(&command.agent_id)?;
-        let row = self.agent_row(&id);
+    /// Handles an agent's clean shutdown. Its tasks are requeued immediately and count as neither failed nor lost.
+    pub(crate) fn leave_agent(&mut self, command: &LeaveAgent) -> ApplyResult<Outcome> {
+        let id = self.agents.named(&command.agent_id)?;
+        let row = self.agents.row(&id);
         let epoch = row.agent_epoch;
         if agent_status(&row) == AgentStatus::Left {
             return Ok(Outcome { replayed: true, agent_epoch: epoch, ..Outcome::accepted(row.revision) });
         }
         self.revoke_all_attempts(&id, "agent_left")?;
-        self.set_agent_status(&id, AgentStatus::Left, EventKind::AgentLeft);
+        self.agents.set_status(&mut self.state, &id, AgentStatus::Left, EventKind::AgentLeft);
         Ok(Outcome { agent_epoch: epoch, ..Outcome::accepted(self.state.revision) })
     }
 
-    /// The counters stay: they are history. What the policy has learned, the trust in its bids and a cordon are reset.
-    pub(crate) fn reset_agent(&mut self, command: &ResetAgent) -> Step<Outcome> {
-        let id = self.known_agent(&command.agent_id)?;
-        let revision = self.state.revision;
-        let row = Arc::make_mut(&mut self.agent_or_new(&id).row);
-        row.reset_revision = revision;
-        row.bid_gap_bp = 0;
-        forgive(row);
-        let agent_epoch = row.agent_epoch;
-        self.agent_event(&id, EventKind::AgentReset);
-        Ok(Outcome { agent_epoch, ..Outcome::accepted(revision) })
-    }
-
-    /// A draining agent keeps what it holds and gets nothing new.
-    pub(crate) fn drain_agent(&mut self, command: &DrainAgent) -> Step<Outcome> {
-        let id = self.known_agent(&command.agent_id)?;
-        let row = self.agent_row(&id);
+    /// Starts or stops draining an agent. A draining agent keeps its current tasks but receives no new ones.
+    pub(crate) fn drain_agent(&mut self, command: &DrainAgent) -> ApplyResult<Outcome> {
+        let id = self.agents.named(&command.agent_id)?;
+        let row = self.agents.row(&id);
         let epoch = row.agent_epoch;
         let (wanted, kind) = if command.drain {
             (AgentStatus::Draining, EventKind::AgentDraining)
@@ -242,13 +230,13 @@ impl ApplyContext<'_> {
         }
         self.cancel_prefetch_of(&id, "agent_draining")?;
         self.cancel_isolation_of(&id)?;
-        self.set_agent_status(&id, wanted, kind);
+        self.agents.set_status(&mut self.state, &id, wanted, kind);
         self.state.signals.push(crate::Signal::Command { task: None, agent: id });
         Ok(Outcome { agent_epoch: epoch, ..Outcome::accepted(self.state.revision) })
     }
 
-    /// The leader saw the lease run out. False when it is not the same registration any more.
-    pub(crate) fn expire_agent(&mut self, agent_id: &str, agent_epoch: u64) -> Step<bool> {
+    /// Marks an agent as lost after the leader saw its lease expire. Returns false if that registration is no longer current.
+    pub(crate) fn expire_agent(&mut self, agent_id: &str, agent_epoch: u64) -> ApplyResult<bool> {
         let Some((id, state)) = self.machine.agents.get_key_value(agent_id) else { return Ok(false) };
         let live = matches!(state.status(), AgentStatus::Up | AgentStatus::Draining);
         if !live || state.row.agent_epoch != agent_epoch {
@@ -257,7 +245,7 @@ impl ApplyContext<'_> {
         let id = id.clone();
         self.cancel_prefetch_of(&id, "lease_lost")?;
         self.cancel_isolation_of(&id)?;
-        let lost = self.held_by(&id);
+        let lost = self.agents.held_by(&id);
         let mut blameless = false;
         if self.bounds_attempts() {
             blameless = self.lose_attempts(&id, "lease_lost")? || !self.others_work(&id);
@@ -266,21 +254,81 @@ impl ApplyContext<'_> {
                 self.lose_attempt_v4(*task, "lease_lost")?;
             }
         }
-        Arc::make_mut(&mut self.agent_or_new(&id).row).leases_lost += lost.len() as u64;
+        Arc::make_mut(&mut self.agents.edit(&id).row).leases_lost += lost.len() as u64;
         if !blameless {
-            self.count_loss(&id);
+            self.agents.count_loss(&self.state, &id);
         }
-        self.set_agent_status(&id, AgentStatus::Lost, EventKind::AgentLost);
+        self.agents.set_status(&mut self.state, &id, AgentStatus::Lost, EventKind::AgentLost);
         Ok(true)
     }
 
-    /// Cordons an agent that loses its lease repeatedly.
-    fn count_loss(&mut self, id: &Arc<str>) {
-        if self.machine.meta().machine_version < CORDON_VERSION {
+    /// Returns whether any other agent is in service and could take over this agent's work.
+    fn others_work(&self, id: &str) -> bool {
+        self.machine.agents.iter().any(|(other, agent)| **other != *id && self.is_in_service(&agent.row))
+    }
+
+    /// Returns whether an agent can be given new tasks.
+    pub(crate) fn is_schedulable(&self, agent: &AgentRow) -> bool {
+        agent.isolates.is_empty() && self.is_in_service(agent)
+    }
+
+    /// Returns true if the agent is up, is not cordoned, and is connected to a node that is not draining.
+    pub(crate) fn is_in_service(&self, agent: &AgentRow) -> bool {
+        let cordoned = agent.cordoned_until_cluster_us > self.state.cluster_us;
+        agent_status(agent) == AgentStatus::Up && !cordoned && self.state.node_drain(&agent.node_id) == DrainState::None
+    }
+
+    fn lose_all_attempts(&mut self, id: &Arc<str>, reason: &str) -> ApplyResult {
+        self.cancel_prefetch_of(id, reason)?;
+        self.cancel_isolation_of(id)?;
+        if self.bounds_attempts() {
+            return self.lose_attempts(id, reason).map(drop);
+        }
+        for task in self.agents.held_by(id) {
+            if self.task(task)?.started_cluster_us > 0 {
+                self.lose_attempt_v4(task, reason)?;
+            } else {
+                self.revoke_attempt(task, reason)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Revokes all of an agent's attempts without counting them as lost or failed.
+    pub(crate) fn revoke_all_attempts(&mut self, id: &Arc<str>, reason: &str) -> ApplyResult {
+        self.cancel_prefetch_of(id, reason)?;
+        self.cancel_isolation_of(id)?;
+        for task in self.agents.held_by(id) {
+            self.revoke_attempt(task, reason)?;
+        }
+        Ok(())
+    }
+}
+
+/// These command handlers change only agents, so they do not need the whole `ApplyContext`.
+impl AgentEdits<'_> {
+    /// Resets the statistics that the scheduler has learned about the agent and the record of how reliable its bids were. Also
+    /// lifts any cordon, so the agent can receive tasks again. Its lifetime counters are kept.
+    pub(crate) fn reset(&mut self, state: &mut StateContext<'_>, command: &ResetAgent) -> ApplyResult<Outcome> {
+        let id = self.named(&command.agent_id)?;
+        let revision = state.revision;
+        let row = Arc::make_mut(&mut self.edit(&id).row);
+        row.reset_revision = revision;
+        row.bid_gap_bp = 0;
+        forgive(row);
+        let agent_epoch = row.agent_epoch;
+        self.record_event(state, &id, EventKind::AgentReset);
+        Ok(Outcome { agent_epoch, ..Outcome::accepted(revision) })
+    }
+
+    /// Records that an agent lost its lease. If that happens repeatedly, the agent is cordoned, which means that it gets no new
+    /// tasks for a while.
+    fn count_loss(&mut self, state: &StateContext<'_>, id: &Arc<str>) {
+        if state.machine.meta().machine_version < CORDON_VERSION {
             return;
         }
-        let now_us = self.state.cluster_us;
-        let row = Arc::make_mut(&mut self.agent_or_new(id).row);
+        let now_us = state.cluster_us;
+        let row = Arc::make_mut(&mut self.edit(id).row);
         row.losses_cluster_us.retain(|at_us| at_us + limits::LOSSES_WINDOW_US > now_us);
         row.losses_cluster_us.push(now_us);
         if row.losses_cluster_us.len() < limits::LOSSES_MAX {
@@ -295,95 +343,54 @@ impl ApplyContext<'_> {
         row.cordons += 1;
     }
 
-    /// Whether any other agent is there to take the tasks that this one does not.
-    fn others_work(&self, id: &str) -> bool {
-        self.machine.agents.iter().any(|(other, agent)| **other != *id && self.is_in_service(&agent.row))
-    }
-
-    /// The agent was cordoned, or was about to be, for what a task did.
-    pub(crate) fn end_cordon(&mut self, agent: &str) {
-        let Some((id, state)) = self.machine.agents.get_key_value(agent) else { return };
-        if state.row.losses_cluster_us.is_empty() && state.row.cordons == 0 {
+    /// Clears an agent's count of lost leases and allows it to receive tasks again. This is used when a task turns out to have
+    /// caused the losses.
+    pub(crate) fn end_cordon(&mut self, state: &mut StateContext<'_>, agent: &str) {
+        let Some((id, known)) = state.machine.agents.get_key_value(agent) else { return };
+        if known.row.losses_cluster_us.is_empty() && known.row.cordons == 0 {
             return;
         }
-        let (id, revision) = (id.clone(), self.state.revision);
-        let edit = self.agent_or_new(&id);
+        let (id, revision) = (id.clone(), state.revision);
+        let edit = self.edit(&id);
         edit.row_changed = true;
         let row = Arc::make_mut(&mut edit.row);
         forgive(row);
         row.revision = revision;
-        self.state.signals.push(crate::Signal::AgentChanged { agent: id });
+        state.signals.push(crate::Signal::AgentChanged { agent: id });
     }
 
-    /// Whether an agent takes new tasks at all.
-    pub(crate) fn is_schedulable(&self, agent: &AgentRow) -> bool {
-        agent.isolates.is_empty() && self.is_in_service(agent)
-    }
-
-    /// It is up, not cordoned, and its node does not drain.
-    pub(crate) fn is_in_service(&self, agent: &AgentRow) -> bool {
-        let cordoned = agent.cordoned_until_cluster_us > self.state.cluster_us;
-        agent_status(agent) == AgentStatus::Up && !cordoned && self.state.node_drain(&agent.node_id) == DrainState::None
-    }
-
-    fn lose_all_attempts(&mut self, id: &Arc<str>, reason: &str) -> Step {
-        self.cancel_prefetch_of(id, reason)?;
-        self.cancel_isolation_of(id)?;
-        if self.bounds_attempts() {
-            return self.lose_attempts(id, reason).map(drop);
-        }
-        for task in self.held_by(id) {
-            if self.task(task)?.started_cluster_us > 0 {
-                self.lose_attempt_v4(task, reason)?;
-            } else {
-                self.revoke_attempt(task, reason)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Revokes every attempt; none counts as lost or failed.
-    pub(crate) fn revoke_all_attempts(&mut self, id: &Arc<str>, reason: &str) -> Step {
-        self.cancel_prefetch_of(id, reason)?;
-        self.cancel_isolation_of(id)?;
-        for task in self.held_by(id) {
-            self.revoke_attempt(task, reason)?;
-        }
-        Ok(())
-    }
-
-    fn known_agent(&self, agent_id: &str) -> Step<Arc<str>> {
-        match self.machine.agents.get_key_value(agent_id) {
-            Some((id, _)) => Ok(id.clone()),
+    fn named(&self, agent_id: &str) -> ApplyResult<Arc<str>> {
+        match self.known_id(agent_id) {
+            Some(id) => Ok(id),
             None => refuse(Refusal::NotFound, "", format!("no agent {agent_id}")),
         }
     }
 
-    pub(crate) fn set_agent_status(&mut self, id: &Arc<str>, status: AgentStatus, kind: EventKind) {
-        let wall_us = self.state.wall_us;
-        let row = Arc::make_mut(&mut self.agent_or_new(id).row);
+    pub(crate) fn set_status(&mut self, state: &mut StateContext<'_>, id: &Arc<str>, status: AgentStatus, kind: EventKind) {
+        let wall_us = state.wall_us;
+        let row = Arc::make_mut(&mut self.edit(id).row);
         row.status = status as i32;
         row.changed_wall_us = wall_us;
-        self.agent_event(id, kind);
+        self.record_event(state, id, kind);
     }
 
-    fn agent_event(&mut self, id: &Arc<str>, kind: EventKind) {
-        let revision = self.state.revision;
-        let agent = self.agent_or_new(id);
+    fn record_event(&mut self, state: &mut StateContext<'_>, id: &Arc<str>, kind: EventKind) {
+        let revision = state.revision;
+        let agent = self.edit(id);
         Arc::make_mut(&mut agent.row).revision = revision;
         agent.row_changed = true;
-        self.state.push_event(kind, id.as_bytes().to_vec());
-        self.state.signals.push(crate::Signal::AgentChanged { agent: id.clone() });
+        state.push_event(kind, id.as_bytes().to_vec());
+        state.signals.push(crate::Signal::AgentChanged { agent: id.clone() });
     }
 }
 
-/// What was held against the agent counts no more.
+/// Clears the agent's history of lost leases and lifts its cordon, so that it can receive tasks again.
 fn forgive(row: &mut AgentRow) {
     (row.cordoned_until_cluster_us, row.cordons) = (0, 0);
     row.losses_cluster_us.clear();
 }
 
-fn check_registration(command: &RegisterAgent) -> Step {
+fn check_registration(command: &RegisterAgent) -> ApplyResult {
     for (field, bytes) in [("/process", &command.process), ("/request", &command.request)] {
         if !matches!(bytes.len(), 0 | 16) {
             return refuse(Refusal::Invalid, field, "must have 32 hexadecimal digits");
@@ -406,7 +413,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_may_be_one_of_several() {
+    fn label_matches_any_of_several_values() {
         let label = |value: &str| Label { key: "gpu".into(), value: value.into() };
         let agent = |value: &str| AgentRow { labels: vec![label(value)], ..AgentRow::default() };
         assert!(has_label(&agent("T4"), &label("T4")));

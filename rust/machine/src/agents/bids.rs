@@ -1,4 +1,4 @@
-//! Which bid is the best, in integers alone: what an agent promises is weighed with how it kept its word.
+//! Selects the best bid, weighting each bid by how reliably its agent has met earlier ones. Uses only integer arithmetic.
 
 use std::cmp::Ordering;
 
@@ -9,15 +9,16 @@ use crate::core::limits::BID_GAP_BP_MAX;
 
 const WHOLE_BP: u64 = 10_000;
 
-/// The best bid of the round that still stands.
+/// The best valid bid of the current round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Best {
-    /// Position among the bids.
+    /// Index of the bid in the negotiation's list of bids.
     pub(super) at: usize,
     pub(super) keeps_deadline: bool,
 }
 
-/// What is expected where `promised` is said.
+/// Inflates the cost or duration that an agent promised in a bid. The less reliable the agent's earlier bids were (`trust_bp`),
+/// the larger the result.
 fn expected(promised: u64, trust_bp: u32) -> u64 {
     promised.saturating_mul(WHOLE_BP) / u64::from(trust_bp).max(1)
 }
@@ -26,13 +27,14 @@ fn expected_end_ms(bid: &BidRow) -> u64 {
     expected(bid.start_ms.saturating_add(bid.p90_ms), bid.trust_bp)
 }
 
-/// An agent that refuses, was passed over or has set a time that is over does not bid.
+/// Returns whether a bid can still win. It must belong to the current round and must not have expired, and the agent must not
+/// have declined or failed to take the task.
 fn stands(bid: &BidRow, round: u32, cluster_us: u64) -> bool {
     bid.round == round && bid.refusal.is_empty() && bid.forfeited.is_empty() && bid.valid_until_cluster_us > cluster_us
 }
 
-/// First those that keep the deadline; then the cheaper one, or where others wait to write the one that ends sooner; then the
-/// lower id. `left_ms` is the time to the task's deadline, `None` for a task without one.
+/// Returns the best valid bid. Bids that meet the deadline come first, then the cheapest (or the fastest, in a write conflict),
+/// then the lowest agent id. `left_ms` is the time until the task's deadline, or `None` if it has no deadline.
 pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, cluster_us: u64) -> Option<Best> {
     let late = |bid: &BidRow| left_ms.is_some_and(|left| expected_end_ms(bid) > left);
     let order = |a: &BidRow, b: &BidRow| -> Ordering {
@@ -46,13 +48,14 @@ pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, c
     Some(Best { at, keeps_deadline: !late(bid) })
 }
 
-/// How far an outcome was from its bid, in basis points: only what came later than promised counts.
+/// Returns how much longer an attempt ran than its bid promised, in basis points. Finishing early counts as 0.
 pub(super) fn gap_bp(promised_ms: u64, ran_ms: u64) -> u32 {
     let late = ran_ms.saturating_sub(promised_ms).saturating_mul(WHOLE_BP) / promised_ms.max(1);
     late.min(WHOLE_BP) as u32
 }
 
-/// The bidder's gap with one more outcome: a quarter of it is new.
+/// Updates the moving average of how much longer an agent's tasks run than it promised in its bids. The newest value has a weight
+/// of one quarter.
 pub(super) fn learned(before_bp: u32, gap_bp: u32) -> u32 {
     ((before_bp * 3 + gap_bp) / 4).min(BID_GAP_BP_MAX)
 }
@@ -84,23 +87,23 @@ mod tests {
     }
 
     #[test]
-    fn the_cheapest_that_keeps_the_deadline_wins() {
+    fn cheapest_bid_that_meets_the_deadline_wins() {
         let bids = [bid("a", 9, 100, 10_000), bid("b", 5, 400, 10_000), bid("c", 1, 900, 10_000)];
         assert_eq!(winner(&bids, Matter::Deadline, Some(500)), Some(("b".into(), true)));
-        assert_eq!(winner(&bids, Matter::Deadline, Some(50)), Some(("c".into(), false)), "none keeps it");
+        assert_eq!(winner(&bids, Matter::Deadline, Some(50)), Some(("c".into(), false)), "no bid meets the deadline");
         assert_eq!(winner(&bids, Matter::Capability, None), Some(("c".into(), true)));
         assert_eq!(winner(&bids, Matter::Writes, None), Some(("a".into(), true)));
     }
 
     #[test]
-    fn promises_count_as_much_as_the_bidder_is_trusted() {
+    fn bids_are_weighted_by_trust() {
         let bids = [bid("a", 5, 400, 5_000), bid("b", 8, 400, 10_000)];
         assert_eq!(winner(&bids, Matter::Deadline, Some(500)), Some(("b".into(), true)));
         assert_eq!(winner(&bids[..1], Matter::Deadline, Some(500)), Some(("a".into(), false)));
     }
 
     #[test]
-    fn only_standing_bids_of_the_round_count() {
+    fn only_valid_bids_of_the_current_round_count() {
         let refused = BidRow { refusal: "busy".into(), ..bid("a", 0, 0, 10_000) };
         let passed_over = BidRow { forfeited: "gone".into(), ..bid("b", 0, 0, 10_000) };
         let over = BidRow { valid_until_cluster_us: 50, ..bid("c", 0, 0, 10_000) };
@@ -109,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn trust_falls_with_the_gap_and_comes_back() {
+    fn trust_falls_after_overruns_and_recovers() {
         assert_eq!((gap_bp(100, 90), gap_bp(100, 150), gap_bp(100, 900), gap_bp(0, 1)), (0, 5_000, 10_000, 10_000));
         let mut gap = 0;
         (0..100).for_each(|_| gap = learned(gap, 10_000));

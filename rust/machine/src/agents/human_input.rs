@@ -1,37 +1,36 @@
-//! People in the loop: an attempt asks and ends, the answer makes its task ready again.
+//! Questions that a task asks a person through the `Suspend` command, which is used by agents that do not record steps. Asking
+//! ends the attempt, and the answer makes the task ready again.
 //!
-//! What always holds: nothing is held for a task while it waits; its answers stay with it over all later attempts, so nobody
-//! is asked twice; a question ends by one answer, by its own deadline, or with its task; a signal reaches every task that
-//! waits for it when it comes or within [`SIGNAL_KEPT_US`] after.
+//! A waiting task occupies no agent. Its answers are kept for all later attempts, so nobody is asked twice. A question ends when
+//! it is answered, when its deadline passes, or when its task ends. Questions that are recorded among a task's steps are handled
+//! in [`crate::steps`], which uses the same validation and the same sources of answers.
 
-use codec::command::{GiveInput, SendSignal, Suspend};
-use codec::row::{Cf, EventKind, Heard, Question, SharedKind, SignalRow, Status, TaskError, ValueKind, key};
+use codec::command::{Ask, GiveInput, Suspend};
+use codec::row::{Cf, Dialogue, EventKind, Heard, Question, Status, TaskError, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
-use crate::admission::queue::signal_key;
-use crate::core::apply_context::{ApplyContext, Step, refuse};
-use crate::core::limits::{
-    ANSWER_BYTES_MAX, ANSWERED_BYTES_MAX, ANSWERS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, SIGNAL_KEPT_US, SIGNALS_MAX, TOLD_MAX,
-};
-use crate::state::entities::{Entity, entity_name};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
+use crate::core::limits::{ANSWER_BYTES_MAX, ANSWERED_BYTES_MAX, ANSWERS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX};
+use crate::core::state_context::StateContext;
 use crate::tasks::attempt_log::push_text;
 use crate::tasks::attempts::AttemptRef;
 use crate::tasks::task::status_of;
 
-/// From this version on, a command that answers many tasks writes a bounded part of it and leaves the rest to the next.
+/// First machine version in which one command stores only a limited amount of answers to tasks' questions. The remaining answers
+/// are stored by the next command.
 const BOUNDED_ANSWERS_VERSION: u32 = 3;
 
-/// Who answered, as the task's next attempt reads it.
+/// The source of an answer, as reported to the task's next attempt.
 #[derive(Clone, Copy)]
-enum From {
+pub(crate) enum From {
     Input,
     Signal,
-    /// The question's default, after its deadline.
+    /// The question's default answer, used because its deadline passed.
     Otherwise,
 }
 
 impl From {
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Input => "input",
             Self::Signal => "signal",
@@ -40,15 +39,60 @@ impl From {
     }
 }
 
-impl Entity for SignalRow {
-    fn due_us(&self) -> Option<u64> {
-        Some(if self.waking { self.sent_cluster_us } else { self.sent_cluster_us.saturating_add(SIGNAL_KEPT_US) })
+/// Rejects a malformed question. `at` is the question's JSON pointer within the request.
+pub(crate) fn check_ask(ask: &Ask, at: &str) -> ApplyResult {
+    for (field, name) in [("name", &ask.name), ("signal", &ask.signal)] {
+        if name.len() > NAME_BYTES_MAX {
+            return refuse(Refusal::Invalid, format!("{at}/{field}"), format!("at most {NAME_BYTES_MAX} bytes"));
+        }
     }
+    if ask.prompt.len() > MESSAGE_BYTES_MAX {
+        return refuse(Refusal::Invalid, format!("{at}/prompt"), format!("at most {MESSAGE_BYTES_MAX} bytes"));
+    }
+    if ask.prompt.is_empty() && ask.signal.is_empty() {
+        return refuse(Refusal::Invalid, format!("{at}/prompt"), "a question needs a prompt, or a signal to wait for");
+    }
+    for (field, json) in [("schema", Some(&ask.schema)), ("otherwise", ask.otherwise.as_ref())] {
+        if json.is_some_and(|json| json.len() > ANSWER_BYTES_MAX) {
+            return refuse(Refusal::Invalid, format!("{at}/{field}"), format!("at most {ANSWER_BYTES_MAX} bytes"));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects an answer or signal value that is empty or too large. `what` names the value in the error message.
+pub(crate) fn check_answer(what: &str, value: &[u8]) -> ApplyResult {
+    if value.is_empty() || value.len() > ANSWER_BYTES_MAX {
+        return refuse(Refusal::Invalid, "", format!("{what} has 1 to {ANSWER_BYTES_MAX} bytes"));
+    }
+    Ok(())
+}
+
+/// Returns the error for a task whose question was not answered by its deadline.
+pub(crate) fn input_timeout(state: &StateContext<'_>) -> TaskError {
+    let message = state.reworded(
+        "nobody has answered by the deadline of the question",
+        "the task's question was not answered before its deadline. Retry the task, or give the question a default answer",
+    );
+    TaskError { code: "input_timeout".into(), message: message.into(), retryable: false }
 }
 
 impl ApplyContext<'_> {
-    /// The attempt is over; its task waits for the answer.
-    pub(crate) fn suspend(&mut self, command: &Suspend) -> Step<Outcome> {
+    /// Returns the task's question and signal state for modification, and updates the task's revision.
+    pub(crate) fn dialogue_of(&mut self, id: TaskId) -> ApplyResult<&mut Dialogue> {
+        let revision = self.state.revision;
+        let row = self.task(id)?;
+        row.revision = revision;
+        Ok(row.dialogue.get_or_insert_default())
+    }
+
+    /// Returns the unanswered question with which a `Suspend` command ended the task's last attempt, if there is one.
+    pub(super) fn suspending_question(&mut self, id: TaskId) -> ApplyResult<Option<&Question>> {
+        Ok(self.task(id)?.dialogue.as_ref().and_then(|dialogue| dialogue.question.as_ref()))
+    }
+
+    /// Ends the attempt and makes the task wait for the answer to a question.
+    pub(crate) fn suspend(&mut self, command: &Suspend) -> ApplyResult<Outcome> {
         let (id, row) = self.named_task(&command.task_id)?;
         if command.epoch > 0 && row.dialogue.as_ref().is_some_and(|dialogue| dialogue.asked_epoch == command.epoch) {
             return Ok(Outcome { replayed: true, ..self.answer(id)? });
@@ -64,6 +108,8 @@ impl ApplyContext<'_> {
             self.save_checkpoint(id, checkpoint)?;
         }
         self.task(id)?.cost.clone_from(&command.cost);
+        self.measure_cost(id, &command.cost)?;
+        self.hold_across_wait(id)?;
         self.end_attempt(id, None, None, false)?;
         let asked_wall_us = self.state.wall_us;
         let row = self.task(id)?;
@@ -79,9 +125,10 @@ impl ApplyContext<'_> {
         });
         let reason = if command.signal.is_empty() { "input" } else { "signal" };
         self.transition(id, Status::InputRequired, EventKind::TaskSuspended, reason)?;
-        if let Some(value) = self.earlier_signal(id, &command.signal)? {
-            self.resume(id, &value, From::Signal)?;
-        } else {
+        if !command.signal.is_empty() {
+            self.match_signals(id, &command.signal)?;
+        }
+        if self.suspending_question(id)?.is_some() {
             let schema = Some(&command.schema).filter(|schema| !schema.is_empty());
             self.state.replace(Cf::Value, key::value(id, ValueKind::Schema, 0), schema.cloned())?;
             self.state.replace(Cf::Value, key::value(id, ValueKind::Otherwise, 0), command.otherwise.clone())?;
@@ -89,23 +136,9 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    fn check_question(&mut self, id: TaskId, command: &Suspend) -> Step {
-        for (field, name) in [("/name", &command.name), ("/signal", &command.signal)] {
-            if name.len() > NAME_BYTES_MAX {
-                return refuse(Refusal::Invalid, field, format!("at most {NAME_BYTES_MAX} bytes"));
-            }
-        }
-        if command.prompt.len() > MESSAGE_BYTES_MAX {
-            return refuse(Refusal::Invalid, "/prompt", format!("at most {MESSAGE_BYTES_MAX} bytes"));
-        }
-        if command.prompt.is_empty() && command.signal.is_empty() {
-            return refuse(Refusal::Invalid, "/prompt", "a question needs a prompt, or a signal to wait for");
-        }
-        for (field, json) in [("/schema", Some(&command.schema)), ("/otherwise", command.otherwise.as_ref())] {
-            if json.is_some_and(|json| json.len() > ANSWER_BYTES_MAX) {
-                return refuse(Refusal::Invalid, field, format!("at most {ANSWER_BYTES_MAX} bytes"));
-            }
-        }
+    fn check_question(&mut self, id: TaskId, command: &Suspend) -> ApplyResult {
+        let Suspend { name, prompt, signal, schema, deadline_wall_us, otherwise, .. } = command.clone();
+        check_ask(&Ask { name, prompt, signal, schema, deadline_wall_us, otherwise }, "")?;
         let row = self.task(id)?;
         if row.join.is_some() {
             return self.refuse_task(id, Refusal::WrongState, "children that the attempt has added would be cancelled with it");
@@ -119,37 +152,42 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// What a person answers.
-    pub(crate) fn give_input(&mut self, command: &GiveInput) -> Step<Outcome> {
+    /// Applies a person's answer to a task's question.
+    pub(crate) fn give_input(&mut self, command: &GiveInput) -> ApplyResult<Outcome> {
         let (id, row) = self.named_task(&command.task_id)?;
+        if command.question > 0 {
+            return self.answer_by_id(id, command);
+        }
         let status = status_of(row);
         if status != Status::InputRequired {
             return self.refuse_task(id, Refusal::WrongState, format!("the task waits for no input: it is {}", status.name()));
         }
-        if row.epoch != command.epoch {
+        if row.epoch != command.epoch || self.suspending_question(id)?.is_none() {
             return self.refuse_task(id, Refusal::StaleEpoch, "the task asks something else by now");
         }
-        if command.value.is_empty() || command.value.len() > ANSWER_BYTES_MAX {
-            return refuse(Refusal::Invalid, "", format!("an answer has 1 to {ANSWER_BYTES_MAX} bytes"));
-        }
+        check_answer("an answer", &command.value)?;
         self.resume(id, &command.value, From::Input)?;
         self.answer(id)
     }
 
-    /// The question's deadline has passed without an answer.
-    pub(crate) fn expire_question(&mut self, id: TaskId) -> Step {
+    /// Handles the task's questions whose deadline has passed without an answer.
+    pub(crate) fn expire_questions(&mut self, id: TaskId) -> ApplyResult {
+        let wall_us = self.state.wall_us;
+        if self.suspending_question(id)?.is_none_or(|question| !(1..=wall_us).contains(&question.deadline_wall_us)) {
+            return self.expire_open_questions(id);
+        }
         if let Some(otherwise) = self.state.view.get(Cf::Value, &key::value(id, ValueKind::Otherwise, 0))? {
             return self.resume(id, &otherwise, From::Otherwise);
         }
+        let error = input_timeout(&self.state);
         let row = self.task(id)?;
         row.epoch += 1;
-        let message = "nobody has answered by the deadline of the question".into();
-        row.error = Some(TaskError { code: "input_timeout".into(), message, retryable: false }.into());
+        row.error = Some(error.into());
         self.end_task(id, Status::Failed, EventKind::TaskFailed, "input_timeout")
     }
 
-    /// Ready again: the next attempt gets the answer with those before it.
-    fn resume(&mut self, id: TaskId, value: &[u8], from: From) -> Step {
+    /// Stores an answer and makes the task ready again. The next attempt receives this answer along with all earlier ones.
+    pub(super) fn resume(&mut self, id: TaskId, value: &[u8], from: From) -> ApplyResult {
         let revision = self.state.revision;
         let dialogue = self.task(id)?.dialogue.get_or_insert_default();
         let question = dialogue.question.take().unwrap_or_default();
@@ -160,7 +198,7 @@ impl ApplyContext<'_> {
         }
         let answers_key = key::value(id, ValueKind::Answers, 0);
         let answers = with_answer(self.state.view.get(Cf::Value, &answers_key)?, &question.name, from, value);
-        self.answered_bytes += answers.len();
+        self.effort.add_answer(answers.len());
         self.state.replace(Cf::Value, answers_key, Some(answers))?;
         for kind in [ValueKind::Schema, ValueKind::Otherwise] {
             self.state.replace(Cf::Value, key::value(id, kind, 0), None)?;
@@ -168,73 +206,14 @@ impl ApplyContext<'_> {
         self.make_ready(id, from.name())
     }
 
-    pub(crate) fn send_signal(&mut self, command: &SendSignal) -> Step<Outcome> {
-        let name = entity_name(&command.tenant, "/name", &command.name)?;
-        if command.value.is_empty() || command.value.len() > ANSWER_BYTES_MAX {
-            return refuse(Refusal::Invalid, "", format!("a signal's value has 1 to {ANSWER_BYTES_MAX} bytes"));
-        }
-        if self.state.entity::<SignalRow>(&name).is_none() && self.state.count_entities::<SignalRow>() >= SIGNALS_MAX {
-            return refuse(Refusal::TooMany, "", format!("{SIGNALS_MAX} signals of the last day are kept"));
-        }
-        self.state.write_unlisted(SharedKind::SignalValue, &name, Some(command.value.clone()))?;
-        let row = SignalRow { revision: self.state.revision, sent_cluster_us: self.state.cluster_us, waking: false };
-        self.deliver_signal(&name, &row, &command.value)?;
-        Ok(Outcome::accepted(self.state.revision))
-    }
-
-    /// A signal goes on to tasks that wait for it, or has been kept for long enough.
-    pub(crate) fn expire_signal(&mut self, name: &[u8]) -> Step {
-        let Some(row) = self.state.entity::<SignalRow>(name) else { return Ok(()) };
-        if row.waking {
-            let value = self.signal_value(name)?;
-            return self.deliver_signal(name, &row, &value);
-        }
-        self.state.write_unlisted(SharedKind::SignalValue, name, None)?;
-        self.state.delete::<SignalRow>(name.to_vec());
-        Ok(())
-    }
-
-    /// Answers the tasks that wait for a signal, in order of their turns; what is left over follows with the next command.
-    fn deliver_signal(&mut self, name: &[u8], row: &SignalRow, value: &[u8]) -> Step {
-        let signal = signal_key(name);
-        let mut next = self.next_waiting(&signal, None);
-        for _ in 0..TOLD_MAX {
-            let Some(turn) = next.filter(|_| !self.has_answered_enough()) else { break };
-            if status_of(self.task(turn.3)?) == Status::InputRequired {
-                self.resume(turn.3, value, From::Signal)?;
-            }
-            next = self.next_waiting(&signal, Some(turn));
-        }
-        self.state.upsert(name.to_vec(), SignalRow { waking: next.is_some(), ..row.clone() });
-        Ok(())
-    }
-
-    /// Whether the next command has to go on with answers.
+    /// Returns true if this command has already stored `ANSWERED_BYTES_MAX` bytes of answers to tasks' questions. The remaining
+    /// questions must then be handled by the next command.
     pub(crate) fn has_answered_enough(&self) -> bool {
-        self.answered_bytes >= ANSWERED_BYTES_MAX && self.machine.meta().machine_version >= BOUNDED_ANSWERS_VERSION
-    }
-
-    fn signal_value(&self, name: &[u8]) -> Step<Vec<u8>> {
-        Ok(self.state.view.get(Cf::Key, &key::shared(SharedKind::SignalValue, name))?.unwrap_or_else(|| b"null".to_vec()))
-    }
-
-    /// The value of a signal that came before the task waited for it; none if the task has received that one already.
-    fn earlier_signal(&mut self, id: TaskId, signal: &str) -> Step<Option<Vec<u8>>> {
-        if signal.is_empty() {
-            return Ok(None);
-        }
-        let row = self.task(id)?;
-        let name = key::tenant_scoped(&row.tenant, signal);
-        let heard = row.dialogue.iter().flat_map(|dialogue| &dialogue.heard).find(|heard| heard.signal == signal);
-        let heard = heard.map_or(0, |heard| heard.revision);
-        match self.state.entity::<SignalRow>(&name) {
-            Some(row) if row.revision > heard => self.signal_value(&name).map(Some),
-            _ => Ok(None),
-        }
+        self.effort.answered_bytes() >= ANSWERED_BYTES_MAX && self.machine.meta().machine_version >= BOUNDED_ANSWERS_VERSION
     }
 }
 
-/// The JSON array with one more answer.
+/// Appends an answer to a JSON array of answers.
 fn with_answer(before: Option<Vec<u8>>, name: &str, from: From, value: &[u8]) -> Vec<u8> {
     let mut out = before.unwrap_or_else(|| b"[]".to_vec());
     out.pop();

@@ -1,6 +1,8 @@
-//! Agents: their registration and loss, how they bid for tasks, and what people are asked while a task waits.
+//! Agent registration and loss, bidding for tasks, and the questions and signals that tasks wait for.
 
 pub(crate) mod agent;
 mod bids;
-mod human_input;
+pub(crate) mod human_input;
+mod mailbox;
 pub(crate) mod negotiation;
+pub(crate) mod signals;

@@ -1,12 +1,12 @@
-//! Negotiation: a task is put out to bid among the agents that could do it (contract net: R. G. Smith, IEEE Transactions on
-//! Computers C-29(12), 1980; FIPA SC00029).
+//! Negotiation, in which the agents that could run a task bid for it. This is the contract net protocol (R. G. Smith, IEEE
+//! Transactions on Computers C-29(12), 1980; FIPA SC00029).
 //!
-//! A round of calls ends when all have answered or its time is over; the leader proposes that, and apply awards the task to
-//! the best bid (`bids.rs`). The winner has accepted once it holds the task. What it declines, does not take up, or has no room
-//! for while its bid stands goes to the next bid.
+//! A round ends when all invited agents have responded or its time is up. The leader then proposes closing it, and the state
+//! machine awards the task to the best bid (see `bids.rs`). The winner has accepted once it holds the task. The task goes to the
+//! next best bid if the winner declines it, fails to pick it up, or has no room before its bid expires.
 //!
-//! What always holds: a task is negotiated until one attempt has begun, and never again after that, so that every negotiation
-//! ends; a round takes a bounded time; its record is in memory while it goes on, and lies with the task afterwards.
+//! Every negotiation ends, because each round has a time limit and a task is never negotiated again after an attempt has started.
+//! The record is kept in memory during the negotiation and stored with the task afterwards.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -21,18 +21,18 @@ use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
 use crate::admission::queue::Blocked;
-use crate::admission::start_limits::concurrency_of;
 use crate::agents::agent::{mismatch, tasks_at_once};
 use crate::agents::bids::{best, gap_bp, learned, trust_bp};
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{
-    CALL_SCAN_MAX, CALLED_MAX, DURATION_MS_MAX, MESSAGE_BYTES_MAX, NEGOTIATIONS_MAX, ROUND_MS, ROUND_MS_DEFAULT, ROUNDS_MAX,
+    CALL_SCAN_MAX, CALLED_MAX, DURATION_MS_MAX, MESSAGE_BYTES_MAX, ROUND_MS, ROUND_MS_DEFAULT, ROUNDS_MAX,
 };
 use crate::state::entities::{Entity, TableEntity};
 use crate::tasks::attempts::cut;
 use crate::tasks::task::status_of;
 
-/// From this version on, agents that work for another tenant alone are not called.
+/// First machine version that does not invite bids from agents that are dedicated to another tenant.
 const OWN_AGENTS_VERSION: u32 = 3;
 const NOT_TAKEN_UP: &str = "it did not take the task up";
 
@@ -42,10 +42,10 @@ impl Entity for NegotiationRow {
     }
 }
 
-/// An attempt that has ended, as its bid is measured by.
+/// The result of a finished attempt, used to judge the accuracy of the agent's bid.
 pub(crate) struct AttemptResult {
     pub(crate) agent: Arc<str>,
-    /// The agent held the task.
+    /// True if the agent picked up the task.
     pub(crate) begun: bool,
     pub(crate) run_us: u64,
     pub(crate) success: Option<bool>,
@@ -55,10 +55,11 @@ fn name_of(tenant: &str, id: TaskId) -> Vec<u8> {
     [key::tenant_scoped(tenant, ""), id.to_vec()].concat()
 }
 
-/// What a submit asks for.
+/// Returns the task's bidding options. They are either given explicitly in the submission, or are defaults that apply because its
+/// conflict policy is `negotiate`.
 fn terms_of(row: &TaskRow) -> Option<Negotiate> {
     let sharing = row.sharing.as_ref()?;
-    // What reads or writes negotiates only where it clashes with others.
+    // If the task declares resources that it reads or writes, bidding starts only when they conflict with those of another task.
     let alone = sharing.reads.is_empty() && sharing.writes.is_empty();
     let always = alone && sharing.rule.as_ref().is_some_and(|rule| rule.policy == ConflictPolicy::Negotiate as i32);
     let matter = if row.deadline_wall_us > 0 { Matter::Deadline } else { Matter::Capability };
@@ -70,7 +71,7 @@ fn terms(row: &NegotiationRow) -> Negotiate {
     row.terms.clone().unwrap_or_default()
 }
 
-/// How long agents have to answer, and the submitter to offer another deadline.
+/// Returns the time, in microseconds, that agents have to bid and that the submitter has to offer another deadline.
 fn round_us(row: &NegotiationRow) -> u64 {
     let round_ms = match terms(row).round_ms {
         0 => ROUND_MS_DEFAULT,
@@ -79,7 +80,7 @@ fn round_us(row: &NegotiationRow) -> u64 {
     round_ms * 1_000
 }
 
-/// Agents that have not answered the call of this round.
+/// Returns the invited agents that have not yet responded in the current round.
 fn unanswered(row: &NegotiationRow) -> BTreeSet<&str> {
     if row.awarded > 0 || row.wants_offer || row.ended_wall_us > 0 {
         return BTreeSet::new();
@@ -88,19 +89,19 @@ fn unanswered(row: &NegotiationRow) -> BTreeSet<&str> {
     row.called.iter().map(String::as_str).filter(|agent| !answered(agent)).collect()
 }
 
-/// The bid that has the award.
+/// Returns the winning bid, if the task has been awarded.
 fn awarded(row: &NegotiationRow) -> Option<&BidRow> {
     row.bids.get((row.awarded as usize).checked_sub(1)?)
 }
 
 impl ApplyContext<'_> {
-    fn negotiation(&mut self, id: TaskId) -> Step<Option<NegotiationRow>> {
+    fn negotiation(&mut self, id: TaskId) -> ApplyResult<Option<NegotiationRow>> {
         let name = name_of(&self.task(id)?.tenant, id);
         Ok(self.state.entity::<NegotiationRow>(&name).map(|row| NegotiationRow::clone(&row)))
     }
 
-    /// Writes the record, and the index rows by which agents find a call.
-    fn save_negotiation(&mut self, id: TaskId, row: Option<NegotiationRow>) -> Step {
+    /// Stores a negotiation record, along with the index rows that agents use to find open calls for bids.
+    fn save_negotiation(&mut self, id: TaskId, row: Option<NegotiationRow>) -> ApplyResult {
         let name = name_of(&self.task(id)?.tenant, id);
         let before = self.state.entity::<NegotiationRow>(&name);
         let asked = before.as_deref().map(unanswered).unwrap_or_default();
@@ -113,14 +114,15 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    fn emit_negotiation_event(&mut self, id: TaskId, kind: EventKind) -> Step {
+    fn emit_negotiation_event(&mut self, id: TaskId, kind: EventKind) -> ApplyResult {
         let tenant = self.task(id)?.tenant.clone();
         self.state.push_event_of(kind, &tenant, id.to_string().into_bytes());
         Ok(())
     }
 
-    /// What keeps a task out of the queue while agents bid for it, or until the winner has room.
-    pub(crate) fn await_bids(&mut self, id: TaskId) -> Step<Option<Blocked>> {
+    /// Returns the reason that a task must stay out of the queue while agents bid for it, or while the winning agent has no room.
+    /// Returns `None` if the task can proceed.
+    pub(crate) fn await_bids(&mut self, id: TaskId) -> ApplyResult<Option<Blocked>> {
         let row = self.task(id)?;
         if row.negotiated {
             return Ok(None);
@@ -133,13 +135,15 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Puts a ready task out to bid; `subject` is what it clashes over with others, if it does. It says how the task is blocked
-    /// from the queue; `None` when it has been negotiated already or no agent can be asked: then it waits its turn.
-    pub(crate) fn start_negotiation(&mut self, id: TaskId, terms: Negotiate, subject: &str) -> Step<Option<Blocked>> {
+    /// Opens bidding on a ready task and returns the reason to hold it back. `subject` is the contested resource, if any. Returns
+    /// `None` if the task has already been negotiated or no agent can be asked, in which case it queues normally.
+    pub(crate) fn start_negotiation(&mut self, id: TaskId, terms: Negotiate, subject: &str) -> ApplyResult<Option<Blocked>> {
         let row = self.task(id)?;
-        // A gang starts whole or not at all: its members are not given away one by one.
+        // Tasks that must start together (a gang) are never put up for bidding, because each would be given to an agent
+        // separately.
         let apart = row.negotiated || row.start.as_ref().is_some_and(|rules| rules.gang.is_some());
-        if apart || self.negotiation(id)?.is_some() || self.state.count_entities::<NegotiationRow>() >= NEGOTIATIONS_MAX {
+        let tenant = row.tenant.clone();
+        if apart || self.negotiation(id)?.is_some() || self.state.check_one_more(Stock::Negotiations, &tenant).is_err() {
             return Ok(None);
         }
         let opened_wall_us = self.state.wall_us;
@@ -147,13 +151,13 @@ impl ApplyContext<'_> {
         self.call_for_bids(id, row)
     }
 
-    /// An agent has promised to do the task, and does not hold it yet.
-    pub(crate) fn has_award(&mut self, id: TaskId) -> Step<bool> {
+    /// Returns true if the task has been awarded to an agent that does not hold it yet.
+    pub(crate) fn has_award(&mut self, id: TaskId) -> ApplyResult<bool> {
         Ok(self.negotiation(id)?.as_ref().and_then(awarded).is_some_and(|bid| bid.forfeited.is_empty()))
     }
 
-    /// The next round: asks agents that could do the task.
-    fn call_for_bids(&mut self, id: TaskId, mut row: NegotiationRow) -> Step<Option<Blocked>> {
+    /// Starts the next round by inviting bids from the agents that could run the task.
+    fn call_for_bids(&mut self, id: TaskId, mut row: NegotiationRow) -> ApplyResult<Option<Blocked>> {
         let task = self.task(id)?.clone();
         row.called = self.capable_agents(id, &task);
         row.round += 1;
@@ -168,7 +172,8 @@ impl ApplyContext<'_> {
         Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))))
     }
 
-    /// Agents that could do the task whatever they do now. A large fleet is looked at from a place that follows from the task.
+    /// Returns agents that could run the task, regardless of their load. With many agents, only some are examined, starting at a
+    /// position derived from the task id.
     fn capable_agents(&self, id: TaskId, task: &TaskRow) -> Vec<String> {
         let agents = &self.machine.agents;
         let (Some((first, _)), Some((last, _))) = (agents.first_key_value(), agents.last_key_value()) else { return Vec::new() };
@@ -181,7 +186,7 @@ impl ApplyContext<'_> {
             agents.range::<str, _>((Bound::Included(from), all)).chain(agents.range::<str, _>((all, Bound::Excluded(from))));
         let any_tenant = self.machine.meta().machine_version < OWN_AGENTS_VERSION;
         let able = order.take(CALL_SCAN_MAX).filter(|(agent_id, _)| {
-            let agent = self.agent_row(agent_id);
+            let agent = self.agents.row(agent_id);
             let works_for_it = any_tenant || agent.only_tenant().is_none_or(|tenant| tenant == task.tenant);
             works_for_it
                 && self.is_schedulable(&agent)
@@ -191,8 +196,8 @@ impl ApplyContext<'_> {
         able.take(CALLED_MAX).map(|(agent_id, _)| agent_id.to_string()).collect()
     }
 
-    /// What an agent answers to calls; a refusal of what it was awarded and does not hold yet gives that back.
-    pub(crate) fn place_bids(&mut self, command: &PlaceBids) -> Step<Outcome> {
+    /// Records an agent's bids. An agent can also decline a task that it was awarded but has not picked up yet.
+    pub(crate) fn place_bids(&mut self, command: &PlaceBids) -> ApplyResult<Outcome> {
         let Some(agent) = self.machine.agents.get(command.agent_id.as_str()) else {
             return refuse(Refusal::NotFound, "", format!("no agent {}", command.agent_id));
         };
@@ -209,7 +214,7 @@ impl ApplyContext<'_> {
         Ok(Outcome { detail, ..Outcome::accepted(self.state.revision) })
     }
 
-    fn place_bid(&mut self, command: &PlaceBids, bid: &Bid, trust_bp: u32) -> Step<bool> {
+    fn place_bid(&mut self, command: &PlaceBids, bid: &Bid, trust_bp: u32) -> ApplyResult<bool> {
         let Ok(id) = TaskId::from_slice(&bid.task_id) else { return Ok(false) };
         if !self.machine.tasks.contains_key(&id) {
             return Ok(false);
@@ -244,8 +249,8 @@ impl ApplyContext<'_> {
         Ok(true)
     }
 
-    /// A round, the wait for an offer, or the time of the winner's bid is over.
-    pub(crate) fn close_round(&mut self, id: TaskId) -> Step {
+    /// Advances a negotiation when its round ends, the wait for a new deadline times out, or the winning bid expires.
+    pub(crate) fn close_round(&mut self, id: TaskId) -> ApplyResult {
         let Some(mut row) = self.negotiation(id)? else { return Ok(()) };
         if let Some(at) = (row.awarded as usize).checked_sub(1) {
             let bid = &mut row.bids[at];
@@ -293,8 +298,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// A deadline and what agents can promise clash.
-    fn record_late_award(&mut self, id: TaskId, bid: &BidRow) -> Step {
+    /// Records a timing conflict for a task that is awarded although no bid meets its deadline.
+    fn record_late_award(&mut self, id: TaskId, bid: &BidRow) -> ApplyResult {
         let task = self.task(id)?;
         let (tenant, epoch) = (task.tenant.clone(), task.epoch);
         let party = |task_id: Vec<u8>, name: &str| ConflictParty { task_id, epoch, name: name.to_owned() };
@@ -313,17 +318,19 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// There is no bid to award: what the submitter has said for that.
-    fn end_without_bids(&mut self, id: TaskId, row: NegotiationRow, why: &str) -> Step<Option<Blocked>> {
+    /// Ends a negotiation that has no valid bids. The task fails or queues normally, as its submitter chose.
+    fn end_without_bids(&mut self, id: TaskId, row: NegotiationRow, why: &str) -> ApplyResult<Option<Blocked>> {
         let fails = terms(&row).unwanted == Unwanted::Fail as i32;
         self.end_negotiation(id, NegotiationRow { why: why.into(), ..row })?;
-        let error =
-            || TaskError { code: "no_bids".into(), message: format!("the task was put out to bid: {why}"), retryable: false };
-        Ok(fails.then(|| Blocked::Fails(error())))
+        let message = self.state.reworded(
+            format!("the task was put out to bid: {why}"),
+            "no agent made a valid bid for the task. Start an agent that can bid for it, or submit it without negotiate".into(),
+        );
+        Ok(fails.then(|| Blocked::Fails(TaskError { code: "no_bids".into(), message, retryable: false })))
     }
 
-    /// The submitter offers another deadline, and agents are asked again.
-    pub(crate) fn offer_deadline(&mut self, command: &OfferDeadline) -> Step<Outcome> {
+    /// Sets the new deadline that the submitter offers, and starts another round of bidding.
+    pub(crate) fn offer_deadline(&mut self, command: &OfferDeadline) -> ApplyResult<Outcome> {
         let (id, _) = self.named_task(&command.task_id)?;
         let Some(mut row) = self.negotiation(id)? else {
             return refuse(Refusal::NotFound, "", format!("no negotiation over {id} goes on"));
@@ -351,14 +358,14 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    /// The task is awarded: it enters the queue as soon as the winner has room, and goes straight to it.
-    fn await_winner(&mut self, id: TaskId, mut row: NegotiationRow) -> Step<Option<Blocked>> {
+    /// Holds back an awarded task until the winning agent has room for it.
+    fn await_winner(&mut self, id: TaskId, mut row: NegotiationRow) -> ApplyResult<Option<Blocked>> {
         let Some(bid) = awarded(&row).filter(|bid| bid.forfeited.is_empty()).cloned() else {
             return Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))));
         };
         let waits = Blocked::Waits((HeldBack::Negotiation, bid.agent_id.clone()));
         if !self.admission.admitting {
-            // The command may still change the agent: it is looked at when all else is done.
+            // The command may still change the agent, so defer the check until the end of the command.
             self.state.free("", HeldBack::Negotiation, &bid.agent_id);
             return Ok(Some(waits));
         }
@@ -367,7 +374,7 @@ impl ApplyContext<'_> {
             self.free_slots(&place)?;
             return Ok(None);
         }
-        let agent = self.agent_row(&bid.agent_id);
+        let agent = self.agents.row(&bid.agent_id);
         if self.is_schedulable(&agent) && agent.agent_epoch == bid.agent_epoch {
             if self.is_blocked_otherwise(id)? {
                 let why = "its concurrency key is full, or it is paused: it goes through the queue".to_owned();
@@ -382,26 +389,22 @@ impl ApplyContext<'_> {
         Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))))
     }
 
-    /// Whether something else than its agent blocks the task: nothing would wake the negotiation when that is free.
-    fn is_blocked_otherwise(&mut self, id: TaskId) -> Step<bool> {
+    /// Returns whether the task is paused or has reached its concurrency limit. The caller then ends the negotiation and queues
+    /// the task normally, because nothing would wake the negotiation when the pause or the limit is lifted.
+    fn is_blocked_otherwise(&mut self, id: TaskId) -> ApplyResult<bool> {
         let documents = &self.machine.documents;
         let row = self.task(id)?;
-        let (paused, key) = (documents.pause_of(row).is_some(), concurrency_of(row));
-        let has_room = self.running.begin(&self.machine.running, key.clone());
-        if has_room {
-            self.running.end(key);
-        }
-        Ok(paused || !has_room)
+        Ok(documents.pause_of(row).is_some() || !self.has_key_place(id)?)
     }
 
-    fn award_of(&mut self, id: TaskId, bid: &BidRow) -> Step<Assignment> {
+    fn award_of(&mut self, id: TaskId, bid: &BidRow) -> ApplyResult<Assignment> {
         let epoch = self.task(id)?.epoch;
         let (agent_id, agent_epoch) = (bid.agent_id.clone(), bid.agent_epoch);
         Ok(Assignment { task_id: id.to_vec(), epoch, agent_id, agent_epoch, ..Assignment::default() })
     }
 
-    /// A task that has all it needs goes to the agent that it was awarded to, if it was.
-    pub(crate) fn assign_to_winner(&mut self, id: TaskId) -> Step {
+    /// Assigns an admitted task to the agent that won the bidding for it, if any.
+    pub(crate) fn assign_to_winner(&mut self, id: TaskId) -> ApplyResult {
         let Some(mut row) = self.negotiation(id)? else { return Ok(()) };
         let Some(bid) = awarded(&row).cloned() else { return Ok(()) };
         let item = self.award_of(id, &bid)?;
@@ -411,15 +414,17 @@ impl ApplyContext<'_> {
         self.assign_reserved(place, &item)
     }
 
-    /// An agent has room again: tasks that are awarded to it come before the queue.
+    /// Wakes the tasks that an agent has won by bidding, now that the agent has room again. They take precedence over the tasks
+    /// in the ordinary queue.
     pub(crate) fn free_agent_for_awards(&mut self, agent: &str) {
         if !NegotiationRow::table(&self.machine.entities).is_empty() {
             self.state.free("", HeldBack::Negotiation, agent);
         }
     }
 
-    /// An attempt is over: what it says of the bid, if it was awarded.
-    pub(crate) fn end_award(&mut self, id: TaskId, ran: &AttemptResult) -> Step {
+    /// If the task was assigned by bidding, compares the finished attempt with the winning bid. Updates the negotiation's record
+    /// and the agent's reliability score accordingly.
+    pub(crate) fn end_award(&mut self, id: TaskId, ran: &AttemptResult) -> ApplyResult {
         let Some(mut row) = self.negotiation(id)? else { return Ok(()) };
         let Some(bid) = awarded(&row).cloned() else { return Ok(()) };
         if !ran.begun {
@@ -441,14 +446,14 @@ impl ApplyContext<'_> {
     fn update_trust(&mut self, agent: &str, gap_bp: u32) {
         let Some((agent, _)) = self.machine.agents.get_key_value(agent) else { return };
         let (agent, revision) = (agent.clone(), self.state.revision);
-        let edit = self.agent_or_new(&agent);
+        let edit = self.agents.edit(&agent);
         edit.row_changed = true;
         let row = Arc::make_mut(&mut edit.row);
         (row.bid_gap_bp, row.revision) = (learned(row.bid_gap_bp, gap_bp), revision);
     }
 
-    /// The task left the queue without an agent.
-    pub(crate) fn cancel_negotiation(&mut self, id: TaskId, to: Status) -> Step {
+    /// Cancels the negotiation of a task that has left the queue without being assigned.
+    pub(crate) fn cancel_negotiation(&mut self, id: TaskId, to: Status) -> ApplyResult {
         let Some(row) = self.negotiation(id)? else { return Ok(()) };
         let why = format!("the task is {}", to.name());
         self.end_negotiation(id, NegotiationRow { why, ..row })?;
@@ -456,8 +461,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// The record leaves memory and lies with the task from now.
-    fn end_negotiation(&mut self, id: TaskId, row: NegotiationRow) -> Step {
+    /// Ends a negotiation, moving its record out of memory and storing it with the task.
+    fn end_negotiation(&mut self, id: TaskId, row: NegotiationRow) -> ApplyResult {
         let (ended_wall_us, revision) = (self.state.wall_us.max(1), self.state.revision);
         let row = NegotiationRow { ended_wall_us, revision, until_cluster_us: 0, ..row };
         self.state.replace(Cf::Value, key::value(id, ValueKind::Negotiation, 0), Some(row::encode(&row)))?;

@@ -1,18 +1,20 @@
-//! A blob's life: begun, copied until it is stored, and deleted once nothing refers to it.
+//! The lifecycle of a blob: it is registered, copied until it is durably stored, and deleted once nothing refers to it.
 //!
-//! What always holds: a blob is stored only when a majority of the voters, or the bucket, has reported it
-//! (invariants.md: blob-on-majority); its row exists before any of its files, and their names hold the row's first revision, so a
-//! node that has applied that revision and finds no row may delete the file, whatever its clock says.
+//! A blob counts as stored only when a majority of the voters, or the bucket, has reported a copy
+//! (invariants.md: blob-on-majority).
+//! A blob's row is created before any of its files, and the file names include the row's creation revision. A
+//! node that has applied that revision and finds no row can therefore delete the file without relying on its clock.
 
 use std::ops::Bound;
 
 use codec::blob::is_sha256;
-use codec::command::{BeginBlob, BlobCopy, BlobId, ReportBlob};
+use codec::command::{BeginBlob, BlobCopy, BlobId, DeleteBlob, ReportBlob};
 use codec::row::{BlobRow, BlobUsageRow, MemberRow, MemberState, key};
 use codec::{Outcome, Refusal};
 
-use crate::core::apply_context::{Step, refuse};
-use crate::core::limits::{BLOB_BYTES_MAX, BLOB_UPLOAD_KEPT_US, BLOBS_MAX, TENANT_BLOBS_MAX};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::{ApplyResult, refuse};
+use crate::core::limits::{BLOB_BYTES_MAX, BLOB_UPLOAD_KEPT_US};
 use crate::core::state_context::StateContext;
 use crate::state::entities::{Entity, check_tenant};
 use crate::{Machine, Signal};
@@ -21,11 +23,15 @@ impl Entity for BlobRow {
     fn due_us(&self) -> Option<u64> {
         (self.references == 0).then_some(self.kept_until_cluster_us)
     }
+
+    fn ended_bytes(&self) -> u64 {
+        super::ended_tasks::ended_bytes(self)
+    }
 }
 
 impl Entity for BlobUsageRow {}
 
-fn blob_name(tenant: &str, sha256: &str) -> Step<Vec<u8>> {
+fn blob_name(tenant: &str, sha256: &str) -> ApplyResult<Vec<u8>> {
     check_tenant(tenant)?;
     if !is_sha256(sha256) {
         return refuse(Refusal::Invalid, "/sha256", "must be 64 hexadecimal digits in lower case");
@@ -34,7 +40,24 @@ fn blob_name(tenant: &str, sha256: &str) -> Step<Vec<u8>> {
 }
 
 impl StateContext<'_> {
-    pub(crate) fn begin_blob(&mut self, command: &BeginBlob) -> Step<Outcome> {
+    /// Deletes an unreferenced blob at a client's request, so that it no longer counts toward the tenant's limit.
+    pub(crate) fn delete_unused_blob(&mut self, command: &DeleteBlob) -> ApplyResult<Outcome> {
+        let name = blob_name(&command.tenant, &command.sha256)?;
+        match self.entity::<BlobRow>(&name).map(|row| row.references) {
+            None => refuse(Refusal::NotFound, "", format!("the tenant has no blob {}", command.sha256)),
+            Some(0) => {
+                self.delete_blob(&name);
+                Ok(Outcome::accepted(self.revision))
+            }
+            Some(references) => refuse(
+                Refusal::WrongState,
+                "",
+                format!("{references} stored values refer to the blob; it can be deleted once none does"),
+            ),
+        }
+    }
+
+    pub(crate) fn begin_blob(&mut self, command: &BeginBlob) -> ApplyResult<Outcome> {
         let name = blob_name(&command.tenant, &command.sha256)?;
         if command.bytes > BLOB_BYTES_MAX {
             return refuse(Refusal::Invalid, "/bytes", format!("a blob has at most {BLOB_BYTES_MAX} bytes"));
@@ -48,7 +71,7 @@ impl StateContext<'_> {
             Some(row) if row.stored || !row.holders.is_empty() => {
                 return refuse(Refusal::Invalid, "/bytes", format!("the blob with this SHA-256 has {} bytes", row.bytes));
             }
-            // No file has confirmed the size that an earlier upload gave.
+            // An earlier upload declared a different size, but no stored copy confirmed it, so start again.
             Some(_) => self.delete_blob(&name),
             None => {}
         }
@@ -58,15 +81,10 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    fn reserve_blob(&mut self, tenant: &str, bytes: u64) -> Step {
-        if self.count_entities::<BlobRow>() >= BLOBS_MAX {
-            return refuse(Refusal::TooMany, "", format!("there are {BLOBS_MAX} blobs"));
-        }
+    fn reserve_blob(&mut self, tenant: &str, bytes: u64) -> ApplyResult {
+        self.check_one_more(Stock::Blobs, tenant)?;
         let name = key::tenant_scoped(tenant, "");
         let used = self.entity::<BlobUsageRow>(&name).map(|row| *row).unwrap_or_default();
-        if used.blobs >= TENANT_BLOBS_MAX {
-            return refuse(Refusal::TenantLimit, "", format!("the tenant has {TENANT_BLOBS_MAX} blobs"));
-        }
         if let Some(max) = self.machine.documents.tenant(tenant).max_blob_bytes.filter(|max| used.bytes + bytes > *max) {
             let detail = format!("the tenant's blobs have {} bytes, and its max_blob_bytes is {max}", used.bytes);
             return refuse(Refusal::TenantLimit, "/bytes", detail);
@@ -75,15 +93,16 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    pub(crate) fn report_blob(&mut self, command: &ReportBlob) -> Step<Outcome> {
+    pub(crate) fn report_blob(&mut self, command: &ReportBlob) -> ApplyResult<Outcome> {
         let id = command.id.clone().unwrap_or_default();
         let name = blob_name(&id.tenant, &id.sha256)?;
         let Some(before) = self.entity::<BlobRow>(&name).filter(|row| row.create_revision == id.create_revision) else {
             return refuse(Refusal::NotFound, "", "the blob was deleted");
         };
         let mut row = BlobRow::clone(&before);
-        row.holders.retain(|holder| *holder != command.raft_id);
+        row.holders.retain(|holder| *holder != command.raft_id || command.copy() == BlobCopy::NotInBucket);
         match command.copy() {
+            BlobCopy::NotInBucket => row.in_bucket = false,
             BlobCopy::InBucket => row.in_bucket = true,
             BlobCopy::OnNode => row.holders.push(command.raft_id),
             BlobCopy::Missing => {}
@@ -98,7 +117,7 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    /// Its files follow when the nodes see the signal.
+    /// Deletes a blob's row and emits a notification, upon which each node deletes its own copy of the file.
     pub(crate) fn delete_blob(&mut self, name: &[u8]) {
         let (Some(row), Some((tenant, sha256))) = (self.entity::<BlobRow>(name), key::scoped_name(name)) else { return };
         let usage = key::tenant_scoped(tenant, "");
@@ -109,7 +128,8 @@ impl StateContext<'_> {
         self.signals.push(Signal::Blob(id));
     }
 
-    /// A restored cluster has what the backup had: the blobs that something refers to, as files of every voter.
+    /// Adjusts blob rows after restoring a backup. Unreferenced blobs are deleted, and the rest are marked as held by every
+    /// voter.
     pub(crate) fn restore_blobs(&mut self, voters: &[u64]) {
         for (name, (row, _)) in &self.machine.entities.blobs {
             if row.references == 0 {
@@ -120,8 +140,8 @@ impl StateContext<'_> {
         }
     }
 
-    /// Refuses to remove a member while no member that stays has one of its blobs.
-    pub(crate) fn check_other_copies(&self, node_id: &str, raft_id: u64) -> Step {
+    /// Rejects the removal of a member that holds a blob of which no remaining member has a copy.
+    pub(crate) fn check_other_copies(&self, node_id: &str, raft_id: u64) -> ApplyResult {
         let stays = |id: &u64| {
             *id != raft_id && self.machine.member_with(*id).is_some_and(|member| member.state() != MemberState::Leaving)
         };
@@ -137,12 +157,12 @@ impl StateContext<'_> {
 }
 
 impl Machine {
-    /// The member whose directory has this raft id, unless that was given up for lost.
+    /// Returns the member with this Raft id, unless its data directory is lost and the member is being replaced.
     fn member_with(&self, raft_id: u64) -> Option<&MemberRow> {
         self.members().map(|(_, row)| row).find(|row| row.raft_id == raft_id && row.state() != MemberState::Replacing)
     }
 
-    /// Of the voters, and during a joint change also of the outgoing ones.
+    /// Returns whether `holders` includes a majority of the voters and, during a joint change, of the outgoing voters too.
     fn is_majority(&self, holders: &[u64]) -> bool {
         let configuration = self.configuration();
         let needed = |voters: &[u64]| if mutant::active("blob-stored-on-one") { 1 } else { voters.len() / 2 + 1 };
@@ -150,15 +170,16 @@ impl Machine {
         has(&configuration.voters) && (configuration.voters_outgoing.is_empty() || has(&configuration.voters_outgoing))
     }
 
-    /// Whether the bucket or a member has the blob.
+    /// Returns whether the bucket or any member has a copy of the blob.
     pub(super) fn has_copy(&self, row: &BlobRow) -> bool {
         row.in_bucket || row.holders.iter().any(|holder| self.member_with(*holder).is_some())
     }
 
-    /// The name of a blob that a member must fetch before it votes (invariants.md: voter-has-blobs): one that began before the
-    /// member's last change. Later ones are stored by the voters without it, and one that no member has is not waited for.
+    /// Returns the name of a blob that a member must still fetch before it can become a voter
+    /// (invariants.md: voter-has-blobs).
     ///
-    /// The search begins at `from`, the last answer: so it costs each blob once while a member fetches them all.
+    /// Blobs created after the member's row last changed are not required, because the existing voters store them. Blobs of which
+    /// no member has a copy are skipped. Pass the previous result as `from`, so that repeated calls examine each blob only once.
     pub fn blob_missing_on(&self, member: &MemberRow, from: &[u8]) -> Option<&[u8]> {
         let blobs = &self.entities.blobs;
         let after = blobs.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));

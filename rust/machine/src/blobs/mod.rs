@@ -1,4 +1,5 @@
-//! Blobs: large values whose bytes are files beside the log. The state says which exist, who has them, and what refers to them.
+//! Blobs, which are large values stored in files outside the log. The state tracks their existence, copies and references.
 
 mod copies;
+pub(crate) mod ended_tasks;
 pub(crate) mod references;

@@ -1,8 +1,8 @@
-//! Counts the rows that refer to each blob, in one place for all commands: from what a command has written and deleted.
+//! Counts the references to each blob. This is done in one place for all commands, from the rows that they write and delete.
 //!
-//! What always holds: a blob's count is the number of its tenant's rows whose values refer to it, and it is not deleted while
-//! there is one (invariants.md: referenced-blob-stays). Events repeat the values of keys and are not counted: a key's past row
-//! is kept as long as the event that wrote it.
+//! A blob's count is the number of its tenant's rows whose values refer to it, and a blob is never deleted while its count is
+//! above zero (invariants.md: referenced-blob-stays). Events that contain a key's value are not counted, because the key's
+//! history row is kept for as long as the event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +12,15 @@ use codec::document::DocumentKind;
 use codec::row::{self, BlobRow, Cf, DocumentRow, KeyRow, SharedKind, StepRow, ValueKind, key};
 use codec::{Refusal, TaskId};
 
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::blobs::ended_tasks::UseChanges;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::BLOB_UNUSED_KEPT_US;
 use crate::core::state_context::StateContext;
 
-/// Rows whose references a command may have changed, by column family and key.
+/// The rows whose blob references a command may have changed, by column family and key.
 pub(crate) type ReferringRows = BTreeMap<(Cf, Vec<u8>), RowForm>;
 
-/// Where a row has a user's value.
+/// The layout of a row, which determines where to find the user's value in it.
 #[derive(Clone, Copy)]
 pub(crate) enum RowForm {
     Json,
@@ -29,10 +30,16 @@ pub(crate) enum RowForm {
 }
 
 impl RowForm {
-    /// `None` for a row without such a value.
+    /// Returns the layout of the row with this key, or `None` if the row holds no user value.
     fn of(cf: Cf, key: &[u8]) -> Option<Self> {
-        const JSON: [ValueKind; 5] =
-            [ValueKind::Payload, ValueKind::Result, ValueKind::Checkpoint, ValueKind::Otherwise, ValueKind::Answers];
+        const JSON: [ValueKind; 6] = [
+            ValueKind::Payload,
+            ValueKind::Result,
+            ValueKind::Checkpoint,
+            ValueKind::Otherwise,
+            ValueKind::Answers,
+            ValueKind::QueuedSignal,
+        ];
         const DOCUMENTS: [DocumentKind; 2] = [DocumentKind::Template, DocumentKind::Schedule];
         match (cf, key) {
             (Cf::Value, _) if key.get(16) == Some(&(ValueKind::Step as u8)) => Some(Self::Step),
@@ -45,12 +52,13 @@ impl RowForm {
         }
     }
 
-    /// The blobs that the row's value refers to; its names and messages are text, whatever they hold.
+    /// Returns the blobs that the JSON value in a stored row refers to. Other text in the row, such as step names and error
+    /// messages, is not searched.
     fn references(self, stored: Option<&[u8]>) -> BTreeSet<String> {
         let Some(stored) = stored.filter(|stored| may_refer(stored)) else { return BTreeSet::new() };
         let json = match self {
             Self::Json => Ok(stored.to_vec()),
-            Self::Step => row::decode::<StepRow>(stored).map(|row| row.result),
+            Self::Step => row::decode::<StepRow>(stored).map(step_values),
             Self::Key => row::decode::<KeyRow>(stored).map(|row| row.value),
             Self::Document => row::decode::<DocumentRow>(stored).map(|row| row.value),
         };
@@ -58,8 +66,16 @@ impl RowForm {
     }
 }
 
+/// Concatenates the user values in a step's row: its result and the default answer to its question.
+fn step_values(row: StepRow) -> Vec<u8> {
+    let mut values = row.result;
+    values.extend(row.question.and_then(|question| question.ask?.otherwise).unwrap_or_default());
+    values
+}
+
 impl StateContext<'_> {
-    /// Notes a write that may change a count. Without blobs it costs one search in the value.
+    /// Remembers a row write that may add or remove a reference to a blob, so that reference counts can be updated at the end of
+    /// the command. If no blobs exist, the only cost is one scan of `value` for the marker of a blob reference.
     pub(crate) fn note_references(&mut self, cf: Cf, key: &[u8], value: Option<&[u8]>, replaces: bool) {
         let Some(form) = RowForm::of(cf, key) else { return };
         let may_release = replaces && !self.machine.entities.blobs.is_empty();
@@ -68,7 +84,7 @@ impl StateContext<'_> {
         }
     }
 
-    /// One more row refers to the blob; false where that cannot be read.
+    /// Increments a blob's reference count. Returns false if the blob is not stored or no copy of it remains.
     fn add_reference(&mut self, name: Vec<u8>) -> bool {
         let Some(row) = self.entity::<BlobRow>(&name).filter(|row| row.stored) else { return false };
         self.upsert(name, BlobRow { references: row.references + 1, ..BlobRow::clone(&row) });
@@ -83,9 +99,9 @@ impl StateContext<'_> {
 }
 
 impl ApplyContext<'_> {
-    /// Brings the counts up to what the command has written. Refuses it if it brings a reference that cannot be read; one that
-    /// apply has only copied stops no command.
-    pub(crate) fn count_references(&mut self, command: Option<&Body>) -> Step {
+    /// Updates blob reference counts from the rows that the command wrote. Rejects the command if it contains a reference to an
+    /// unreadable blob. References that were only copied from existing rows never cause a rejection.
+    pub(crate) fn count_references(&mut self, command: Option<&Body>) -> ApplyResult {
         let mut rows = std::mem::take(&mut self.state.referring);
         let mut changed = Vec::new();
         for change in self.state.changes().iter().rev() {
@@ -99,9 +115,18 @@ impl ApplyContext<'_> {
                 changed.push((cf, key, before, after));
             }
         }
-        let mut unreadable = BTreeSet::new();
+        let (mut unreadable, mut uses) = (BTreeSet::new(), UseChanges::new());
         for (cf, row_key, before, after) in changed {
             let tenant = self.tenant_of_row(cf, &row_key)?;
+            if let (Cf::Value, Some(id)) = (cf, row_key.first_chunk::<16>()) {
+                let is_stored = |sha256: &&String| {
+                    self.state.entity::<BlobRow>(&key::tenant_scoped(&tenant, sha256)).is_some_and(|blob| blob.stored)
+                };
+                let changes = uses.entry(TaskId(*id)).or_default();
+                for sha256 in before.symmetric_difference(&after).filter(is_stored) {
+                    *changes.entry(sha256.clone()).or_default() += if after.contains(sha256) { 1 } else { -1 };
+                }
+            }
             for sha256 in before.difference(&after) {
                 self.state.release_reference(key::tenant_scoped(&tenant, sha256));
             }
@@ -112,12 +137,16 @@ impl ApplyContext<'_> {
                 }
             }
         }
+        self.count_ended_references(uses)?;
         command.filter(|_| !unreadable.is_empty()).map_or(Ok(()), |command| check_not_brought(command, &unreadable))
     }
 
-    fn tenant_of_row(&mut self, cf: Cf, row_key: &[u8]) -> Step<String> {
+    fn tenant_of_row(&mut self, cf: Cf, row_key: &[u8]) -> ApplyResult<String> {
         if let (Cf::Value, Some(id)) = (cf, row_key.first_chunk::<16>()) {
-            return Ok(self.task(TaskId(*id))?.tenant.clone());
+            return Ok(match self.tasks.find_forgotten(TaskId(*id)) {
+                Some(task) => task.kind.tenant.clone(),
+                None => self.task(TaskId(*id))?.tenant.clone(),
+            });
         }
         let scoped = if row_key.starts_with(&[0]) { &row_key[2..] } else { row_key };
         let tenant = scoped.split_first().and_then(|(length, rest)| rest.get(..usize::from(*length)));
@@ -125,7 +154,7 @@ impl ApplyContext<'_> {
     }
 }
 
-fn check_not_brought(command: &Body, unreadable: &BTreeSet<String>) -> Step {
+fn check_not_brought(command: &Body, unreadable: &BTreeSet<String>) -> ApplyResult {
     let mut bytes = Vec::new();
     command.encode(&mut bytes);
     match references(&bytes).into_iter().find(|sha256| unreadable.contains(*sha256)) {

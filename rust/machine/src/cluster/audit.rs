@@ -1,16 +1,16 @@
-//! Who changed what: a row for each call that needs an operator's rights, until retention forgets it.
+//! The audit log, which has one row for each request that needs operator rights. Rows are kept until retention deletes them.
 
 use codec::command::Audit;
 use codec::row::{self, AuditRow, Cf, SharedKind, index, key};
 use codec::{Outcome, Refusal};
 
-use crate::core::apply_context::{Step, refuse};
+use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits::NAME_BYTES_MAX;
 use crate::core::state_context::StateContext;
 use crate::tasks::attempts::cut;
 
 impl StateContext<'_> {
-    pub(crate) fn audit(&mut self, command: &Audit) -> Step<Outcome> {
+    pub(crate) fn audit(&mut self, command: &Audit) -> ApplyResult<Outcome> {
         if command.action.is_empty() {
             return refuse(Refusal::Invalid, "/action", "says what was done");
         }
@@ -31,7 +31,7 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    pub(crate) fn forget_audit(&mut self, name: &[u8]) -> Step {
+    pub(crate) fn forget_audit(&mut self, name: &[u8]) -> ApplyResult {
         let row_key = key::shared(SharedKind::Audit, name);
         let Some(row) = self.view.decode::<AuditRow>(Cf::Key, &row_key)? else { return Ok(()) };
         if self.forgotten_audits.insert(name.to_vec()) {

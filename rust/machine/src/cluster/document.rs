@@ -1,8 +1,8 @@
-//! The operator's documents: written whole, with a condition on their revision; those that decide here are also kept in
-//! memory, read from their text.
+//! Configuration documents, such as settings, tenants and schedules. Each is written as a whole, optionally with a condition on
+//! its revision. Documents that affect the state machine's decisions are also parsed and kept in memory.
 //!
-//! They are rows of the column family of keys, under the empty tenant, which no client can name. A column family of their own
-//! would keep read-only opens of older directories and backups out.
+//! Documents are stored in the column family of keys, under the empty tenant, which no client can use. A separate column family
+//! would prevent older data directories and backups from being opened read-only.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use codec::row::{self, Cf, DocumentRow, KeyRow, TaskRow, index, key};
 use codec::{Outcome, Refusal};
 
 use crate::Signal;
-use crate::core::apply_context::{Step, refuse};
-use crate::core::limits::{DOCUMENT_BYTES_MAX, DOCUMENTS_MAX, NAME_BYTES_MAX};
+use crate::core::apply_context::{ApplyResult, refuse};
+use crate::core::limits::{DOCUMENT_BYTES_MAX, NAME_BYTES_MAX};
 use crate::core::state_context::StateContext;
 use crate::state::key::{check, with_row};
 
-/// The documents that apply and the leader act on.
+/// The parsed documents that the state machine and the leader use to make decisions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Documents {
     settings: Settings,
@@ -30,20 +30,20 @@ impl Documents {
         &self.settings
     }
 
-    /// A tenant's limits and weight: the defaults unless an operator said otherwise.
+    /// Returns a tenant's limits and weight, or the defaults if an operator has not set any.
     pub fn tenant(&self, name: &str) -> Tenant {
         self.tenants.get(name).copied().unwrap_or_default()
     }
 
-    /// The first pause that keeps a task from being assigned, by name.
+    /// Returns the first pause, in name order, that prevents the task from being assigned.
     pub fn pause_of(&self, task: &TaskRow) -> Option<(&str, &Pause)> {
         self.pauses.iter().find(|(_, pause)| pause.holds(task)).map(|(name, pause)| (name.as_str(), pause))
     }
 
-    /// Takes a document over; `None` deletes it.
+    /// Parses and stores a document, or deletes it if `value` is `None`.
     ///
     /// # Errors
-    /// Why the text is no such document.
+    /// Returns the parser's message if `value` is not a valid document of this kind.
     pub(crate) fn set(&mut self, kind: DocumentKind, name: &str, value: Option<&[u8]>) -> Result<(), String> {
         fn read<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, String> {
             serde_json::from_slice(value).map_err(|error| error.to_string())
@@ -69,22 +69,26 @@ impl Documents {
     }
 }
 
-/// What conditions and answers look at.
+/// Returns whether documents of this kind are kept in [`Documents`].
+pub(crate) fn is_kept_in_memory(kind: DocumentKind) -> bool {
+    matches!(kind, DocumentKind::Settings | DocumentKind::Tenant | DocumentKind::Pause)
+}
+
+/// Copies the document's revisions and version into a `KeyRow`, so that the code that checks preconditions on keys can be reused
+/// for documents.
 fn standing(row: &DocumentRow) -> KeyRow {
     KeyRow { revision: row.revision, create_revision: row.create_revision, version: row.version, ..KeyRow::default() }
 }
 
 impl StateContext<'_> {
-    pub(crate) fn put_document(&mut self, command: &PutDocument) -> Step<Outcome> {
+    pub(crate) fn put_document(&mut self, command: &PutDocument) -> ApplyResult<Outcome> {
         let (kind, row_key, found) = self.find_document(command.kind, &command.tenant, &command.name)?;
         check(command.condition.as_ref(), found.as_ref().map(standing).as_ref(), kind.name())?;
         if command.value.len() > DOCUMENT_BYTES_MAX {
             return refuse(Refusal::Invalid, "", format!("at most {DOCUMENT_BYTES_MAX} bytes"));
         }
         if found.is_none() {
-            if self.machine.meta().documents >= DOCUMENTS_MAX {
-                return refuse(Refusal::LimitExceeded, "", format!("there are {DOCUMENTS_MAX} documents"));
-            }
+            self.check_room_for_document(kind, &command.tenant)?;
             self.counters.documents += 1;
         }
         self.update_documents(kind, &command.name, Some(&command.value))?;
@@ -103,7 +107,7 @@ impl StateContext<'_> {
         Ok(with_row(Outcome::accepted(revision), &standing(&row)))
     }
 
-    pub(crate) fn delete_document(&mut self, command: &DeleteDocument) -> Step<Outcome> {
+    pub(crate) fn delete_document(&mut self, command: &DeleteDocument) -> ApplyResult<Outcome> {
         let (kind, row_key, found) = self.find_document(command.kind, &command.tenant, &command.name)?;
         check(command.condition.as_ref(), found.as_ref().map(standing).as_ref(), kind.name())?;
         let Some(row) = found else {
@@ -116,8 +120,8 @@ impl StateContext<'_> {
         Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))
     }
 
-    /// Writes a document that fired, or was to fire, next at `before_wall_us`.
-    pub(super) fn write_document(&mut self, row_key: Vec<u8>, before_wall_us: u64, row: &DocumentRow) -> Step {
+    /// Writes a document and updates the index of due times. `before_wall_us` is the document's previous due time.
+    pub(super) fn write_document(&mut self, row_key: Vec<u8>, before_wall_us: u64, row: &DocumentRow) -> ApplyResult {
         self.index_due(&row_key, before_wall_us, row.next_wall_us);
         self.replace(Cf::Key, row_key, Some(row::encode(row)))
     }
@@ -139,7 +143,7 @@ impl StateContext<'_> {
         kind: i32,
         tenant: &str,
         name: &str,
-    ) -> Step<(DocumentKind, Vec<u8>, Option<DocumentRow>)> {
+    ) -> ApplyResult<(DocumentKind, Vec<u8>, Option<DocumentRow>)> {
         let Ok(kind) = DocumentKind::try_from(kind) else { return refuse(Refusal::Invalid, "/kind", "no such kind of document") };
         if tenant.len() > NAME_BYTES_MAX || name.len() > NAME_BYTES_MAX {
             return refuse(Refusal::Invalid, "/name", format!("at most {NAME_BYTES_MAX} bytes"));
@@ -149,8 +153,12 @@ impl StateContext<'_> {
         Ok((kind, row_key, found))
     }
 
-    /// Brings memory up to a document, and says so.
-    fn update_documents(&mut self, kind: DocumentKind, name: &str, value: Option<&[u8]>) -> Step {
+    /// Updates the in-memory copy of a document and emits a signal about the change.
+    fn update_documents(&mut self, kind: DocumentKind, name: &str, value: Option<&[u8]>) -> ApplyResult {
+        if !is_kept_in_memory(kind) {
+            self.signals.extend((kind == DocumentKind::Schedule).then_some(Signal::Schedules));
+            return Ok(());
+        }
         let before = &self.machine.documents;
         let mut documents = before.clone();
         if let Err(problem) = documents.set(kind, name, value) {
@@ -167,23 +175,23 @@ impl StateContext<'_> {
             DocumentKind::Settings => Signal::Settings,
             DocumentKind::Tenant => Signal::Tenant { tenant: name.to_owned() },
             DocumentKind::Pause => {
-                let of = |documents: &Documents| documents.pauses.get(name).cloned().unwrap_or_default();
+                let of = |documents: &Documents| Box::new(documents.pauses.get(name).cloned().unwrap_or_default());
                 Signal::Pause { before: of(before), after: of(&documents) }
             }
-            DocumentKind::Template | DocumentKind::Token => return Ok(()),
-            DocumentKind::Schedule => Signal::Schedules,
+            DocumentKind::Template | DocumentKind::Schedule | DocumentKind::Token => return Ok(()),
         });
         self.documents = Some(documents);
         Ok(())
     }
 }
 
-/// What a tenant has alive.
+/// The number and size of a tenant's live tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) tasks: u64,
-    /// Payloads.
+    /// Total size of the tasks' payloads.
     pub(crate) bytes: u64,
+    pub(crate) label_bytes: u64,
 }
 
 impl Usage {
@@ -192,15 +200,21 @@ impl Usage {
         self.bytes += bytes;
     }
 
-    /// Counts a task of `bytes` that has come alive, or has ended.
-    pub(crate) fn count(usage: &mut BTreeMap<String, Self>, tenant: String, bytes: u64, live: bool) {
+    /// Adds a task to its tenant's usage if `live` is true, and subtracts it otherwise.
+    pub(crate) fn count(usage: &mut BTreeMap<String, Self>, tenant: &str, bytes: u64, label_bytes: u64, live: bool) {
         if live {
-            usage.entry(tenant).or_default().add(bytes);
-        } else if let Some(used) = usage.get_mut(&tenant) {
+            let used = match usage.get_mut(tenant) {
+                Some(used) => used,
+                None => usage.entry(tenant.to_owned()).or_default(),
+            };
+            used.add(bytes);
+            used.label_bytes += label_bytes;
+        } else if let Some(used) = usage.get_mut(tenant) {
             used.tasks -= 1;
             used.bytes -= bytes;
+            used.label_bytes -= label_bytes;
             if used.tasks == 0 {
-                usage.remove(&tenant);
+                usage.remove(tenant);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Draining nodes: their agents keep what they hold until a deadline, and get nothing new.
+//! Node draining. The agents of a draining node keep their tasks until a deadline but receive no new ones.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use codec::{Outcome, Refusal};
 
 use crate::Signal;
 use crate::cluster::membership::drain_state;
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::DURATION_MS_MAX;
 
-/// From this version on, a drain that is under way takes a new deadline.
+/// First machine version in which the deadline of a drain in progress can be changed.
 const NEW_DEADLINE_VERSION: u32 = 3;
 
 impl ApplyContext<'_> {
-    /// Takes a node's agents out of service: they keep what they hold until the deadline.
-    pub(crate) fn drain_node(&mut self, command: &DrainNode) -> Step<Outcome> {
+    /// Starts or stops draining a node. While it drains, its agents keep their current tasks until the deadline.
+    pub(crate) fn drain_node(&mut self, command: &DrainNode) -> ApplyResult<Outcome> {
         let Some(row) = self.state.member(&command.node_id).cloned() else {
             return refuse(Refusal::NotFound, "", format!("no node {}", command.node_id));
         };
@@ -30,7 +30,7 @@ impl ApplyContext<'_> {
         }
         if command.drain {
             self.state.set_drain(&command.node_id, DrainState::Draining, until, EventKind::NodeDraining);
-            self.idle_nodes.insert(command.node_id.clone());
+            self.agents.note_idle_node(&command.node_id);
         } else {
             self.state.set_drain(&command.node_id, DrainState::None, 0, EventKind::NodeResumed);
         }
@@ -42,8 +42,8 @@ impl ApplyContext<'_> {
         Ok(Outcome::accepted(self.state.revision))
     }
 
-    /// The drain's deadline has passed: what its agents still hold goes back.
-    pub(crate) fn expire_drain(&mut self, node_id: &str) -> Step<bool> {
+    /// Finishes a drain whose deadline has passed, requeuing the tasks that the node's agents still hold.
+    pub(crate) fn expire_drain(&mut self, node_id: &str) -> ApplyResult<bool> {
         let Some(row) = self.state.member(node_id) else { return Ok(false) };
         if drain_state(row) != DrainState::Draining || row.drain_until_cluster_us > self.state.cluster_us {
             return Ok(false);
@@ -55,13 +55,13 @@ impl ApplyContext<'_> {
         Ok(true)
     }
 
-    /// Draining nodes whose agents hold nothing any more are drained. Runs last in every command.
+    /// Marks draining nodes as drained once their agents hold no tasks. Runs at the end of every command.
     pub(crate) fn finish_drains(&mut self) {
-        for node_id in std::mem::take(&mut self.idle_nodes) {
+        while let Some(node_id) = self.agents.pop_idle_node() {
             if self.state.node_drain(&node_id) != DrainState::Draining {
                 continue;
             }
-            let idle = self.agents_of_node(&node_id).iter().all(|agent| self.held_by(agent).is_empty());
+            let idle = self.agents_of_node(&node_id).iter().all(|agent| self.agents.held_by(agent).is_empty());
             if idle {
                 self.state.set_drain(&node_id, DrainState::Drained, 0, EventKind::NodeDrained);
             }

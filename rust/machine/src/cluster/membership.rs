@@ -1,9 +1,9 @@
-//! Which nodes the cluster wants: the commands that change member rows.
+//! The commands that change cluster membership.
 //!
-//! A row says what is wanted, and its state whether Raft's configuration has followed. Nothing here
-//! changes that configuration: the leader's controller does, entry by entry, and settles the row.
-//! What only the leader can know (who is alive) it writes into the command before it is packed, so
-//! that every replica judges by the same knowledge.
+//! A member row describes the desired membership, and its state shows whether the Raft configuration has caught up. This module
+//! never changes the Raft configuration. The leader's controller does so, one entry at a time, and then marks the row as settled.
+//! Only the leader knows which nodes are alive, so it writes that into the command before appending it to the log. Every replica
+//! then decides from the same information.
 
 use codec::command::{
     AddMember, AdmitMember, ConflictPolicy, ConflictRule, FenceMember, RemoveMember, ReplaceMember, SettleMember, SwapVoter,
@@ -12,7 +12,7 @@ use codec::row::{ConflictKind, ConflictParty, ConflictRow, DrainState, EventKind
 use codec::{Outcome, Refusal};
 
 use crate::Signal;
-use crate::core::apply_context::{Step, refuse};
+use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits::{LEARNERS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, OBSERVERS_MAX, REPLACES_MAX, VOTERS_MAX};
 use crate::core::state_context::StateContext;
 use crate::tasks::attempts::cut;
@@ -28,10 +28,10 @@ pub(crate) fn drain_state(row: &MemberRow) -> DrainState {
 }
 
 const ADDRESS_BYTES_MAX: usize = 512;
-/// Conflicts of the cluster's own are shown to the default tenant.
+/// The tenant under which cluster-level conflicts, such as a fenced node, are recorded.
 const CLUSTER_TENANT: &str = "default";
 
-/// Whether the row counts for what the cluster wants to be.
+/// Returns whether the member is part of the desired membership, that is, it is not being removed.
 fn stays(row: &MemberRow) -> bool {
     row.state() != MemberState::Leaving
 }
@@ -44,7 +44,8 @@ impl StateContext<'_> {
         }
     }
 
-    /// A node that is no member (an agent may name any failure domain) is never drained.
+    /// Returns a node's drain state. An agent can report any string as its node id, so an id that is not a cluster member is
+    /// treated as not draining.
     pub(crate) fn node_drain(&self, node_id: &str) -> DrainState {
         self.member(node_id).map_or(DrainState::None, drain_state)
     }
@@ -56,7 +57,7 @@ impl StateContext<'_> {
         self.put_member(node_id, Some(row), kind);
     }
 
-    /// Edits a member's row (`None` deletes it), and says what happened to the node.
+    /// Updates a member's row, or deletes it if `row` is `None`, and emits an event of the given kind.
     pub(crate) fn put_member(&mut self, node_id: &str, row: Option<MemberRow>, kind: EventKind) {
         let row = row.map(|row| MemberRow { revision: self.revision, ..row });
         self.members.insert(node_id.to_owned(), row);
@@ -64,7 +65,7 @@ impl StateContext<'_> {
         self.signals.push(Signal::Members);
     }
 
-    /// Rows with this command's edits, in order of name.
+    /// Returns all member rows in name order, including changes made by the current command.
     fn member_rows(&self) -> Vec<(String, MemberRow)> {
         let stored = self.machine.members.iter().filter(|(id, _)| !self.members.contains_key(*id));
         let stored = stored.map(|(id, m)| (id.clone(), m.row.clone()));
@@ -74,20 +75,20 @@ impl StateContext<'_> {
         rows
     }
 
-    fn existing_member(&self, node_id: &str) -> Step<MemberRow> {
+    fn existing_member(&self, node_id: &str) -> ApplyResult<MemberRow> {
         match self.member(node_id) {
             Some(row) => Ok(row.clone()),
             None => refuse(Refusal::NotFound, "/node_id", format!("no node {node_id}")),
         }
     }
 
-    fn unchanged_member(row: &MemberRow) -> Step<Outcome> {
+    fn unchanged_member(row: &MemberRow) -> ApplyResult<Outcome> {
         Ok(Outcome { replayed: true, ..Outcome::accepted(row.revision) })
     }
 
-    /// Refused where the voters that are left without the member, and without those that leave
-    /// already, are not alive in their majority. Who votes says the configuration as it is now.
-    fn check_quorum(&self, node_id: &str, row: &MemberRow, alive: &[u64]) -> Step {
+    /// Rejects removing a voter unless a majority of the remaining voters is alive. The voters are taken from the current Raft
+    /// configuration, excluding members that are already leaving.
+    fn check_quorum(&self, node_id: &str, row: &MemberRow, alive: &[u64]) -> ApplyResult {
         let rows = self.member_rows();
         let leaving = rows.iter().filter(|(_, other)| !stays(other)).map(|(_, other)| other);
         let gone: Vec<u64> = leaving.chain([row]).flat_map(|m| m.replaces.iter().chain([&m.raft_id])).copied().collect();
@@ -108,7 +109,7 @@ impl StateContext<'_> {
         refuse(Refusal::WouldLoseQuorum, "/node_id", detail)
     }
 
-    fn check_role_limit(&self, node_id: &str, role: MemberRole) -> Step {
+    fn check_role_limit(&self, node_id: &str, role: MemberRole) -> ApplyResult {
         let same = |(id, row): &&(String, MemberRow)| id != node_id && stays(row) && row.role() == role;
         let count = self.member_rows().iter().filter(same).count();
         let max = match role {
@@ -122,7 +123,7 @@ impl StateContext<'_> {
         refuse(Refusal::LimitExceeded, "/role", format!("a cluster has at most {max} members with the role {}", role.name()))
     }
 
-    pub(crate) fn add_member(&mut self, command: &AddMember) -> Step<Outcome> {
+    pub(crate) fn add_member(&mut self, command: &AddMember) -> ApplyResult<Outcome> {
         let node_id = command.node_id.as_str();
         if node_id.is_empty() || node_id.len() > NAME_BYTES_MAX {
             return refuse(Refusal::Invalid, "/node_id", format!("must have 1 to {NAME_BYTES_MAX} bytes"));
@@ -148,8 +149,14 @@ impl StateContext<'_> {
         self.change_member(node_id, row, role, command)
     }
 
-    /// Another role or address for a member, or a replacement that is called off.
-    fn change_member(&mut self, node_id: &str, mut row: MemberRow, role: MemberRole, command: &AddMember) -> Step<Outcome> {
+    /// Changes the role or address of an existing member, or cancels its pending replacement.
+    fn change_member(
+        &mut self,
+        node_id: &str,
+        mut row: MemberRow,
+        role: MemberRole,
+        command: &AddMember,
+    ) -> ApplyResult<Outcome> {
         let (state, was) = (row.state(), row.role());
         if state == MemberState::Leaving {
             return refuse(Refusal::WrongState, "/node_id", format!("{node_id} is being removed: wait until it is gone"));
@@ -184,7 +191,7 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    pub(crate) fn remove_member(&mut self, command: &RemoveMember) -> Step<Outcome> {
+    pub(crate) fn remove_member(&mut self, command: &RemoveMember) -> ApplyResult<Outcome> {
         let node_id = command.node_id.as_str();
         let mut row = self.existing_member(node_id)?;
         if !stays(&row) {
@@ -196,7 +203,7 @@ impl StateContext<'_> {
         if command.alive.contains(&row.raft_id) {
             self.check_other_copies(node_id, row.raft_id)?;
         }
-        // A voter whose place it was about to take keeps it.
+        // The removed node may have been in the middle of replacing a voter. In that case, make the old node a voter again.
         for (id, mut other) in self.member_rows() {
             if id != node_id && row.replaces.contains(&other.raft_id) && other.role() == MemberRole::Learner {
                 other.role = MemberRole::Voter as i32;
@@ -204,7 +211,7 @@ impl StateContext<'_> {
             }
         }
         if row.raft_id == 0 {
-            // It was invited and never met: nothing else knows of it.
+            // The node was added but never connected, so it is not in the Raft configuration and its row can simply be deleted.
             self.put_member(node_id, None, EventKind::NodeRemoved);
         } else {
             row.state = MemberState::Leaving as i32;
@@ -213,7 +220,7 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    pub(crate) fn replace_member(&mut self, command: &ReplaceMember) -> Step<Outcome> {
+    pub(crate) fn replace_member(&mut self, command: &ReplaceMember) -> ApplyResult<Outcome> {
         let node_id = command.node_id.as_str();
         let mut row = self.existing_member(node_id)?;
         check_address(&command.address)?;
@@ -228,7 +235,7 @@ impl StateContext<'_> {
                 }
                 row.state = MemberState::Replacing as i32;
             }
-            // Asked for already, or never met.
+            // The replacement was already requested, or the node has never connected.
             _ if command.address.is_empty() || command.address == row.address => return Self::unchanged_member(&row),
             _ => {}
         }
@@ -239,7 +246,7 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    pub(crate) fn admit_member(&mut self, command: &AdmitMember) -> Step<Outcome> {
+    pub(crate) fn admit_member(&mut self, command: &AdmitMember) -> ApplyResult<Outcome> {
         let mut row = self.existing_member(&command.node_id)?;
         let raft_id = command.raft_id;
         let known = |row: &MemberRow| row.raft_id == raft_id || row.replaces.contains(&raft_id);
@@ -263,7 +270,7 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    pub(crate) fn settle_member(&mut self, command: &SettleMember) -> Step<Outcome> {
+    pub(crate) fn settle_member(&mut self, command: &SettleMember) -> ApplyResult<Outcome> {
         let mut row = self.existing_member(&command.node_id)?;
         if (row.raft_id, row.state, row.role) != (command.raft_id, command.state, command.role) {
             return refuse(Refusal::WrongState, "/node_id", format!("{} waits for something else by now", command.node_id));
@@ -280,7 +287,7 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    pub(crate) fn swap_voter(&mut self, command: &SwapVoter) -> Step<Outcome> {
+    pub(crate) fn swap_voter(&mut self, command: &SwapVoter) -> ApplyResult<Outcome> {
         let mut learner = self.existing_member(&command.learner)?;
         let mut voter = self.existing_member(&command.voter)?;
         let fits = |row: &MemberRow, role| row.state() == MemberState::Active && row.role() == role;
@@ -298,8 +305,8 @@ impl StateContext<'_> {
         Ok(Outcome::accepted(self.revision))
     }
 
-    /// A replica differs from the others: that is a conflict, which the majority has won.
-    pub(crate) fn fence_member(&mut self, command: &FenceMember) -> Step<Outcome> {
+    /// Fences a node whose state differs from the majority's and records a conflict. An empty reason lifts the fence.
+    pub(crate) fn fence_member(&mut self, command: &FenceMember) -> ApplyResult<Outcome> {
         let row = self.existing_member(&command.node_id)?;
         let fenced = !command.reason.is_empty();
         if row.fenced == fenced {
@@ -325,8 +332,8 @@ impl StateContext<'_> {
     }
 }
 
-/// Empty, or host:port. Names are looked up where they are dialed.
-fn check_address(address: &str) -> Step {
+/// Accepts an empty address or `host:port`. Host names are resolved later, when a node connects.
+fn check_address(address: &str) -> ApplyResult {
     let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).and_then(|(_, port)| port.parse::<u16>().ok());
     if address.is_empty() || (address.len() <= ADDRESS_BYTES_MAX && port.is_some_and(|port| port != 0)) {
         return Ok(());

@@ -1,8 +1,8 @@
-//! What operators have a say in: members of the cluster, documents with settings, pauses and tenants, schedules, and the audit of
-//! all that.
+//! State that operators manage: cluster members, settings, pauses, tenants, schedules and the audit log.
 
 mod audit;
 pub(crate) mod document;
 mod drain;
 pub(crate) mod membership;
 mod schedule;
+pub(crate) mod shares;

@@ -1,5 +1,5 @@
-//! Firing a schedule. The leader's edge knows calendars; here a due time fires only if it is the next one, so that two
-//! leaders that propose the same one submit one task.
+//! Fires schedules. The leader's server computes the due times. The state machine accepts only a schedule's next due time, so if
+//! two leaders propose the same one, only one task is submitted.
 
 use codec::command::{Cancel, DependencyFailure, FireSchedule, Overlap, Submit};
 use codec::document::DocumentKind;
@@ -7,13 +7,13 @@ use codec::row::DocumentRow;
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::OVERLAP_GRACE_MS;
 use crate::core::version::SCHEDULE_ERROR_VERSION;
 
 impl ApplyContext<'_> {
-    /// Submits the schedule's task and moves its next due time; a submit that is refused leaves both as they are.
-    pub(crate) fn fire_schedule(&mut self, command: &FireSchedule) -> Step<Outcome> {
+    /// Submits the schedule's task and advances its next due time. If the submission is rejected, the due time does not change.
+    pub(crate) fn fire_schedule(&mut self, command: &FireSchedule) -> ApplyResult<Outcome> {
         let (_, row_key, found) = self.state.find_document(DocumentKind::Schedule as i32, &command.tenant, &command.name)?;
         let due = |row: &DocumentRow| row.revision == command.revision && row.next_wall_us == command.due_wall_us;
         let Some(row) = found.filter(due) else {
@@ -27,7 +27,8 @@ impl ApplyContext<'_> {
         if self.machine.meta().machine_version >= SCHEDULE_ERROR_VERSION {
             row.last_error.clone_from(&command.error);
             if (1..command.due_wall_us).contains(&command.next_wall_us) {
-                // The clock that this due time was found by was ahead, and is right again: the time has not come.
+                // The next due time is earlier than this one, which means that the clock had jumped ahead and has been corrected.
+                // This due time was never really reached, so do not record it as the last run.
                 row.last_wall_us = last_wall_us;
             }
         }
@@ -51,7 +52,7 @@ impl ApplyContext<'_> {
     }
 }
 
-/// The submit, begun when `last` has ended, however it ends: what waits for nothing else waits for it.
+/// Returns a copy of `submit` whose tasks without dependencies wait for `last` to end, whether or not it succeeds.
 fn after(submit: &Submit, last: TaskId) -> Submit {
     let mut submit = submit.clone();
     for task in submit.tasks.iter_mut().filter(|task| task.join.is_none() && task.dependencies.is_empty()) {

@@ -1,74 +1,90 @@
-//! What entries change, gathered until it is written.
+//! Collects the changes made by log entries until they are written to the store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use codec::Outcome;
-use codec::row::{Cf, Change, index};
+use codec::row::index::Listing;
+use codec::row::{Cf, Change, Encoder};
+use codec::{Outcome, TaskId};
 
 use crate::Signal;
-use crate::core::view::Pending;
+use crate::core::effects::Buffers;
+use crate::core::event_rows::OpenEventRow;
+use crate::core::groups::GroupEdits;
+use crate::core::limits::EFFORT_PORTION;
+use crate::core::pending::Pending;
 
-/// What one entry came to by itself.
+/// The result of applying a single log entry.
 #[derive(Debug, Default)]
 pub struct Applied {
-    /// One for each command, in order.
+    /// One outcome for each command in the entry, in order.
     pub outcomes: Vec<Outcome>,
-    /// To be written in one batch: by column family, then key; the meta row is among them.
+    /// The rows to write atomically, including the meta row, sorted by column family and key.
     pub changes: Vec<Change>,
     pub signals: Vec<Signal>,
 }
 
-/// Entries that are applied together: each sees the changes of those before it, and a row that
-/// several of them change is written once.
-#[derive(Debug, Default)]
+/// The accumulated changes of log entries that are applied together. Each entry sees the changes of earlier ones, and a row that
+/// several entries change is written only once.
+#[derive(Default)]
 pub struct Batch {
     pub(super) pending: Pending,
-    /// Index rows for lists, which no command reads: in the order of their changes.
-    lists: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// Sequences that the entry that is being applied has answered, by session.
+    /// The events, index groups and agent rows that are written when the current log entry ends.
+    pub(super) events: OpenEventRow,
+    pub(super) groups: GroupEdits,
+    pub(super) changed_agents: BTreeSet<Arc<str>>,
+    /// The ranges of ids in which the current log entry has ended a task. See [`codec::row::index::live_range`].
+    pub(super) thinned_ranges: Vec<TaskId>,
+    /// The sequence numbers of the commands that the current log entry has applied, grouped by the session that sent them.
     pub(super) sessions: BTreeMap<u64, Vec<u64>>,
     pub(super) signals: Vec<Signal>,
-    /// Without entries, for their memory.
-    spare: (Vec<Change>, Vec<Signal>),
+    /// The estimated memory and time used by all commands in the batch (see [`crate::core::effort`]). `entry_effort` is the same
+    /// estimate for the current log entry only.
+    effort: usize,
+    pub(super) entry_effort: usize,
+    /// Empty containers that are kept so that the next command can reuse their allocations.
+    pub(super) spare: Buffers,
+    pub(super) encoder: Encoder,
+}
+
+impl std::fmt::Debug for Batch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Batch").field("pending", &self.pending).finish_non_exhaustive()
+    }
 }
 
 impl Batch {
-    /// Empty lists for the next command: they are as long as those before needed.
-    pub(super) fn take_buffers(&mut self) -> (Vec<Change>, Vec<Signal>) {
-        std::mem::take(&mut self.spare)
+    /// Returns true if the batch is large enough that it should be written before another entry is applied.
+    pub fn is_full(&self) -> bool {
+        self.effort >= EFFORT_PORTION
     }
 
-    /// A command's changes and signals.
-    pub(super) fn take(&mut self, mut changes: Vec<Change>, mut signals: Vec<Signal>) {
-        for Change { cf, key, value } in changes.drain(..) {
+    /// Moves a command's row changes and signals into the batch, and adds its estimated memory use (`effort`).
+    pub(super) fn take(&mut self, buffers: &mut Buffers, effort: usize) {
+        self.effort += effort;
+        self.entry_effort += effort;
+        for Change { cf, key, value } in buffers.changes.drain(..) {
             self.set(cf, key, value);
         }
-        self.signals.append(&mut signals);
-        self.spare = (changes, signals);
+        self.signals.append(&mut buffers.signals);
     }
 
     pub(super) fn set(&mut self, cf: Cf, key: Vec<u8>, value: Option<Vec<u8>>) {
-        if cf == Cf::Index && index::is_for_lists(&key) {
-            self.lists.push((key, value));
-        } else {
-            self.pending[cf as usize].insert(key, value);
-        }
+        self.pending.set(cf, key, value);
     }
 
-    /// By column family, then key.
-    pub(super) fn into_changes(mut self) -> (Vec<Change>, Vec<Signal>) {
-        let mut changes = Vec::with_capacity(self.pending.iter().map(BTreeMap::len).sum::<usize>() + self.lists.len());
-        let change = |cf| move |(key, value)| Change { cf, key, value };
-        for (cf, rows) in Cf::ALL.into_iter().zip(self.pending) {
-            let begin = changes.len();
-            changes.extend(rows.into_iter().map(change(cf)));
-            if cf == Cf::Index {
-                // The last change of a key counts: it comes first here, and the others go.
-                changes.extend(std::mem::take(&mut self.lists).into_iter().rev().map(change(cf)));
-                changes[begin..].sort_by(|a, b| a.key.cmp(&b.key));
-                changes.dedup_by(|next, first| next.cf == first.cf && next.key == first.key);
-            }
-        }
-        (changes, self.signals)
+    /// Adds or removes an index key that has a row of its own.
+    pub(super) fn set_index(&mut self, key: Vec<u8>, present: bool) {
+        self.set(Cf::Index, key, present.then(Vec::new));
+    }
+
+    /// Adds or removes a task in an index that can have groups.
+    pub(super) fn list(&mut self, is_grouped: bool, listing: Listing<'_>, id: TaskId, present: bool) {
+        if is_grouped { self.groups.set(listing, id, present) } else { self.set_index(listing.key(id), present) }
+    }
+
+    /// Returns the batch's changes, sorted by column family and key, together with its signals.
+    pub(super) fn into_changes(self) -> (Vec<Change>, Vec<Signal>) {
+        (self.pending.into_changes(), self.signals)
     }
 }

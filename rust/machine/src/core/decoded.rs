@@ -1,19 +1,19 @@
-//! Rows of live tasks as the commands that changed them last have left them: a task that goes from hand to hand is not decoded
-//! again for each.
+//! A cache of the decoded rows of recently changed live tasks, so that consecutive commands need not decode a task again.
 //!
-//! What always holds: a row here is what the task's encoded row says. A command takes it out; if the command is refused it is
-//! lost, and decoded again.
+//! A cached row always equals the task's encoded row. A command removes the row from the cache while working on it. If the
+//! command is rejected, the row is dropped and is decoded again when next needed.
 
 use std::cell::{Ref, RefCell};
+use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Deref;
 
 use codec::TaskId;
 use codec::row::{self, TaskRow};
 
-use crate::core::apply_context::TaskEdit;
+use crate::core::task_edits::TaskEdit;
 
-/// A task's row for reading.
+/// A read-only task row, either borrowed from the cache or freshly decoded.
 #[derive(Debug)]
 pub enum RowRef<'a> {
     Kept(Ref<'a, TaskRow>),
@@ -31,18 +31,47 @@ impl Deref for RowRef<'_> {
     }
 }
 
-/// Rows at a time, each at a place that follows from its id: about 2 KiB each.
-const ROWS_MAX: usize = 256;
+/// Limit on the estimated memory of the cached rows. It holds a backlog of about 8,000 small tasks.
+const BYTES_MAX: usize = 16 << 20;
+/// Limit on the number of slots, including those whose rows have been taken.
+const SLOTS_MAX: usize = 32_768;
 
-type Slot = Option<(TaskId, Box<TaskEdit>)>;
+/// Identifies the slot of a task's cached row. The default identifies none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Ticket(u64);
 
-pub(super) struct Decoded(RefCell<Vec<Slot>>);
-
-impl Default for Decoded {
-    fn default() -> Self {
-        Self(RefCell::new(std::iter::repeat_with(|| None).take(ROWS_MAX).collect()))
+/// The cache is not part of the replicated state, so tickets never make two tasks differ.
+impl PartialEq for Ticket {
+    fn eq(&self, _: &Self) -> bool {
+        true
     }
 }
+
+impl Eq for Ticket {}
+
+struct Slot {
+    id: TaskId,
+    edit: Box<TaskEdit>,
+    bytes: usize,
+}
+
+/// The slots in the order in which they were filled.
+#[derive(Default)]
+struct Slots {
+    slots: VecDeque<Option<Slot>>,
+    /// Number of slots that have been removed from the front.
+    removed: u64,
+    bytes: usize,
+}
+
+impl Slots {
+    fn position(&self, ticket: Ticket) -> Option<usize> {
+        usize::try_from(ticket.0.checked_sub(self.removed + 1)?).ok()
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Decoded(RefCell<Slots>);
 
 impl fmt::Debug for Decoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -50,34 +79,38 @@ impl fmt::Debug for Decoded {
     }
 }
 
-fn place_of(id: TaskId) -> usize {
-    // The end of an id is random.
-    usize::from(u16::from_be_bytes([id.0[14], id.0[15]])) % ROWS_MAX
-}
-
 impl Decoded {
-    pub(super) fn take(&self, id: TaskId) -> Option<Box<TaskEdit>> {
-        self.0.borrow_mut()[place_of(id)].take_if(|(held, _)| *held == id).map(|(_, edit)| edit)
+    pub(super) fn take(&self, ticket: Ticket) -> Option<Box<TaskEdit>> {
+        let mut cache = self.0.borrow_mut();
+        let at = cache.position(ticket)?;
+        let slot = cache.slots.get_mut(at)?.take()?;
+        cache.bytes -= slot.bytes;
+        Some(slot.edit)
     }
 
-    /// The row, if it is here.
-    pub(super) fn get(&self, id: TaskId) -> Option<Ref<'_, TaskRow>> {
-        let held = Ref::filter_map(self.0.borrow(), |places| {
-            places[place_of(id)].as_ref().filter(|(held, _)| *held == id).map(|(_, edit)| &edit.row)
-        });
-        held.ok()
+    /// Returns a task's row if it is still cached.
+    pub(super) fn get(&self, ticket: Ticket) -> Option<Ref<'_, TaskRow>> {
+        Ref::filter_map(self.0.borrow(), |cache| Some(&cache.slots.get(cache.position(ticket)?)?.as_ref()?.edit.row)).ok()
     }
 
-    /// Keeps a row in the place of another.
-    pub(super) fn put(&mut self, id: TaskId, edit: Box<TaskEdit>) {
-        self.0.get_mut()[place_of(id)] = Some((id, edit));
+    /// Caches a row whose encoded form has `encoded_bytes`, and evicts the oldest rows if the cache is full.
+    pub(super) fn put(&mut self, id: TaskId, edit: Box<TaskEdit>, encoded_bytes: usize) -> Ticket {
+        let (cache, bytes) = (self.0.get_mut(), 1_536 + 3 * encoded_bytes);
+        cache.slots.push_back(Some(Slot { id, edit, bytes }));
+        cache.bytes += bytes;
+        let ticket = Ticket(cache.removed + cache.slots.len() as u64);
+        while cache.bytes > BYTES_MAX || cache.slots.len() > SLOTS_MAX || matches!(cache.slots.front(), Some(None)) {
+            cache.bytes -= cache.slots.pop_front().flatten().map_or(0, |slot| slot.bytes);
+            cache.removed += 1;
+        }
+        ticket
     }
 
-    /// Whether each row is what is stored, as given by `value_of`.
+    /// Returns whether every cached row matches the encoded row that `value_of` returns for it.
     pub(super) fn is_true<'a>(&self, value_of: impl Fn(TaskId) -> Option<&'a [u8]>) -> bool {
-        self.0.borrow().iter().flatten().all(|(id, edit)| {
-            let stored = value_of(*id).and_then(|value| row::decode(value).ok());
-            stored.as_ref() == Some(&edit.row)
+        self.0.borrow().slots.iter().flatten().all(|slot| {
+            let stored = value_of(slot.id).and_then(|value| row::decode(value).ok());
+            stored.as_ref() == Some(&slot.edit.row)
         })
     }
 }

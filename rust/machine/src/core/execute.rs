@@ -1,13 +1,14 @@
-//! From a command's body to what carries it out, and what follows every command.
+//! Dispatches a command to its handler, then runs the follow-up work that all commands share.
 
 use codec::Outcome;
 use codec::command::Body;
 
-use crate::core::apply_context::{ApplyContext, Step};
-use crate::core::effects::Effects;
+use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::core::effort::may_be_refused;
 
-/// Carries out one command on the side.
-pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outcome, Effects)> {
+/// Executes one command and returns its outcome. Its changes are left in `context`.
+pub(super) fn execute(context: &mut ApplyContext<'_>, body: &Body) -> ApplyResult<Outcome> {
+    context.effort.may_refuse = may_be_refused(body);
     let outcome = match body {
         Body::Submit(c) => context.submit(c),
         Body::Cancel(c) => context.cancel(c),
@@ -16,7 +17,7 @@ pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outco
         Body::RegisterAgent(c) => context.register_agent(c),
         Body::LeaveAgent(c) => context.leave_agent(c),
         Body::DrainAgent(c) => context.drain_agent(c),
-        Body::ResetAgent(c) => context.reset_agent(c),
+        Body::ResetAgent(c) => context.agents.reset(&mut context.state, c),
         Body::Start(c) => context.start(c),
         Body::Progress(c) => context.progress(c),
         Body::Complete(c) => context.complete(c),
@@ -70,10 +71,17 @@ pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outco
         Body::SkipTime(c) => Ok(context.state.skip_time(c)),
         Body::BeginBlob(c) => context.state.begin_blob(c),
         Body::ReportBlob(c) => context.state.report_blob(c),
+        Body::SignalTask(c) => context.signal_task(c),
+        Body::Fork(c) => context.fork(c),
+        Body::DeleteBlob(c) => context.state.delete_unused_blob(c),
         Body::RaiseVersion(c) => context.state.raise_version(c),
         Body::OpenSession(_) | Body::HashCheck(_) | Body::ClockAdvance(_) => Ok(Outcome::accepted(context.state.revision)),
     }?;
-    // What was taken from an agent may have ended by it.
+    context.check_effort()?;
+    if std::mem::take(&mut context.effort.may_refuse) {
+        context.check_label_share()?;
+    }
+    // Tasks that were taken from an agent may have ended as a result, which affects their dependents and parents.
     context.cascade()?;
     context.start_prefetched()?;
     context.admit()?;
@@ -81,5 +89,5 @@ pub(super) fn execute(mut context: ApplyContext<'_>, body: &Body) -> Step<(Outco
     context.assign_directly()?;
     context.finish_drains();
     context.count_references(Some(body))?;
-    Ok((outcome, context.finish()?))
+    Ok(outcome)
 }

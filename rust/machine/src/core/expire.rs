@@ -1,21 +1,23 @@
-//! What becomes due by itself: the leader proposes it, and each item is checked again here.
+//! Handles expired timers. The leader proposes the items that are due, and each one is checked again here.
 
 use codec::command::{Expire, ExpireReason, ExpiredShared, ExpiredTask};
 use codec::row::{
-    AdmissionBacklogRow, BlobRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, QuotaRow, SharedKind, SignalRow,
-    Status, TaskError,
+    AdmissionBacklogRow, BlobRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, PendingCancelRow, QuotaRow,
+    SharedKind, SignalRow, Status, TaskError,
 };
 use codec::{Outcome, TaskId};
 
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::timers::Timers;
 
 impl ApplyContext<'_> {
-    /// Each item stands alone: one that is not due, or of another epoch, is passed over.
-    pub(super) fn expire(&mut self, command: &Expire) -> Step<Outcome> {
+    /// Handles each expired timer in the command independently. A timer is skipped if it is not due or belongs to an earlier
+    /// attempt. Timers are also skipped once the log entry has reached its work limit. Those remain due, so the leader proposes
+    /// them again.
+    pub(super) fn expire(&mut self, command: &Expire) -> ApplyResult<Outcome> {
         let mut passed_over = 0;
         for item in &command.tasks {
-            passed_over += usize::from(!self.expire_task(item)?);
+            passed_over += usize::from(self.has_had_its_portion() || !self.expire_task(item)?);
         }
         for item in &command.agents {
             passed_over += usize::from(!self.expire_agent(&item.agent_id, item.agent_epoch)?);
@@ -24,16 +26,16 @@ impl ApplyContext<'_> {
             passed_over += usize::from(!self.expire_drain(node_id)?);
         }
         for item in &command.shared {
-            passed_over += usize::from(!self.expire_entity(item)?);
+            passed_over += usize::from(self.has_had_its_portion() || !self.expire_entity(item)?);
         }
         self.cascade()?;
         let detail = if passed_over > 0 { format!("{passed_over} items were not due") } else { String::new() };
         Ok(Outcome { detail, ..Outcome::accepted(self.state.revision) })
     }
 
-    /// An entity's time has come: false, and nothing changed, when it has not. It is not due any more afterwards, unless the next
-    /// command is to go on with it.
-    fn expire_entity(&mut self, item: &ExpiredShared) -> Step<bool> {
+    /// Handles the timer of a lease, lock, quota or similar row. Returns false, and changes nothing, if the timer is not due.
+    /// Afterwards the timer is still due only if there is work left for the next command.
+    fn expire_entity(&mut self, item: &ExpiredShared) -> ApplyResult<bool> {
         let Some(kind) = u8::try_from(item.kind).ok().and_then(SharedKind::from_number) else { return Ok(false) };
         let (state, name) = (&mut self.state, &item.name);
         match kind {
@@ -49,12 +51,13 @@ impl ApplyContext<'_> {
             }
             SharedKind::AdmissionBacklog if state.is_due::<AdmissionBacklogRow>(name) => self.resume_backlog(name),
             SharedKind::Dependents if state.is_due::<DependentsRow>(name) => self.resume_notifying(name)?,
+            SharedKind::PendingCancel if state.is_due::<PendingCancelRow>(name) => self.resume_cancel(name)?,
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    fn expire_task(&mut self, item: &ExpiredTask) -> Step<bool> {
+    fn expire_task(&mut self, item: &ExpiredTask) -> ApplyResult<bool> {
         let Ok(id) = TaskId::from_slice(&item.task_id) else { return Ok(false) };
         let Ok(reason) = ExpireReason::try_from(item.reason) else { return Ok(false) };
         if !self.machine.tasks.contains_key(&id) {
@@ -75,19 +78,24 @@ impl ApplyContext<'_> {
             ExpireReason::Deadline => self.miss_deadline(id)?,
             ExpireReason::CancelGrace => self.cancel_now(id, "grace_over")?,
             ExpireReason::Input if self.has_answered_enough() => return Ok(false),
-            ExpireReason::Input => self.expire_question(id)?,
+            ExpireReason::Input => self.expire_questions(id)?,
             ExpireReason::Isolation => self.end_isolation(id)?,
         }
         Ok(true)
     }
 
-    fn miss_deadline(&mut self, id: TaskId) -> Step {
+    fn miss_deadline(&mut self, id: TaskId) -> ApplyResult {
         self.record_missed_deadline(id)?;
-        self.fail_for_time(id, error("deadline_exceeded", "queue_ms, total_ms or the deadline has passed", false))
+        let message = self.state.reworded(
+            "queue_ms, total_ms or the deadline has passed",
+            "the task passed its deadline, its queue timeout or its total timeout. Allow it more time, or check that an \
+             agent is free to run it",
+        );
+        self.fail_for_time(id, error("deadline_exceeded", message, false))
     }
 
-    /// A task has no time left: it fails with all that belongs to it, whatever it does now.
-    pub(crate) fn fail_for_time(&mut self, id: TaskId, error: TaskError) -> Step {
+    /// Fails a task that has run out of time, regardless of its status, and cancels its children.
+    pub(crate) fn fail_for_time(&mut self, id: TaskId, error: TaskError) -> ApplyResult {
         self.end_attempt(id, None, None, true)?;
         let code = error.code.clone();
         let row = self.task(id)?;

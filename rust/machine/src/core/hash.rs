@@ -1,15 +1,15 @@
-//! The state hash: the sum modulo 2¹²⁸ of one hash per replicated row (invariants.md: equal-state-hash).
+//! The state hash, which is the sum modulo 2¹²⁸ of the hashes of all replicated rows (invariants.md: equal-state-hash).
 //!
-//! A sum does not depend on the order of rows, and a change costs one subtraction and one addition.
+//! A sum does not depend on the order of the rows, and updating it for a changed row takes one subtraction and one addition.
 
 use codec::row::{Cf, row_hash};
 
-/// The sum over all rows of hashed column families.
+/// The sum of the hashes of all rows in the hashed column families.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HashSum(u128);
 
 impl HashSum {
-    /// From the 16 big-endian bytes of a meta row; anything else is the empty sum.
+    /// Parses the 16 big-endian bytes stored in the meta row. Input of any other length gives a sum of zero.
     pub fn from_bytes(bytes: &[u8]) -> Self {
         Self(<[u8; 16]>::try_from(bytes).map(u128::from_be_bytes).unwrap_or(0))
     }
@@ -18,7 +18,7 @@ impl HashSum {
         self.0.to_be_bytes()
     }
 
-    /// Counts one row in. Rows of families that are not hashed change nothing.
+    /// Adds a row to the sum, unless its column family is not hashed.
     pub fn add_row(&mut self, cf: Cf, key: &[u8], value: &[u8]) {
         if cf.hashed() {
             self.add(row_hash(cf, key, value));
@@ -33,7 +33,7 @@ impl HashSum {
         self.0 = self.0.wrapping_sub(hash);
     }
 
-    /// Takes over all that was added to and removed from an empty sum.
+    /// Applies the additions and removals that were accumulated in `other`, which must have started at zero.
     pub fn merge(&mut self, other: Self) {
         self.add(other.0);
     }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_forgets_the_order_and_takes_back_what_it_added() {
+    fn sum_is_order_independent_and_reversible() {
         let rows: [(&[u8], &[u8]); 3] = [(b"a", b"1"), (b"b", b"2"), (b"c", &[7; 3_000])];
         let mut forward = HashSum::default();
         rows.iter().for_each(|(k, v)| forward.add_row(Cf::Key, k, v));
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn families_that_are_derived_do_not_count() {
+    fn derived_column_families_are_not_hashed() {
         let mut sum = HashSum::default();
         sum.add_row(Cf::Index, b"k", b"v");
         sum.add_row(Cf::Meta, b"", b"v");

@@ -1,15 +1,20 @@
-//! Idempotency keys: a request that comes again under its key gets the answer that it got first, until retention forgets the key.
+//! Idempotency keys. A request retried with the same key gets its original outcome, until retention deletes the key.
 
 use codec::row::{self, Cf, IdempotencyRow, key};
 use codec::{Outcome, Refusal};
 
-use crate::core::apply_context::{Step, refuse};
+use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits;
 use crate::core::state_context::StateContext;
 
 impl StateContext<'_> {
-    /// What the same request came to before, if it had a key.
-    pub(crate) fn replay_of_key(&mut self, tenant: &str, idempotency_key: &str, body_hash: &[u8]) -> Step<Option<Outcome>> {
+    /// Returns the outcome of an earlier request with this idempotency key. Rejects the command if the bodies differ.
+    pub(crate) fn replay_of_key(
+        &mut self,
+        tenant: &str,
+        idempotency_key: &str,
+        body_hash: &[u8],
+    ) -> ApplyResult<Option<Outcome>> {
         if idempotency_key.is_empty() {
             return Ok(None);
         }

@@ -1,15 +1,19 @@
-//! What must hold after every command. A command that would break one of these is refused everywhere
-//! with `internal_invariant` and changes nothing (invariants.md: refuse-invariant-breach).
+//! The invariants that are checked after every command. A command that would break one is rejected on every node with
+//! `internal_invariant` and changes nothing (invariants.md: refuse-invariant-breach).
 
 use codec::TaskId;
 use codec::row::Status;
 
-use crate::core::apply_context::{AgentEdit, Step, TaskEdit, broken};
+use crate::core::agent_edits::AgentEdit;
+use crate::core::apply_context::{ApplyResult, broken};
+use crate::core::forgotten::ForgottenTask;
 use crate::core::machine::Machine;
 use crate::core::state_context::Counters;
+use crate::core::task_edits::TaskEdit;
 use crate::tasks::task::status_of;
 
-/// The arrows (invariants.md: status-transitions). A new task (`from` is `None`) may enter any state without an agent.
+/// Returns whether a status transition is allowed (invariants.md: status-transitions). `from` is `None` for a new task, which may
+/// start in any status that has no agent.
 pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
     use Status::*;
     match from {
@@ -24,28 +28,27 @@ pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
         Some(Running) => {
             matches!(to, Ready | Delayed | Parked | Waiting | InputRequired | Completed | Failed | Cancelling | Cancelled)
         }
-        Some(Cancelling) => matches!(to, Completed | Failed | Cancelled),
+        // A task goes from `Cancelling` to `Ready` only if it was cancelled just as it was being suspended. Its function has not
+        // seen the cancellation, so the task is queued once more to let the function clean up.
+        Some(Cancelling) => matches!(to, Ready | Completed | Failed | Cancelled),
         Some(Parked) => matches!(to, Ready | Failed | Cancelled),
         Some(InputRequired) => matches!(to, Ready | Failed | Cancelled),
-        // By a retry alone.
+        // An ended task changes status only when it is retried.
         Some(Failed | Cancelled) => matches!(to, Blocked | Delayed | Waiting | Ready),
         Some(Completed | Skipped) => matches!(to, Blocked | Delayed | Ready),
     }
 }
 
-/// Epochs grow; a task is held exactly by the agent that it names.
-pub(super) fn check_task(id: TaskId, edit: &TaskEdit) -> Step {
+/// Checks that a task's epoch never decreases and that its agent and end time are consistent with its status.
+pub(super) fn check_task(id: TaskId, edit: &TaskEdit) -> ApplyResult {
     let (row, status) = (&edit.row, status_of(&edit.row));
     if let Some(before) = &edit.before {
         if row.epoch < before.epoch {
             return broken(format!("task {id}: epoch {} after {}", row.epoch, before.epoch));
         }
-        let new_holder = status.held() && (row.assigned_agent_id != before.agent || !before.status.held());
+        let new_holder = status.held() && (row.assigned_agent_id != before.agent() || !before.status.held());
         if new_holder && row.epoch == before.epoch {
             return broken(format!("task {id}: a new holder under the old epoch {}", row.epoch));
-        }
-        if edit.forgotten && !before.status.ended() {
-            return broken(format!("task {id}: forgotten while {}", before.status.name()));
         }
     }
     if status.held() == row.assigned_agent_id.is_empty() && status != Status::Completed {
@@ -60,8 +63,13 @@ pub(super) fn check_task(id: TaskId, edit: &TaskEdit) -> Step {
     Ok(())
 }
 
-/// No capacity below zero (checked when it is given back) or above the total.
-pub(super) fn check_agent(id: &str, edit: &AgentEdit) -> Step {
+/// Checks that only an ended task is deleted.
+pub(super) fn check_forgotten(task: &ForgottenTask) -> ApplyResult {
+    if task.status.ended() { Ok(()) } else { broken(format!("task {}: forgotten while {}", task.id, task.status.name())) }
+}
+
+/// Checks that an agent's resource usage does not exceed its capacity. Underflow is checked when resources are released.
+pub(super) fn check_agent(id: &str, edit: &AgentEdit) -> ApplyResult {
     let over = edit.row.resources.iter().zip(&edit.used).find(|(total, used)| **used > total.amount);
     match over {
         Some((total, used)) => broken(format!("agent {id}: {used} of {} {} taken", total.amount, total.name)),
@@ -70,8 +78,8 @@ pub(super) fn check_agent(id: &str, edit: &AgentEdit) -> Step {
     }
 }
 
-/// Σ statuses = submitted − forgotten, and none below zero.
-pub(super) fn check_counts(machine: &Machine, counters: &Counters) -> Step {
+/// Checks that no per-status task count is negative, and that the counts add up to submitted minus deleted tasks.
+pub(super) fn check_counts(machine: &Machine, counters: &Counters) -> ApplyResult {
     let mut sum = 0u64;
     for (status, (now, change)) in Status::ALL.iter().zip(machine.meta().tasks_by_status.iter().zip(counters.by_status)) {
         let Some(after) = now.checked_add_signed(change) else {

@@ -1,186 +1,243 @@
-//! Bounds of the replicated state. They are the same on every node, because apply depends on them.
+//! Limits of the replicated state. They must be the same on every node, because the result of a command depends on them.
 
-/// Tasks that have not ended, whatever the settings allow. More are refused with `LimitExceeded`.
+/// The whole cluster may hold this many times as many schedules, templates, quotas, budgets, leases, locks, signals and
+/// negotiations as one tenant may by default. The per-tenant defaults are in [`codec::document::Shares`].
+pub const SHARES_IN_CLUSTER: u64 = 4;
+/// The cluster can exceed each of its limits by one tenth. This reserve is available only to small tenants, which use at most one
+/// hundredth of the limit (`SMALL_TENANT_DIVISOR`).
+pub const RESERVE_DIVISOR: u64 = 10;
+pub const SMALL_TENANT_DIVISOR: u64 = 100;
+/// Estimated memory, in bytes, that applying one log entry may use before work that can wait is left to the next entry. See
+/// `core::effort`.
+pub const EFFORT_PORTION: usize = 64 << 20;
+/// Maximum estimated memory, in bytes, for applying one request. Larger requests are rejected with `TooLarge`.
+pub const EFFORT_MAX: usize = 384 << 20;
+/// Once a log entry has used this much estimated memory, it accepts only small requests. Further requests that need more than
+/// `LIGHT_EFFORT_MAX` bytes are rejected with `TooMany`.
+pub const ENTRY_EFFORT_MAX: usize = 128 << 20;
+pub const LIGHT_EFFORT_MAX: usize = 2 << 20;
+/// Maximum bytes of labels inherited by the children that one command creates. `FAMILY_LABEL_BYTES_MAX` is the limit for all
+/// children of one task. Exceeding either is rejected with `TooLarge`.
+pub const INHERITED_LABEL_BYTES_MAX: u64 = 8 << 20;
+pub const FAMILY_LABEL_BYTES_MAX: u64 = 64 << 20;
+/// Hard cap on the number of tasks that have not ended, regardless of settings. Only tenants with low usage may exceed it, by a
+/// small reserve. Further tasks are rejected with `LimitExceeded`.
 pub const LIVE_TASKS_MAX: usize = 2_000_000;
-/// Tasks of one Submit: a DAG's 10,000 and its parent.
+/// Maximum number of tasks in one `Submit` command: a graph of 10,000 tasks plus its parent.
 pub const SUBMIT_TASKS_MAX: usize = 10_001;
-/// Children of one task, those that its attempt added included.
+/// Maximum number of children of one task, including those added while it runs.
 pub const CHILDREN_MAX: usize = SUBMIT_TASKS_MAX - 1;
-/// Parents above a child: tasks that were added may add tasks themselves, so deep and no deeper.
+/// Maximum nesting depth of tasks that add child tasks to themselves while running.
 pub const NESTING_MAX: usize = 8;
-/// Parents above an awaited child, so that a function that calls itself comes to an end.
+/// Maximum nesting depth of awaited child tasks, which stops unbounded recursion.
 pub const CALL_DEPTH_MAX: usize = 64;
-/// Steps that one task keeps, and the bytes of their rows together. More are refused with `TooManySteps`.
+/// Maximum number of steps of one task. `STEP_BYTES_MAX` limits their total size. More are rejected with `TooManySteps`.
 pub const STEPS_MAX: u32 = 10_000;
 pub const STEP_BYTES_MAX: u64 = 64 << 20;
-/// Bytes of one step's result.
+/// Maximum size of one step's result, in bytes.
 pub const STEP_RESULT_BYTES_MAX: usize = 1 << 20;
-/// Calls of one attempt that have room in a quota or budget at once: they stand in the task's row.
+/// Maximum size, in bytes, of the metadata that the SDK attaches to one recorded step. `TASK_NOTES_BYTES_MAX` limits the metadata
+/// that it attaches to the task itself.
+pub const ENTRY_NOTES_BYTES_MAX: usize = 2 << 10;
+pub const TASK_NOTES_BYTES_MAX: usize = 8 << 10;
+/// Maximum size of the error details that are stored with a failed step, in bytes.
+pub const ERROR_DETAILS_BYTES_MAX: usize = 16 << 10;
+/// Maximum number of distinct warnings per task; later ones are dropped. Messages are truncated to `WARNING_BYTES_MAX`.
+pub const WARNINGS_MAX: usize = 32;
+pub const WARNING_BYTES_MAX: usize = 1_024;
+/// Maximum number of questions and signal waits that one task can have open at once. More are rejected with `TooManySteps`.
+pub const OPEN_QUESTIONS_MAX: usize = 1_000;
+/// Maximum number of signals queued for one task; the next constant limits their total size. More are rejected with `TooMany`.
+pub const QUEUED_SIGNALS_MAX: usize = 1_000;
+pub const QUEUED_SIGNAL_BYTES_MAX: u64 = 16 << 20;
+/// When a task is retried or forked from a step, steps with external side effects are not run again. The response lists at most
+/// this many of them, and only counts the rest.
+pub const KEPT_EFFECTS_LISTED_MAX: usize = 256;
+/// Time that a child task is given to stop when its parent cancels it, in milliseconds.
+pub const CHILD_GRACE_MS: u64 = 30_000;
+/// Maximum number of concurrent steps of one attempt that hold a quota or budget reservation. They are stored in the task's row.
 pub const OPEN_STEPS_MAX: usize = 64;
-/// Units of one step's estimate or cost.
+/// Maximum number of different cost units (such as tokens or money) in one step's estimated or actual cost.
 pub const COST_UNITS_MAX: usize = 64;
-/// Tasks and steps that one retry of a graph reads.
+/// Maximum number of task and step rows that one retry of a graph may read.
 pub const REOPENED_ROWS_MAX: usize = 50_000;
-/// Dependencies of one task.
+/// Maximum number of dependencies of one task.
 pub const DEPENDENCIES_MAX: usize = 10_000;
-/// Agent rows, those lost or left included until retention forgets them, whatever the settings allow.
+/// Hard cap on the number of agents, regardless of settings. Agents that were lost or left count until retention deletes them.
 pub const AGENTS_MAX: usize = 100_000;
-/// Open sessions; one a node.
+/// Maximum number of open sessions. Each node has one.
 pub const SESSIONS_MAX: usize = 1_024;
-/// Retired sessions remembered for each node, so that a late duplicate of their opening is refused.
+/// Number of closed sessions that are remembered for each node, so that a delayed duplicate of an `OpenSession` command cannot
+/// reopen one.
 pub const RETIRED_SESSIONS_MAX: usize = 16;
-/// Outcomes kept above a session's low-water mark.
+/// Maximum number of command results that a session keeps while the node that sent the commands has not yet acknowledged them.
 pub const SESSION_OUTCOMES_MAX: u64 = 4_096;
-/// Events in a task's timeline; when full, the middle is dropped.
+/// Maximum number of events in a task's timeline. When the timeline is full, events are dropped from the middle.
 pub const TIMELINE_MAX: usize = 64;
-/// An agent that loses its lease so often within this time gets no work for a while: at first for `CORDON_US`, and each further
-/// time for twice as long, up to `CORDON_US_MAX`. After as long without another cordon it counts anew.
+/// An agent that loses its lease this many times within `LOSSES_WINDOW_US` is cordoned. The first cordon lasts `CORDON_US`, and
+/// each later one lasts twice as long, up to `CORDON_US_MAX`. The duration resets after `CORDON_US_MAX` without a cordon.
 pub const LOSSES_MAX: usize = 3;
 pub const LOSSES_WINDOW_US: u64 = 600_000_000;
 pub const CORDON_US: u64 = 300_000_000;
 pub const CORDON_US_MAX: u64 = 3_600_000_000;
-/// Distinct agents lost with a task before it is parked as poison, below machine version 5.
+/// Before machine version 5, a task is assumed to crash its agents, and is parked, once this many distinct agents have been lost
+/// while holding it.
 pub const LOST_AGENTS_MAX: usize = 3;
-/// Attempts lost in a row that park a task if the last of them ran alone; the second if `max_attempts` is 1 or 2.
+/// A task is parked (set aside until it is retried manually) after its agent is lost this many times in a row, provided that it
+/// ran alone the last time. If `max_attempts` is 1 or 2, two losses are enough.
 pub const LOSSES_IN_A_ROW_MAX: u32 = 3;
-/// Attempts lost in a row that park a task whatever was lost with them.
+/// A task is parked after this many consecutive lost attempts, even if other tasks were lost on the same agents.
 pub const LOSSES_TOGETHER_MAX: u32 = 9;
-/// How long an attempt runs alone at most, and how long its task waits for an agent to do so, in µs of cluster time.
+/// Maximum time, in microseconds of cluster time, for which a task suspected of crashing agents runs alone on an agent. The same
+/// limit applies to its wait for an idle agent.
 pub const ISOLATION_US: u64 = 600_000_000;
-/// Waiting tasks, and agents, that one command looks at to find agents for attempts that run alone.
+/// Maximum number of tasks suspected of crashing agents for which one command looks for an idle agent. `ISOLATION_SCAN_MAX`
+/// limits the number of agents that it examines.
 pub const ISOLATION_TASKS_MAX: usize = 16;
 pub const ISOLATION_SCAN_MAX: usize = 1_000;
-/// Agents excluded from one task; an older one gives way.
+/// Maximum number of agents that one task excludes. When the list is full, the oldest entry is dropped.
 pub const EXCLUDED_AGENTS_MAX: usize = 256;
-/// An assignment must be held by its agent this long after it was made, in µs of cluster time.
+/// Time within which an agent must pick up an assignment, in microseconds of cluster time.
 pub const UNCLAIMED_US: u64 = 2_000_000;
-/// Tasks of a gang: the policy places them in one slice, and all of them stand in one command.
+/// Maximum number of tasks in a gang. The scheduler places them all in one pass and assigns them in one command.
 pub const GANG_SIZE_MAX: u32 = 64;
-/// A task is taken back by the policy at most once in this time, in µs of cluster time.
+/// Minimum time between two revocations of the same task by the scheduler, in microseconds of cluster time.
 pub const MOVE_PAUSE_US: u64 = 60_000_000;
-/// Bytes of logs kept for an attempt, the newest.
+/// Maximum bytes of log output kept for an attempt. The newest output is kept.
 pub const LOG_BYTES_MAX: usize = 64 << 10;
-/// Bytes of names that are part of row keys: tenant, task type, agent, node.
+/// Maximum length in bytes of names that are part of row keys: tenant, task type, agent and node.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Bytes of a replicated key or an idempotency key.
+/// Maximum length of a replicated key or an idempotency key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;
-/// Bytes of a key's value.
+/// Maximum size of a key's value, in bytes.
 pub const KEY_VALUE_BYTES_MAX: usize = 1 << 20;
-/// Keys that one command deletes because their lease has ended, and about how many bytes their values may have
-/// together: the rest follows with the next command.
+/// Maximum number of keys that one command deletes because their lease ended. `LEASE_BYTES_DELETED_MAX` is an approximate limit
+/// on their total size. The next command deletes the rest.
 pub const LEASE_KEYS_DELETED_MAX: usize = 256;
 pub const LEASE_BYTES_DELETED_MAX: usize = 4 << 20;
-/// Conditions of a transaction, and operations on either side of it.
+/// Maximum number of conditions in a transaction, and of operations in each of its two branches.
 pub const TXN_OPERATIONS_MAX: usize = 128;
-/// Bytes of values that a transaction reads: they are kept with its outcome.
+/// Maximum total size of the values that a transaction reads, because they are stored with its outcome.
 pub const TXN_READ_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a value that a condition looks into; a larger one is compared by its revision.
+/// Maximum size of a value whose content a transaction condition can inspect. Larger values must be compared by revision.
 pub const TXN_COMPARED_BYTES_MAX: usize = 64 << 10;
-/// How long a lease on keys may last without being renewed, in ms: up to a day.
+/// Allowed time to live of a key lease, in milliseconds (up to one day).
 pub const LEASE_TTL_MS: std::ops::RangeInclusive<u64> = 100..=86_400_000;
-/// Leases on keys, all tenants together.
-pub const LEASES_MAX: usize = 100_000;
-/// How long a lock may be held without being renewed, in ms: up to a day.
+/// Allowed time to live of a lock, in milliseconds (up to one day).
 pub const LOCK_TTL_MS: std::ops::RangeInclusive<u64> = 100..=86_400_000;
-/// How long a place in a lock's queue is kept without being asked for again, in ms: an hour.
+/// Maximum time that a lock request stays queued without being renewed, in milliseconds (one hour).
 pub const LOCK_WAIT_MS_MAX: u64 = 3_600_000;
-/// Locks that are held, all tenants together.
-pub const LOCKS_MAX: usize = 100_000;
-/// Owners that wait for one lock: its row is written with each change.
+/// Maximum number of waiters for one lock. The whole list is rewritten with every change to the lock.
 pub const LOCK_WAITERS_MAX: usize = 1_000;
-/// Owners looked at in search of a circle of waits; one that is longer ends when the waits do.
+/// Maximum number of lock owners that a deadlock search visits. A deadlock that involves more owners is not detected, and lasts
+/// until one of their requests times out.
 pub const LOCK_CIRCLE_STEPS_MAX: usize = 1_000;
-/// Budgets, all tenants together.
-pub const BUDGETS_MAX: usize = 100_000;
-/// Units that one budget counts.
+/// Time in microseconds within which a resumed task must acquire a lock that it kept from its previous attempt. After that, the
+/// lock is released.
+pub const LOCK_TAKEOVER_US: u64 = 60_000_000;
+/// Delay, in microseconds, between a change to a task and the next search for deadlocks that involve suspended tasks.
+/// `HOLD_SEARCH_PAUSE_PER_TASK_US` is added for each waiting task.
+pub const HOLD_SEARCH_PAUSE_US: u64 = 100_000;
+pub const HOLD_SEARCH_PAUSE_PER_TASK_US: u64 = 50;
+/// Maximum number of tasks and resources that one deadlock search visits.
+pub const HOLD_SEARCH_NODES_MAX: usize = 200_000;
+/// Maximum number of queued tasks that a deadlock search reads to find the holders of a budget's reservations.
+pub const HOLD_SEARCH_QUEUE_MAX: usize = 10_000;
+/// Once a task has waited this many microseconds for an agent slot, the deadlock search no longer expects running tasks to finish
+/// and free a slot for it.
+pub const HOLD_STARVED_US: u64 = 60_000_000;
+/// Maximum number of different cost units (such as tokens or money) that one budget can limit.
 pub const BUDGET_UNITS_MAX: usize = 16;
-/// Budgets above one task, its own included.
+/// Maximum nesting depth of budgets, counting a task's own budget and its ancestors.
 pub const BUDGET_DEPTH_MAX: usize = 8;
-/// The largest limit, estimate or cost, so that sums cannot overflow.
+/// Maximum number of cost limits that apply to one task, counting its own `max_cost` and those of its ancestors.
+pub const COST_LIMITS_MAX: usize = 16;
+/// Maximum value of a budget limit, estimate or cost, chosen so that sums cannot overflow.
 pub const AMOUNT_MAX: u64 = i64::MAX as u64;
-/// Quotas, all tenants together.
-pub const QUOTAS_MAX: usize = 10_000;
-/// Quotas that a task may choose from.
+/// Maximum number of alternative quotas that a task can name.
 pub const TASK_QUOTAS_MAX: usize = 8;
-/// Requests or tokens a minute.
+/// Maximum rate of a quota, in requests or tokens per minute.
 pub const QUOTA_RATE_MAX: u64 = 1_000_000_000;
-/// What was used beyond a quota's rate keeps it closed for so long at most.
+/// Tasks can use more than a quota's per-minute rate, and later tasks then wait until the excess is made up. This is the maximum
+/// length of that wait, in minutes.
 pub const QUOTA_DEBT_MINUTES_MAX: u64 = 60;
-/// A call takes its turn in a quota at most so far ahead, in µs: less than the debt that a quota remembers.
+/// Maximum time, in microseconds, that a step may be scheduled ahead while it waits for a quota's rate limit. It must be shorter
+/// than `QUOTA_DEBT_MINUTES_MAX` minutes.
 pub const QUOTA_QUEUE_US: u64 = 1_800_000_000;
-/// Patterns that one task reads, and that it writes.
+/// Maximum number of patterns in each of a task's `reads` and `writes`.
 pub const CLAIMS_MAX: usize = 64;
-/// Bytes of such a pattern: `state/` and a key fit.
+/// Maximum length of a resource pattern, in bytes. It fits `state/` followed by the longest key.
 pub const RESOURCE_BYTES_MAX: usize = 6 + KEY_BYTES_MAX;
-/// Tasks that one may preempt: one that conflicts with more waits, whatever its policy.
+/// Maximum number of tasks that one task can preempt. A task that conflicts with more waits, regardless of its policy.
 pub const CLAIMS_UNDONE_MAX: usize = 64;
-/// Keys that a completion says it has read.
+/// Maximum number of keys that a task can report having read, together with their revisions, when it completes.
 pub const READS_MAX: usize = 256;
-/// Bytes of an answer to a task's question, of a signal's value, and of a question's schema.
+/// Maximum size in bytes of an answer to a question, of a signal's value, and of a question's schema.
 pub const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// Answers that one task gets: all of them come with each of its assignments.
+/// Maximum number of answers that a task can receive through `Suspend`. All of them are sent with each assignment.
 pub const ANSWERS_MAX: u32 = 64;
-/// A task may wait for a signal that came up to so long ago, in µs of cluster time: a day.
+/// How long a tenant-wide signal is kept for tasks that start waiting later, in microseconds of cluster time (one day).
 pub const SIGNAL_KEPT_US: u64 = 86_400_000_000;
-/// Signals that are kept for that, all tenants together.
-pub const SIGNALS_MAX: usize = 100_000;
-/// Tasks that one command lets into the queue because something that they share has become free.
+/// Maximum number of waiting tasks that one command admits to the queue after a shared resource is freed.
 pub const ADMITTED_MAX: usize = 1_000;
-/// Dependents that one command notifies of the end of tasks.
+/// Maximum number of dependents that one command updates after their dependencies end.
 pub const DEPENDENTS_TOLD_MAX: usize = 1_000;
-/// Tasks that one command hands over without a decision; more than that wait for the policy.
+/// Maximum number of tasks that one command assigns to agents directly, bypassing the scheduler. If a command makes more tasks
+/// ready than this, all of them wait for the scheduler.
 pub const DIRECT_TASKS_MAX: usize = 256;
-/// Task types that agents may take so, and the agents of each.
+/// Maximum number of task types that use direct assignment. `DIRECT_AGENTS_MAX` limits the agents per type.
 pub const DIRECT_TYPES_MAX: usize = 256;
 pub const DIRECT_AGENTS_MAX: usize = 32;
-/// Tasks to which one command delivers a signal.
+/// Maximum number of tasks to which one command delivers a signal.
 pub const TOLD_MAX: usize = 1_000;
-/// Bytes of answers that one command writes before it leaves the rest to the next.
+/// Maximum number of bytes that one command writes to store answers to tasks' questions. The next command stores the remaining
+/// answers.
 pub const ANSWERED_BYTES_MAX: usize = 16 << 20;
-/// Agents that are asked to bid for one task.
+/// Maximum number of agents that are invited to bid for one task.
 pub const CALLED_MAX: usize = 64;
-/// Agents that are looked at to find them.
+/// Maximum number of agents that are examined when choosing which ones to invite to bid.
 pub const CALL_SCAN_MAX: usize = 1_000;
-/// Rounds of one negotiation.
+/// Maximum number of rounds in one negotiation.
 pub const ROUNDS_MAX: u32 = 3;
-/// How long a round of bids may last, in ms, and how long it lasts if nothing is said.
+/// Allowed duration of a round of bidding, in milliseconds.
 pub const ROUND_MS: std::ops::RangeInclusive<u64> = 10..=600_000;
 pub const ROUND_MS_DEFAULT: u64 = 2_000;
-/// Negotiations at a time, all tenants together; a task that comes later goes through the queue.
-pub const NEGOTIATIONS_MAX: usize = 10_000;
-/// How much a bidder's trust can fall, in basis points: a tenth of it stays.
+/// Maximum penalty, in basis points, for an agent that runs longer than it promised in its bids. Its trust score therefore never
+/// drops below 10%.
 pub const BID_GAP_BP_MAX: u32 = 9_000;
-/// How long a schedule's last task may take to stop when the next one takes its place.
+/// Time that a schedule's previous task is given to stop when the next one replaces it, in milliseconds.
 pub const OVERLAP_GRACE_MS: u64 = 30_000;
-/// Bytes of one blob.
+/// Maximum size of one blob, in bytes.
 pub const BLOB_BYTES_MAX: u64 = 16 << 30;
-/// Blobs of all tenants together, and of one: their rows are in memory, and a backup's manifest lists them.
-pub const BLOBS_MAX: usize = 500_000;
-pub const TENANT_BLOBS_MAX: u64 = 200_000;
-/// So long after its upload began, in µs of cluster time, a blob is deleted if nothing refers to it: a day.
+/// Maximum number of blobs in the cluster, not counting the small reserve for tenants with low usage. The limit exists because
+/// every blob has a row in memory and a line in each backup manifest.
+pub const BLOBS_MAX: u64 = 500_000;
+/// Time after the start of its upload at which an unreferenced blob is deleted, in microseconds of cluster time (one day).
 pub const BLOB_UPLOAD_KEPT_US: u64 = 86_400_000_000;
-/// So long a blob outlives its last reference, for those who have just read that: an hour.
+/// Time that a blob is kept after its last reference is removed, so that recent readers can still fetch it (one hour).
 pub const BLOB_UNUSED_KEPT_US: u64 = 3_600_000_000;
-/// Bytes of one operator's document.
+/// Maximum size of a configuration document, in bytes.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
-/// The operator's documents, all kinds together.
+/// Maximum number of configuration documents of each of these kinds: access tokens, pauses and tenant settings. Before machine
+/// version 8, the limit applied to all documents together.
 pub const DOCUMENTS_MAX: u64 = 10_000;
-/// Longest backoff, in ms: a day.
+/// Maximum retry backoff, in milliseconds (one day).
 pub const BACKOFF_MS_MAX: u64 = 86_400_000;
-/// Any other duration in a command is cut to this many ms (100 years), so that sums cannot overflow.
+/// Durations without a limit of their own are capped at this many milliseconds (100 years), so that sums cannot overflow.
 pub const DURATION_MS_MAX: u64 = 3_155_760_000_000;
-/// Cluster time that one command skips, in ms: a year.
+/// Maximum cluster time that one command can skip, in milliseconds (one year).
 pub const SKIP_MS_MAX: u64 = 31_622_400_000;
-/// Items of one Retention command.
+/// Maximum number of items in one `Retention` command.
 pub const RETENTION_ITEMS_MAX: usize = 1_000;
-/// Entries whose state hash is remembered for a HashCheck.
+/// Number of recent log entries whose state hash is kept for comparison by `HashCheck`.
 pub const RECENT_HASHES_MAX: usize = 8_192;
-/// Bytes of an error message or a progress message that are kept.
+/// Error and progress messages are truncated to this many bytes.
 pub const MESSAGE_BYTES_MAX: usize = 4_096;
-/// Voters that a cluster takes: an entry must reach a majority of them.
+/// Maximum number of voters in a cluster. Every log entry must reach a majority of them.
 pub const VOTERS_MAX: usize = 9;
-/// Learners: each gets the whole log from the leader.
+/// Maximum number of learners. The leader sends the whole log to each of them.
 pub const LEARNERS_MAX: usize = 8;
 pub const OBSERVERS_MAX: usize = 1_024;
-/// Lost directories that one member takes the place of at once; an older one has left long ago.
+/// Maximum number of Raft ids in a member's list of the nodes that it replaces. Older ids are dropped, because they left the Raft
+/// configuration long ago.
 pub const REPLACES_MAX: usize = 8;

@@ -1,53 +1,65 @@
-//! Rebuilding memory from rows, at start and after a snapshot was installed.
+//! Rebuilds the in-memory state from the stored rows, at startup and after installing a snapshot.
 
 use std::sync::Arc;
 
 use codec::document::DocumentKind;
 use codec::row::{
     self, AgentRow, Cf, DocumentRow, MemberRow, MetaRow, ReadError, SessionOutcomes, SessionRow, StateRead, Status, TaskRow,
-    index, row_hash,
+    row_hash,
 };
 use codec::{DecodeError, TaskId};
 use thiserror::Error;
 
 use crate::admission::start_limits;
 use crate::agents::agent::{AgentState, used_by};
+use crate::cluster::document::is_kept_in_memory;
 use crate::cluster::membership::Member;
-use crate::core::effects::{TaskAfter, Ties};
 use crate::core::machine::Machine;
 use crate::core::session::Session;
 use crate::core::version::MACHINE_VERSION;
 use crate::state::entities::EntityTables;
 use crate::tasks::task::{LiveTask, decode_row, status_of};
 
-/// Why memory could not be rebuilt. The node must not start with these rows.
+/// The reason that the in-memory state could not be rebuilt. The node must not start with these rows.
 #[derive(Debug, Error)]
 pub enum LoadError {
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("there is no state here: the node was never bootstrapped")]
+    #[error(
+        "the data directory contains no state, because its node has never joined a cluster. Check the path, or \
+         start the node first"
+    )]
     Empty,
-    #[error("a row of {family} cannot be decoded: {error}")]
+    #[error(
+        "the stored state is damaged: a row in column family {family} cannot be decoded ({error}). Replace this \
+         node with `taskquorum cluster replace`, or restore the cluster from a backup"
+    )]
     Row { family: &'static str, error: DecodeError },
-    #[error("the rows are of machine version {found}, and this release knows none above {known}: upgrade this node")]
+    #[error(
+        "the stored data needs state machine version {found}, but this release supports only versions up to \
+         {known}: upgrade this node"
+    )]
     Newer { found: u32, known: u32 },
-    #[error("the rows contradict each other: {0}")]
+    #[error(
+        "this node's stored state is inconsistent: {0}. Replace the node with `taskquorum cluster replace`, or \
+         restore the cluster from a backup"
+    )]
     Contradiction(String),
 }
 
-/// Ended tasks are read over in one sweep while there are at most this many for each live one;
-/// beyond that, live tasks are found through the index by status.
+/// All task rows are scanned if there are at most this many ended tasks per live task. Otherwise live tasks are found through the
+/// indexes.
 const SWEEP_RATIO: u64 = 4;
 const SWEEP_ENDED_MIN: u64 = 100_000;
 
-/// How live tasks are found among the rows.
+/// The strategy for finding live tasks among the stored rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadPath {
-    /// Whichever reads less.
+    /// Use the strategy that reads less data.
     Cheapest,
-    /// Every task row is read, ended ones too.
+    /// Scan every task row, including those of ended tasks.
     Sweep,
-    /// Through the index by status.
+    /// Look up live tasks through the indexes. See [`row::each_live_task`].
     Index,
 }
 
@@ -68,13 +80,15 @@ pub(super) fn load(rows: &dyn StateRead, path: LoadPath) -> Result<Machine, Load
     each(rows, Cf::Agent, |key, value| {
         let row: AgentRow = decoded(Cf::Agent, value)?;
         let used = vec![0; row.resources.len()];
+        machine.tally.count_agent(&row, 1);
         let state =
             AgentState { row: Arc::new(row), hash: row_hash(Cf::Agent, key, value), used, held: Default::default(), ahead: None };
         machine.agents.insert(text(Cf::Agent, key)?.into(), state);
         Ok(())
     })?;
     load_documents(rows, &mut machine)?;
-    machine.entities = EntityTables::load(rows)?;
+    machine.live_ranges = row::live_ranges(rows)?;
+    machine.entities = EntityTables::load(rows, &mut machine.tally)?;
     each(rows, Cf::Session, |key, value| load_session(&mut machine, key, value))?;
     let ended: u64 = counts(&machine).filter(|(status, _)| status.ended()).map(|(_, count)| count).sum();
     let live: u64 = counts(&machine).filter(|(status, _)| !status.ended()).map(|(_, count)| count).sum();
@@ -94,10 +108,11 @@ fn decoded<M: codec::Message + Default>(cf: Cf, value: &[u8]) -> Result<M, LoadE
 }
 
 fn text(cf: Cf, key: &[u8]) -> Result<String, LoadError> {
-    String::from_utf8(key.to_vec()).map_err(|_| LoadError::Contradiction(format!("a key of {} is not text", cf.name())))
+    String::from_utf8(key.to_vec())
+        .map_err(|_| LoadError::Contradiction(format!("a key in column family {} is not valid UTF-8", cf.name())))
 }
 
-/// Visits every row of a family, stopping at the first error.
+/// Visits every row of a column family, stopping at the first error.
 fn each(rows: &dyn StateRead, cf: Cf, mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), LoadError>) -> Result<(), LoadError> {
     let mut result = Ok(());
     rows.scan(cf, &[], &[], &mut |key, value| {
@@ -112,11 +127,14 @@ fn counts(machine: &Machine) -> impl Iterator<Item = (Status, u64)> + '_ {
 }
 
 fn load_documents(rows: &dyn StateRead, machine: &mut Machine) -> Result<(), LoadError> {
-    for kind in [DocumentKind::Settings, DocumentKind::Tenant, DocumentKind::Pause] {
+    for kind in DocumentKind::ALL {
         let prefix = row::key::documents(kind);
         let mut result = Ok(());
         rows.scan(Cf::Key, &prefix, &prefix, &mut |key, value| {
-            result = load_document(machine, kind, key, value);
+            machine.tally.count_row(key, 1);
+            if is_kept_in_memory(kind) {
+                result = load_document(machine, kind, key, value);
+            }
             result.is_ok()
         })?;
         result?;
@@ -126,14 +144,15 @@ fn load_documents(rows: &dyn StateRead, machine: &mut Machine) -> Result<(), Loa
 
 fn load_document(machine: &mut Machine, kind: DocumentKind, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
     let row: DocumentRow = decoded(Cf::Key, value)?;
-    let malformed = |problem: &str| LoadError::Contradiction(format!("a {} is malformed: {problem}", kind.name()));
+    let malformed =
+        |problem: &str| LoadError::Contradiction(format!("a stored {} document is malformed: {problem}", kind.name()));
     let (_, name) = row::key::document_name(key).ok_or_else(|| malformed("its key"))?;
     machine.documents.set(kind, name, Some(&row.value)).map_err(|problem| malformed(&problem))
 }
 
 fn load_session(machine: &mut Machine, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
     let number = |bytes: Option<&[u8]>| bytes.and_then(|b| b.try_into().ok()).map(u64::from_be_bytes);
-    let wrong = || LoadError::Contradiction("a session's key is malformed".into());
+    let wrong = || LoadError::Contradiction("a stored session row has a malformed key or no matching session".into());
     let id = number(key.get(..8)).ok_or_else(wrong)?;
     let hash = row_hash(Cf::Session, key, value);
     if key.len() == 8 {
@@ -150,7 +169,7 @@ fn load_session(machine: &mut Machine, key: &[u8], value: &[u8]) -> Result<(), L
         return Ok(());
     }
     let resolved_below = session.row.resolved_below;
-    let saved = saved.sequences.into_iter().zip(saved.outcomes.into_iter().map(Arc::new));
+    let saved = saved.sequences.into_iter().zip(saved.outcomes.iter().map(|outcome| codec::row::encode(outcome).into()));
     session.outcomes.extend(saved.filter(|(sequence, _)| *sequence >= resolved_below));
     Ok(())
 }
@@ -163,48 +182,13 @@ fn sweep_tasks(rows: &dyn StateRead, machine: &mut Machine) -> Result<(), LoadEr
 }
 
 fn look_up_tasks(rows: &dyn StateRead, machine: &mut Machine) -> Result<(), LoadError> {
-    for tenant_prefix in tenant_prefixes(rows)? {
-        for status in Status::ALL.into_iter().filter(|s| !s.ended()) {
-            let mut prefix = tenant_prefix.clone();
-            prefix.push(status as i32 as u8);
-            let mut ids = Vec::new();
-            rows.scan(Cf::Index, &prefix, &prefix, &mut |key, _| {
-                ids.extend(index::id_at_end(key));
-                true
-            })?;
-            for id in ids {
-                let missing = || LoadError::Contradiction(format!("the index names task {id}, which has no row"));
-                let value = rows.get(Cf::Task, &id.0)?.ok_or_else(missing)?;
-                let row = decoded(Cf::Task, &value)?;
-                insert(machine, &id.0, &value, &row)?;
-            }
+    let mut result = Ok(());
+    row::each_live_task(rows, &mut |id, value| {
+        if result.is_ok() {
+            result = decoded(Cf::Task, value).and_then(|row| insert(machine, &id.0, value, &row));
         }
-    }
-    Ok(())
-}
-
-/// The beginnings of the by-status index, one a tenant: found by jumping from one to the next.
-fn tenant_prefixes(rows: &dyn StateRead) -> Result<Vec<Vec<u8>>, LoadError> {
-    let malformed = || LoadError::Contradiction("a key of the index by status is malformed".into());
-    let mut prefixes: Vec<Vec<u8>> = Vec::new();
-    let mut start = vec![index::BY_STATUS];
-    loop {
-        let mut found = None;
-        rows.scan(Cf::Index, &[index::BY_STATUS], &start, &mut |key, _| {
-            let length = key.get(1).map_or(0, |l| usize::from(*l));
-            found = Some(key.get(..2 + length).map(<[u8]>::to_vec));
-            false
-        })?;
-        let Some(prefix) = found else { return Ok(prefixes) };
-        let prefix = prefix.ok_or_else(malformed)?;
-        // Each jump leads behind all of a tenant's keys, as statuses are far below 0xff.
-        if prefixes.last() == Some(&prefix) {
-            return Err(malformed());
-        }
-        start = prefix.clone();
-        start.push(0xff);
-        prefixes.push(prefix);
-    }
+    })?;
+    result
 }
 
 fn insert(machine: &mut Machine, key: &[u8], value: &[u8], row: &TaskRow) -> Result<(), LoadError> {
@@ -220,7 +204,10 @@ fn insert(machine: &mut Machine, key: &[u8], value: &[u8], row: &TaskRow) -> Res
     if status.held() {
         let holder = machine.agents.get_key_value(row.assigned_agent_id.as_str()).map(|(id, _)| id.clone());
         let Some(holder) = holder else {
-            return Err(LoadError::Contradiction(format!("task {id} is held by {:?}, which has no row", row.assigned_agent_id)));
+            return Err(LoadError::Contradiction(format!(
+                "task {id} is assigned to agent {:?}, which does not exist",
+                row.assigned_agent_id
+            )));
         };
         if let Some(state) = machine.agents.get_mut(&holder) {
             state.held.insert(id);
@@ -233,14 +220,14 @@ fn insert(machine: &mut Machine, key: &[u8], value: &[u8], row: &TaskRow) -> Res
     if !row.ahead_agent_id.is_empty() {
         let Some(state) = machine.agents.get_mut(row.ahead_agent_id.as_str()).filter(|state| state.ahead.is_none()) else {
             return Err(LoadError::Contradiction(format!(
-                "task {id} cannot have been fetched ahead by {:?}",
+                "task {id} is prefetched by agent {:?}, which does not exist or has already prefetched another task",
                 row.ahead_agent_id
             )));
         };
         state.ahead = Some(id);
     }
-    let live = Some(LiveTask::new(id, row, value.into(), row_hash(Cf::Task, key, value), agent));
-    machine.update_task(id, TaskAfter { live, ties: Some(Ties::of(row)), resized: None });
+    machine.link_task(id, row, true);
+    machine.replace_task(id, Some(LiveTask::new(id, row, value.into(), row_hash(Cf::Task, key, value), agent)));
     Ok(())
 }
 
@@ -251,7 +238,7 @@ fn count_agents(machine: &mut Machine) -> Result<(), LoadError> {
             held.push(decode_row(task.value()).map_err(|error| LoadError::Row { family: Cf::Task.name(), error })?);
         }
         agent.used = used_by(&agent.row.resources, held.iter())
-            .ok_or_else(|| LoadError::Contradiction(format!("agent {id} holds more than it has")))?;
+            .ok_or_else(|| LoadError::Contradiction(format!("the tasks of agent {id} need more resources than the agent has")))?;
     }
     Ok(())
 }
@@ -262,7 +249,10 @@ fn check(machine: &Machine) -> Result<(), LoadError> {
     for (status, expected) in counts(machine).filter(|(status, _)| !status.ended()) {
         let found = found[status as usize];
         if found != expected {
-            return Err(LoadError::Contradiction(format!("{found} tasks are {}, {expected} were counted", status.name())));
+            return Err(LoadError::Contradiction(format!(
+                "{found} tasks have the status {}, but the stored counter says {expected}",
+                status.name()
+            )));
         }
     }
     Ok(())

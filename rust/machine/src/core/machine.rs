@@ -1,7 +1,7 @@
-//! The machine: memory, and one entry at a time applied to it.
+//! The state machine, which holds the in-memory state and applies log entries to it one at a time.
 //!
-//! Every command of an entry takes the next revision, also one that is refused or replayed, so a
-//! revision names one command for ever. Leader-only commands carry a term instead of a session.
+//! Every command takes the next revision, even if it is rejected or is a duplicate, so a revision permanently identifies one
+//! command. Commands that only the leader may propose carry a term instead of a session.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,28 +13,31 @@ use codec::{Command, EntryPayload, Message, Outcome, Refusal, TaskId};
 
 use crate::Signal;
 use crate::admission::claims::Claims;
+use crate::admission::hold_index::HoldIndex;
 use crate::admission::queue::Waiting;
-use crate::admission::start_limits::{self, Running};
+use crate::admission::start_limits::Running;
 use crate::agents::agent::AgentState;
 use crate::cluster::document::{Documents, Usage};
 use crate::cluster::membership::{Member, drain_state};
+use crate::cluster::shares::Tally;
 use crate::core::apply_context::{ApplyContext, Stop};
 use crate::core::batch::{Applied, Batch};
 use crate::core::decoded::Decoded;
-use crate::core::effects::{Effects, TaskAfter};
 use crate::core::execute::execute;
 use crate::core::hash::HashSum;
 use crate::core::limits::RECENT_HASHES_MAX;
 use crate::core::load::{LoadError, LoadPath};
 use crate::core::session::{SessionCheck, Sessions};
-use crate::core::state_context::StateContext;
 use crate::core::timers::TimerQueue;
-use crate::core::version::{KEY_HISTORY_VERSION, MACHINE_VERSION};
+use crate::core::version::MACHINE_VERSION;
 use crate::core::view::View;
 use crate::state::entities::EntityTables;
 use crate::tasks::task::LiveTask;
 
-/// The replicated state in memory: all that can still change.
+/// Number of signals that completing a task causes. Reserving room for them saves copying the signals of a large entry.
+const USUAL_SIGNALS: usize = 4;
+
+/// The in-memory part of the replicated state, which covers everything that can still change.
 #[derive(Debug)]
 pub struct Machine {
     pub(crate) meta: MetaRow,
@@ -45,29 +48,35 @@ pub struct Machine {
     pub(crate) members: BTreeMap<String, Member>,
     pub(super) sessions: Sessions,
     pub(crate) documents: Documents,
-    /// What each tenant has alive.
+    /// The number and size of each tenant's live tasks.
     pub(crate) usage: BTreeMap<String, Usage>,
-    timers: TimerQueue,
-    /// (cluster time since when, task) of all that wait for an agent alone.
+    /// The number of schedules, locks, agents and other limited objects that each tenant has.
+    pub(crate) tally: Tally,
+    /// The ranges of task ids that have a row in [`codec::row::index::BY_LIVE`]. Each range is given by its first id.
+    pub(super) live_ranges: BTreeSet<TaskId>,
+    pub(super) timers: TimerQueue,
+    /// The tasks that are waiting only for an agent, ordered by the cluster time at which they started waiting.
     pub(crate) queue: BTreeSet<(u64, TaskId)>,
-    /// (dependency, live dependent): also of dependencies that have ended.
+    /// Pairs of (dependency, live task that depends on it). The dependency may already have ended.
     pub(crate) dependents: BTreeSet<(TaskId, TaskId)>,
-    /// (parent, live child).
+    /// Pairs of (parent task, live child task).
     pub(crate) children: BTreeSet<(TaskId, TaskId)>,
-    /// Attempts that agents hold, by concurrency key.
+    /// Number of running attempts for each concurrency key.
     pub(crate) running: Running,
     pub(crate) entities: EntityTables,
-    /// Tasks that are ready but for what they share with others.
+    /// Index of the tasks that are waiting for a shared resource or for a signal.
     pub(crate) waiting: Waiting,
-    /// Who has, or waits for, what tasks read and write.
+    /// Index of the resource claims that tasks hold or are waiting for.
     pub(crate) claims: Claims,
+    /// Index of the tasks that keep resources while suspended or that count toward a concurrency limit.
+    pub(crate) holds: HoldIndex,
     recent_hashes: VecDeque<(u64, [u8; 16])>,
-    /// When the first drain of a node ends, in cluster time: every applied batch asks.
+    /// Cluster time of the earliest node drain deadline. It is cached because it is read after every batch.
     drain_due: Option<u64>,
 }
 
 impl Machine {
-    /// The rows of a new cluster: its members and a meta row at index 0 with all of them as voters.
+    /// Returns the initial rows of a new cluster: one per member, and a meta row at index 0 that lists all members as voters.
     pub fn bootstrap_rows(bootstrap: &Bootstrap) -> Vec<Change> {
         let mut hash = HashSum::default();
         let mut members: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
@@ -93,19 +102,19 @@ impl Machine {
         std::iter::once(meta).chain(members).collect()
     }
 
-    /// Rebuilds memory from rows. Live tasks, agents, members and sessions are read; what has
-    /// ended is only read over when there is little of it.
+    /// Rebuilds the in-memory state from the stored rows of live tasks, agents, members and sessions. Rows of ended tasks are
+    /// scanned only if there are few of them.
     ///
     /// # Errors
-    /// If the rows cannot be read, or contradict each other or their own counts.
+    /// Fails if the rows cannot be read, or are inconsistent with each other or with the stored counters.
     pub fn load(rows: &dyn StateRead) -> Result<Self, LoadError> {
         Self::load_by(rows, LoadPath::Cheapest)
     }
 
-    /// [`Machine::load`] by a path of the caller's choice; the machine is the same.
+    /// Like [`Machine::load`], but with an explicit strategy for finding live tasks. Every strategy gives the same machine.
     ///
     /// # Errors
-    /// As [`Machine::load`].
+    /// Fails in the same cases as [`Machine::load`].
     pub fn load_by(rows: &dyn StateRead, path: LoadPath) -> Result<Self, LoadError> {
         crate::core::load::load(rows, path)
     }
@@ -121,6 +130,8 @@ impl Machine {
             sessions: Sessions::default(),
             documents: Documents::default(),
             usage: BTreeMap::new(),
+            tally: Tally::default(),
+            live_ranges: BTreeSet::new(),
             timers: TimerQueue::default(),
             queue: BTreeSet::new(),
             dependents: BTreeSet::new(),
@@ -129,28 +140,28 @@ impl Machine {
             entities: EntityTables::default(),
             waiting: Waiting::new(),
             claims: Claims::default(),
+            holds: HoldIndex::default(),
             recent_hashes: VecDeque::new(),
             drain_due: None,
         }
     }
 
-    /// Applies a normal entry by itself.
+    /// Applies a single log entry outside a batch.
     ///
     /// # Errors
-    /// As [`Machine::apply_in`].
+    /// Fails in the same cases as [`Machine::apply_in`].
     pub fn apply(&mut self, rows: &dyn StateRead, index: u64, term: u64, payload: &EntryPayload) -> Result<Applied, ReadError> {
         let mut batch = Batch::default();
         let outcomes = self.apply_in(&mut batch, rows, index, term, payload)?;
-        let outcomes = outcomes.into_iter().map(Arc::unwrap_or_clone).collect();
         let (changes, signals) = self.end(batch);
         Ok(Applied { outcomes, changes, signals })
     }
 
-    /// Applies a normal entry as the next one of a batch, and gives one outcome for each command. `rows`
-    /// is the store as it was before the batch.
+    /// Applies a log entry as part of a batch, and returns one outcome for each command. `rows` must be the store as it was
+    /// before the batch.
     ///
     /// # Errors
-    /// If a row cannot be read. The machine is then of no more use: the node stops.
+    /// Fails if a row cannot be read. The machine is then unusable, and the node must stop.
     pub fn apply_in(
         &mut self,
         batch: &mut Batch,
@@ -158,21 +169,26 @@ impl Machine {
         index: u64,
         term: u64,
         payload: &EntryPayload,
-    ) -> Result<Vec<Arc<Outcome>>, ReadError> {
+    ) -> Result<Vec<Outcome>, ReadError> {
         self.meta.cluster_us = self.meta.cluster_us.max(payload.cluster_us);
+        // A task that ends at wall time 0 is stored with time 1, so index groups for time 1 may exist before the clock reaches it.
+        let is_time_new = payload.wall_us > self.meta.wall_us.max(1);
         self.meta.wall_us = self.meta.wall_us.max(payload.wall_us);
         self.meta.applied_term = term;
+        batch.entry_effort = 0;
+        batch.signals.reserve(USUAL_SIGNALS * payload.commands.len());
         let mut outcomes = Vec::with_capacity(payload.commands.len());
         for command in &payload.commands {
             self.meta.revision += 1;
             outcomes.push(self.apply_command(batch, rows, term, payload.seed, command)?);
         }
+        self.end_entry(batch, rows, is_time_new)?;
         self.sessions.store(&mut self.hash, batch, index);
         self.applied(index, term);
         Ok(outcomes)
     }
 
-    /// Takes note of an entry without commands: a no-op, or a configuration change.
+    /// Applies a log entry that has no commands, which is either a no-op or a Raft configuration change.
     pub fn apply_empty(&mut self, batch: &mut Batch, index: u64, term: u64, configuration: Option<ConfState>) {
         if configuration.is_some() {
             self.meta.configuration = configuration;
@@ -181,7 +197,8 @@ impl Machine {
         self.applied(index, term);
     }
 
-    /// The changes of a batch, to be written together: by column family, then key, the meta row among them.
+    /// Finishes a batch and returns its changes and signals. The changes include the meta row, are sorted by column family and
+    /// key, and must be written atomically.
     pub fn end(&self, mut batch: Batch) -> (Vec<Change>, Vec<Signal>) {
         batch.set(Cf::Meta, Vec::new(), Some(row::encode(&self.meta)));
         batch.into_changes()
@@ -205,9 +222,13 @@ impl Machine {
         term: u64,
         seed: u64,
         command: &Command,
-    ) -> Result<Arc<Outcome>, ReadError> {
+    ) -> Result<Outcome, ReadError> {
         let outcome = match &command.body {
-            None => Outcome::refused(Refusal::Invalid, "", "a command without a body, or of a kind unknown to this release"),
+            None => Outcome::refused(
+                Refusal::Invalid,
+                "",
+                "the command has no body or its kind is unknown to this release. Check that all nodes run the same release",
+            ),
             Some(Body::OpenSession(open)) => {
                 self.sessions.open(&mut self.hash, batch, command.session, &open.node_id, self.meta.revision)
             }
@@ -218,7 +239,11 @@ impl Machine {
                     }
                     self.run(batch, rows, seed, command, body)?
                 } else {
-                    let detail = format!("proposed in term {}, applied in term {term}", command.term);
+                    let detail = format!(
+                        "the leader changed before the command was applied (proposed in term {}, applied in term {term}). \
+                         Retry the request",
+                        command.term
+                    );
                     Outcome::refused(Refusal::StaleTerm, "", detail)
                 }
             }
@@ -235,15 +260,15 @@ impl Machine {
         Ok(self.with_revision(outcome))
     }
 
-    /// The outcome with the command's revision, unless it names another one.
-    fn with_revision(&self, mut outcome: Outcome) -> Arc<Outcome> {
+    /// Fills in the command's revision, unless the outcome already has a revision.
+    fn with_revision(&self, mut outcome: Outcome) -> Outcome {
         if outcome.revision == 0 {
             outcome.revision = self.meta.revision;
         }
-        Arc::new(outcome)
+        outcome
     }
 
-    /// Computes the command on the side and commits it if nothing stops it.
+    /// Executes a command, and commits its changes unless it is rejected.
     fn run(
         &mut self,
         batch: &mut Batch,
@@ -252,149 +277,46 @@ impl Machine {
         command: &Command,
         body: &Body,
     ) -> Result<Outcome, ReadError> {
-        let lent = batch.take_buffers();
-        let context = ApplyContext::new(StateContext::new(self, View::new(rows, &batch.pending), lent), seed);
-        match execute(context, body) {
+        if matches!(body, Body::Retention(_)) {
+            // Retention must see the events of the entry's earlier commands, or it could skip them and leave them behind.
+            self.write_events(batch);
+        }
+        let buffers = std::mem::take(&mut batch.spare);
+        let mut context = ApplyContext::new(self, View::new(rows, &batch.pending), buffers, seed);
+        context.effort.earlier = batch.entry_effort;
+        let outcome = match execute(&mut context, body) {
+            Ok(outcome) => outcome,
+            Err(stop) => {
+                drop(context);
+                return self.stopped(batch, command, stop);
+            }
+        };
+        match context.finish() {
             Ok(_) if failpoint::skip!("machine::machine::invariant") => {
                 let reason = "the failpoint machine::machine::invariant".to_owned();
                 Ok(self.quarantine(batch, command, reason))
             }
-            Ok((outcome, effects)) => {
+            Ok(effects) => {
                 self.commit(batch, effects);
                 Ok(outcome)
             }
-            Err(Stop::Refused(outcome)) => Ok(*outcome),
-            Err(Stop::Read(error)) => Err(error),
-            Err(Stop::Invariant(reason)) => Ok(self.quarantine(batch, command, reason)),
+            Err(stop) => self.stopped(batch, command, stop),
         }
     }
 
-    /// Refuses a command that would break an invariant, and keeps its bytes.
+    fn stopped(&self, batch: &mut Batch, command: &Command, stop: Stop) -> Result<Outcome, ReadError> {
+        match stop {
+            Stop::Refused(outcome) => Ok(*outcome),
+            Stop::Read(error) => Err(error),
+            Stop::Invariant(reason) => Ok(self.quarantine(batch, command, reason)),
+        }
+    }
+
+    /// Rejects a command that would break an invariant, and emits its encoded bytes so that they can be saved for analysis.
     fn quarantine(&self, batch: &mut Batch, command: &Command, reason: String) -> Outcome {
         let outcome = Outcome::refused(Refusal::InternalInvariant, "", reason.clone());
         batch.signals.push(Signal::Quarantine { revision: self.meta.revision, reason, command: command.encode_to_vec() });
         outcome
-    }
-
-    pub(super) fn commit(&mut self, batch: &mut Batch, effects: Effects) {
-        self.hash.merge(effects.hash);
-        batch.take(effects.changes, effects.signals);
-        for (id, after) in effects.tasks {
-            self.update_task(id, after);
-        }
-        for (id, edit) in effects.decoded {
-            self.decoded.put(id, edit);
-        }
-        for (id, edit, hash) in effects.agents {
-            let state = self.agents.entry(id).or_insert_with(|| AgentState {
-                row: Arc::default(),
-                hash: 0,
-                used: Vec::new(),
-                held: BTreeSet::new(),
-                ahead: None,
-            });
-            state.row = edit.row;
-            state.hash = hash.unwrap_or(state.hash);
-            state.used = edit.used;
-            state.ahead = edit.ahead;
-            state.held.extend(edit.added);
-            edit.removed.iter().for_each(|task| {
-                state.held.remove(task);
-            });
-        }
-        for id in effects.forgotten_agents {
-            self.agents.remove(&id);
-        }
-        for (key, by) in effects.running {
-            start_limits::count(&mut self.running, key, by);
-        }
-        self.entities.merge(effects.entities);
-        let members_change = !effects.members.is_empty();
-        for (node_id, after) in effects.members {
-            match after {
-                Some((row, hash)) => drop(self.members.insert(node_id, Member { row, hash })),
-                None => {
-                    self.members.remove(&node_id);
-                    self.sessions.retire_node(&mut self.hash, batch, &node_id, |name| self.members.contains_key(name));
-                }
-            }
-        }
-        if members_change {
-            self.update_drain_due();
-        }
-        if let Some(documents) = effects.documents {
-            self.documents = documents;
-        }
-        let (counters, meta) = (effects.counters, &mut self.meta);
-        for (count, change) in meta.tasks_by_status.iter_mut().zip(counters.by_status) {
-            *count = count.saturating_add_signed(change);
-        }
-        meta.cluster_us = meta.cluster_us.saturating_add(counters.skipped_us);
-        meta.tasks_submitted += counters.submitted;
-        meta.tasks_forgotten += counters.forgotten;
-        meta.idempotency_rows = meta.idempotency_rows.saturating_add_signed(counters.idempotency_rows);
-        meta.documents = meta.documents.saturating_add_signed(counters.documents);
-        meta.audits = meta.audits.saturating_add_signed(counters.audits);
-        meta.ended_bytes = meta.ended_bytes.saturating_add_signed(counters.ended_bytes);
-        if counters.machine_version > meta.machine_version {
-            if meta.machine_version < KEY_HISTORY_VERSION {
-                meta.key_history_from = meta.revision;
-            }
-            meta.machine_version = counters.machine_version;
-        }
-        if let Some(revision) = counters.events_first_revision {
-            meta.events_first_revision = revision;
-        }
-    }
-
-    pub(super) fn update_task(&mut self, id: TaskId, after: TaskAfter) {
-        if let Some((tenant, bytes_before, bytes)) = after.resized {
-            Usage::count(&mut self.usage, tenant.clone(), bytes, true);
-            Usage::count(&mut self.usage, tenant, bytes_before, false);
-        }
-        if let Some(ties) = after.ties {
-            let live = after.live.is_some();
-            let mut link = |set: fn(&mut Self) -> &mut BTreeSet<(TaskId, TaskId)>, pair| {
-                if live {
-                    set(self).insert(pair);
-                } else {
-                    set(self).remove(&pair);
-                }
-            };
-            ties.dependencies.iter().for_each(|dependency| link(|m| &mut m.dependents, (*dependency, id)));
-            if let Some(parent) = ties.parent {
-                link(|m| &mut m.children, (parent, id));
-            }
-            Usage::count(&mut self.usage, ties.tenant, ties.payload_bytes, live);
-        }
-        let new = after.live.as_ref().map(|t| *t.timers());
-        let waits = after.live.as_ref().and_then(|task| task.waits().cloned());
-        let claims = after.live.as_ref().and_then(|task| task.claims().cloned());
-        let waits_since = after.live.as_ref().and_then(LiveTask::waits_since);
-        let old = match after.live {
-            Some(task) => self.tasks.insert(id, task),
-            None => self.tasks.remove(&id),
-        };
-        let waited_since = old.as_ref().and_then(LiveTask::waits_since);
-        if waited_since != waits_since {
-            if let Some(since) = waited_since {
-                self.queue.remove(&(since, id));
-            }
-            self.queue.extend(waits_since.map(|since| (since, id)));
-        }
-        let waited = old.as_ref().and_then(LiveTask::waits);
-        if waited != waits.as_ref() {
-            waited.into_iter().for_each(|place| {
-                self.waiting.remove(place);
-            });
-            self.waiting.extend(waits);
-        }
-        let claimed = old.as_ref().and_then(LiveTask::claims);
-        if claimed != claims.as_ref() {
-            claimed.into_iter().for_each(|claimant| self.claims.remove(claimant));
-            claims.iter().for_each(|claimant| self.claims.add(claimant));
-        }
-        self.timers.replace(id, old.as_ref().map(LiveTask::timers), new.as_ref());
     }
 
     fn compare_hash(&self, batch: &mut Batch, check: &HashCheck) {
@@ -407,8 +329,8 @@ impl Machine {
         }
     }
 
-    /// Tasks, node drains and shared rows that are due at these times, as the leader proposes them: at most
-    /// `limit` tasks, earliest first. `None` when nothing is. Agents' leases are the leader's own.
+    /// Returns an `Expire` command for the tasks, node drains and shared rows that are due, or `None` if nothing is due. It
+    /// includes at most `limit` tasks, earliest first. Agent leases are not included, because the leader tracks them itself.
     pub fn due(&self, cluster_us: u64, wall_us: u64, limit: usize) -> Option<Expire> {
         let epoch_of = |id: TaskId| self.tasks.get(&id).map_or(0, LiveTask::epoch);
         let tasks = self.timers.due(cluster_us, wall_us, limit, epoch_of);
@@ -419,13 +341,13 @@ impl Machine {
         any.then_some(Expire { tasks, agents: Vec::new(), drained_nodes, shared })
     }
 
-    /// Cluster and wall time of the earliest timer, in µs.
+    /// Returns the earliest cluster-time timer and the earliest wall-time timer, in microseconds.
     pub fn next_due(&self) -> (Option<u64>, Option<u64>) {
         let (cluster, wall) = self.timers.next();
         (cluster.into_iter().chain(self.drain_due).chain(self.entities.next_due()).min(), wall)
     }
 
-    /// The members have changed.
+    /// Recomputes the earliest drain deadline. Call this after the members change.
     pub(super) fn update_drain_due(&mut self) {
         self.drain_due = self.draining().map(|(_, until)| until).min();
     }
@@ -435,10 +357,10 @@ impl Machine {
         draining.map(|(node_id, m)| (node_id, m.row.drain_until_cluster_us))
     }
 
-    /// Recomputes the state hash from every hashed row of `rows`: as expensive as reading them all.
+    /// Recomputes the state hash from scratch, which requires reading every hashed row.
     ///
     /// # Errors
-    /// If a row cannot be read.
+    /// Fails if a row cannot be read.
     pub fn hash_of_rows(rows: &dyn StateRead) -> Result<[u8; 16], ReadError> {
         let mut sum = HashSum::default();
         for cf in Cf::ALL.into_iter().filter(|cf| cf.hashed()) {
@@ -450,8 +372,8 @@ impl Machine {
         Ok(sum.to_bytes())
     }
 
-    /// The first part of memory that is not the same in two machines. Equal machines go on equally:
-    /// what a restart, a snapshot and a replay must show.
+    /// Returns the name of the first field that differs between two machines, or `None` if they are equal. Used to verify that a
+    /// restart, snapshot or replay reproduces the same state.
     pub fn difference(&self, other: &Self) -> Option<&'static str> {
         let decoded = |machine: &Self| machine.decoded.is_true(|id| machine.tasks.get(&id).map(LiveTask::value));
         let parts = [
@@ -464,6 +386,8 @@ impl Machine {
             ("sessions", self.sessions == other.sessions),
             ("documents", self.documents == other.documents),
             ("usage", self.usage == other.usage),
+            ("tally", self.tally == other.tally),
+            ("live_ranges", self.live_ranges == other.live_ranges),
             ("timers", self.timers == other.timers),
             ("queue", self.queue == other.queue),
             ("dependents", self.dependents == other.dependents),
@@ -472,6 +396,7 @@ impl Machine {
             ("entities", self.entities == other.entities),
             ("waiting", self.waiting == other.waiting),
             ("claims", self.claims == other.claims),
+            ("holds", self.holds == other.holds),
         ];
         parts.into_iter().find(|(_, same)| !same).map(|(part, _)| part)
     }

@@ -1,10 +1,10 @@
-//! What others read of the state in memory; nothing here changes it.
+//! Read-only accessors for the in-memory state.
 
 use std::sync::Arc;
 
 use codec::TaskId;
 use codec::log::ConfState;
-use codec::row::{MemberRow, MetaRow};
+use codec::row::{BudgetQuestion, MemberRow, MetaRow, key};
 
 use crate::Machine;
 use crate::agents::agent::AgentState;
@@ -43,18 +43,19 @@ impl Machine {
         self.meta.wall_us
     }
 
-    /// The row of a task that has not ended; one that has just changed costs next to nothing.
+    /// Returns the row of a live task. This is very cheap for a recently changed task, whose decoded row is cached.
     pub fn row(&self, id: TaskId) -> Option<RowRef<'_>> {
         let task = self.tasks.get(&id)?;
-        Some(self.decoded.get(id).map_or_else(|| RowRef::Own(Box::new(task.row())), RowRef::Kept))
+        Some(self.decoded.get(task.cached).map_or_else(|| RowRef::Own(Box::new(task.row())), RowRef::Kept))
     }
 
-    /// Whether some task waits for an agent: one that is paused counts, one that is held back does not.
+    /// Returns whether any task is waiting for an agent. Paused tasks count, but tasks that are still waiting for a budget, quota
+    /// or other shared resource do not.
     pub fn any_waits(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// The state hash at the applied index, big-endian.
+    /// Returns the state hash at the applied index, as big-endian bytes.
     pub fn hash(&self) -> [u8; 16] {
         self.hash.to_bytes()
     }
@@ -67,16 +68,29 @@ impl Machine {
         self.meta.configuration.clone().unwrap_or_default()
     }
 
-    /// Members by node id.
+    /// Iterates over the cluster's members in order of node id.
     pub fn members(&self) -> impl Iterator<Item = (&str, &MemberRow)> {
         self.members.iter().map(|(node_id, m)| (node_id.as_str(), &m.row))
+    }
+
+    /// Returns the open question of a budget, if it has one.
+    pub fn budget_question(&self, tenant: &str, id: &str) -> Option<&BudgetQuestion> {
+        self.entities.budgets.get(&key::tenant_scoped(tenant, id))?.0.question.as_ref()
+    }
+
+    /// Iterates over the budgets that have an open question, as (tenant, id, question).
+    pub fn budget_questions(&self) -> impl Iterator<Item = (&str, &str, &BudgetQuestion)> {
+        self.entities.budgets.iter().filter_map(|(name, (row, _))| {
+            let (tenant, id) = key::scoped_name(name)?;
+            Some((tenant, id, row.question.as_ref()?))
+        })
     }
 
     pub fn session_outcome(&self, session: u64, sequence: u64) -> SessionLookup {
         self.sessions.get(session).map_or(SessionLookup::Unknown, |s| s.lookup(sequence))
     }
 
-    /// The open session of a node.
+    /// Returns the number of the node's open session, if it has one.
     pub fn session_of_node(&self, node_id: &str) -> Option<u64> {
         self.sessions.of_node(node_id)
     }
@@ -85,12 +99,12 @@ impl Machine {
         self.tasks.get(&id)
     }
 
-    /// Live tasks in order of id.
+    /// Iterates over the live tasks in id order.
     pub fn tasks(&self) -> impl Iterator<Item = (TaskId, &LiveTask)> {
         self.tasks.iter().map(|(id, task)| (*id, task))
     }
 
-    /// Live tasks of a graph, in order of id.
+    /// Iterates over a task's live children in id order.
     pub fn children(&self, parent: TaskId) -> impl Iterator<Item = (TaskId, &LiveTask)> {
         self.children.range(pairs_of(parent)).filter_map(|(_, child)| self.tasks.get(child).map(|task| (*child, task)))
     }
@@ -103,7 +117,7 @@ impl Machine {
         self.agents.get(id)
     }
 
-    /// Agents in order of id, those lost or left included until retention forgets them.
+    /// Iterates over the agents in id order, including those that were lost or have left until retention deletes them.
     pub fn agents(&self) -> impl Iterator<Item = (&Arc<str>, &AgentState)> {
         self.agents.iter()
     }

@@ -1,38 +1,38 @@
-//! A restored state becomes the first state of a new cluster.
+//! Turns a state restored from a backup into the initial state of a new cluster.
 //!
-//! What always holds: the same rows and the same first configuration give the same changes on every
-//! node; nothing of the old cluster can be taken for something of the new one: its members, sessions,
-//! registrations and attempts are over, and no revision, agent_epoch or attempt is used twice.
+//! The same rows and initial configuration produce the same changes on every node. Nothing from the old cluster can be mistaken
+//! for part of the new one: its members, sessions, registrations and attempts all end, and no revision, agent_epoch or attempt is
+//! reused.
 
 use codec::log::{Bootstrap, ConfState};
 use codec::row::{self, AgentStatus, Cf, Change, EventKind, MemberRow, StateRead, row_hash};
 
-use crate::core::apply_context::{ApplyContext, Step, Stop};
+use crate::core::apply_context::{ApplyContext, ApplyResult, Stop};
 use crate::core::batch::Batch;
 use crate::core::effects::Effects;
 use crate::core::load::LoadError;
 use crate::core::machine::Machine;
-use crate::core::state_context::StateContext;
 use crate::core::view::View;
 
-/// Raft position of the first state: not 0, so that a member that joins later cannot be brought up by
-/// the log alone.
+/// Raft index of a restored cluster's initial state. It is above 0, so a node that joins later must fetch a snapshot instead of
+/// relying on the log alone.
 pub const SEED_INDEX: u64 = 1;
 pub const SEED_TERM: u64 = 1;
-/// Revisions that the old cluster may go on to use while the new one lives are passed over, as etcd
-/// does on restore (`--bump-revision`).
+/// Number of revisions to skip on restore, in case the old cluster is still running and using them. This is the equivalent of
+/// etcd's `--bump-revision`.
 pub const SEED_REVISION_GAP: u64 = 1_000_000_000;
 
 impl Machine {
-    /// What to change in restored rows so that they are the state of `bootstrap`'s cluster at
-    /// ([`SEED_INDEX`], [`SEED_TERM`]).
+    /// Returns the changes that turn restored rows into the state of the cluster described by `bootstrap`, at ([`SEED_INDEX`],
+    /// [`SEED_TERM`]).
     ///
-    /// The attempts of all agents are revoked (epoch + 1, ready again, counted toward nothing), a
-    /// cancellation under way ends, the agents are lost until they register again, members are those
-    /// of `bootstrap`, and have all blobs, sessions are gone. Cluster time goes on where it was.
+    /// All attempts are revoked without counting as failures, so their tasks become ready with a higher epoch. Pending
+    /// cancellations complete. Agents are marked as lost until they register again. The members are replaced by those in
+    /// `bootstrap`, which are assumed to have all blobs, and all sessions are deleted. Cluster time continues from its restored
+    /// value.
     ///
     /// # Errors
-    /// If the rows cannot be read or contradict each other.
+    /// Fails if the rows cannot be read or are inconsistent.
     pub fn seed_rows(rows: &dyn StateRead, bootstrap: &Bootstrap) -> Result<Vec<Change>, LoadError> {
         let mut machine = Self::load(rows)?;
         let mut batch = Batch::default();
@@ -40,13 +40,14 @@ impl Machine {
         machine.meta.wall_us = machine.meta.wall_us.max(bootstrap.wall_us);
         let mut voters: Vec<u64> = bootstrap.members.iter().map(|m| m.raft_id).collect();
         voters.sort_unstable();
-        let state = StateContext::new(&machine, View::new(rows, &batch.pending), Default::default());
-        let effects = begin_anew(ApplyContext::new(state, 0), &voters).map_err(|stop| match stop {
+        let context = ApplyContext::new(&machine, View::new(rows, &batch.pending), Default::default(), 0);
+        let effects = begin_anew(context, &voters).map_err(|stop| match stop {
             Stop::Read(error) => LoadError::Read(error),
             Stop::Refused(outcome) => LoadError::Contradiction(outcome.detail),
             Stop::Invariant(reason) => LoadError::Contradiction(reason),
         })?;
         machine.commit(&mut batch, effects);
+        machine.end_entry(&mut batch, rows, false)?;
         for cf in [Cf::Session, Cf::Member] {
             rows.scan(cf, &[], &[], &mut |key, value| {
                 machine.hash.remove(row_hash(cf, key, value));
@@ -67,13 +68,13 @@ impl Machine {
     }
 }
 
-fn begin_anew(mut context: ApplyContext<'_>, voters: &[u64]) -> Step<Effects> {
+fn begin_anew(mut context: ApplyContext<'_>, voters: &[u64]) -> ApplyResult<Effects> {
     let machine = context.machine;
     context.state.restore_blobs(voters);
     for (id, agent) in machine.agents() {
         context.revoke_all_attempts(id, "restored")?;
         if matches!(agent.status(), AgentStatus::Up | AgentStatus::Draining) {
-            context.set_agent_status(id, AgentStatus::Lost, EventKind::AgentLost);
+            context.agents.set_status(&mut context.state, id, AgentStatus::Lost, EventKind::AgentLost);
         }
     }
     context.cascade()?;

@@ -1,32 +1,35 @@
-//! Sessions: each command of a node applies once, however often it is sent (invariants.md: command-applied-once).
+//! Sessions ensure that each command from a node is applied once, however often it is sent
+//! (invariants.md: command-applied-once).
 //!
-//! A session keeps a low-water mark below which everything is resolved at the proposer, and the
-//! outcomes of at most 4,096 sequences from there on. They are stored as one row per entry, which
-//! goes when all its sequences are below the mark. Retired sessions leave a row without outcomes,
-//! so that a late duplicate of their opening cannot bring them (and their commands) back.
+//! Each command has a sequence number. A session's low-water mark is the number below which the proposing node has received the
+//! outcome of every command. The session keeps up to 4,096 outcomes above that mark. They are stored in one row per log entry,
+//! and the row is deleted once all of its sequence numbers are below the mark.
+//!
+//! A closed (retired) session keeps a row without outcomes, so that a delayed duplicate of its opening command cannot revive the
+//! session and its commands.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 #[cfg(doc)]
 use codec::row::SessionOutcomes;
 use codec::row::{self, Cf, SessionRow, key, row_hash};
 use codec::{Command, Outcome, Refusal};
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 use crate::Signal;
 use crate::core::batch::Batch;
 use crate::core::hash::HashSum;
 use crate::core::limits::{self, RETIRED_SESSIONS_MAX, SESSION_OUTCOMES_MAX, SESSIONS_MAX};
 
-/// What a session knows of one sequence.
+/// The result of looking up a sequence number in a session.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SessionLookup {
-    /// The session was never opened, or is retired.
+    /// The session was never opened or has been retired.
     Unknown,
-    /// Resolved long ago: the proposer said that it needs no answer.
+    /// The outcome has been discarded, because the proposing node confirmed that it no longer needs it.
     Forgotten,
     Known(Outcome),
-    /// Not applied yet.
+    /// The command has not been applied yet.
     NotYet,
 }
 
@@ -34,21 +37,30 @@ pub enum SessionLookup {
 pub(super) struct Session {
     pub(super) row: SessionRow,
     pub(super) hash: u128,
-    /// Outcomes from the low-water mark on.
-    pub(super) outcomes: BTreeMap<u64, Arc<Outcome>>,
-    /// Stored rows of outcomes: (highest sequence, entry index) → the row's hash.
+    /// The results of the commands that the proposing node has not yet acknowledged, by sequence number. They are encoded as
+    /// rows, because they are small that way and are decoded only for a duplicate.
+    pub(super) outcomes: BTreeMap<u64, Box<[u8]>>,
+    /// The results of a session's commands are stored in one row per log entry. This maps each row's highest sequence number and
+    /// log index to the row's hash.
     pub(super) entries: BTreeMap<(u64, u64), u128>,
 }
 
-/// [`row::encode`] of the [`SessionOutcomes`] with these sequences, whose outcomes need not be copied for it.
-fn encoded_outcomes(sequences: &[u64], outcomes: &BTreeMap<u64, Arc<Outcome>>) -> Vec<u8> {
-    let mut out = vec![codec::frame::VERSION];
+/// Produces the same bytes as [`row::encode`] of a [`SessionOutcomes`] with these sequences.
+fn encoded_outcomes(sequences: &[u64], outcomes: &BTreeMap<u64, Box<[u8]>>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(16 + 48 * sequences.len());
+    out.push(codec::frame::VERSION);
     prost::encoding::uint64::encode_packed(1, sequences, &mut out);
-    sequences.iter().for_each(|sequence| prost::encoding::message::encode(2, &*outcomes[sequence], &mut out));
+    for sequence in sequences {
+        let without_version = &outcomes[sequence][1..];
+        encode_key(2, WireType::LengthDelimited, &mut out);
+        encode_varint(without_version.len() as u64, &mut out);
+        out.extend_from_slice(without_version);
+    }
     out
 }
 
-/// How to go on with a command of a session.
+/// The result of checking a command for duplicates. Either it is new and must be applied, or it gets the given response without
+/// being applied.
 pub(super) enum SessionCheck {
     Apply,
     Answer(Outcome),
@@ -61,12 +73,14 @@ impl Session {
         } else if sequence < self.row.resolved_below {
             SessionLookup::Forgotten
         } else {
-            self.outcomes.get(&sequence).map_or(SessionLookup::NotYet, |known| SessionLookup::Known(Outcome::clone(known)))
+            let Some(known) = self.outcomes.get(&sequence) else { return SessionLookup::NotYet };
+            SessionLookup::Known(row::decode(known).expect("an outcome was encoded by this crate, so it must decode"))
         }
     }
 }
 
-/// All sessions by number. Their rows are part of the state hash, which each change gets.
+/// All sessions by id. Sessions are part of the state hash, so each method that changes one also takes that hash in order to
+/// update it.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Sessions(BTreeMap<u64, Session>);
 
@@ -83,18 +97,25 @@ impl Sessions {
         self.0.insert(id, session);
     }
 
-    /// The open session of a node.
+    /// Returns the number of the node's open session, if it has one.
     pub(super) fn of_node(&self, node_id: &str) -> Option<u64> {
         self.0.iter().find(|(_, s)| !s.row.retired && s.row.node_id == node_id).map(|(id, _)| *id)
     }
 
-    /// Raises the low-water mark, and says whether the command still has to be applied.
+    /// Discards the command results that the proposing node has acknowledged. Then returns whether this command is new and has to
+    /// be applied, or can be answered without applying it.
     pub(super) fn check(&mut self, sum: &mut HashSum, batch: &mut Batch, command: &Command) -> SessionCheck {
-        let unknown = || SessionCheck::Answer(Outcome::refused(Refusal::SessionUnknown, "", "the session is not open"));
+        let unknown = || {
+            SessionCheck::Answer(Outcome::refused(
+                Refusal::SessionUnknown,
+                "",
+                "the node's session is not open. Open a new session and propose the command again",
+            ))
+        };
         let Some(session) = self.0.get_mut(&command.session).filter(|s| !s.row.retired) else { return unknown() };
         if command.resolved_below > session.row.resolved_below {
             session.row.resolved_below = command.resolved_below;
-            // One by one: there are few, and splitting the map would allocate a new one for each command.
+            // Remove old outcomes one by one. There are few, and splitting the map would allocate for every command.
             while session.outcomes.first_key_value().is_some_and(|(sequence, _)| *sequence < command.resolved_below) {
                 session.outcomes.pop_first();
             }
@@ -116,28 +137,36 @@ impl Sessions {
             SessionLookup::NotYet => SessionCheck::Apply,
             SessionLookup::Known(_) if mutant::active("retry-applied-twice") => SessionCheck::Apply,
             SessionLookup::Known(outcome) => SessionCheck::Answer(outcome),
-            SessionLookup::Forgotten => SessionCheck::Answer(Outcome::refused(Refusal::Forgotten, "", "resolved long ago")),
+            SessionLookup::Forgotten => SessionCheck::Answer(Outcome::refused(
+                Refusal::Forgotten,
+                "",
+                "the command is a duplicate, and its outcome was already acknowledged and discarded. Ignore this response",
+            )),
             SessionLookup::Unknown => unknown(),
         }
     }
 
-    pub(super) fn save_outcome(&mut self, batch: &mut Batch, command: &Command, outcome: &Arc<Outcome>) {
+    pub(super) fn save_outcome(&mut self, batch: &mut Batch, command: &Command, outcome: &Outcome) {
         let Some(session) = self.0.get_mut(&command.session) else { return };
-        session.outcomes.insert(command.sequence, Arc::clone(outcome));
+        session.outcomes.insert(command.sequence, batch.encoder.encode(outcome).into());
         batch.sessions.entry(command.session).or_default().push(command.sequence);
     }
 
-    /// Opens `command.session` for a node and retires the node's older ones.
+    /// Opens a session for a node and retires the node's earlier sessions.
     pub(super) fn open(&mut self, sum: &mut HashSum, batch: &mut Batch, session: u64, node_id: &str, revision: u64) -> Outcome {
         if session == 0 || node_id.is_empty() || node_id.len() > limits::NAME_BYTES_MAX {
-            return Outcome::refused(Refusal::Invalid, "/node_id", "a session has a number and a node");
+            return Outcome::refused(
+                Refusal::Invalid,
+                "/node_id",
+                "a session must have a non-zero number and a node id of 1 to 255 bytes",
+            );
         }
         if let Some(found) = self.0.get(&session) {
             if found.row.retired || found.row.node_id != node_id {
                 return Outcome::refused(
                     Refusal::SessionUnknown,
                     "",
-                    "the session is retired, or another node's: draw a new number",
+                    "the session number is retired or belongs to another node. Open a session with a new number",
                 );
             }
             batch.signals.push(Signal::SessionOpened { session, node_id: node_id.to_owned() });
@@ -156,8 +185,8 @@ impl Sessions {
         Outcome::accepted(revision)
     }
 
-    /// A node has left: its sessions are retired, so that names that come and go use up no bound. Of
-    /// nodes that are no members, the newest retired sessions are remembered.
+    /// Closes the sessions of a node that has left the cluster, so that they do not count toward the limit on open sessions. Also
+    /// deletes the oldest closed sessions of former members if there are too many.
     pub(super) fn retire_node(&mut self, sum: &mut HashSum, batch: &mut Batch, node_id: &str, is_member: impl Fn(&str) -> bool) {
         let of_node = self.0.iter().filter(|(_, s)| s.row.node_id == node_id && !s.row.retired);
         let of_node = of_node.map(|(id, s)| (s.row.opened_revision, *id)).collect();
@@ -192,7 +221,7 @@ impl Sessions {
             session.entries.clear();
             session.outcomes.clear();
             session.row.retired = true;
-            // What this entry would have stored for it is void.
+            // Discard any outcomes that the current entry was going to store for this session.
             batch.sessions.insert(id, Vec::new());
             if at < forget {
                 self.forget(sum, batch, id);
@@ -200,7 +229,7 @@ impl Sessions {
         }
     }
 
-    /// Writes the session rows that the entry changed, once each.
+    /// Writes each session row that the current log entry changed, once.
     pub(super) fn store(&mut self, sum: &mut HashSum, batch: &mut Batch, index: u64) {
         for (id, mut sequences) in std::mem::take(&mut batch.sessions) {
             let Some(session) = self.0.get_mut(&id) else { continue };
@@ -212,7 +241,8 @@ impl Sessions {
                 session.hash = hash;
                 batch.set(Cf::Session, row_key, Some(value));
             }
-            // Outcomes that a later command of the same entry resolved need no row.
+            // A later command in the same log entry may already have acknowledged some of these results. Those need not be
+            // stored.
             sequences.retain(|sequence| session.outcomes.contains_key(sequence));
             let Some(highest) = sequences.iter().max().copied() else { continue };
             let (row_key, value) = (key::session_outcomes(id, index), encoded_outcomes(&sequences, &session.outcomes));
@@ -233,11 +263,11 @@ mod tests {
     #[test]
     fn outcomes_are_encoded_as_their_row() {
         let outcome = |revision| Outcome { task_ids: vec![vec![1; 16]], ..Outcome::accepted(revision) };
-        let outcomes = [(7, outcome(1)), (300, Outcome::default()), (8, outcome(u64::MAX))];
-        let outcomes: BTreeMap<u64, Arc<Outcome>> = outcomes.map(|(sequence, outcome)| (sequence, outcome.into())).into();
+        let outcomes = BTreeMap::from([(7, outcome(1)), (300, Outcome::default()), (8, outcome(u64::MAX))]);
+        let encoded = outcomes.iter().map(|(sequence, outcome)| (*sequence, row::encode(outcome).into())).collect();
         let sequences = vec![300, 7, 8];
         let all = sequences.iter().map(|sequence| Outcome::clone(&outcomes[sequence])).collect();
         let row = SessionOutcomes { sequences: sequences.clone(), outcomes: all };
-        assert_eq!(encoded_outcomes(&sequences, &outcomes), row::encode(&row));
+        assert_eq!(encoded_outcomes(&sequences, &encoded), row::encode(&row));
     }
 }

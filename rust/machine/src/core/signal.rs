@@ -1,5 +1,5 @@
-//! Notices of an applied entry for the HTTP layer and the policy. Signals are transient: a receiver that
-//! misses one reads the state.
+//! Notifications about applied commands, for the HTTP layer and the scheduler. Signals are not stored, so a receiver that misses
+//! one must read the state instead.
 
 use std::sync::Arc;
 
@@ -8,70 +8,82 @@ use codec::command::BlobId;
 use codec::document::Pause;
 use codec::row::Status;
 
-/// A hint to look again. All of a command's signals follow its changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+use crate::TaskKind;
+
+// A task causes about ten signals, and each receiver reads all of them, so the large fields of rare signals are boxed.
+const _: () = assert!(size_of::<Signal>() <= 72);
+
+/// A notification that part of the state has changed. A command's signals are delivered after its changes.
+#[derive(Clone, Debug, PartialEq)]
 pub enum Signal {
-    /// The task waits for an agent now (or again, with other requirements).
+    /// The task is now waiting for an agent, or is still waiting but its requirements have changed.
     Ready {
         task: TaskId,
     },
-    /// The task left the queue without an Assign.
+    /// The task left the queue without being assigned.
     Gone {
         task: TaskId,
     },
-    /// The task left the queue by an Assign; the agent's resources are taken.
+    /// The task was assigned to an agent and now uses the agent's resources.
     Taken {
         task: TaskId,
         agent: Arc<str>,
-        /// Cluster time between ready and this, in µs.
+        /// Time between the task becoming ready and being assigned, in microseconds of cluster time.
         waited_us: u64,
     },
-    /// The agent's resources are free again. `success` is `None` when the attempt was revoked.
+    /// An attempt ended and released the agent's resources. `success` is `None` if the attempt was revoked.
     Freed {
         task: TaskId,
         agent: Arc<str>,
-        /// It had reported its start, or its end.
+        /// True if the agent had reported the start or the end of the attempt.
         started: bool,
         run_us: u64,
         success: Option<bool>,
-        task_type: String,
+        kind: Arc<TaskKind>,
         size_hint: u64,
         quality_bp: Option<u32>,
     },
-    /// The agent that held the task was lost: it waits for another one.
+    /// The agent that held the task was lost, and the task is waiting for another agent.
     Lost {
         task: TaskId,
     },
-    /// The agent reported its progress, perhaps with a checkpoint.
+    /// The agent reported progress on the task, possibly with a checkpoint.
     Progressed {
         task: TaskId,
         progress_bp: u16,
         checkpoint: bool,
     },
-    /// The leader's proposal read a version that has changed: the item was refused alone.
+    /// An assignment was skipped because the scheduler based it on outdated state. The rest of its command was applied.
     Stale {
         task: TaskId,
         agent: Arc<str>,
     },
-    /// The task has more children than before.
+    /// Children were added to the task.
     Expanded {
         task: TaskId,
     },
-    /// A task's status changed, its end included.
+    /// A task's status changed. This is also sent when the task ends.
     Status {
         task: TaskId,
         status: Status,
     },
+    /// The task has a new open question, or is waiting for a new signal.
+    Asked {
+        task: TaskId,
+    },
+    /// A measurement for the metrics by task type.
+    Usage(crate::Usage),
     /// An agent's registration or status changed.
     AgentChanged {
         agent: Arc<str>,
     },
-    /// The agent has an assignment to fetch.
+    /// The agent has a new assignment to fetch.
     Assigned {
         task: TaskId,
         agent: Arc<str>,
     },
-    /// The agent has something else to fetch: a cancel or a revocation of `task`, or without one a drain or a call for bids.
+    /// The agent has an instruction to fetch: a cancellation or revocation of `task` or, if that is `None`, a drain or a call for
+    /// bids.
     Command {
         task: Option<TaskId>,
         agent: Arc<str>,
@@ -80,41 +92,52 @@ pub enum Signal {
         session: u64,
         node_id: String,
     },
-    /// A member's row changed.
+    /// A cluster member was added, changed or removed.
     Members,
     Key {
         tenant: String,
         key: String,
     },
-    /// The wait that was asked for at this revision is over: with the lock under `token`, or without it (0).
+    /// The lock request made at revision `asked` has finished waiting. `token` is the granted token, or 0 if it was not granted.
     LockTurn {
         asked: u64,
         token: u64,
     },
-    /// The operator's settings changed.
+    /// The set of tasks that count toward a concurrency key's limit has changed. This is sent only if some task counts toward
+    /// that limit even while suspended. `key` is prefixed with the tenant.
+    KeyPlaces {
+        key: Vec<u8>,
+    },
+    /// A budget's question may have opened or closed.
+    Budget {
+        tenant: String,
+        id: String,
+    },
+    /// The cluster's settings changed.
     Settings,
     /// A tenant's weight or limits changed.
     Tenant {
         tenant: String,
     },
-    /// What a pause holds changed; one that is new or gone holds nothing before or after.
+    /// A rule that pauses scheduling was created, changed or deleted. If it was created, `before` matches no tasks. If it was
+    /// deleted, `after` matches no tasks.
     Pause {
-        before: Pause,
-        after: Pause,
+        before: Box<Pause>,
+        after: Box<Pause>,
     },
-    /// A schedule changed: the next firing may be another.
+    /// A schedule changed, so the next due time may be different.
     Schedules,
-    /// A blob has other copies than before, or was deleted.
+    /// The set of copies of a blob changed, or the blob was deleted.
     Blob(BlobId),
     ConfigurationChanged,
-    /// This replica's hash at `index` differs from the leader's.
+    /// This replica's state hash at `index` differs from the leader's.
     HashMismatch {
         index: u64,
         own: [u8; 16],
         leader: [u8; 16],
     },
-    /// A command was refused because it would have broken an invariant: its bytes (an encoded
-    /// [`codec::Command`]) are to be kept for study, and an alert raised.
+    /// A command was rejected because it would have broken an invariant. The receiver should save `command` (an encoded
+    /// [`codec::Command`]) for analysis and raise an alert.
     Quarantine {
         revision: u64,
         reason: String,

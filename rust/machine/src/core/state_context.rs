@@ -1,7 +1,7 @@
-//! What a command may read and change besides tasks and agents: rows, entities, documents, members and records of conflicts.
+//! The state that a command can read and change apart from tasks and agents, such as keys, locks, budgets, settings and members.
 //!
-//! What always holds: a command on shared state gets this part alone, so it cannot touch a task; nothing here reaches the
-//! machine or the store before [`crate::core::apply_context::ApplyContext::finish`] has checked the whole command.
+//! Commands that work only on this state receive only this context, so they cannot touch a task. No change reaches memory or the
+//! store until [`crate::core::apply_context::ApplyContext::finish`] has checked the whole command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,18 @@ use crate::Signal;
 use crate::admission::conflict_record::ConflictEdits;
 use crate::blobs::references::ReferringRows;
 use crate::cluster::document::Documents;
-use crate::core::apply_context::Step;
+use crate::cluster::shares::Tally;
+use crate::core::apply_context::ApplyResult;
 use crate::core::hash::HashSum;
 use crate::core::limits::SKIP_MS_MAX;
 use crate::core::machine::Machine;
+use crate::core::task_kind::RecentKinds;
+use crate::core::values::ValueEdits;
 use crate::core::view::View;
 use crate::state::entities::EntityEdits;
 use crate::state::lease::DeletedKeys;
 
-/// Counters of the meta row that a command moves.
+/// The changes that a command makes to the counters in the meta row.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) idempotency_rows: i64,
@@ -32,9 +35,9 @@ pub(crate) struct Counters {
     pub(crate) events_first_revision: Option<u64>,
     pub(crate) documents: i64,
     pub(crate) audits: i64,
-    /// What the machine's version is raised to; 0 leaves it.
+    /// The new machine version, or 0 to leave it unchanged.
     pub(super) machine_version: u32,
-    /// What cluster time moves forward by.
+    /// Number of microseconds by which to advance cluster time.
     pub(super) skipped_us: u64,
 }
 
@@ -44,41 +47,61 @@ pub(crate) struct StateContext<'a> {
     pub(crate) revision: u64,
     pub(crate) cluster_us: u64,
     pub(crate) wall_us: u64,
+    /// The log entry's random seed, which is the only source of randomness.
+    pub(crate) seed: u64,
+    pub(super) values: ValueEdits,
     pub(super) changes: Vec<Change>,
-    /// What the changes add to the state hash.
+    /// The net effect of the command's changes on the state hash.
     pub(super) hash: HashSum,
-    /// The hashes of what [`StateContext::replace`] has written, by column family and key.
+    /// The hashes of the rows that [`StateContext::replace`] has written, by column family and key.
     replaced: BTreeMap<(u8, Vec<u8>), Option<u128>>,
     pub(crate) events: EventRowBuilder,
     pub(crate) signals: Vec<Signal>,
+    pub(crate) kinds: RecentKinds,
     pub(crate) counters: Counters,
     pub(crate) entities: EntityEdits,
-    /// `None`: the member has left, and its row goes.
+    /// The member rows that the command changed. `None` means that the member was removed.
     pub(crate) members: BTreeMap<String, Option<MemberRow>>,
-    /// The operator's documents in memory, if the command changes them.
+    /// A modified copy of the in-memory configuration documents, if the command changes any.
     pub(crate) documents: Option<Documents>,
     pub(crate) conflicts: ConflictEdits,
     pub(crate) forgotten_audits: BTreeSet<Vec<u8>>,
-    /// What tasks may wait for and the command has freed, see [`crate::admission::queue`].
+    /// Keys of the resources, such as budgets and quotas, that the command has freed. The tasks waiting for them are checked
+    /// again at the end of the command. See [`crate::admission::queue`].
     pub(crate) freed: BTreeSet<Vec<u8>>,
     pub(crate) deleted_keys: DeletedKeys,
     pub(crate) referring: ReferringRows,
+    /// The command's changes to the per-tenant row counts.
+    pub(crate) tally: Tally,
+    /// The internal budgets that enforce `max_cost` and that the command has created or changed, by task.
+    pub(crate) cost_limits: BTreeMap<codec::TaskId, std::sync::Arc<codec::row::BudgetRow>>,
+    pub(super) written_bytes: usize,
 }
 
 impl<'a> StateContext<'a> {
-    /// With the memory of the command before, see [`crate::Batch::lend`].
-    pub(crate) fn new(machine: &'a Machine, view: View<'a>, (changes, signals): (Vec<Change>, Vec<Signal>)) -> Self {
+    /// Creates the context for a command, reusing the empty containers in `buffers`.
+    #[inline]
+    pub(super) fn new(
+        machine: &'a Machine,
+        view: View<'a>,
+        seed: u64,
+        buffers: (Vec<Change>, EventRowBuilder, Vec<Signal>, RecentKinds),
+    ) -> Self {
+        let (changes, events, signals, kinds) = buffers;
         Self {
             machine,
             view,
             revision: machine.revision(),
             cluster_us: machine.cluster_us(),
             wall_us: machine.wall_us(),
+            seed,
+            values: ValueEdits::new(),
             changes,
             hash: HashSum::default(),
             replaced: BTreeMap::new(),
-            events: EventRowBuilder::default(),
+            events,
             signals,
+            kinds,
             counters: Counters::default(),
             entities: EntityEdits::default(),
             members: BTreeMap::new(),
@@ -88,12 +111,19 @@ impl<'a> StateContext<'a> {
             freed: BTreeSet::new(),
             deleted_keys: DeletedKeys::default(),
             referring: ReferringRows::new(),
+            tally: Tally::default(),
+            cost_limits: BTreeMap::new(),
+            written_bytes: 0,
         }
     }
 
-    /// Sets or deletes a row. `old` is the hash of the one that it replaces, if there is one; the new one's is returned.
+    /// Sets or deletes a row and returns its new hash. `old` is the hash of the row being replaced, if there is one.
     pub(crate) fn write(&mut self, cf: Cf, key: Vec<u8>, value: Option<Vec<u8>>, old: Option<u128>) -> u128 {
         self.note_references(cf, &key, value.as_deref(), old.is_some());
+        if cf == Cf::Key && old.is_some() != value.is_some() {
+            self.tally.count_row(&key, if value.is_some() { 1 } else { -1 });
+        }
+        self.written_bytes += key.len() + value.as_ref().map_or(0, Vec::len);
         old.into_iter().for_each(|hash| self.hash.remove(hash));
         let hash = value.as_ref().filter(|_| cf.hashed()).map_or(0, |value| row_hash(cf, &key, value));
         self.hash.add(hash);
@@ -102,8 +132,8 @@ impl<'a> StateContext<'a> {
         hash
     }
 
-    /// [`StateContext::write`] where the hash of what is stored is not known.
-    pub(crate) fn replace(&mut self, cf: Cf, key: Vec<u8>, value: Option<Vec<u8>>) -> Step {
+    /// Like [`StateContext::write`], for callers that do not know the hash of the existing row.
+    pub(crate) fn replace(&mut self, cf: Cf, key: Vec<u8>, value: Option<Vec<u8>>) -> ApplyResult {
         let name = (cf as u8, key);
         let old = match self.replaced.get(&name) {
             Some(hash) if !self.view.reads_own_writes() => *hash,
@@ -115,31 +145,32 @@ impl<'a> StateContext<'a> {
         Ok(())
     }
 
-    /// What the command has written so far, in order.
+    /// Returns the changes that the command has made so far, in order.
     pub(crate) fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// A row that this command may have written a moment ago.
-    pub(crate) fn written_or_stored(&self, cf: Cf, key: &[u8]) -> Step<Option<Vec<u8>>> {
+    /// Reads a row, returning the value that this command wrote to it if there is one.
+    pub(crate) fn written_or_stored(&self, cf: Cf, key: &[u8]) -> ApplyResult<Option<Vec<u8>>> {
         match self.changes.iter().rev().find(|change| change.cf == cf && change.key == key) {
             Some(change) => Ok(change.value.clone()),
             None => Ok(self.view.get(cf, key)?),
         }
     }
 
-    /// The leader's clock follows the applied state, and then finds what has become due.
+    /// Advances cluster time, for tests. The leader's clock follows this change, so timers that fall within the skipped period
+    /// then fire.
     pub(super) fn skip_time(&mut self, command: &SkipTime) -> Outcome {
         self.counters.skipped_us = command.skip_ms.min(SKIP_MS_MAX) * 1_000;
         Outcome::accepted(self.revision)
     }
 
-    /// An event about something of a tenant's.
+    /// Emits an event about an object that belongs to a tenant.
     pub(crate) fn push_event_of(&mut self, kind: EventKind, tenant: &str, id: Vec<u8>) {
         self.events.push(&Event { kind: kind as i32, id, tenant: tenant.to_owned(), ..Event::default() });
     }
 
-    /// An event about anything but a task.
+    /// Emits an event about an object that has no tenant, such as an agent or a node.
     pub(crate) fn push_event(&mut self, kind: EventKind, id: Vec<u8>) {
         self.events.push(&Event { kind: kind as i32, id, ..Event::default() });
     }

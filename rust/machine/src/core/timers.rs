@@ -1,5 +1,5 @@
-//! What becomes due by itself: delays, hand-overs not claimed, timeouts, deadlines, the grace of a
-//! cancel. The leader asks what is due and proposes it; apply checks each item again.
+//! Task timers: delays, unclaimed assignments, timeouts, deadlines and cancellation grace periods. The leader proposes the timers
+//! that are due, and the state machine checks each one again.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,20 @@ use codec::row::{HeldBack, Status, TaskRow};
 use crate::core::limits::{ISOLATION_US, UNCLAIMED_US};
 use crate::tasks::task::status_of;
 
-/// When a task's timers fire; 0 for never. Cluster and wall times in µs.
+/// The times at which a task's timers fire, in microseconds of cluster or wall time. 0 means that a timer is not set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Timers {
-    /// The one that belongs to the status, and its reason as a number.
+    /// Cluster time of the timer for the task's current status. `step_reason` is its `ExpireReason` as a number.
     step_at: u64,
     step_reason: u8,
-    /// The same in wall time.
+    /// The wall time at which a task with a fixed start time (`not_before`) becomes ready. It is used instead of `step_at`, which
+    /// is in cluster time.
     step_wall_at: u64,
     total_at: u64,
     deadline_wall_at: u64,
+    /// The earliest deadline among the task's questions. It applies in every status, because a task can keep running while it
+    /// asks.
+    question_wall_at: u64,
 }
 
 fn after_ms(from_us: u64, ms: u64) -> u64 {
@@ -27,29 +31,29 @@ fn after_ms(from_us: u64, ms: u64) -> u64 {
 }
 
 impl Timers {
-    /// The timers of a row; an ended task has none.
+    /// Computes the timers from a task's row. An ended task has none.
     pub(crate) fn of(row: &TaskRow) -> Self {
         let status = status_of(row);
         if status.ended() {
             return Self::default();
         }
+        if row.cancel_requested {
+            return Self::of_last_attempt(row);
+        }
         let mut timers = Self { deadline_wall_at: row.deadline_wall_us, ..Self::default() };
+        if let Some(dialogue) = row.dialogue.as_ref().filter(|_| status != Status::Cancelling) {
+            timers.question_wall_at = dialogue.next_deadline_wall_us().unwrap_or(0);
+        }
         if row.total_ms > 0 {
             timers.total_at = after_ms(row.created_cluster_us, row.total_ms);
         }
         let step = match status {
-            Status::Delayed | Status::Waiting if row.delayed_until_cluster_us > 0 => {
+            Status::Delayed | Status::Waiting | Status::InputRequired if row.delayed_until_cluster_us > 0 => {
                 Some((row.delayed_until_cluster_us, ExpireReason::Delay))
             }
             Status::Delayed => {
                 timers.step_wall_at = row.not_before_wall_us.max(1);
                 timers.step_reason = ExpireReason::Delay as u8;
-                None
-            }
-            Status::InputRequired => {
-                let question = row.dialogue.as_ref().and_then(|dialogue| dialogue.question.as_ref());
-                timers.step_wall_at = question.map_or(0, |question| question.deadline_wall_us);
-                timers.step_reason = ExpireReason::Input as u8;
                 None
             }
             Status::Ready if row.queue_ms > 0 => Some((after_ms(row.ready_cluster_us, row.queue_ms), ExpireReason::Deadline)),
@@ -73,14 +77,32 @@ impl Timers {
         timers
     }
 
-    /// Whether the timer of `reason` has passed.
+    /// Computes the timers of a task that was cancelled while suspended. The grace period applies, but timeouts and deadlines do
+    /// not, so the cancellation cannot turn into a failure.
+    fn of_last_attempt(row: &TaskRow) -> Self {
+        let status = status_of(row);
+        let sooner = match status {
+            Status::Assigned => Some((row.assigned_cluster_us.saturating_add(UNCLAIMED_US), ExpireReason::Unclaimed)),
+            Status::Delayed => Some((row.delayed_until_cluster_us, ExpireReason::Delay)),
+            _ => None,
+        };
+        let grace = (row.grace_until_cluster_us, ExpireReason::CancelGrace);
+        let (at, reason) = sooner.filter(|(at, _)| *at < grace.0).unwrap_or(grace);
+        Self { step_at: at.max(1), step_reason: reason as u8, ..Self::default() }
+    }
+
+    /// Returns whether the timer for `reason` has expired.
     pub(super) fn is_due(&self, reason: ExpireReason, cluster_us: u64, wall_us: u64) -> bool {
         let passed = |at: u64, now: u64| at > 0 && at <= now;
         let step = passed(self.step_at, cluster_us) || passed(self.step_wall_at, wall_us);
         if self.step_reason == reason as u8 && step {
             return true;
         }
-        reason == ExpireReason::Deadline && (passed(self.total_at, cluster_us) || passed(self.deadline_wall_at, wall_us))
+        match reason {
+            ExpireReason::Deadline => passed(self.total_at, cluster_us) || passed(self.deadline_wall_at, wall_us),
+            ExpireReason::Input => passed(self.question_wall_at, wall_us),
+            _ => false,
+        }
     }
 
     fn cluster(&self) -> impl Iterator<Item = (u64, u8)> {
@@ -88,13 +110,14 @@ impl Timers {
     }
 
     fn wall(&self) -> impl Iterator<Item = (u64, u8)> {
-        [(self.step_wall_at, self.step_reason), (self.deadline_wall_at, ExpireReason::Deadline as u8)]
+        let question = (self.question_wall_at, ExpireReason::Input as u8);
+        [(self.step_wall_at, self.step_reason), (self.deadline_wall_at, ExpireReason::Deadline as u8), question]
             .into_iter()
             .filter(|(at, _)| *at > 0)
     }
 }
 
-/// All live tasks' timers in order of time.
+/// The timers of all live tasks, ordered by due time.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TimerQueue {
     cluster: BTreeSet<(u64, TaskId, u8)>,
@@ -120,8 +143,8 @@ impl TimerQueue {
         }
     }
 
-    /// Up to `limit` due timers, earliest first, cluster time before wall time; the caller adds
-    /// the epoch.
+    /// Returns up to `limit` expired timers, earliest first, with cluster-time timers before wall-time timers. `epoch_of`
+    /// supplies each task's epoch.
     pub(super) fn due(&self, cluster_us: u64, wall_us: u64, limit: usize, epoch_of: impl Fn(TaskId) -> u32) -> Vec<ExpiredTask> {
         let cluster = self.cluster.iter().take_while(|(at, ..)| *at <= cluster_us);
         let wall = self.wall.iter().take_while(|(at, ..)| *at <= wall_us);
@@ -132,7 +155,7 @@ impl TimerQueue {
             .collect()
     }
 
-    /// Cluster and wall time of the earliest timer.
+    /// Returns the earliest cluster-time timer and the earliest wall-time timer.
     pub(super) fn next(&self) -> (Option<u64>, Option<u64>) {
         (self.cluster.first().map(|t| t.0), self.wall.first().map(|t| t.0))
     }

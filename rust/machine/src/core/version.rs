@@ -1,25 +1,46 @@
-//! The machine's version: which behaviour of apply all nodes have, so that two releases can run side by side.
+//! The machine version, which selects the behaviour that all nodes use so that two releases can run side by side.
 //!
-//! What always holds: a command does the same on every node that applies it, and again in every replay; so where a release does
-//! something else for a command that there was before, it asks for the version that all members had when it was applied.
+//! A command must have the same effect on every node and in every replay. When a release changes the effect of an existing
+//! command, the new behaviour must therefore depend on the machine version, which is raised only once all members support it.
 
 use codec::Outcome;
 use codec::command::RaiseVersion;
 
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 
-/// The newest version that this release can apply; a new cluster begins with it.
-pub const MACHINE_VERSION: u32 = 6;
-/// From this version on, what a key was before it was written or deleted is kept for a while.
+/// The newest machine version that this release supports. New clusters start at this version.
+pub const MACHINE_VERSION: u32 = 10;
+/// First machine version that keeps the history of overwritten and deleted keys for a while.
 pub(crate) const KEY_HISTORY_VERSION: u32 = 2;
-/// From this version on a schedule keeps why its last due time submitted nothing, and may be put back to an earlier due time.
+/// First machine version in which a schedule records why it last failed to submit, and can move back to an earlier due time.
 pub(crate) const SCHEDULE_ERROR_VERSION: u32 = 5;
-/// From this version on, lost attempts count in a row, whichever agents were lost; a process has its agent id alone; and late
-/// reports are passed over.
+/// First machine version with these rules for attempts: consecutive lost attempts are counted even if they were on the same
+/// agent, only one process can use an agent id, and progress reports that arrive out of order are ignored.
 const ATTEMPTS_VERSION: u32 = 5;
-/// From this version on tasks have steps, values have blobs, a graph that has ended can be retried, and quotas count the use of a minute.
+/// First machine version that records the steps of a task, stores large values as blobs, can retry a graph that has ended, and
+/// counts each quota's usage per minute.
 pub(crate) const STEPS_VERSION: u32 = 6;
+/// First machine version that records a task's steps, sleeps, child tasks and questions in a single history, called the journal.
+/// It also adds warnings on tasks.
+pub const JOURNAL_VERSION: u32 = 7;
+/// First machine version that gives each tenant its own share of the cluster's limits. This version also limits the memory that
+/// one command may use, counts large stored values (blobs) toward the size limit on finished tasks, and accepts graphs that have
+/// no tasks.
+const SHARES_VERSION: u32 = 8;
+/// First machine version that supports `max_cost`, makes cost estimates optional, records the cost of a task's earlier attempts,
+/// and uses new wording for task errors.
+const COST_LIMITS_VERSION: u32 = 9;
+/// First machine version that writes few rows for a task: small values are stored inside the task's row, a log entry's events share
+/// a row, and indexes hold groups of tasks.
+pub const GROUPS_VERSION: u32 = 10;
+
+impl Machine {
+    pub(crate) fn writes_groups(&self) -> bool {
+        self.meta.machine_version >= GROUPS_VERSION
+    }
+}
 
 impl ApplyContext<'_> {
     pub(crate) fn bounds_attempts(&self) -> bool {
@@ -32,8 +53,39 @@ impl StateContext<'_> {
         self.machine.meta().machine_version >= STEPS_VERSION
     }
 
-    /// The node has stopped before it applies a version that it does not know.
-    pub(super) fn raise_version(&mut self, command: &RaiseVersion) -> Step<Outcome> {
+    pub(crate) fn knows_journal(&self) -> bool {
+        self.machine.meta().machine_version >= JOURNAL_VERSION
+    }
+
+    pub(crate) fn knows_shares(&self) -> bool {
+        self.machine.meta().machine_version >= SHARES_VERSION
+    }
+
+    pub(crate) fn bounds_effort(&self) -> bool {
+        self.knows_shares()
+    }
+
+    pub(crate) fn allows_empty_graphs(&self) -> bool {
+        self.knows_shares()
+    }
+
+    pub(crate) fn counts_ended_blobs(&self) -> bool {
+        self.knows_shares()
+    }
+
+    pub(crate) fn knows_cost_limits(&self) -> bool {
+        self.machine.meta().machine_version >= COST_LIMITS_VERSION
+    }
+
+    /// Returns the old or the new wording of a message that will be stored, depending on the machine version. Stored messages are
+    /// part of the state hash, so the old wording must be used until all nodes have switched to version 9.
+    pub(crate) fn reworded<T>(&self, before_version_9: T, text: T) -> T {
+        if self.knows_cost_limits() { text } else { before_version_9 }
+    }
+
+    /// Raises the machine version. No check is needed here, because a node stops before applying a version that it does not
+    /// support.
+    pub(super) fn raise_version(&mut self, command: &RaiseVersion) -> ApplyResult<Outcome> {
         self.counters.machine_version = command.machine_version;
         Ok(Outcome::accepted(self.revision))
     }

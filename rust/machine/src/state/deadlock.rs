@@ -1,37 +1,46 @@
-//! Deadlocks: owners that wait for each other in a circle, found in the graph of who waits for whom.
+//! Detects deadlocks between lock owners by searching for a cycle in the wait-for graph.
 //!
-//! The graph is not kept: its edges follow from the rows. An owner waits for those that hold a lock it wants and cannot have
-//! together with them, and for those before it in the queue, as none is overtaken. A new circle runs through the owner
-//! that asked last, so the search begins there, and only if that owner has or wants something else as well.
+//! The graph is derived from the lock rows and is not stored. An owner waits for the incompatible holders of a lock that it
+//! wants, and also for the incompatible waiters ahead of it, because the queue is ordered. Any new cycle passes through the owner
+//! that made the latest request, so the search starts there. It is skipped unless that owner also holds or wants another lock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 use codec::LockLink;
 use codec::command::LockOwner;
-use codec::row::{LockRow, key};
+use codec::row::{LockRow, LockWait, key};
 
 use crate::core::limits::LOCK_CIRCLE_STEPS_MAX;
 use crate::core::state_context::StateContext;
+use crate::state::kept_lock::{blocking, passes_queue};
 use crate::state::lock::{party, together};
 
-/// Those that keep `owner` from a lock.
+/// Returns the earlier lock requests that the request at queue position `at` must wait for.
+pub(crate) fn ahead_in_queue(row: &LockRow, at: usize) -> impl Iterator<Item = &LockWait> {
+    let own = &row.waiting[at];
+    let ahead = if passes_queue(row, own) { &[] } else { &row.waiting[..at] };
+    ahead.iter().filter(move |wait| !together(wait.shared, own.shared))
+}
+
+/// Returns the owners that block `owner` from acquiring a lock. Suspended tasks that keep the lock are left out. A deadlock that
+/// involves such a task does not cause the lock request to be rejected, and is broken later by
+/// [`crate::admission::hold_deadlocks`].
 fn in_the_way<'a>(row: &'a LockRow, owner: &LockOwner) -> Vec<&'a LockOwner> {
     let Some(at) = row.waiting.iter().position(|wait| wait.owner.as_ref() == Some(owner)) else { return Vec::new() };
-    let shares = row.waiting[at].shared;
-    let holders = row.holders.iter().map(|hold| (hold.shared, &hold.owner));
-    let before = row.waiting[..at].iter().map(|wait| (wait.shared, &wait.owner));
-    holders.chain(before).filter(|(shared, _)| !together(*shared, shares)).filter_map(|(_, of)| of.as_ref()).collect()
+    let holders = blocking(row, &row.waiting[at]).filter(|hold| !hold.kept).map(|hold| &hold.owner);
+    holders.chain(ahead_in_queue(row, at).map(|wait| &wait.owner)).flatten().collect()
 }
 
 impl StateContext<'_> {
-    /// The circle that `owner` is in, it first, each with the lock that it wants; empty when there is none, or none within
-    /// [`LOCK_CIRCLE_STEPS_MAX`]. `tenant` is the beginning of the names of the tenant's locks.
+    /// Returns the deadlock cycle that contains `owner`, starting with it and giving the lock that each owner wants. Returns an
+    /// empty list if none is found within [`LOCK_CIRCLE_STEPS_MAX`] steps. `tenant` is the tenant's key prefix.
     pub(super) fn circle_from(&self, tenant: &[u8], owner: &LockOwner) -> Vec<LockLink> {
         if self.entities_of_party::<LockRow>(&party(owner), tenant).len() < 2 {
             return Vec::new();
         }
-        // Owner that was reached → the owner that waits for it, and for which lock.
+        // For each lock owner that the search has reached, this stores another owner that is waiting for it, and the name of the
+        // lock that is wanted.
         let mut reached: BTreeMap<Vec<u8>, (LockOwner, Vec<u8>)> = BTreeMap::new();
         let mut next = VecDeque::from([owner.clone()]);
         let mut steps = 0;
@@ -57,7 +66,8 @@ impl StateContext<'_> {
     }
 }
 
-/// From the last of the circle back to its first.
+/// Builds the list of owners in a deadlock, each with the lock that it wants, by following the search's path backwards from
+/// `last` to `first`.
 fn links(
     reached: &BTreeMap<Vec<u8>, (LockOwner, Vec<u8>)>,
     first: &LockOwner,

@@ -1,8 +1,8 @@
-//! Rows that clients and tasks share and that can still change: in memory as they are stored, each kind on a table.
+//! Entities: mutable rows that clients and tasks share, such as leases, locks and budgets. Each kind has an in-memory table.
 //!
-//! What always holds: memory and store change together, by [`StateContext::set_entity`] alone; what is to happen to a row by
-//! itself stands in `due` from the moment the row says so, and the leader proposes it then ([`codec::command::ExpiredShared`]).
-//! A new kind is one line in the list below, a row in `codec`, and an implementation of [`Entity`].
+//! Memory and the store always change together, and only through [`StateContext::set_entity`]. A row that has a timer is entered
+//! in the `due` index, and the leader proposes it when it expires (see [`codec::command::ExpiredShared`]). To add a kind of
+//! entity, add a line to the list below, define its row in `codec`, and implement [`Entity`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,37 +10,43 @@ use std::sync::Arc;
 use codec::command::ExpiredShared;
 use codec::row::{
     self, AdmissionBacklogRow, BlobRow, BlobUsageRow, BudgetRow, Cf, DependentsRow, DirectRow, LeaseRow, LockRow, NegotiationRow,
-    QuotaRow, ReadError, SharedKind, SignalRow, StateRead, key, row_hash,
+    PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, key, row_hash,
 };
 use codec::{Message, Refusal};
 
-use crate::core::apply_context::{Step, refuse};
+use crate::cluster::shares::Tally;
+use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits::NAME_BYTES_MAX;
 use crate::core::load::LoadError;
 use crate::core::state_context::StateContext;
 
-/// A row that is in memory while it exists.
+/// A kind of row that is kept in memory for as long as it exists.
 pub(crate) trait Entity: Message + Default + Clone + PartialEq {
-    /// Cluster time at which [`ApplyContext::expire_entity`] is to act on it; `None` for never.
+    /// Returns the cluster time at which [`ApplyContext::expire_entity`] should handle the row, or `None` if it has no timer.
     fn due_us(&self) -> Option<u64> {
         None
     }
 
-    /// Whom the row concerns: [`StateContext::entities_of_party`] finds it by each.
+    /// Returns the secondary keys, such as lock owners, by which [`StateContext::entities_of_party`] can find the row.
     fn parties(&self) -> Vec<Vec<u8>> {
         Vec::new()
     }
+
+    /// Returns the number of bytes that this row adds to the total size of ended tasks, which the retention settings limit.
+    fn ended_bytes(&self) -> u64 {
+        0
+    }
 }
 
-pub(crate) fn check_tenant(tenant: &str) -> Step {
+pub(crate) fn check_tenant(tenant: &str) -> ApplyResult {
     if tenant.is_empty() || tenant.len() > NAME_BYTES_MAX {
         return refuse(Refusal::Invalid, "/tenant", format!("must have 1 to {NAME_BYTES_MAX} bytes"));
     }
     Ok(())
 }
 
-/// The name on its table of what a client calls `name`, in the `field` of its request.
-pub(crate) fn entity_name(tenant: &str, field: &str, name: &str) -> Step<Vec<u8>> {
+/// Validates a client-supplied name and returns its tenant-prefixed table key. `field` locates the name in the request.
+pub(crate) fn entity_name(tenant: &str, field: &str, name: &str) -> ApplyResult<Vec<u8>> {
     check_tenant(tenant)?;
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return refuse(Refusal::Invalid, field, format!("must have 1 to {NAME_BYTES_MAX} bytes and no control characters"));
@@ -48,12 +54,12 @@ pub(crate) fn entity_name(tenant: &str, field: &str, name: &str) -> Step<Vec<u8>
     Ok(key::tenant_scoped(tenant, name))
 }
 
-/// Rows of one kind by name, each with the hash of what is stored.
+/// The rows of one kind by name, each with the hash of its stored form.
 type Table<R> = BTreeMap<Vec<u8>, (Arc<R>, u128)>;
-/// What a command made of them; `None` deletes.
+/// A command's uncommitted changes to one table. `None` marks a deleted row.
 type TableEdits<R> = BTreeMap<Vec<u8>, Option<(Arc<R>, u128)>>;
 
-/// Where rows of a type lie.
+/// Associates an entity type with its table.
 pub(crate) trait TableEntity: Entity {
     const KIND: SharedKind;
     fn table(shared: &EntityTables) -> &Table<Self>;
@@ -63,14 +69,14 @@ pub(crate) trait TableEntity: Entity {
 
 macro_rules! entity_tables {
     ($($field:ident: $row:ty = $kind:ident,)*) => {
-        /// All tables.
+        /// The in-memory tables of all kinds of entities.
         #[derive(Debug, Default, PartialEq)]
         pub(crate) struct EntityTables {
             $(pub(crate) $field: Table<$row>,)*
             index: Index,
         }
 
-        /// What a command made of them: of most, nothing.
+        /// A command's uncommitted changes to the entity tables. Allocated lazily, because most commands make none.
         #[derive(Default)]
         pub(crate) struct EntityEdits(Option<Box<Edits>>);
 
@@ -97,7 +103,7 @@ macro_rules! entity_tables {
         })*
 
         impl EntityTables {
-            /// Takes over what a command changed.
+            /// Commits a command's changes to the tables.
             pub(crate) fn merge(&mut self, edits: EntityEdits) {
                 let Some(edits) = edits.0 else { return };
                 $(if !edits.$field.is_empty() {
@@ -105,11 +111,14 @@ macro_rules! entity_tables {
                 })*
             }
 
+            /// Loads all entities from the store and counts them in `tally`.
+            ///
             /// # Errors
-            /// If a row cannot be read.
-            pub(crate) fn load(rows: &dyn StateRead) -> Result<Self, LoadError> {
+            /// Fails if a row cannot be read.
+            pub(crate) fn load(rows: &dyn StateRead, tally: &mut Tally) -> Result<Self, LoadError> {
                 let mut shared = Self::default();
                 $(merge(&mut shared.$field, &mut shared.index, SharedKind::$kind, stored(rows, SharedKind::$kind)?);)*
+                $(shared.$field.keys().for_each(|name| tally.count_name(SharedKind::$kind as u8, name, 1));)*
                 Ok(shared)
             }
         }
@@ -125,18 +134,22 @@ entity_tables! {
     negotiations: NegotiationRow = Negotiation,
     backlogs: AdmissionBacklogRow = AdmissionBacklog,
     dependents: DependentsRow = Dependents,
+    pending_cancels: PendingCancelRow = PendingCancel,
     direct: DirectRow = Direct,
     blobs: BlobRow = Blob,
     blob_usage: BlobUsageRow = BlobUsage,
 }
 
-/// How rows are found other than by name.
+/// Secondary indexes over all entities.
 #[derive(Debug, Default, PartialEq)]
 struct Index {
-    /// (cluster time, kind, name) of what falls due by itself.
+    /// The entities that have a timer, as (due cluster time, kind, name).
     due: BTreeSet<(u64, SharedKind, Vec<u8>)>,
-    /// (kind, party, name).
+    /// Finds entities by a secondary key, such as a lock's owner. Each entry is (kind, secondary key, entity name). See
+    /// [`Entity::parties`].
     parties: BTreeSet<(SharedKind, Vec<u8>, Vec<u8>)>,
+    /// The sum of [`Entity::ended_bytes`] over all entities.
+    ended_bytes: u64,
 }
 
 fn merge<R: Entity>(table: &mut Table<R>, index: &mut Index, kind: SharedKind, edits: TableEdits<R>) {
@@ -146,6 +159,8 @@ fn merge<R: Entity>(table: &mut Table<R>, index: &mut Index, kind: SharedKind, e
             None => table.remove(&name),
         };
         let (before, after) = (before.map(|(row, _)| row), after.map(|(row, _)| row));
+        index.ended_bytes += after.as_ref().map_or(0, |row| row.ended_bytes());
+        index.ended_bytes -= before.as_ref().map_or(0, |row| row.ended_bytes());
         let parties = |row: &Option<Arc<R>>| row.as_ref().map(|row| row.parties()).unwrap_or_default();
         let (were, are) = (parties(&before), parties(&after));
         if were != are {
@@ -184,10 +199,15 @@ fn stored<R: Entity>(rows: &dyn StateRead, kind: SharedKind) -> Result<TableEdit
 }
 
 impl EntityTables {
-    /// Rows that are due, earliest first.
+    /// Returns up to `limit` entities whose timers have expired, earliest first.
     pub(crate) fn due(&self, cluster_us: u64, limit: usize) -> Vec<ExpiredShared> {
         let due = self.index.due.iter().take_while(|(at, ..)| *at <= cluster_us).take(limit);
         due.map(|(_, kind, name)| ExpiredShared { kind: u32::from(*kind as u8), name: name.clone() }).collect()
+    }
+
+    /// Returns the total size of the blobs that only ended tasks refer to.
+    pub(crate) fn ended_bytes(&self) -> u64 {
+        self.index.ended_bytes
     }
 
     pub(crate) fn next_due(&self) -> Option<u64> {
@@ -196,7 +216,7 @@ impl EntityTables {
 }
 
 impl StateContext<'_> {
-    /// A row as it stands at this point of the command. `name` is its key without the kind.
+    /// Returns an entity, including changes made by the current command. `name` is its row key without the kind prefix.
     pub(crate) fn entity<R: TableEntity>(&self, name: &[u8]) -> Option<Arc<R>> {
         match R::edits(&self.entities).get(name) {
             Some(edit) => edit.as_ref().map(|(row, _)| row.clone()),
@@ -212,7 +232,7 @@ impl StateContext<'_> {
         self.set_entity::<R>(name, None);
     }
 
-    /// Writes a row, or deletes it.
+    /// Writes an entity, or deletes it if `row` is `None`.
     pub(crate) fn set_entity<R: TableEntity>(&mut self, name: Vec<u8>, row: Option<R>) {
         let old = match R::edits(&self.entities).get(&name) {
             Some(edit) => edit.as_ref().map(|(_, hash)| *hash),
@@ -225,17 +245,18 @@ impl StateContext<'_> {
         R::edits_mut(&mut self.entities).insert(name, row.map(|row| (Arc::new(row), hash)));
     }
 
-    /// Whether an entity's time has come.
+    /// Returns whether an entity's timer has expired.
     pub(crate) fn is_due<R: TableEntity>(&self, name: &[u8]) -> bool {
         self.entity::<R>(name).and_then(|row| row.due_us()).is_some_and(|at| at <= self.cluster_us)
     }
 
-    /// Whether there are rows of a kind, or the command had to do with one.
-    pub(super) fn has_entities<R: TableEntity>(&self) -> bool {
+    /// Returns whether any entity of this kind exists or has been changed by the current command.
+    pub(crate) fn has_entities<R: TableEntity>(&self) -> bool {
         !(R::table(&self.machine.entities).is_empty() && R::edits(&self.entities).is_empty())
     }
 
-    /// Names, with this beginning, of the rows that concern a party at this point of the command.
+    /// Returns the names of the entities that have the secondary key `party`, such as all locks of one owner. Only names that
+    /// start with `prefix` are returned. The current command's changes are included.
     pub(crate) fn entities_of_party<R: TableEntity>(&self, party: &[u8], prefix: &[u8]) -> BTreeSet<Vec<u8>> {
         if !self.has_entities::<R>() {
             return BTreeSet::new();
@@ -253,7 +274,13 @@ impl StateContext<'_> {
         names
     }
 
-    /// How many rows of a kind there are, those that the command adds or deletes included.
+    /// Returns whether any entity of this kind had the secondary key `party` (see [`Entity::parties`]) when the command started.
+    pub(crate) fn has_party<R: TableEntity>(&self, party: &[u8]) -> bool {
+        let first = || self.machine.entities.index.parties.range((R::KIND, party.to_vec(), Vec::new())..).next();
+        self.has_entities::<R>() && first().is_some_and(|(kind, of, _)| *kind == R::KIND && of == party)
+    }
+
+    /// Returns the number of entities of this kind, including changes made by the current command.
     pub(crate) fn count_entities<R: TableEntity>(&self) -> usize {
         let table = R::table(&self.machine.entities);
         let edits = R::edits(&self.entities);
@@ -262,7 +289,7 @@ impl StateContext<'_> {
         table.len() + added - deleted
     }
 
-    /// Stores a row that is not in memory; see [`SharedKind`] for its name.
+    /// Writes or deletes a shared row that is not kept in memory. See [`SharedKind`] for the format of `name`.
     pub(crate) fn write_unlisted(&mut self, kind: SharedKind, name: &[u8], value: Option<Vec<u8>>) -> Result<(), ReadError> {
         let row_key = key::shared(kind, name);
         let old = self.view.get(Cf::Key, &row_key)?.map(|stored| row_hash(Cf::Key, &row_key, &stored));

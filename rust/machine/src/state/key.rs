@@ -1,21 +1,21 @@
-//! Replicated keys: written, read and deleted with conditions on their revision; attached to leases; with a past.
+//! Replicated keys, with conditional reads, writes and deletes, attachment to leases, and history.
 //!
-//! What always holds: what a write or delete replaced lies in the history as long as the event that says so is kept, so
-//! what watch can replay is also what can still be read, and both are forgotten together ([`StateContext::forget_key_history`]);
-//! the index by lease names exactly the keys whose row names the lease.
+//! A replaced or deleted value stays in the history for as long as the event that replaced it. Every revision that a watch can
+//! replay can therefore also be read, and both are deleted together by [`StateContext::forget_key_history`]. The lease index
+//! lists exactly the keys whose rows name that lease.
 
 use codec::command::{DeleteKey, GetKey, KeyCondition, PutKey};
 use codec::row::{self, Cf, Event, EventKind, EventRow, KeyRow, LeaseRow, SharedKind, index, key, row_hash};
 use codec::{Outcome, Refusal};
 
 use crate::Signal;
-use crate::core::apply_context::{Step, refuse};
+use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits::{KEY_BYTES_MAX, KEY_VALUE_BYTES_MAX, NAME_BYTES_MAX};
 use crate::core::state_context::StateContext;
 use crate::core::version::KEY_HISTORY_VERSION;
 use crate::state::entities::check_tenant;
 
-/// A key as it is stored.
+/// A key's stored row and its hash.
 pub(super) struct Found {
     pub(super) row: KeyRow,
     hash: u128,
@@ -25,8 +25,8 @@ pub(crate) fn with_row(outcome: Outcome, row: &KeyRow) -> Outcome {
     Outcome { key_revision: row.revision, create_revision: row.create_revision, key_version: row.version, ..outcome }
 }
 
-/// Refuses with what is there when the condition does not hold.
-pub(crate) fn check(condition: Option<&KeyCondition>, found: Option<&KeyRow>, what: &str) -> Step {
+/// Checks a precondition. If it fails, rejects the command and reports the current revision and version.
+pub(crate) fn check(condition: Option<&KeyCondition>, found: Option<&KeyRow>, what: &str) -> ApplyResult {
     let holds = match condition {
         None => true,
         Some(KeyCondition::Revision(revision)) => found.is_some_and(|row| row.revision == *revision),
@@ -45,7 +45,7 @@ pub(crate) fn check(condition: Option<&KeyCondition>, found: Option<&KeyRow>, wh
 }
 
 impl StateContext<'_> {
-    pub(crate) fn put_key(&mut self, command: &PutKey) -> Step<Outcome> {
+    pub(crate) fn put_key(&mut self, command: &PutKey) -> ApplyResult<Outcome> {
         let (tenant, name) = (&command.tenant, &command.key);
         let found = self.find_key(tenant, name)?;
         check(command.condition.as_ref(), found.as_ref().map(|f| &f.row), "key")?;
@@ -74,7 +74,7 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    pub(crate) fn delete_key(&mut self, command: &DeleteKey) -> Step<Outcome> {
+    pub(crate) fn delete_key(&mut self, command: &DeleteKey) -> ApplyResult<Outcome> {
         let found = self.find_key(&command.tenant, &command.key)?;
         check(command.condition.as_ref(), found.as_ref().map(|f| &f.row), "key")?;
         let Some(found) = found else { return refuse(Refusal::NotFound, "", "the key does not exist") };
@@ -83,8 +83,8 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    /// For transactions: what the key holds. One that does not exist has revision 0.
-    pub(super) fn get_key(&self, command: &GetKey) -> Step<Outcome> {
+    /// Reads a key for a transaction. A key that does not exist has revision 0.
+    pub(super) fn get_key(&self, command: &GetKey) -> ApplyResult<Outcome> {
         let found = self.find_key(&command.tenant, &command.key)?;
         let row = found.map(|f| f.row).unwrap_or_default();
         let outcome = with_row(Outcome::accepted(self.revision), &row);
@@ -99,8 +99,8 @@ impl StateContext<'_> {
         self.key_event(EventKind::KeyDeleted, tenant, name, row, replaced);
     }
 
-    pub(super) fn find_key(&self, tenant: &str, name: &str) -> Step<Option<Found>> {
-        // Without a tenant are the operator's documents.
+    pub(super) fn find_key(&self, tenant: &str, name: &str) -> ApplyResult<Option<Found>> {
+        // The empty tenant must be rejected, because it holds the configuration documents.
         check_tenant(tenant)?;
         if name.is_empty() || name.len() > KEY_BYTES_MAX {
             return refuse(Refusal::Invalid, "/key", format!("a key has 1 to {KEY_BYTES_MAX} bytes"));
@@ -111,7 +111,7 @@ impl StateContext<'_> {
         let row_key = key::tenant_scoped(tenant, name);
         let Some(value) = self.view.get(Cf::Key, &row_key)? else { return Ok(None) };
         let row = row::decode(&value)
-            .map_err(|e| codec::row::ReadError::Damaged(format!("the key {name:?} cannot be decoded: {e}")))?;
+            .map_err(|e| codec::row::ReadError::Damaged(format!("the stored row of key {name:?} cannot be decoded: {e}")))?;
         Ok(Some(Found { row, hash: row_hash(Cf::Key, &row_key, &value) }))
     }
 
@@ -119,7 +119,7 @@ impl StateContext<'_> {
         self.machine.meta().machine_version >= KEY_HISTORY_VERSION
     }
 
-    /// Moves the key from one lease to another; "" is none.
+    /// Moves a key from one lease to another in the lease index. An empty string means no lease.
     fn attach(&mut self, tenant: &str, name: &str, before: &str, after: &str) {
         if before == after {
             return;
@@ -136,8 +136,8 @@ impl StateContext<'_> {
         id.len() <= NAME_BYTES_MAX && self.entity::<LeaseRow>(&key::tenant_scoped(tenant, id)).is_some_and(|lease| !lease.ending)
     }
 
-    /// What was replaced goes to the history; its revision, or 0 where none is kept. What this very command wrote was
-    /// never visible to a reader.
+    /// Saves a key's previous row in the history and returns its revision, or 0 if nothing was saved. A row written by the
+    /// current command is not saved, because no reader could have seen it.
     fn archive_key(&mut self, tenant: &str, name: &str, found: Option<Found>) -> u64 {
         let Some(Found { row, .. }) = found.filter(|f| self.keeps_key_history() && f.row.revision != self.revision) else {
             return 0;
@@ -148,9 +148,13 @@ impl StateContext<'_> {
         replaced
     }
 
-    /// An event is being forgotten, and with it what the keys in it were before; gives their number.
-    pub(crate) fn forget_key_history(&mut self, event_row: &[u8]) -> Step<usize> {
+    /// Deletes the key history that belongs to an event row that retention is deleting. Returns the number of rows deleted.
+    pub(crate) fn forget_key_history(&mut self, event_row: &[u8]) -> ApplyResult<usize> {
         if !self.keeps_key_history() {
+            return Ok(0);
+        }
+        // Few events concern a key, so look for one before decoding every event in full.
+        if !EventRow::may_have_key_events(event_row) {
             return Ok(0);
         }
         let decoded = row::decode::<EventRow>(event_row);

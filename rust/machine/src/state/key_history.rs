@@ -1,7 +1,7 @@
-//! Reading keys, as they are and as they were. Nothing here changes anything.
+//! Reads the current and historical values of keys.
 //!
-//! What always holds: a key's row at a revision is the stored one if it is that old, else the past one that was there then;
-//! past rows are kept from [`oldest_key_revision`] on.
+//! The value of a key at a revision is its current row if that row is old enough, and otherwise the history row that was current
+//! at that revision. History is available from [`oldest_key_revision`] onwards.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use codec::row::{self, Cf, KeyRow, MetaRow, ReadError, SharedKind, StateRead, ke
 
 use crate::core::version::KEY_HISTORY_VERSION;
 
-/// The oldest revision at which all keys can still be read.
+/// Returns the oldest revision at which all keys can still be read.
 pub fn oldest_key_revision(meta: &MetaRow) -> u64 {
     if meta.machine_version < KEY_HISTORY_VERSION {
         return meta.revision;
@@ -17,31 +17,31 @@ pub fn oldest_key_revision(meta: &MetaRow) -> u64 {
     meta.events_first_revision.saturating_sub(1).max(meta.key_history_from)
 }
 
-/// A piece of the keys of a tenant that begin with `prefix`.
+/// A request for one page of the tenant's keys that start with `prefix`.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyRange<'a> {
     pub tenant: &'a str,
     pub prefix: &'a str,
-    /// Only keys behind this one.
+    /// If set, only keys that sort after this one are returned.
     pub after: Option<&'a str>,
-    /// As they were then; `None` for now.
+    /// The revision at which to read the keys, or `None` for their current values.
     pub revision: Option<u64>,
-    /// Keys of the piece, rows looked at for it, and about how many bytes its values have. It ends at the first of
-    /// these bounds.
+    /// Maximum number of keys in the page. The page also ends after examining `rows_max` rows or collecting about `bytes_max`
+    /// bytes of values.
     pub keys_max: usize,
     pub rows_max: usize,
     pub bytes_max: usize,
 }
 
-/// Keys in order.
+/// One page of keys, in order.
 #[derive(Debug, Default)]
 pub struct KeyPiece {
     pub rows: BTreeMap<String, KeyRow>,
-    /// There may be more behind this one.
+    /// The last key examined, if there may be more keys after it.
     pub reached: Option<String>,
 }
 
-/// What one source of rows has come to: everything up to `reached`.
+/// The keys collected so far by one scan of either the current values or the history, with counts of the rows and bytes read.
 #[derive(Default)]
 struct Taken {
     piece: KeyPiece,
@@ -50,7 +50,7 @@ struct Taken {
 }
 
 impl Taken {
-    /// Takes note of a key, with its row if it is wanted; false when the piece is full.
+    /// Counts an examined key, and adds its row to the page if one is given. Returns false when the page is full.
     fn take(&mut self, range: &KeyRange<'_>, name: &str, row: Option<KeyRow>) -> bool {
         self.looked += 1;
         if let Some(row) = row {
@@ -66,13 +66,13 @@ impl Taken {
 }
 
 fn decoded(name: &str, value: &[u8]) -> Result<KeyRow, ReadError> {
-    row::decode(value).map_err(|error| ReadError::Damaged(format!("the key {name:?} cannot be decoded: {error}")))
+    row::decode(value).map_err(|error| ReadError::Damaged(format!("the stored row of key {name:?} cannot be decoded: {error}")))
 }
 
-/// The key's row after the command of `revision`, which must not be older than [`oldest_key_revision`].
+/// Returns a key's row as of `revision`, which must not be older than [`oldest_key_revision`].
 ///
 /// # Errors
-/// If a row cannot be read.
+/// Fails if a row cannot be read.
 pub fn key_at(rows: &dyn StateRead, tenant: &str, name: &str, revision: u64) -> Result<Option<KeyRow>, ReadError> {
     let now = rows.get(Cf::Key, &key::tenant_scoped(tenant, name))?.map(|value| decoded(name, &value)).transpose()?;
     if now.as_ref().is_some_and(|row| row.revision <= revision) {
@@ -88,18 +88,19 @@ pub fn key_at(rows: &dyn StateRead, tenant: &str, name: &str, revision: u64) -> 
     Ok(past.transpose()?.filter(|row| row.replaced_revision > revision))
 }
 
-/// Keys of a range. A revision must not be older than [`oldest_key_revision`].
+/// Returns one page of keys. If the range has a revision, it must not be older than [`oldest_key_revision`].
 ///
 /// # Errors
-/// If a row cannot be read.
+/// Fails if a row cannot be read.
 pub fn keys(rows: &dyn StateRead, range: &KeyRange<'_>) -> Result<KeyPiece, ReadError> {
-    // One more tells whether there is more.
+    // Read one extra key to find out whether there is another page.
     let wide = KeyRange { keys_max: range.keys_max + 1, ..*range };
     let mut piece = present(rows, &wide)?;
     if let Some(revision) = range.revision {
         let past = past(rows, &wide, revision)?;
         piece.rows.extend(past.rows);
-        // Up to the nearer end, both are whole.
+        // The scans of current and historical values may have stopped at different keys. The merged page is complete only up to
+        // the smaller of those two keys.
         piece.reached = [piece.reached, past.reached].into_iter().flatten().min();
     }
     if piece.rows.len() > range.keys_max {
@@ -115,7 +116,7 @@ pub fn keys(rows: &dyn StateRead, range: &KeyRange<'_>) -> Result<KeyPiece, Read
 fn present(rows: &dyn StateRead, range: &KeyRange<'_>) -> Result<KeyPiece, ReadError> {
     let own = key::tenant_scoped(range.tenant, "").len();
     let prefix = key::tenant_scoped(range.tenant, range.prefix);
-    // No key holds a NUL, so this is just behind `after`.
+    // Keys cannot contain NUL, so appending one gives the position immediately after `after`.
     let start = range.after.map_or_else(|| prefix.clone(), |after| [&key::tenant_scoped(range.tenant, after)[..], &[0]].concat());
     let (mut taken, mut broken) = (Taken::default(), Ok(()));
     rows.scan(Cf::Key, &prefix, &start, &mut |row_key, value| {
@@ -134,7 +135,7 @@ fn present(rows: &dyn StateRead, range: &KeyRange<'_>) -> Result<KeyPiece, ReadE
     broken.map(|()| taken.piece)
 }
 
-/// Keys that have been written again or deleted since: from one key to the next by jumps.
+/// Reads the keys that have been overwritten or deleted since `revision` from the history, seeking from one key to the next.
 fn past(rows: &dyn StateRead, range: &KeyRange<'_>, revision: u64) -> Result<KeyPiece, ReadError> {
     let own = key::key_history_prefix(range.tenant, "");
     let prefix = key::key_history_prefix(range.tenant, range.prefix);
@@ -149,7 +150,7 @@ fn past(rows: &dyn StateRead, range: &KeyRange<'_>, revision: u64) -> Result<Key
         })?;
         let Some((row_key, value)) = found else { return Ok(taken.piece) };
         let Some(name) = key::key_of_history(&row_key, &own) else {
-            return Err(ReadError::Damaged("a key of the history is malformed".into()));
+            return Err(ReadError::Damaged("a row in the key history has a malformed key".into()));
         };
         let newest = key::shared(SharedKind::KeyHistory, &key::key_history(range.tenant, name, revision));
         if row_key < newest {

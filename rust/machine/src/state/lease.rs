@@ -1,4 +1,4 @@
-//! Leases on keys: granted for a time, renewed, revoked; when one ends, its keys go with it.
+//! Leases on keys. A lease is granted for a limited time and can be renewed or revoked. When it ends, its keys are deleted.
 
 use std::sync::Arc;
 
@@ -6,8 +6,9 @@ use codec::command::{GrantLease, RenewLease, RevokeLease};
 use codec::row::{Cf, LeaseRow, index};
 use codec::{Outcome, Refusal};
 
-use crate::core::apply_context::{Step, broken, refuse};
-use crate::core::limits::{LEASE_BYTES_DELETED_MAX, LEASE_KEYS_DELETED_MAX, LEASE_TTL_MS, LEASES_MAX};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::{ApplyResult, broken, refuse};
+use crate::core::limits::{LEASE_BYTES_DELETED_MAX, LEASE_KEYS_DELETED_MAX, LEASE_TTL_MS};
 use crate::core::state_context::StateContext;
 use crate::state::entities::{Entity, entity_name};
 
@@ -17,7 +18,7 @@ impl Entity for LeaseRow {
     }
 }
 
-/// Keys that a command has deleted with their leases, and the bytes of their values.
+/// The number and total size of the keys that the current command has deleted because their leases ended.
 #[derive(Default)]
 pub(crate) struct DeletedKeys {
     count: usize,
@@ -29,7 +30,7 @@ fn with_lease(outcome: Outcome, row: &LeaseRow) -> Outcome {
 }
 
 impl StateContext<'_> {
-    pub(crate) fn grant_lease(&mut self, command: &GrantLease) -> Step<Outcome> {
+    pub(crate) fn grant_lease(&mut self, command: &GrantLease) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/id", &command.id)?;
         if !LEASE_TTL_MS.contains(&command.ttl_ms) {
             let (least, most) = (LEASE_TTL_MS.start(), LEASE_TTL_MS.end());
@@ -44,9 +45,7 @@ impl StateContext<'_> {
             }
             return Ok(with_lease(Outcome { replayed: true, ..Outcome::accepted(self.revision) }, &row));
         }
-        if self.count_entities::<LeaseRow>() >= LEASES_MAX {
-            return refuse(Refusal::TooMany, "", format!("there are {LEASES_MAX} leases"));
-        }
+        self.check_one_more(Stock::Leases, &command.tenant)?;
         let row = LeaseRow {
             ttl_ms: command.ttl_ms,
             expires_cluster_us: self.cluster_us + command.ttl_ms * 1_000,
@@ -59,7 +58,7 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    pub(crate) fn renew_lease(&mut self, command: &RenewLease) -> Step<Outcome> {
+    pub(crate) fn renew_lease(&mut self, command: &RenewLease) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/id", &command.id)?;
         let row = self.standing_lease(&name)?;
         let row = LeaseRow {
@@ -72,22 +71,22 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    pub(crate) fn revoke_lease(&mut self, command: &RevokeLease) -> Step<Outcome> {
+    pub(crate) fn revoke_lease(&mut self, command: &RevokeLease) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/id", &command.id)?;
         let row = self.standing_lease(&name)?;
         self.end_lease(name)?;
         Ok(with_lease(Outcome::accepted(self.revision), &row))
     }
 
-    fn standing_lease(&self, name: &[u8]) -> Step<Arc<LeaseRow>> {
+    fn standing_lease(&self, name: &[u8]) -> ApplyResult<Arc<LeaseRow>> {
         match self.entity::<LeaseRow>(name).filter(|lease| !lease.ending) {
             Some(lease) => Ok(lease),
             None => refuse(Refusal::NotFound, "", "the lease has ended"),
         }
     }
 
-    /// The lease ends, and its keys go with it. Of more than one command may delete, the rest falls due again at once.
-    pub(crate) fn end_lease(&mut self, name: Vec<u8>) -> Step {
+    /// Ends a lease and deletes its keys. If there are too many for one command, the lease becomes due again immediately.
+    pub(crate) fn end_lease(&mut self, name: Vec<u8>) -> ApplyResult {
         let prefix = index::by_lease_prefix(&name);
         let tenant_bytes = 1 + usize::from(name[0]);
         let tenant = String::from_utf8_lossy(&name[1..tenant_bytes]).into_owned();
@@ -108,7 +107,8 @@ impl StateContext<'_> {
         }
         let lease = self.entity::<LeaseRow>(&name).filter(|_| deleted < keys.len());
         if deleted == 0 && lease.as_ref().is_some_and(|lease| lease.ending) {
-            // Others had this command for themselves: it is still due, and its turn comes.
+            // This command has already deleted as many keys as it may, for other leases. This lease's timer is still due, so a
+            // later command deletes its keys.
             return Ok(());
         }
         let rest = lease.map(|lease| LeaseRow {

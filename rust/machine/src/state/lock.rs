@@ -1,20 +1,25 @@
-//! Locks: exclusive or shared, held for a time or as long as a task's attempt, and waited for in order.
+//! Exclusive and shared locks with an ordered queue of waiters. A lock is held for a fixed time or for a task's attempt.
 //!
-//! What always holds: a lock has one holder, or only such that share it; a token is the revision of its grant, larger than
-//! all before it for ever; no owner waits for a lock that it could have; what an attempt holds and
-//! waits for ends in the command that ends the attempt; what is due has ended, whichever command comes first.
+//! Invariants, apart from the holds that tasks keep between attempts (see [`super::kept_lock`]):
+//! * A lock has either one exclusive holder or only shared holders.
+//! * A token is the revision at which the lock was granted, so later grants always have larger tokens.
+//! * No owner waits for a lock that could be granted to it.
+//! * The command that ends an attempt also ends the attempt's holds and waits.
+//! * Any command on a lock first removes its expired holds and waits.
 
 use codec::command::{
-    AcquireLock, ConflictPolicy, ConflictRule, LeaveLock, LockOrder, LockOwner, LockPolicy, ReleaseLock, RenewLock,
+    AcquireLock, ConflictPolicy, ConflictRule, LeaveLock, LockKeep, LockOrder, LockOwner, LockPolicy, ReleaseLock, RenewLock,
 };
-use codec::row::{ConflictKind, ConflictParty, ConflictRow, Event, EventKind, LockHold, LockRow, LockWait, key};
+use codec::row::{ConflictKind, ConflictParty, ConflictRow, Event, EventKind, HeldBack, LockHold, LockRow, LockWait, key};
 use codec::{LockLink, LockOutcome, Outcome, Refusal, TaskId};
 
 use crate::Signal;
-use crate::core::apply_context::{Step, Stop, refuse};
-use crate::core::limits::{LOCK_TTL_MS, LOCK_WAIT_MS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX, NAME_BYTES_MAX};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::{ApplyResult, Stop, refuse};
+use crate::core::limits::{LOCK_TTL_MS, LOCK_WAIT_MS_MAX, LOCK_WAITERS_MAX, NAME_BYTES_MAX};
 use crate::core::state_context::StateContext;
 use crate::state::entities::{Entity, entity_name};
+use crate::state::kept_lock::{CONTENDED, blocking, is_kept_for, may_outlast_attempt, passes_queue};
 
 impl Entity for LockRow {
     fn due_us(&self) -> Option<u64> {
@@ -24,34 +29,41 @@ impl Entity for LockRow {
 
     fn parties(&self) -> Vec<Vec<u8>> {
         let owners = self.holders.iter().map(|hold| &hold.owner).chain(self.waiting.iter().map(|wait| &wait.owner));
-        owners.flatten().map(party).collect()
+        let is_contended = !self.waiting.is_empty() && self.holders.iter().any(|hold| hold.kept);
+        owners.flatten().map(party).chain(is_contended.then(|| CONTENDED.to_vec())).collect()
     }
 }
 
-/// What finds an owner's locks. A task has one attempt at a time.
-pub(super) fn party(owner: &LockOwner) -> Vec<u8> {
+/// Returns the key by which all of an owner's locks are looked up. For a task, the key does not include the attempt, because a
+/// task has only one attempt at a time.
+pub(crate) fn party(owner: &LockOwner) -> Vec<u8> {
     if owner.task_id.is_empty() { [b"n", owner.name.as_bytes()].concat() } else { party_of_task(&owner.task_id) }
 }
 
-fn party_of_task(id: &[u8]) -> Vec<u8> {
+pub(crate) fn party_of_task(id: &[u8]) -> Vec<u8> {
     [b"t", id].concat()
 }
 
-/// Whether two can have a lock together.
+/// Returns whether two owners can hold a lock at the same time.
 pub(super) fn together(one_shares: bool, other_shares: bool) -> bool {
     one_shares && other_shares
 }
 
-/// Who goes first where several want a lock.
+/// The properties of a lock owner that decide its precedence over other owners.
 pub(crate) struct Seniority {
-    /// The revision since which the owner has had or wanted something.
+    /// The revision from which the owner's age is measured. An owner with a lower value is older, and can take the lock from
+    /// younger owners under the `Wound` policy.
     pub(crate) since: u64,
-    /// Counts only where the command asks for the order by priority.
+    /// The owner's priority, used only if the request asks to be ordered by priority.
     pub(crate) priority: i32,
+    /// The ids of the task's ancestors. A lock that one of them keeps while suspended does not block this task.
+    pub(crate) ancestors: Vec<Vec<u8>>,
+    /// True if the task has opted out of keeping locks between its attempts.
+    pub(crate) releases_while_waiting: bool,
 }
 
-/// The lock's name among the entities, and its owner, if the request is in order.
-pub(crate) fn check_lock_request(command: &AcquireLock) -> Step<(Vec<u8>, &LockOwner)> {
+/// Validates a lock request, and returns the lock's tenant-prefixed name and the owner.
+pub(crate) fn check_lock_request(command: &AcquireLock) -> ApplyResult<(Vec<u8>, &LockOwner)> {
     let name = entity_name(&command.tenant, "/name", &command.name)?;
     let Some(owner) = &command.owner else { return refuse(Refusal::Invalid, "/owner", "a lock has an owner") };
     if command.wait_ms > LOCK_WAIT_MS_MAX {
@@ -62,34 +74,38 @@ pub(crate) fn check_lock_request(command: &AcquireLock) -> Step<(Vec<u8>, &LockO
         let (least, most) = (LOCK_TTL_MS.start(), LOCK_TTL_MS.end());
         return refuse(Refusal::Invalid, "/ttl_ms", format!("must be from {least} to {most}"));
     }
+    if !with_attempt && command.keep() != LockKeep::Attempt {
+        return refuse(Refusal::Invalid, "/keep", "only a task's lock can be kept: give task_id and epoch, and leave out ttl_ms");
+    }
     Ok((name, owner))
 }
 
-/// A lock while a command changes it, with the events that follow if the command succeeds.
-struct Lock {
-    row: LockRow,
+/// A lock that the current command is modifying, with the events to emit if the command succeeds.
+pub(super) struct Lock {
+    pub(super) row: LockRow,
     revision: u64,
     cluster_us: u64,
     wall_us: u64,
     told: Vec<(EventKind, LockHold)>,
-    /// Waits that are over: the revision at which they were asked for, and the token or 0.
+    /// The waits that have finished, as pairs of the request's revision and the granted token (0 if not granted).
     turns: Vec<(u64, u64)>,
 }
 
 impl Lock {
     fn hold_of(&mut self, owner: &LockOwner) -> Option<&mut LockHold> {
-        self.row.holders.iter_mut().find(|hold| hold.owner.as_ref() == Some(owner))
+        self.row.holders.iter_mut().find(|hold| !hold.kept && hold.owner.as_ref() == Some(owner))
     }
 
     fn expires_us(&self, ttl_ms: u64) -> u64 {
         if ttl_ms == 0 { 0 } else { self.cluster_us + ttl_ms * 1_000 }
     }
 
-    /// Ends the holds of which `ends` is true.
-    fn end_holds(&mut self, kind: EventKind, ends: impl Fn(&LockHold) -> bool) {
+    /// Removes the lock's holders for which `ends` returns true, and records an event of the given kind for each.
+    pub(super) fn end_holds(&mut self, kind: EventKind, ends: impl Fn(&LockHold) -> bool) {
         for hold in self.row.holders.extract_if(.., |hold| ends(hold)) {
             if hold.token == self.revision {
-                // The command itself had granted it: the request is not answered with it.
+                // The current command granted the lock to this owner and is now taking it away again. The client has not received
+                // the grant yet, so report that its request failed.
                 self.turns.push((hold.asked, 0));
             }
             self.told.push((kind, hold));
@@ -100,8 +116,8 @@ impl Lock {
         self.turns.extend(self.row.waiting.extract_if(.., |wait| ends(wait)).map(|wait| (wait.asked, 0)));
     }
 
-    /// Takes a place in the queue, or keeps the one that the owner has.
-    fn enqueue(&mut self, mut wait: LockWait) -> Step {
+    /// Adds a request to the lock's queue. An owner that is already waiting keeps its position.
+    fn enqueue(&mut self, mut wait: LockWait) -> ApplyResult {
         if let Some(at) = self.row.waiting.iter().position(|other| other.owner == wait.owner) {
             let before = self.row.waiting.remove(at);
             if before.shared != wait.shared {
@@ -116,40 +132,53 @@ impl Lock {
         Ok(())
     }
 
-    /// Takes the lock from those in the way of the first in the queue, if that is `owner` and all of them are younger.
+    /// Implements the wound-wait policy. If `owner` is first in the queue and is older than every holder that blocks it, those
+    /// holders lose the lock.
     fn take_from_younger(&mut self, owner: &LockOwner) {
         let Some(first) = self.row.waiting.first().filter(|wait| wait.owner.as_ref() == Some(owner)).cloned() else { return };
-        let in_the_way = |hold: &LockHold| !together(hold.shared, first.shared);
-        if self.row.holders.iter().filter(|hold| in_the_way(hold)).all(|hold| hold.since > first.since) {
-            self.end_holds(EventKind::LockTaken, in_the_way);
+        let in_the_way: Vec<LockHold> = blocking(&self.row, &first).cloned().collect();
+        if in_the_way.iter().all(|hold| hold.since > first.since) {
+            self.end_holds(EventKind::LockTaken, |hold| in_the_way.contains(hold));
         }
     }
 
-    /// The lock goes to the first in the queue that can have it together: none is overtaken.
+    /// Grants the lock to as many waiting requests as possible, in queue order. A request can skip the queue only if it comes
+    /// from a task that already keeps the lock, or from a descendant of a holder.
     fn promote(&mut self) {
-        let mut shares = self.row.holders.iter().all(|hold| hold.shared);
-        let mut held = !self.row.holders.is_empty();
-        let turns = self.row.waiting.iter().take_while(|wait| {
-            let granted = !held || together(shares, wait.shared);
-            (held, shares) = (true, shares && wait.shared);
-            granted
-        });
-        let granted = turns.count();
-        for wait in self.row.waiting.drain(..granted).collect::<Vec<_>>() {
-            let hold = LockHold {
-                owner: wait.owner,
-                token: self.revision,
-                shared: wait.shared,
-                ttl_ms: wait.ttl_ms,
-                expires_cluster_us: self.expires_us(wait.ttl_ms),
-                since: wait.since,
-                asked: wait.asked,
-                granted_wall_us: self.wall_us,
-            };
-            self.turns.push((wait.asked, self.revision));
-            self.told.push((EventKind::LockGranted, hold.clone()));
-            self.row.holders.push(hold);
+        let mut at = 0;
+        while let Some(wait) = self.row.waiting.get(at) {
+            if (at == 0 || passes_queue(&self.row, wait)) && blocking(&self.row, wait).next().is_none() {
+                let wait = self.row.waiting.remove(at);
+                self.grant(wait);
+            } else {
+                at += 1;
+            }
         }
+    }
+
+    fn grant(&mut self, wait: LockWait) {
+        let carried = self.row.holders.iter().any(|hold| is_kept_for(hold, &wait) && hold.carried);
+        let taken_over = self.row.holders.extract_if(.., |hold| is_kept_for(hold, &wait));
+        self.told.extend(taken_over.map(|hold| (EventKind::LockReleased, hold)));
+        self.turns.push((wait.asked, self.revision));
+        self.add_hold(LockHold {
+            owner: wait.owner,
+            token: self.revision,
+            shared: wait.shared,
+            ttl_ms: wait.ttl_ms,
+            expires_cluster_us: self.expires_us(wait.ttl_ms),
+            since: wait.since,
+            asked: wait.asked,
+            granted_wall_us: self.wall_us,
+            keep: wait.keep,
+            kept: false,
+            carried,
+        });
+    }
+
+    pub(super) fn add_hold(&mut self, hold: LockHold) {
+        self.told.push((EventKind::LockGranted, hold.clone()));
+        self.row.holders.push(hold);
     }
 
     fn outcome(&self, hold: &LockHold) -> Outcome {
@@ -158,15 +187,15 @@ impl Lock {
         Outcome { lock: Some(Box::new(lock)), ..Outcome::accepted(self.revision) }
     }
 
-    /// Refuses, and names the holder.
-    fn refuse<T>(&self, refusal: Refusal, detail: &str) -> Step<T> {
+    /// Rejects the command, and includes the lock's current holder in the outcome.
+    fn refuse<T>(&self, refusal: Refusal, detail: &str) -> ApplyResult<T> {
         let lock = LockOutcome { holder: self.row.holders.first().cloned(), ..LockOutcome::default() };
         let refused = Outcome { lock: Some(Box::new(lock)), ..Outcome::refused(refusal, "", detail) };
         Err(Stop::Refused(Box::new(refused)))
     }
 
-    /// Where the hold with a token stands among the holders.
-    fn find(&self, token: u64, owner: Option<&LockOwner>) -> Step<usize> {
+    /// Returns the index of the holder that has this token, or rejects the command if there is not exactly one.
+    fn find(&self, token: u64, owner: Option<&LockOwner>) -> ApplyResult<usize> {
         let fits = |hold: &LockHold| hold.token == token && owner.is_none_or(|owner| hold.owner.as_ref() == Some(owner));
         let mut found = self.row.holders.iter().enumerate().filter(|(_, hold)| fits(hold));
         match (found.next(), found.next()) {
@@ -178,8 +207,13 @@ impl Lock {
 }
 
 impl StateContext<'_> {
-    /// `name` is that of [`check_lock_request`]; `attempt` is given where a task's attempt asks.
-    pub(crate) fn acquire_lock(&mut self, name: Vec<u8>, command: &AcquireLock, attempt: Option<Seniority>) -> Step<Outcome> {
+    /// Acquires a lock or queues for it. `name` comes from [`check_lock_request`], and `attempt` is set if the owner is a task.
+    pub(crate) fn acquire_lock(
+        &mut self,
+        name: Vec<u8>,
+        command: &AcquireLock,
+        attempt: Option<Seniority>,
+    ) -> ApplyResult<Outcome> {
         let wait = self.lock_wait(command, attempt)?;
         let owner = wait.owner.clone().unwrap_or_default();
         let mut lock = self.open_lock(&name);
@@ -214,8 +248,8 @@ impl StateContext<'_> {
             }
         };
         let before = self.entity::<LockRow>(&name);
-        if before.is_none() && self.count_entities::<LockRow>() >= LOCKS_MAX {
-            return refuse(Refusal::TooMany, "", format!("{LOCKS_MAX} locks are held"));
+        if before.is_none() {
+            self.check_one_more(Stock::Locks, &command.tenant)?;
         }
         self.upsert(name.clone(), lock.row.clone());
         let circle = self.circle_from(&key::tenant_scoped(&command.tenant, ""), &owner);
@@ -228,7 +262,7 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    pub(crate) fn renew_lock(&mut self, command: &RenewLock) -> Step<Outcome> {
+    pub(crate) fn renew_lock(&mut self, command: &RenewLock) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/name", &command.name)?;
         let mut lock = self.open_lock(&name);
         let at = lock.find(command.token, command.owner.as_ref())?;
@@ -238,36 +272,41 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    pub(crate) fn release_lock(&mut self, command: &ReleaseLock) -> Step<Outcome> {
+    pub(crate) fn release_lock(&mut self, command: &ReleaseLock) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/name", &command.name)?;
         let mut lock = self.open_lock(&name);
         let at = lock.find(command.token, command.owner.as_ref())?;
-        let hold = lock.row.holders.remove(at);
-        let outcome = lock.outcome(&hold);
-        lock.told.push((EventKind::LockReleased, hold));
+        let outcome = lock.outcome(&lock.row.holders[at]);
+        if command.keep && may_outlast_attempt(&lock.row.holders[at]) {
+            lock.row.holders[at].kept = true;
+        } else {
+            let hold = lock.row.holders.remove(at);
+            lock.told.push((EventKind::LockReleased, hold));
+        }
         self.close_lock(name, lock);
         Ok(outcome)
     }
 
-    pub(crate) fn leave_lock(&mut self, command: &LeaveLock) -> Step<Outcome> {
+    pub(crate) fn leave_lock(&mut self, command: &LeaveLock) -> ApplyResult<Outcome> {
         let name = entity_name(&command.tenant, "/name", &command.name)?;
         let mut lock = self.open_lock(&name);
         let owners = lock.row.holders.len() + lock.row.waiting.len();
         lock.end_waits(|wait| wait.asked == command.asked);
-        lock.end_holds(EventKind::LockReleased, |hold| hold.asked == command.asked);
+        lock.end_holds(EventKind::LockReleased, |hold| !hold.kept && hold.asked == command.asked);
         if lock.row.holders.len() + lock.row.waiting.len() < owners {
             self.close_lock(name, lock);
         }
         Ok(Outcome::accepted(self.revision))
     }
 
-    /// Something of the lock is due: it ends.
+    /// Removes a lock's expired holders and timed-out requests, and grants the lock to the next waiters.
     pub(crate) fn expire_lock(&mut self, name: Vec<u8>) {
         let lock = self.open_lock(&name);
         self.close_lock(name, lock);
     }
 
-    /// The task's attempt is over, and with it all that it holds and waits for.
+    /// Cleans up after a task's attempt has ended. Withdraws its pending lock requests, and releases the locks that it did not
+    /// ask to keep.
     pub(crate) fn free_locks(&mut self, task: TaskId) {
         if !self.has_entities::<LockRow>() {
             return;
@@ -276,15 +315,15 @@ impl StateContext<'_> {
             let mut lock = self.open_lock(&name);
             let theirs = |owner: &Option<LockOwner>| owner.as_ref().is_some_and(|owner| owner.task_id == task.0);
             lock.end_waits(|wait| theirs(&wait.owner));
-            lock.end_holds(EventKind::LockReleased, |hold| theirs(&hold.owner));
+            lock.end_holds(EventKind::LockReleased, |hold| theirs(&hold.owner) && !may_outlast_attempt(hold));
             self.close_lock(name, lock);
         }
     }
 
-    /// The owner's place in the queue, as it would take it.
-    fn lock_wait(&self, command: &AcquireLock, attempt: Option<Seniority>) -> Step<LockWait> {
+    /// Builds the queue entry for a lock request.
+    fn lock_wait(&self, command: &AcquireLock, attempt: Option<Seniority>) -> ApplyResult<LockWait> {
         let owner = command.owner.clone().unwrap_or_default();
-        let Seniority { since, priority } = match attempt {
+        let Seniority { since, priority, ancestors, releases_while_waiting } = match attempt {
             Some(attempt) => attempt,
             None if owner.name.is_empty() || owner.name.len() > NAME_BYTES_MAX => {
                 return refuse(Refusal::Invalid, "/owner", format!("must have 1 to {NAME_BYTES_MAX} bytes"));
@@ -292,8 +331,14 @@ impl StateContext<'_> {
             None if !(-10..=10).contains(&command.priority) => {
                 return refuse(Refusal::Invalid, "/priority", "must be from -10 to 10");
             }
-            None => Seniority { since: self.oldest_of(&command.tenant, &owner), priority: command.priority },
+            None => Seniority {
+                since: self.oldest_of(&command.tenant, &owner),
+                priority: command.priority,
+                ancestors: Vec::new(),
+                releases_while_waiting: false,
+            },
         };
+        let is_declined = releases_while_waiting && command.keep() != LockKeep::Attempt;
         Ok(LockWait {
             owner: Some(owner),
             shared: command.shared,
@@ -303,10 +348,13 @@ impl StateContext<'_> {
             asked: self.revision,
             place: self.revision,
             priority: if command.order() == LockOrder::Priority { priority } else { 0 },
+            keep: if is_declined { LockKeep::Declined as i32 } else { command.keep },
+            yields: command.yields,
+            ancestors,
         })
     }
 
-    /// Since when an owner with a name has had or wanted something without a break.
+    /// Returns the revision since which a named owner has continuously held or waited for at least one lock.
     fn oldest_of(&self, tenant: &str, owner: &LockOwner) -> u64 {
         let names = self.entities_of_party::<LockRow>(&party(owner), &key::tenant_scoped(tenant, ""));
         let rows = names.iter().filter_map(|name| self.entity::<LockRow>(name));
@@ -318,14 +366,14 @@ impl StateContext<'_> {
         since.min().unwrap_or(self.revision)
     }
 
-    /// The revision of a lock's last change and who has it, 0 and none for a free one.
-    pub(super) fn first_hold(&self, tenant: &str, name: &str) -> Step<(u64, Option<LockHold>)> {
+    /// Returns the revision of a lock's last change and its first holder, or `(0, None)` if the lock is free.
+    pub(super) fn first_hold(&self, tenant: &str, name: &str) -> ApplyResult<(u64, Option<LockHold>)> {
         let row = self.open_lock(&entity_name(tenant, "/name", name)?).row;
         Ok(if row.holders.is_empty() { (0, None) } else { (row.revision, row.holders.into_iter().next()) })
     }
 
-    /// The lock without what is due.
-    fn open_lock(&self, name: &[u8]) -> Lock {
+    /// Loads a lock for modification, and removes its expired holders and timed-out requests.
+    pub(super) fn open_lock(&self, name: &[u8]) -> Lock {
         let row = self.entity::<LockRow>(name).map_or_else(LockRow::default, |row| LockRow::clone(&row));
         let (revision, cluster_us, wall_us) = (self.revision, self.cluster_us, self.wall_us);
         let mut lock = Lock { row, revision, cluster_us, wall_us, told: Vec::new(), turns: Vec::new() };
@@ -334,11 +382,14 @@ impl StateContext<'_> {
         lock
     }
 
-    /// Hands the lock on, stores it while it is held, and emits what has happened.
-    fn close_lock(&mut self, name: Vec<u8>, mut lock: Lock) {
+    /// Grants a modified lock to eligible waiters, emits its events and stores it. A lock without holders is deleted.
+    pub(super) fn close_lock(&mut self, name: Vec<u8>, mut lock: Lock) {
         lock.promote();
         lock.row.revision = self.revision;
         if let Some((tenant, shown)) = key::scoped_name(&name) {
+            if lock.row.waiting.is_empty() && self.knows_journal() {
+                self.free(tenant, HeldBack::Lock, shown);
+            }
             for (kind, hold) in lock.told {
                 self.events.push(&Event {
                     kind: kind as i32,
@@ -353,8 +404,9 @@ impl StateContext<'_> {
         self.set_entity(name, Some(lock.row).filter(|row| !row.holders.is_empty()));
     }
 
-    /// Refuses the request that would close a circle, and records the deadlock: the one refusal that changes rows.
-    fn refuse_circle(&mut self, command: &AcquireLock, circle: Vec<LockLink>) -> Step<Outcome> {
+    /// Rejects a lock request that would cause a deadlock, and records the conflict. The rejection is returned as `Ok`, because
+    /// returning an error would discard the conflict record.
+    fn refuse_circle(&mut self, command: &AcquireLock, circle: Vec<LockLink>) -> ApplyResult<Outcome> {
         let record = ConflictRow {
             kind: ConflictKind::Resource as i32,
             subject: format!("lock/{}", command.name),
@@ -373,7 +425,7 @@ impl StateContext<'_> {
         Ok(Outcome { lock: Some(Box::new(lock)), ..refused })
     }
 
-    fn record_taken(&mut self, command: &AcquireLock, owner: &LockOwner, lock: &Lock) -> Step {
+    fn record_taken(&mut self, command: &AcquireLock, owner: &LockOwner, lock: &Lock) -> ApplyResult {
         let taken = lock.told.iter().filter(|(kind, _)| *kind == EventKind::LockTaken).map(|(_, hold)| hold);
         let (losers, undone): (Vec<_>, Vec<_>) =
             taken.flat_map(|hold| Some((hold.owner.as_ref()?, format!("the grant with token {}", hold.token)))).unzip();

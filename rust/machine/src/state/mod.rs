@@ -1,8 +1,9 @@
-//! What clients share: keys with their history and leases, locks, and transactions over them. All of it but keys lies in
-//! the tables of [`entities`]: in memory as it is stored.
+//! State that clients share: keys with their history and leases, locks, and transactions over them. Everything except keys is
+//! also kept in memory, in the tables of [`entities`].
 
-mod deadlock;
+pub(crate) mod deadlock;
 pub(crate) mod entities;
+pub(crate) mod kept_lock;
 pub(crate) mod key;
 pub(crate) mod key_history;
 pub(crate) mod lease;

@@ -1,8 +1,8 @@
-//! Transactions: several operations as one command, which happens whole or not at all.
+//! Transactions, which apply several operations atomically as one command.
 //!
-//! Each operation is the command that would do it alone, and sees what the ones before it did. The first that is refused
-//! refuses the transaction, and its answer says which it was. What a transaction may operate on is one arm of
-//! [`ApplyContext::operate`], what it may ask one arm of [`ApplyContext::field_of`].
+//! Each operation is an ordinary command and sees the effects of the operations before it. If one is rejected, the whole
+//! transaction is rejected, and the outcome identifies that operation. [`ApplyContext::operate`] has one match arm for each
+//! supported operation, and [`ApplyContext::field_of`] has one for each subject of a condition.
 
 use std::cmp::Ordering;
 
@@ -11,13 +11,13 @@ use codec::row::BudgetRow;
 use codec::{Outcome, Refusal, TaskId};
 use serde_json::Value;
 
-use crate::core::apply_context::{ApplyContext, Step, Stop, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, Stop, refuse};
 use crate::core::limits::{TXN_COMPARED_BYTES_MAX, TXN_OPERATIONS_MAX, TXN_READ_BYTES_MAX};
 use crate::state::entities::{check_tenant, entity_name};
 use crate::tasks::task::status_of;
 
 impl ApplyContext<'_> {
-    pub(crate) fn transaction(&mut self, command: &Txn) -> Step<Outcome> {
+    pub(crate) fn transaction(&mut self, command: &Txn) -> ApplyResult<Outcome> {
         check_tenant(&command.tenant)?;
         if let Some(outcome) = self.state.replay_of_key(&command.tenant, &command.idempotency_key, &command.body_hash)? {
             return Ok(outcome);
@@ -28,7 +28,7 @@ impl ApplyContext<'_> {
         }
         let mut succeeded = true;
         for (at, condition) in command.conditions.iter().enumerate() {
-            // All are looked at, so that one that makes no sense is refused whatever the others say.
+            // Evaluate every condition without short-circuiting, so that an invalid one is always rejected.
             succeeded &= self.holds(&command.tenant, condition).map_err(|stop| located(stop, "/if", at, 0))?;
         }
         let (side, operations) = if succeeded { ("/then", &command.then) } else { ("/else", &command.otherwise) };
@@ -53,7 +53,7 @@ impl ApplyContext<'_> {
         Ok(outcome)
     }
 
-    fn operate(&mut self, operation: &TxnOperation) -> Step<Outcome> {
+    fn operate(&mut self, operation: &TxnOperation) -> ApplyResult<Outcome> {
         match &operation.step {
             Some(TxnStep::Put(c)) => self.state.put_key(c),
             Some(TxnStep::Delete(c)) => self.state.delete_key(c),
@@ -68,7 +68,8 @@ impl ApplyContext<'_> {
             },
             Some(TxnStep::Acquire(c)) if c.wait_ms > 0 => refuse(Refusal::Invalid, "/wait_ms", "a transaction does not wait"),
             Some(TxnStep::Acquire(c)) => match self.acquire_lock(c)? {
-                // Alone it leaves a record of the circle.
+                // `acquire_lock` returns a deadlock rejection as `Ok`, so that its conflict record is saved. Convert it to an
+                // error here, so that the whole transaction is rolled back.
                 refused if !refused.is_accepted() => Err(Stop::Refused(Box::new(refused))),
                 held => Ok(held),
             },
@@ -78,7 +79,7 @@ impl ApplyContext<'_> {
         }
     }
 
-    fn holds(&mut self, tenant: &str, condition: &TxnCondition) -> Step<bool> {
+    fn holds(&mut self, tenant: &str, condition: &TxnCondition) -> ApplyResult<bool> {
         let Ok(wanted) = serde_json::from_slice::<Value>(&condition.value) else {
             return refuse(Refusal::Invalid, "/value", "not JSON, or nested too deep");
         };
@@ -98,8 +99,8 @@ impl ApplyContext<'_> {
         Ok(order(&found, &wanted) == Some(wanted_order))
     }
 
-    /// What is compared; `None` for a field that the subject does not have. What does not exist has revision 0.
-    fn field_of(&mut self, tenant: &str, condition: &TxnCondition) -> Step<Option<Value>> {
+    /// Returns the value that a condition compares, or `None` if the subject has no such field. A missing subject has revision 0.
+    fn field_of(&mut self, tenant: &str, condition: &TxnCondition) -> ApplyResult<Option<Value>> {
         match &condition.subject {
             Some(TxnSubject::Key(name)) => self.field_of_key(tenant, name, &condition.field),
             Some(TxnSubject::Task(id)) => self.field_of_task(id, &condition.field),
@@ -109,7 +110,7 @@ impl ApplyContext<'_> {
         }
     }
 
-    fn field_of_key(&self, tenant: &str, name: &str, field: &str) -> Step<Option<Value>> {
+    fn field_of_key(&self, tenant: &str, name: &str, field: &str) -> ApplyResult<Option<Value>> {
         let row = self.state.find_key(tenant, name)?.map(|found| found.row).unwrap_or_default();
         Ok(Some(match field {
             "revision" => row.revision.into(),
@@ -121,13 +122,13 @@ impl ApplyContext<'_> {
                 let detail = format!("a value of more than {TXN_COMPARED_BYTES_MAX} bytes is compared by its revision");
                 return refuse(Refusal::TransactionTooLarge, "/field", detail);
             }
-            // The edge took it for JSON; what nests too deep for this reader equals nothing but null.
+            // The HTTP layer has already validated the JSON. A value nested too deeply for this parser is treated as null.
             "value" => serde_json::from_slice(&row.value).unwrap_or_default(),
             _ => return Ok(None),
         }))
     }
 
-    fn field_of_task(&mut self, id: &[u8], field: &str) -> Step<Option<Value>> {
+    fn field_of_task(&mut self, id: &[u8], field: &str) -> ApplyResult<Option<Value>> {
         let Ok(id) = TaskId::from_slice(id) else { return refuse(Refusal::Invalid, "/task", "a task id has 16 bytes") };
         let row = self.find_task(id)?.map(|edit| &edit.row);
         let number = |number: Option<u64>| Value::from(number.unwrap_or(0));
@@ -142,8 +143,8 @@ impl ApplyContext<'_> {
         }))
     }
 
-    /// Of the first holder, where several share it.
-    fn field_of_lock(&self, tenant: &str, name: &str, field: &str) -> Step<Option<Value>> {
+    /// Returns a field of a lock for a condition. For a shared lock, the first holder is used.
+    fn field_of_lock(&self, tenant: &str, name: &str, field: &str) -> ApplyResult<Option<Value>> {
         let (revision, hold) = self.state.first_hold(tenant, name)?;
         let owner = hold.as_ref().and_then(|hold| hold.owner.as_ref());
         let task = owner.and_then(|owner| TaskId::from_slice(&owner.task_id).ok());
@@ -156,8 +157,9 @@ impl ApplyContext<'_> {
         }))
     }
 
-    /// `revision`, `version`, or a number of a unit, as in `tokens.left`: null for a unit that the budget does not count.
-    fn field_of_budget(&self, tenant: &str, id: &str, field: &str) -> Step<Option<Value>> {
+    /// Returns a field of a budget for a condition: `revision`, `version`, or a per-unit figure such as `tokens.left`. The value
+    /// is null for a unit that the budget does not have.
+    fn field_of_budget(&self, tenant: &str, id: &str, field: &str) -> ApplyResult<Option<Value>> {
         let row = self.state.entity::<BudgetRow>(&entity_name(tenant, "", id)?).unwrap_or_default();
         let (unit, number) = match (field, field.rsplit_once('.')) {
             ("revision", _) => return Ok(Some(row.revision.into())),
@@ -169,7 +171,7 @@ impl ApplyContext<'_> {
             "limit" => unit.map(|unit| unit.limit.into()),
             "reserved" => unit.map(|unit| unit.reserved.into()),
             "spent" => unit.map(|unit| unit.spent.into()),
-            // Amounts are bounded far below what this holds.
+            // Limits and costs are capped at `AMOUNT_MAX`, so in practice the amount that is left fits in an `i64`.
             "left" => unit.map(|unit| i64::try_from(unit.left()).unwrap_or(i64::MIN).into()),
             _ => return Ok(None),
         };
@@ -181,7 +183,7 @@ fn text_or_null(text: &str) -> Value {
     if text.is_empty() { Value::Null } else { text.into() }
 }
 
-/// Integers and texts have an order among themselves; nothing else has one.
+/// Compares two integers or two strings. Returns `None` for any other combination.
 fn order(left: &Value, right: &Value) -> Option<Ordering> {
     let integer = |value: &Value| value.as_i64().map(i128::from).or_else(|| value.as_u64().map(i128::from));
     match (left, right) {
@@ -191,7 +193,7 @@ fn order(left: &Value, right: &Value) -> Option<Ordering> {
     }
 }
 
-/// A refusal says where in the transaction it happened.
+/// Adds the position of the failed condition or operation to a transaction's rejection.
 fn located(stop: Stop, side: &str, at: usize, operation: usize) -> Stop {
     match stop {
         Stop::Refused(outcome) => {
@@ -208,7 +210,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_integers_and_texts_have_an_order() {
+    fn only_integers_and_strings_are_ordered() {
         assert_eq!(order(&json!(-1), &json!(u64::MAX)), Some(Ordering::Less));
         assert_eq!(order(&json!("b"), &json!("a")), Some(Ordering::Greater));
         for (left, right) in [(json!(1.5), json!(2)), (json!("1"), json!(1)), (json!(null), json!(1)), (json!([1]), json!([2]))] {

@@ -1,54 +1,68 @@
-//! Children that a task awaits.
+//! Child tasks that a running task calls and awaits.
 //!
-//! What always holds: they belong to the task and not to the attempt, take no part in its join, and end with it at the latest.
-//! The command that ends a child records its outcome as the parent's step, and wakes the parent if that was waiting for it.
+//! An awaited child belongs to the parent task and survives the attempt that created it. It does not count toward the parent's
+//! `join` rule, and is cancelled if it is still running when the parent ends. The command that ends the child records its result
+//! or error as a step of the parent, and wakes the parent if it was waiting.
 
-use codec::command::{CallTasks, KeyRead, StepId, StepState, TaskSpec};
+use codec::command::{CallTasks, StepState, TaskSpec};
 use codec::row::{Cf, Status, StepIndexRow, StepRow, TaskError, TaskRow, ValueKind, key};
 use codec::{Message, Outcome, Refusal, StepOutcome, TaskId};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::admission::budget::budget_of;
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::admission::budget::Funding;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{CALL_DEPTH_MAX, CHILDREN_MAX};
-use crate::steps::record::{check_reads, check_step_id, too_many_steps};
-use crate::steps::rows::has_room;
+use crate::core::state_context::StateContext;
+use crate::steps::record::{check_entry, check_reads, check_step_id, described, too_many_steps};
+use crate::steps::rows::{has_room, in_state};
 use crate::tasks::attempts::AttemptRef;
-use crate::tasks::expand::inherited;
 use crate::tasks::submit::{Shape, row_of};
 use crate::tasks::task::{parent_of, status_of};
 
-/// Equal for two calls that ask for the same, whatever the edge has estimated for them.
+/// Hashes a child's spec, ignoring its id and estimates, so that two calls for the same work have the same hash.
 fn hash_of(spec: &TaskSpec) -> Vec<u8> {
     let asked = TaskSpec { id: Vec::new(), predicted_ms: 0, cost_estimate: Vec::new(), ..spec.clone() };
     xxh3_128(&asked.encode_to_vec()).to_be_bytes().to_vec()
 }
 
-/// The error of a child that did not complete.
-fn error_of(child: &TaskRow) -> TaskError {
+/// Returns the error to record in the parent's step for a child that did not complete.
+fn error_of(state: &StateContext<'_>, child: &TaskRow) -> TaskError {
     match (status_of(child), &child.error) {
         (Status::Failed, Some(error)) => TaskError { retryable: false, ..TaskError::clone(error) },
-        (status, _) => TaskError { code: status.name().into(), message: format!("it is {}", status.name()), retryable: false },
+        (status, _) => {
+            let status = status.name();
+            let message =
+                state.reworded(format!("it is {status}"), format!("the child task was {status} before it returned a result"));
+            TaskError { code: status.into(), message, retryable: false }
+        }
     }
 }
 
 impl ApplyContext<'_> {
-    /// A call that has its step already adds nothing.
-    pub(crate) fn call_tasks(&mut self, command: &CallTasks) -> Step<Outcome> {
+    /// Creates the child tasks that an attempt calls. A call whose step is already recorded creates nothing.
+    pub(crate) fn call_tasks(&mut self, command: &CallTasks) -> ApplyResult<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let id = self.check_steps(claim, &[Status::Assigned, Status::Running], Some(command.generation))?;
         let ids = self.check_calls(id, command)?;
-        let parent = self.task(id)?.clone();
+        if !command.entries.is_empty() {
+            self.require_journal(id, &command.agent_id)?;
+        }
+        let row = self.task(id)?;
+        let (tenant, calls_open) = (row.tenant.clone(), row.steps.as_ref().map_or(0, |steps| steps.calls_open));
+        let inheritance = self.inheritance(id, &command.tasks, calls_open)?;
         let (mut reads, mut replayed, mut reopened, mut added) = (command.reads.clone(), false, false, Vec::new());
         for (position, ((step, spec), child)) in command.steps.iter().zip(&command.tasks).zip(ids).enumerate() {
             let before = self.find_step(id, check_step_id(Some(step), &format!("/tasks/{position}"))?)?;
-            if before.is_some_and(|before| before.state() != StepState::Retried) {
+            if before.is_some_and(|before| !matches!(before.state(), StepState::Retried | StepState::Open)) {
                 replayed = true;
                 continue;
             }
             let body_hash = hash_of(spec);
-            let earlier = self.earlier_child(id, before, &body_hash)?;
-            self.open_call(id, before, step, earlier.unwrap_or(child), std::mem::take(&mut reads))?;
+            let row = self.row_or_new(id, before, step)?;
+            let earlier = self.earlier_child(id, &row, &body_hash)?;
+            let row = described(in_state(row, StepState::Called), command.entries.get(position));
+            let child_id = earlier.unwrap_or(child).to_vec();
+            self.open_call(id, before, StepRow { child_id, reads: std::mem::take(&mut reads), ..row })?;
             match earlier {
                 Some(earlier) if status_of(self.task(earlier)?) == Status::Completed => self.call_ended(earlier)?,
                 Some(earlier) => {
@@ -57,17 +71,19 @@ impl ApplyContext<'_> {
                     reopened = true;
                 }
                 None => {
-                    // After the children of its join, in the order of the calls.
+                    // Offset the position by `CHILDREN_MAX`, so that awaited children are listed after the parent's other
+                    // children, in the order in which they were called.
                     let submit_position = self.steps_of(id)?.last_number.saturating_add(CHILDREN_MAX as u32);
                     let row = TaskRow { call: Some(step.clone().into()), body_hash, submit_position, ..row_of(spec) };
-                    self.insert(child, inherited(row, id, &parent), &spec.payload);
+                    self.insert(child, inheritance.passed_to(row), &spec.payload)?;
                     added.push(child);
                 }
             }
         }
         if reopened || !added.is_empty() {
-            // They are live, and so counted.
-            self.check_room(&parent.tenant, 0, 0)?;
+            // Check the limits on the number and size of live tasks. `check_room` already counts the children created above, so
+            // pass 0 for the additional tasks and bytes.
+            self.check_room(&tenant, 0, 0)?;
             self.forget_losses(id)?;
         }
         added.iter().try_for_each(|child| self.place(*child))?;
@@ -75,13 +91,14 @@ impl ApplyContext<'_> {
         self.answer_steps(id, replayed, StepOutcome::default())
     }
 
-    /// The ids of the children, if the task may have them.
-    fn check_calls(&mut self, id: TaskId, command: &CallTasks) -> Step<Vec<TaskId>> {
+    /// Validates a request to call child tasks, and returns the children's ids.
+    fn check_calls(&mut self, id: TaskId, command: &CallTasks) -> ApplyResult<Vec<TaskId>> {
         let (shape, specs) = (Shape::Added { parent: id }, &command.tasks);
         check_reads(&command.reads)?;
-        if command.steps.len() != specs.len() {
+        if command.steps.len() != specs.len() || ![0, specs.len()].contains(&command.entries.len()) {
             return refuse(Refusal::Invalid, "/tasks", "each call has one step");
         }
+        command.entries.iter().enumerate().try_for_each(|(at, entry)| check_entry(entry, &format!("/calls/{at}")))?;
         if let Some(at) = specs.iter().position(|spec| spec.plans || !spec.dependencies.is_empty()) {
             let detail = "an awaited child has no dependencies: await what it needs, and give it that as data";
             return refuse(Refusal::Invalid, shape.pointer(at) + "/dependencies", detail);
@@ -99,57 +116,59 @@ impl ApplyContext<'_> {
             );
         }
         let row = self.task(id)?;
-        let (tenant, budget) = (row.tenant.clone(), budget_of(row).to_owned());
-        self.state.check_budgets(shape, specs, &tenant, &budget)?;
+        let (tenant, funding) = (row.tenant.clone(), Funding::of(row));
+        self.state.check_budgets(shape, specs, &tenant, &funding)?;
         self.state.check_quotas(shape, specs, &tenant)?;
         self.check_new(shape, specs)
     }
 
-    /// The child that the same call had before its task was retried, if that has ended and is still kept whole.
-    fn earlier_child(&mut self, id: TaskId, step: Option<StepIndexRow>, body_hash: &[u8]) -> Step<Option<TaskId>> {
-        let Some(step) = step else { return Ok(None) };
-        let child = TaskId::from_slice(&self.step_row(id, step.number)?.child_id).unwrap_or_default();
-        let same = |row: &TaskRow| status_of(row).ended() && row.body_hash == body_hash;
+    /// If the parent task already made this same call before it was retried, returns the child task from that call. Returns
+    /// `None` unless that child has ended and can be reused.
+    fn earlier_child(&mut self, id: TaskId, step: &StepRow, body_hash: &[u8]) -> ApplyResult<Option<TaskId>> {
+        let Ok(child) = TaskId::from_slice(&step.child_id) else { return Ok(None) };
+        // Also compare the parent id. A forked task has copies of the original task's steps, which refer to children that belong
+        // to the original.
+        let same = |row: &TaskRow| status_of(row).ended() && row.body_hash == body_hash && row.parent_id == id.0;
         let Some(status) = self.find_task(child)?.filter(|edit| same(&edit.row)).map(|edit| status_of(&edit.row)) else {
             return Ok(None);
         };
         Ok((status == Status::Completed || self.can_reopen(child)?).then_some(child))
     }
 
-    fn open_call(&mut self, id: TaskId, before: Option<StepIndexRow>, step: &StepId, child: TaskId, reads: Vec<KeyRead>) -> Step {
-        let steps = self.steps_of(id)?;
-        if !has_room(steps, u32::from(before.is_none()), 0) {
-            return self.refuse_task(id, Refusal::TooManySteps, too_many_steps());
-        }
-        steps.calls_open += 1;
-        let state = StepState::Called as i32;
-        self.put_step(
-            id,
-            before,
-            StepRow { id: Some(step.clone()), state, child_id: child.to_vec(), reads, ..StepRow::default() },
-        )
+    fn open_call(&mut self, id: TaskId, before: Option<StepIndexRow>, row: StepRow) -> ApplyResult {
+        self.check_room_for_row(id, before, 0)?;
+        self.steps_of(id)?.calls_open += 1;
+        self.put_step(id, before, row)
     }
 
-    /// An awaited child has ended.
-    pub(crate) fn call_ended(&mut self, child: TaskId) -> Step {
-        let row = self.task(child)?;
+    /// Records the outcome of an awaited child in its parent's step, and wakes the parent if appropriate.
+    pub(crate) fn call_ended(&mut self, child: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(child)?;
         let (Some(step), Some(parent)) = (row.call.clone(), parent_of(row)) else { return Ok(()) };
-        let (error, is_graph) = ((status_of(row) != Status::Completed).then(|| error_of(row)), row.join.is_some());
-        // A graph that has ended awaits none any more, also once it is retried.
-        let awaits = |row: &TaskRow| !status_of(row).ended() && row.steps.as_ref().is_some_and(|steps| steps.calls_open > 0);
+        let (error, is_graph) = ((status_of(row) != Status::Completed).then(|| error_of(state, row)), row.join.is_some());
+        // Do not record the child's outcome if the parent has ended, or if the parent was cancelled and will run once more to
+        // clean up. That last run replays the parent's steps up to the point where it was suspended. If it saw the cancelled
+        // child as a failed step, it could take a different path.
+        let awaits = |row: &TaskRow| {
+            !status_of(row).ended() && !row.cancel_requested && row.steps.as_ref().is_some_and(|steps| steps.calls_open > 0)
+        };
         if self.find_task(parent)?.is_none_or(|edit| !awaits(&edit.row)) {
             return Ok(());
         }
-        // The parent may have been rolled back or retried meanwhile.
+        // The parent may have been rolled back or retried since it made the call.
         let Some(before) = self.find_step(parent, &step)?.filter(|found| found.state() == StepState::Called) else {
             return Ok(());
         };
-        if self.step_row(parent, before.number)?.child_id != child.0 {
+        let called = self.step_row(parent, before.number)?;
+        if called.child_id != child.0 {
             return Ok(());
         }
-        let mut outcome = StepRow { id: Some(*step), error, child_id: child.to_vec(), ..StepRow::default() };
+        let mut outcome = StepRow { error, child_id: child.to_vec(), ..in_state(called, StepState::Completed) };
         if outcome.error.is_none() {
-            let result = self.state.written_or_stored(Cf::Value, &key::value(child, ValueKind::Result, 0))?;
+            let result = match self.task(child)?.small_value(ValueKind::Result) {
+                Some(result) => Some(result.to_vec()),
+                None => self.state.written_or_stored(Cf::Value, &key::value(child, ValueKind::Result, 0))?,
+            };
             let result = result.unwrap_or_else(|| b"null".to_vec());
             if !has_room(self.steps_of(parent)?, 0, result.len()) {
                 outcome.error = Some(TaskError { code: "too_many_steps".into(), message: too_many_steps(), retryable: false });
@@ -165,17 +184,14 @@ impl ApplyContext<'_> {
         self.wake_for_calls(parent)
     }
 
-    /// A task has ended: children that it awaited are killed, unless they were asked to stop with it.
-    pub(crate) fn end_calls(&mut self, id: TaskId) -> Step {
+    /// Kills the awaited children of a task that has ended, except those that are already being cancelled.
+    pub(crate) fn end_calls(&mut self, id: TaskId) -> ApplyResult {
         if self.task(id)?.steps.as_ref().is_none_or(|steps| steps.calls_open == 0) {
             return Ok(());
         }
-        for child in self.live_children(id)? {
-            let row = self.task(child)?;
-            if row.call.is_some() && status_of(row) != Status::Cancelling {
-                self.cancel_now(child, "parent_ended")?;
-            }
-        }
+        self.kill_children(id, "parent_ended", |context, child, row| {
+            row.call.is_some() && !row.is_being_cancelled() && !context.has_pending_cancel(child)
+        })?;
         self.steps_of(id)?.calls_open = 0;
         Ok(())
     }

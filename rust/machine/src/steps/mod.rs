@@ -1,7 +1,12 @@
-//! Durable work inside a task: recorded steps, what their calls cost, sleeps and awaited children.
+//! A task's journal, which is the recorded history of its steps and their cost, its sleeps, its awaited child tasks and its
+//! questions.
 
 mod calls;
-mod cost;
+pub(crate) mod cost;
+mod fork;
+mod marks;
+mod questions;
 mod record;
+mod rewind;
 pub(crate) mod rows;
 mod suspension;

@@ -1,15 +1,18 @@
-//! An attempt ends because all that its function waits for is time, children or room in its budget.
+//! Suspends a task whose function is only waiting for timers, children, answers or room in its budget.
 //!
-//! What always holds (invariants.md: suspended-task-wakes): the task holds nothing meanwhile, and it has a timer or a child that
-//! lives; if what it waits for has happened already, it is ready at once. It keeps its turn in the queue.
+//! A suspended task occupies no agent, and always has a timer, a live child or an open question to wake it
+//! (invariants.md: suspended-task-wakes).
+//! If the awaited event has already happened, the task becomes ready immediately. It keeps its position in
+//! the queue.
 
 use codec::command::AwaitSteps;
-use codec::row::{EventKind, Status, Steps};
+use codec::row::{EventKind, Status, Steps, TaskRow};
 use codec::{Outcome, Refusal, TaskId};
 
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::DURATION_MS_MAX;
 use crate::steps::cost::check_amounts;
+use crate::steps::record::HELD;
 use crate::tasks::attempts::AttemptRef;
 use crate::tasks::task::status_of;
 
@@ -17,20 +20,33 @@ fn has_its_calls(steps: &Steps) -> bool {
     steps.calls_awaited > 0 && (steps.calls_ended >= steps.calls_awaited || steps.calls_open == 0)
 }
 
+/// Returns whether the task is suspended and is waiting for the answer to a question that it recorded as a step. Returns false
+/// for a question asked with the older `Suspend` command, which is handled separately.
+pub(super) fn awaits_answers(row: &TaskRow) -> bool {
+    status_of(row) == Status::InputRequired && row.dialogue.as_ref().is_some_and(|dialogue| dialogue.question.is_none())
+}
+
 impl ApplyContext<'_> {
-    pub(crate) fn await_steps(&mut self, command: &AwaitSteps) -> Step<Outcome> {
+    pub(crate) fn await_steps(&mut self, command: &AwaitSteps) -> ApplyResult<Outcome> {
         let (id, row) = self.named_task(&command.task_id)?;
         if command.epoch > 0 && row.steps.as_ref().is_some_and(|steps| steps.awaited_epoch == command.epoch) {
             return Ok(Outcome { replayed: true, ..self.answer(id)? });
         }
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
-        let id = self.check_steps(claim, &[Status::Assigned, Status::Running], None)?;
+        // If the function was already suspending when the cancellation arrived, it has not seen the cancellation. The task then
+        // gets one more attempt in which to clean up.
+        let was_cancelled = status_of(row) == Status::Cancelling && !row.cancel_requested && command.seen_number.is_some();
+        let grace_until_cluster_us = row.grace_until_cluster_us;
+        let id = self.check_steps(claim, if was_cancelled { &HELD } else { &[Status::Assigned, Status::Running] }, None)?;
         check_amounts(&command.needs, "/needs")?;
         if self.task(id)?.join.is_some() {
             return self.refuse_task(id, Refusal::WrongState, "children that the attempt has added would be cancelled with it");
         }
+        self.save_notes(id, &command.notes)?;
         self.task(id)?.cost.clone_from(&command.cost);
+        self.measure_cost(id, &command.cost)?;
         self.forget_losses(id)?;
+        self.hold_across_wait(id)?;
         self.end_attempt(id, None, None, false)?;
         self.task(id)?.epoch += 1;
         let cluster_us = self.state.cluster_us;
@@ -38,13 +54,22 @@ impl ApplyContext<'_> {
         let steps = self.steps_of(id)?;
         (steps.awaited_epoch, steps.calls_awaited) = (command.epoch, command.calls_ended);
         steps.needs.clone_from(&command.needs);
+        if was_cancelled {
+            self.give_last_attempt(id, grace_until_cluster_us)?;
+            return self.answer(id);
+        }
+        steps.may_clean_up = command.seen_number.is_some();
         let has_calls = has_its_calls(steps) && !mutant::active("wake-missed");
-        let waits = (command.calls_ended > 0 || until_us > 0) && command.needs.is_empty();
-        if !waits || has_calls || (1..=cluster_us).contains(&until_us) {
+        let dialogue = self.task(id)?.dialogue.as_deref();
+        let asks = dialogue.is_some_and(|dialogue| !dialogue.open.is_empty());
+        let has_answer = dialogue.zip(command.seen_number).is_some_and(|(dialogue, seen)| dialogue.answered_number > seen);
+        let waits = (command.calls_ended > 0 || until_us > 0 || asks) && command.needs.is_empty();
+        if !waits || has_calls || has_answer || (1..=cluster_us).contains(&until_us) {
             self.make_ready(id, "resumed")?;
         } else {
             self.task(id)?.delayed_until_cluster_us = until_us;
             match command.calls_ended {
+                _ if asks => self.show_oldest_question(id)?,
                 0 => self.transition(id, Status::Delayed, EventKind::TaskDelayed, "sleep")?,
                 _ => self.transition(id, Status::Waiting, EventKind::TaskWaiting, "calls")?,
             }
@@ -52,10 +77,10 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    /// One of its children has ended.
-    pub(super) fn wake_for_calls(&mut self, id: TaskId) -> Step {
+    /// Wakes a suspended task after one of its children has ended, if it now has all the results that it was waiting for.
+    pub(super) fn wake_for_calls(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
-        let is_suspended = status_of(row) == Status::Waiting && row.join.is_none();
+        let is_suspended = (status_of(row) == Status::Waiting && row.join.is_none()) || awaits_answers(row);
         if is_suspended && row.steps.as_deref().is_some_and(has_its_calls) { self.make_ready(id, "calls") } else { Ok(()) }
     }
 }

@@ -1,7 +1,7 @@
-//! How an attempt ends: it fails, is taken back, loses its lease, or is killed; and what becomes of its task.
+//! Ends attempts that fail, are revoked, lose their lease or are killed, and decides what happens to their tasks.
 //!
-//! What always holds: whatever ends an attempt goes through [`ApplyContext::end_attempt`] once, so that its agent's capacity is
-//! free once.
+//! Every attempt ends through exactly one call to [`ApplyContext::end_attempt`], so its agent's capacity is released exactly
+//! once.
 
 use std::sync::Arc;
 
@@ -15,14 +15,16 @@ use crate::admission::budget::waive_cost;
 use crate::admission::start_limits::concurrency_of;
 use crate::agents::agent::free_capacity;
 use crate::agents::negotiation::AttemptResult;
-use crate::core::apply_context::{ApplyContext, Step, broken};
+use crate::core::apply_context::{ApplyContext, ApplyResult, broken};
 use crate::core::limits;
+use crate::steps::rows::end_function;
 use crate::tasks::attempts::{AttemptRef, cut, task_outcome};
 use crate::tasks::task::{backoff_ms, default_retry, needs_of, status_of};
 
 impl ApplyContext<'_> {
-    /// A failure reported by the agent. From `cancelling` it is how the agent says that it stopped.
-    pub(crate) fn fail(&mut self, command: &Fail) -> Step<Outcome> {
+    /// Handles a failure reported by an agent. For a task that is being cancelled, this is how the agent confirms that it
+    /// stopped.
+    pub(crate) fn fail(&mut self, command: &Fail) -> ApplyResult<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let (_, row) = self.named_task(&command.task_id)?;
         let same = row.finished_by == command.agent_id && row.finished_epoch == command.epoch;
@@ -31,6 +33,7 @@ impl ApplyContext<'_> {
         }
         let id = self.check_attempt(claim, &[Status::Assigned, Status::Running, Status::Cancelling])?;
         self.mark_started(id)?;
+        self.measure_cost(id, &command.cost)?;
         let row = self.task(id)?;
         row.cost.clone_from(&command.cost);
         row.finished_by.clone_from(&command.agent_id);
@@ -39,7 +42,7 @@ impl ApplyContext<'_> {
             self.cascade()?;
             return self.answer(id);
         }
-        self.count_result(&command.agent_id, false);
+        self.agents.count_result(&command.agent_id, false);
         let row = self.task(id)?;
         let error = TaskError {
             code: cut(&command.code, limits::NAME_BYTES_MAX),
@@ -57,9 +60,9 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    /// The provider took no more: its quota is closed, and the task looks for another at once. It counts as no failure. False
-    /// when the report says something else.
-    fn requeue_rate_limited(&mut self, id: TaskId, report: &Fail) -> Step<bool> {
+    /// If the failure reports rate limiting, closes the task's quota and requeues the task without counting a failure. Returns
+    /// false for any other failure.
+    fn requeue_rate_limited(&mut self, id: TaskId, report: &Fail) -> ApplyResult<bool> {
         let (row, state) = self.task_and_state(id)?;
         if !state.close_rate_limited(row, report) {
             return Ok(false);
@@ -72,13 +75,24 @@ impl ApplyContext<'_> {
         Ok(true)
     }
 
-    /// An attempt failed or timed out: again after a backoff, or the end.
-    pub(crate) fn fail_attempt(&mut self, id: TaskId, error: TaskError, retry_after_ms: Option<u64>, tell_agent: bool) -> Step {
+    /// Handles an attempt that failed or timed out. The task is retried after a backoff, or fails if it cannot be retried.
+    pub(crate) fn fail_attempt(
+        &mut self,
+        id: TaskId,
+        error: TaskError,
+        retry_after_ms: Option<u64>,
+        tell_agent: bool,
+    ) -> ApplyResult {
         self.end_attempt(id, Some(false), None, tell_agent)?;
-        let (revision, cluster_us, seed) = (self.state.revision, self.state.cluster_us, self.seed);
+        let (revision, cluster_us, seed) = (self.state.revision, self.state.cluster_us, self.state.seed);
         let row = self.task(id)?;
         row.epoch += 1;
         row.failures += 1;
+        if let Some(steps) = &mut row.steps {
+            // The function has ended with an error, so its cleanup code has already run. If the task is cancelled later, it needs
+            // no extra attempt to clean up.
+            steps.may_clean_up = false;
+        }
         row.retry_count += 1;
         let policy = row.retry.clone().unwrap_or_else(default_retry);
         let again = error.retryable && !policy.non_retryable.contains(&error.code) && row.failures < policy.max_attempts;
@@ -90,18 +104,25 @@ impl ApplyContext<'_> {
         let delay_us = match retry_after_ms {
             Some(ms) => ms.min(limits::BACKOFF_MS_MAX).saturating_mul(1_000),
             None => {
-                // Up to a quarter more, so that tasks that failed together do not come back together.
+                // Add up to 25% of jitter, so that tasks that failed together do not retry together.
                 let base = backoff_ms(&policy, row.failures).saturating_mul(1_000);
                 let dice = xxh3_64_with_seed(&id.0, seed ^ revision.rotate_left(32));
                 base + dice % (base / 4 + 1)
             }
         };
         row.delayed_until_cluster_us = cluster_us.saturating_add(delay_us).max(1);
+        self.measure(id, crate::Measure::Retried)?;
         self.transition(id, Status::Delayed, EventKind::TaskDelayed, &code)
     }
 
-    /// Frees what the holder gave to the task. The caller moves the task on.
-    pub(crate) fn end_attempt(&mut self, id: TaskId, success: Option<bool>, quality_bp: Option<u32>, tell_agent: bool) -> Step {
+    /// Releases the agent capacity and other resources that an attempt was using. The caller must then change the task's status.
+    pub(crate) fn end_attempt(
+        &mut self,
+        id: TaskId,
+        success: Option<bool>,
+        quality_bp: Option<u32>,
+        tell_agent: bool,
+    ) -> ApplyResult {
         let cluster_us = self.state.cluster_us;
         let status = status_of(self.task(id)?);
         if !status.held() {
@@ -111,8 +132,11 @@ impl ApplyContext<'_> {
             self.forget_losses(id)?;
         }
         self.settle_open_steps(id)?;
-        let row = self.task(id)?;
-        let agent_id: Arc<str> = std::mem::take(&mut row.assigned_agent_id).into();
+        let agents = &self.machine.agents;
+        let (row, state) = self.task_and_state(id)?;
+        let holder = row.assigned_agent_id.as_str();
+        let agent_id: Arc<str> = agents.get_key_value(holder).map_or_else(|| holder.into(), |(known, _)| known.clone());
+        row.assigned_agent_id.clear();
         let started = row.started_cluster_us;
         let run_us = if started > 0 { cluster_us.saturating_sub(started) } else { 0 };
         let (shares, suspect) = (row.sharing.is_some(), row.suspect);
@@ -122,20 +146,22 @@ impl ApplyContext<'_> {
             started: started > 0,
             run_us,
             success,
-            task_type: row.task_type.clone(),
+            kind: state.kinds.of(row),
             size_hint: row.size_hint,
             quality_bp,
         };
         let clone = TaskId::from_slice(&std::mem::take(&mut row.clone_id));
         row.assigned_agent_epoch = 0;
         row.assigned_cluster_us = 0;
-        row.grace_until_cluster_us = 0;
+        if !row.cancel_requested {
+            row.grace_until_cluster_us = 0;
+        }
         let concurrency = concurrency_of(row);
-        self.running.end(concurrency);
+        self.admission.running.end(concurrency);
         if suspect {
             self.reopen_agent(&agent_id, id);
         }
-        let resources = self.agent_row(&agent_id);
+        let resources = self.agents.row(&agent_id);
         let (row, agent) = self.task_and_agent(id, &agent_id)?;
         if !free_capacity(&resources.resources, &mut agent.used, needs_of(row)) {
             return broken(format!("agent {agent_id}: capacity of task {id} freed twice"));
@@ -143,17 +169,19 @@ impl ApplyContext<'_> {
         if mutant::active("capacity-freed-twice") {
             free_capacity(&resources.resources, &mut agent.used, needs_of(row));
         }
-        agent.added.retain(|task| *task != id);
-        agent.removed.push(id);
+        agent.release(id);
         if agent.ahead.is_some() {
-            *self.prefetch_due.entry(agent_id.clone()).or_default() |= tell_agent;
+            self.agents.note_prefetch_due(&agent_id, tell_agent);
         }
         self.state.signals.push(freed);
+        if started > 0 {
+            self.measure(id, crate::Measure::Ran { us: run_us })?;
+        }
         if tell_agent {
             self.state.signals.push(Signal::Command { task: Some(id), agent: agent_id.clone() });
         }
         if self.state.node_drain(&resources.node_id) == DrainState::Draining {
-            self.idle_nodes.insert(resources.node_id.clone());
+            self.agents.note_idle_node(&resources.node_id);
         }
         self.state.free_locks(id);
         self.free_agent_for_awards(&agent_id);
@@ -163,15 +191,18 @@ impl ApplyContext<'_> {
         if let Ok(clone) = clone {
             self.cancel_now(clone, "original_ended")?;
         }
-        // Children of a task that is being cancelled were asked to stop as it was.
+        // Cancel the children that this attempt added, with two exceptions. If the attempt succeeded, they keep running. If the
+        // task is being cancelled, they have already been asked to stop.
         if success == Some(true) || status == Status::Cancelling { Ok(()) } else { self.drop_children(id) }
     }
 
-    /// Whether a task that is taken from its agent has another attempt. One that was being cancelled, or is a clone, ends here.
-    pub(super) fn may_requeue(&mut self, id: TaskId, reason: &str) -> Step<bool> {
+    /// Returns whether a task that is taken from its agent can be requeued. If the task is being cancelled or is a speculative
+    /// copy of another task, it is cancelled now instead.
+    pub(super) fn may_requeue(&mut self, id: TaskId, reason: &str) -> ApplyResult<bool> {
         let row = self.task(id)?;
         let status = status_of(row);
-        // Its parent, or what it is the clone of, may have been taken back by the same command.
+        // The task may no longer be running. The same command may already have cancelled it, by revoking its parent or the task
+        // of which it is a speculative copy.
         if !status.held() {
             return Ok(false);
         }
@@ -182,8 +213,8 @@ impl ApplyContext<'_> {
         Ok(true)
     }
 
-    /// A held task goes back to the queue under a new epoch. It counts as no failure.
-    pub(crate) fn revoke_attempt(&mut self, id: TaskId, reason: &str) -> Step {
+    /// Takes a task from its agent and requeues it under a new epoch. This does not count as a failure.
+    pub(crate) fn revoke_attempt(&mut self, id: TaskId, reason: &str) -> ApplyResult {
         if !self.may_requeue(id, reason)? {
             return Ok(());
         }
@@ -193,9 +224,9 @@ impl ApplyContext<'_> {
         self.make_ready(id, reason)
     }
 
-    /// The holder's lease is gone. On the third distinct agent the task is parked as poison. From version 5 on,
-    /// [`ApplyContext::lose_attempts`] does this.
-    pub(crate) fn lose_attempt_v4(&mut self, id: TaskId, reason: &str) -> Step {
+    /// Handles an attempt whose agent was lost, using the rules from before machine version 5. The task is parked once three
+    /// distinct agents have been lost with it. Later versions use [`ApplyContext::lose_attempts`].
+    pub(crate) fn lose_attempt_v4(&mut self, id: TaskId, reason: &str) -> ApplyResult {
         if !self.may_requeue(id, reason)? {
             return Ok(());
         }
@@ -215,18 +246,19 @@ impl ApplyContext<'_> {
             return self.transition(id, Status::Parked, EventKind::TaskParked, "poison");
         }
         self.state.signals.push(Signal::Lost { task: id });
+        self.measure(id, crate::Measure::Retried)?;
         self.make_ready(id, reason)
     }
 
-    /// Cancels a task and its children at once, without asking the agent first.
-    pub(crate) fn cancel_now(&mut self, id: TaskId, reason: &str) -> Step {
+    /// Cancels a task and its children immediately, without first asking the agent to stop.
+    pub(crate) fn cancel_now(&mut self, id: TaskId, reason: &str) -> ApplyResult {
         self.end_attempt(id, None, None, true)?;
         self.task(id)?.epoch += 1;
         self.end_task(id, Status::Cancelled, EventKind::TaskCancelled, reason)?;
         self.cancel_children_now(id, reason)
     }
 
-    pub(super) fn clear_start(&mut self, id: TaskId) -> Step {
+    pub(super) fn clear_start(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
         row.started_wall_us = 0;
         row.started_cluster_us = 0;
@@ -234,36 +266,31 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Into the queue: the task waits for an agent from now.
-    pub(crate) fn make_ready(&mut self, id: TaskId, reason: &str) -> Step {
+    /// Makes a task ready, so that it starts waiting for an agent now.
+    pub(crate) fn make_ready(&mut self, id: TaskId, reason: &str) -> ApplyResult {
         self.clear_start(id)?;
         self.task(id)?.ready_cluster_us = self.state.cluster_us;
         self.transition(id, Status::Ready, EventKind::TaskReady, reason)
     }
 
-    /// Ends a task; [`ApplyContext::cascade`] then notifies its dependents.
-    pub(crate) fn end_task(&mut self, id: TaskId, status: Status, kind: EventKind, reason: &str) -> Step {
+    /// Gives a task its final status. [`ApplyContext::cascade`] later updates its dependents and parent.
+    pub(crate) fn end_task(&mut self, id: TaskId, status: Status, kind: EventKind, reason: &str) -> ApplyResult {
         self.forget_clone(id)?;
         let wall_us = self.state.wall_us.max(1);
         let row = self.task(id)?;
+        end_function(row);
+        // A cancelled task may get one more attempt to clean up. If a budget or a conflict fails that attempt, the task must
+        // still end as cancelled.
+        let (status, kind) = if std::mem::take(&mut row.cancel_requested) {
+            row.grace_until_cluster_us = 0;
+            (Status::Cancelled, EventKind::TaskCancelled)
+        } else {
+            (status, kind)
+        };
         row.completed_wall_us = wall_us;
         row.delayed_until_cluster_us = 0;
         self.transition(id, status, kind, reason)?;
         self.graph.ended.push_back(id);
         Ok(())
-    }
-
-    pub(super) fn count_result(&mut self, agent_id: &str, success: bool) {
-        let Some((id, _)) = self.machine.agents.get_key_value(agent_id) else { return };
-        let (id, revision) = (id.clone(), self.state.revision);
-        let agent = self.agent_or_new(&id);
-        agent.row_changed = true;
-        let row = Arc::make_mut(&mut agent.row);
-        row.revision = revision;
-        if success {
-            row.completed += 1;
-        } else {
-            row.failed += 1;
-        }
     }
 }

@@ -1,10 +1,10 @@
-//! Logs of an attempt as NDJSON: one `{"t","level","text"}` a line, the newest 64 KiB.
+//! An attempt's log, stored as NDJSON with one `{"t","level","text"}` object per line. Only the newest 64 KiB are kept.
 
 use codec::command::LogLine;
 
 use crate::core::limits::LOG_BYTES_MAX;
 
-/// `log` with `lines` at its end; whole lines at the start give way.
+/// Appends `lines` to `log`, dropping whole lines from the start if it grows too large.
 pub(super) fn append(mut log: Vec<u8>, lines: &[LogLine]) -> Vec<u8> {
     for line in lines {
         log.extend_from_slice(b"{\"t\":\"");
@@ -17,14 +17,14 @@ pub(super) fn append(mut log: Vec<u8>, lines: &[LogLine]) -> Vec<u8> {
     }
     if log.len() > LOG_BYTES_MAX {
         let earliest = log.len() - LOG_BYTES_MAX;
-        // The cut is right after a line's end; a single line that is too long goes whole.
+        // Cut immediately after a newline. A single line that exceeds the limit is dropped entirely.
         let cut = log[earliest - 1..].iter().position(|b| *b == b'\n').map_or(log.len(), |at| earliest + at);
         log.drain(..cut);
     }
     log
 }
 
-/// Text as a JSON string.
+/// Appends `text` to `out` as a JSON string.
 pub(crate) fn push_text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     for c in text.chars() {
@@ -41,8 +41,8 @@ pub(crate) fn push_text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// RFC 3339 in UTC with microseconds. Days to dates: Howard Hinnant, "chrono-compatible low-level
-/// date algorithms", `civil_from_days`.
+/// Appends a time in RFC 3339 format, in UTC with microseconds. The date conversion is `civil_from_days` from Howard Hinnant's
+/// "chrono-compatible low-level date algorithms".
 fn push_time(wall_us: u64, out: &mut Vec<u8>) {
     let (seconds, micros) = (wall_us / 1_000_000, wall_us % 1_000_000);
     let (days, second) = (seconds / 86_400 + 719_468, seconds % 86_400);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn times_and_control_characters_are_written_as_json_wants_them() {
+    fn times_and_control_characters_are_encoded_as_json() {
         let log = append(Vec::new(), &[line(1_709_164_799_000_042, "a \"b\"\n\u{1}é"), line(0, "")]);
         let text = String::from_utf8(log).expect("UTF-8");
         let expected = "{\"t\":\"2024-02-28T23:59:59.000042Z\",\"level\":\"info\",\"text\":\"a \\\"b\\\"\\n\\u0001é\"}\n\
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_whole_lines_stay() {
+    fn only_the_newest_whole_lines_are_kept() {
         let mut log = Vec::new();
         for number in 0..3_000 {
             log = append(log, &[line(number, "some text that fills the log")]);

@@ -1,4 +1,4 @@
-//! An attempt's life: assigned, started, reported on, completed. How else it ends is in [`crate::tasks::attempt_end`].
+//! Assigns, starts and completes attempts, and records their progress. [`crate::tasks::attempt_end`] handles other endings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,21 +8,22 @@ use codec::row::{Cf, EventKind, HeldBack, Status, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
-use crate::admission::start_limits::concurrency_of;
+use crate::admission::budget::add_past_cost;
+use crate::admission::hold_index::Tenures;
 use crate::agents::agent::{free_capacity, mismatch, take_capacity};
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits;
 use crate::state::lock::{Seniority, check_lock_request};
 use crate::tasks::attempt_log;
 use crate::tasks::task::{needs_of, status_of};
 
-/// An agent's capacity, taken for a task that is not its own yet.
+/// Capacity that has been reserved on an agent for a task that is not yet assigned to it.
 pub(crate) struct SlotReservation {
     pub(super) task: TaskId,
     agent: Arc<str>,
 }
 
-/// Who says something about an attempt.
+/// Identifies the attempt on whose behalf an agent sends a command.
 #[derive(Clone, Copy)]
 pub(crate) struct AttemptRef<'a> {
     pub(crate) task_id: &'a [u8],
@@ -30,10 +31,10 @@ pub(crate) struct AttemptRef<'a> {
     pub(crate) agent_id: &'a str,
 }
 
-/// What an attempt's claim came to.
+/// The result of checking a completion report: either it is new or it is a duplicate.
 pub(super) enum Completion {
     Now(TaskId),
-    /// The same was applied before: its answer.
+    /// The same completion was already applied. Holds the outcome to return.
     Before(Outcome),
 }
 
@@ -56,14 +57,14 @@ pub(crate) fn cut(text: &str, bytes_max: usize) -> String {
 }
 
 impl ApplyContext<'_> {
-    /// What a command on a task answers with: the task as it is now.
-    pub(crate) fn answer(&mut self, id: TaskId) -> Step<Outcome> {
+    /// Builds a successful outcome that describes the task's current state.
+    pub(crate) fn answer(&mut self, id: TaskId) -> ApplyResult<Outcome> {
         let revision = self.state.revision;
         Ok(Outcome { revision, ..task_outcome(self.task(id)?) })
     }
 
-    /// Refuses with the task as it is.
-    pub(crate) fn refuse_task<T>(&mut self, id: TaskId, refusal: Refusal, detail: impl Into<String>) -> Step<T> {
+    /// Rejects the command, and includes the task's current state in the outcome.
+    pub(crate) fn refuse_task<T>(&mut self, id: TaskId, refusal: Refusal, detail: impl Into<String>) -> ApplyResult<T> {
         let now = task_outcome(self.task(id)?);
         Err(crate::core::apply_context::Stop::Refused(Box::new(Outcome {
             refusal: refusal as i32,
@@ -72,8 +73,9 @@ impl ApplyContext<'_> {
         })))
     }
 
-    /// The policy's decision: each item is checked again, a stale one is refused alone (of a gang, all of it).
-    pub(crate) fn assign(&mut self, command: &Assign) -> Step<Outcome> {
+    /// Applies the scheduler's assignments of tasks to agents, checking each against the current state. An assignment that is no
+    /// longer valid is skipped. If its task must start together with others (a gang), their assignments are skipped too.
+    pub(crate) fn assign(&mut self, command: &Assign) -> ApplyResult<Outcome> {
         let mut stale = 0;
         let mut gangs: BTreeMap<_, Vec<&Assignment>> = BTreeMap::new();
         for item in &command.items {
@@ -112,10 +114,11 @@ impl ApplyContext<'_> {
         self.state.signals.push(Signal::Stale { task, agent: known.unwrap_or_else(|| item.agent_id.as_str().into()) });
     }
 
-    /// Takes the agent's capacity and the key's room for an item; `None`, and nothing taken, when it does not stand.
-    pub(super) fn reserve_slots(&mut self, item: &Assignment) -> Step<Option<SlotReservation>> {
+    /// Reserves capacity on the agent, and room under the task's concurrency limit, for an assignment. Returns `None`, and
+    /// reserves nothing, if the assignment is no longer valid.
+    pub(super) fn reserve_slots(&mut self, item: &Assignment) -> ApplyResult<Option<SlotReservation>> {
         let id = TaskId::from_slice(&item.task_id).unwrap_or_default();
-        if !self.machine.tasks.contains_key(&id) {
+        if !self.was_live(id) {
             return Ok(None);
         }
         let row = self.task(id)?;
@@ -123,17 +126,17 @@ impl ApplyContext<'_> {
             return Ok(None);
         }
         let (row, state) = self.task_and_state(id)?;
-        if state.has_closed_quota(row) {
+        if state.has_closed_quota(row) || state.lacks_cover(row)? {
             self.readmit(id)?;
             return Ok(None);
         }
         self.reserve_agent(id, item)
     }
 
-    /// The item's agent, if it takes new tasks and may run this one whatever its load.
-    pub(super) fn placeable_agent(&mut self, id: TaskId, item: &Assignment) -> Step<Option<Arc<str>>> {
+    /// Returns the assignment's agent if it accepts new tasks and is allowed to run this one, regardless of its load.
+    pub(super) fn placeable_agent(&mut self, id: TaskId, item: &Assignment) -> ApplyResult<Option<Arc<str>>> {
         let Some(agent_id) = self.assignable_agent(&item.agent_id) else { return Ok(None) };
-        let agent_row = self.agent_row(&agent_id);
+        let agent_row = self.agents.row(&agent_id);
         let placeable = agent_row.agent_epoch == item.agent_epoch && self.is_schedulable(&agent_row);
         let documents = &self.machine.documents;
         let row = self.task(id)?;
@@ -141,45 +144,38 @@ impl ApplyContext<'_> {
         Ok(open.then_some(agent_id))
     }
 
-    /// Takes the item's agent for a task that may start.
-    pub(crate) fn reserve_agent(&mut self, id: TaskId, item: &Assignment) -> Step<Option<SlotReservation>> {
+    /// Reserves capacity on the assignment's agent, and room under the concurrency limit, for a task that is known to be ready.
+    pub(crate) fn reserve_agent(&mut self, id: TaskId, item: &Assignment) -> ApplyResult<Option<SlotReservation>> {
         let Some(agent_id) = self.placeable_agent(id, item)? else { return Ok(None) };
-        let agent_row = self.agent_row(&agent_id);
-        let concurrency = concurrency_of(self.task(id)?);
-        if !self.running.begin(&self.machine.running, concurrency.clone()) {
+        if !self.take_key_place(id)? {
             return Ok(None);
         }
         let (row, agent) = self.task_and_agent(id, &agent_id)?;
-        if !take_capacity(&agent_row.resources, &mut agent.used, needs_of(row)) {
-            self.running.end(concurrency);
+        if !take_capacity(&agent.row.resources, &mut agent.used, needs_of(row)) {
+            self.return_key_place(id)?;
             return Ok(None);
         }
         Ok(Some(SlotReservation { task: id, agent: agent_id }))
     }
 
     /// Undoes [`ApplyContext::reserve_slots`].
-    pub(crate) fn free_slots(&mut self, place: &SlotReservation) -> Step {
-        let concurrency = concurrency_of(self.task(place.task)?);
-        self.running.end(concurrency);
-        let resources = self.agent_row(&place.agent);
+    pub(crate) fn free_slots(&mut self, place: &SlotReservation) -> ApplyResult {
+        self.return_key_place(place.task)?;
         let (row, agent) = self.task_and_agent(place.task, &place.agent)?;
-        free_capacity(&resources.resources, &mut agent.used, needs_of(row));
+        free_capacity(&agent.row.resources, &mut agent.used, needs_of(row));
         Ok(())
     }
 
-    /// The agent holds the task from now, in the place that was taken for it.
-    pub(crate) fn assign_reserved(&mut self, place: SlotReservation, item: &Assignment) -> Step {
+    /// Assigns a task to the agent on which capacity was reserved for it.
+    pub(crate) fn assign_reserved(&mut self, place: SlotReservation, item: &Assignment) -> ApplyResult {
         let SlotReservation { task: id, agent: agent_id } = place;
         self.cancel_prefetch(id, "assigned")?;
-        let agent = self.agent_or_new(&agent_id);
-        // The same command may have taken it from this very agent.
-        agent.removed.retain(|task| *task != id);
-        agent.added.push(id);
-        let cluster_us = self.state.cluster_us;
+        self.agents.edit(&agent_id).hold(id);
+        let (cluster_us, keeps_past_cost) = (self.state.cluster_us, self.state.knows_cost_limits());
         let row = self.task(id)?;
         row.epoch += 1;
         row.attempts += 1;
-        row.assigned_agent_id = agent_id.to_string();
+        row.assigned_agent_id = String::from(&*agent_id);
         row.assigned_agent_epoch = item.agent_epoch;
         row.assigned_cluster_us = cluster_us;
         let waited_us = cluster_us.saturating_sub(row.ready_cluster_us.max(row.admitted_cluster_us));
@@ -188,22 +184,30 @@ impl ApplyContext<'_> {
         row.progress_bp = 0;
         row.progress_sequence = 0;
         row.progress_message.clear();
-        if row.admitted {
-            // What an earlier attempt cost is settled.
+        if keeps_past_cost {
+            let cost = std::mem::take(&mut row.cost);
+            add_past_cost(row, &cost);
+        } else if row.admitted {
+            // Clear the previous attempt's cost. It has already been charged to the budget and must not be charged again.
             row.cost.clear();
         }
         self.transition(id, Status::Assigned, EventKind::TaskAssigned, "")?;
+        self.measure(id, crate::Measure::Waited { us: waited_us })?;
         self.state.signals.push(Signal::Taken { task: id, agent: agent_id.clone(), waited_us });
         self.state.signals.push(Signal::Assigned { task: id, agent: agent_id });
         Ok(())
     }
 
-    /// The task, if the claim is by the attempt that holds it and the status is one of `allowed`.
-    pub(crate) fn check_attempt(&mut self, claim: AttemptRef<'_>, allowed: &[Status]) -> Step<TaskId> {
+    /// Checks that `claim` identifies the task's current attempt and that the status is in `allowed`. Returns the task's id.
+    pub(crate) fn check_attempt(&mut self, claim: AttemptRef<'_>, allowed: &[Status]) -> ApplyResult<TaskId> {
         let (id, row) = self.named_task(claim.task_id)?;
-        let status = status_of(row);
+        let mut status = status_of(row);
         if row.epoch != claim.epoch || row.assigned_agent_id != claim.agent_id {
             return self.refuse_task(id, Refusal::StaleEpoch, "this attempt does not hold the task any more");
+        }
+        if row.cancel_requested && status == Status::Assigned {
+            self.start_last_attempt(id)?;
+            status = Status::Cancelling;
         }
         if !allowed.contains(&status) {
             return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
@@ -211,7 +215,7 @@ impl ApplyContext<'_> {
         Ok(id)
     }
 
-    pub(crate) fn start(&mut self, command: &Start) -> Step<Outcome> {
+    pub(crate) fn start(&mut self, command: &Start) -> ApplyResult<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let id = self.check_attempt(claim, &[Status::Assigned, Status::Running, Status::Cancelling])?;
         if status_of(self.task(id)?) != Status::Assigned {
@@ -223,13 +227,18 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    pub(crate) fn save_checkpoint(&mut self, id: TaskId, checkpoint: &[u8]) -> Step {
-        self.task(id)?.has_checkpoint = true;
+    pub(crate) fn save_checkpoint(&mut self, id: TaskId, checkpoint: &[u8]) -> ApplyResult {
+        let knows_journal = self.state.knows_journal();
+        let row = self.task(id)?;
+        row.has_checkpoint = true;
+        if let Some(steps) = row.steps.as_mut().filter(|_| knows_journal) {
+            steps.checkpoint_number = steps.last_number;
+        }
         self.forget_losses(id)?;
         self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), Some(checkpoint.to_vec()))
     }
 
-    pub(crate) fn mark_started(&mut self, id: TaskId) -> Step {
+    pub(crate) fn mark_started(&mut self, id: TaskId) -> ApplyResult {
         let (wall_us, cluster_us) = (self.state.wall_us.max(1), self.state.cluster_us.max(1));
         let row = self.task(id)?;
         if row.started_wall_us == 0 {
@@ -239,7 +248,7 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    pub(crate) fn progress(&mut self, command: &Progress) -> Step<Outcome> {
+    pub(crate) fn progress(&mut self, command: &Progress) -> ApplyResult<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let id = self.check_attempt(claim, &[Status::Assigned, Status::Running, Status::Cancelling])?;
         if !self.is_newer(id, command.sequence)? {
@@ -267,7 +276,7 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    pub(crate) fn complete(&mut self, command: &Complete) -> Step<Outcome> {
+    pub(crate) fn complete(&mut self, command: &Complete) -> ApplyResult<Outcome> {
         let id = match self.check_completion(command)? {
             Completion::Now(id) => id,
             Completion::Before(outcome) => return Ok(outcome),
@@ -285,8 +294,8 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    /// Whether the attempt that holds the task says so, or it has been completed by it before.
-    pub(super) fn check_completion(&mut self, command: &Complete) -> Step<Completion> {
+    /// Checks that a completion comes from the task's current attempt, and detects whether it has already been applied.
+    pub(super) fn check_completion(&mut self, command: &Complete) -> ApplyResult<Completion> {
         let (_, row) = self.named_task(&command.task_id)?;
         let epoch = if mutant::active("epoch-unchecked-at-completion") { row.epoch } else { command.epoch };
         let claim = AttemptRef { task_id: &command.task_id, epoch, agent_id: &command.agent_id };
@@ -297,23 +306,21 @@ impl ApplyContext<'_> {
         self.check_attempt(claim, &[Status::Assigned, Status::Running, Status::Cancelling]).map(Completion::Now)
     }
 
-    /// Takes the attempt's result. The caller notifies dependents.
-    pub(super) fn apply_completion(&mut self, id: TaskId, command: &Complete) -> Step {
+    /// Stores the attempt's result and completes the attempt. The caller must update the task's dependents.
+    pub(super) fn apply_completion(&mut self, id: TaskId, command: &Complete) -> ApplyResult {
         let cancelled = status_of(self.task(id)?) == Status::Cancelling;
         let original = self.original_of(id)?;
         self.mark_started(id)?;
-        self.count_result(&command.agent_id, true);
+        self.agents.count_result(&command.agent_id, true);
         self.end_attempt(id, Some(true), command.quality_bp, false)?;
-        let row = self.task(id)?;
+        self.measure_cost(id, &command.cost)?;
+        let (row, state) = self.task_and_state(id)?;
         row.finished_by.clone_from(&command.agent_id);
         row.finished_epoch = command.epoch;
-        row.result_bytes = command.result.len() as u64;
         row.cost.clone_from(&command.cost);
         row.progress_bp = 10_000;
         row.error = None;
-        if !command.result.is_empty() {
-            self.state.write(Cf::Value, key::value(id, ValueKind::Result, 0), Some(command.result.clone()), None);
-        }
+        state.add_result(id, row, &command.result);
         self.attempt_completed(id, cancelled)?;
         match original {
             Some(original) if status_of(self.task(id)?) == Status::Completed => self.complete_original(original, command),
@@ -321,8 +328,8 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Adds to what a running attempt has reserved. A task without a budget may spend what it likes.
-    pub(crate) fn spend(&mut self, command: &Spend) -> Step<Outcome> {
+    /// Increases a running attempt's budget reservation. Always succeeds for a task without a budget.
+    pub(crate) fn spend(&mut self, command: &Spend) -> ApplyResult<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let id = self.check_attempt(claim, &[Status::Assigned, Status::Running])?;
         let tenant = self.task(id)?.tenant.clone();
@@ -338,15 +345,17 @@ impl ApplyContext<'_> {
         Ok(outcome)
     }
 
-    /// A lock for a caller, or for an attempt as long as that holds its task.
-    pub(crate) fn acquire_lock(&mut self, command: &AcquireLock) -> Step<Outcome> {
+    /// Acquires a lock, either for a named client or for an attempt that currently holds its task.
+    pub(crate) fn acquire_lock(&mut self, command: &AcquireLock) -> ApplyResult<Outcome> {
         let (name, owner) = check_lock_request(command)?;
         let attempt = if owner.task_id.is_empty() { None } else { Some(self.seniority(owner, &command.tenant)?) };
-        self.state.acquire_lock(name, command, attempt)
+        let outcome = self.state.acquire_lock(name, command, attempt)?;
+        self.after_lock_request(command, &outcome)?;
+        Ok(outcome)
     }
 
-    /// Since when, and how urgently, an attempt that holds its task asks for locks.
-    fn seniority(&mut self, owner: &LockOwner, tenant: &str) -> Step<Seniority> {
+    /// Checks that a lock owner is its task's current attempt, and returns the age and priority to use for its request.
+    fn seniority(&mut self, owner: &LockOwner, tenant: &str) -> ApplyResult<Seniority> {
         let (id, row) = self.named_task(&owner.task_id)?;
         if row.epoch != owner.epoch || !status_of(row).held() {
             return self.refuse_task(id, Refusal::StaleEpoch, "this attempt does not hold the task any more");
@@ -354,6 +363,8 @@ impl ApplyContext<'_> {
         if row.tenant != tenant {
             return refuse(Refusal::Invalid, "/task_id", "the task is another tenant's");
         }
-        Ok(Seniority { since: row.submit_revision, priority: row.priority })
+        let (since, priority, releases_while_waiting) = (row.submit_revision, row.priority, row.releases_while_waiting);
+        let ancestors = self.ancestors(id).filter(|_| self.state.knows_journal()).map(|above| above.to_vec()).collect();
+        Ok(Seniority { since, priority, ancestors, releases_while_waiting })
     }
 }

@@ -1,18 +1,19 @@
-//! Clones: a second attempt at a task whose first one drags on, as a task of its own on another agent.
+//! Clones, which are speculative second attempts at a slow task. A clone runs as a separate task on another agent.
 //!
-//! What always holds: only a running task that is idempotent has a clone, and one at most; the clone lives no longer than the
-//! attempt that it doubles; whichever completes first ends the other. A clone never waits in the queue by itself: where another
-//! task would go back to it, the clone is cancelled.
+//! Only a running, idempotent task can have a clone, and it has at most one. The clone never outlives the original attempt, and
+//! whichever completes first ends the other. A clone never waits in the queue: it is cancelled whenever an ordinary task would be
+//! requeued.
 
 use codec::TaskId;
 use codec::command::{Assignment, Complete, RetryPolicy, StartRules};
-use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, key};
+use codec::row::{EventKind, Status, TaskRow};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::core::apply_context::{ApplyContext, Step, TaskEdit};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::tasks::task::{default_retry, status_of};
 
-/// The id of an attempt's clone: the time of the task's id, so that it sorts beside it, and bits that follow from both.
+/// Returns the task id for a speculative copy (clone) of an attempt. The id starts with the same timestamp as the original task's
+/// id, so that the two sort together. The rest is a hash of the original id and the attempt's epoch.
 fn clone_id(task: TaskId, epoch: u32) -> TaskId {
     let mut id = xxh3_128_with_seed(&task.0, epoch.into()).to_be_bytes();
     id[..6].copy_from_slice(&task.0[..6]);
@@ -41,8 +42,8 @@ fn clone_row(task: &TaskRow, id: TaskId) -> TaskRow {
 }
 
 impl ApplyContext<'_> {
-    /// Gives an agent a clone of a running task; false when the item is stale.
-    pub(super) fn assign_clone(&mut self, item: &Assignment) -> Step<bool> {
+    /// Starts a speculative copy (clone) of a running task on another agent. Returns false if the assignment is no longer valid.
+    pub(super) fn assign_clone(&mut self, item: &Assignment) -> ApplyResult<bool> {
         let Ok(id) = TaskId::from_slice(&item.task_id) else { return Ok(false) };
         if !self.machine.tasks.contains_key(&id) {
             return Ok(false);
@@ -50,7 +51,8 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         let runs = status_of(row) == Status::Running && row.epoch == item.epoch && row.assigned_agent_id != item.agent_id;
         let alone = row.idempotent && row.clone_id.is_empty() && row.clone_of.is_empty() && row.join.is_none() && !row.plans;
-        // A second attempt at once would spend more than was reserved.
+        // Do not run a second copy of a task that uses a budget, a quota or steps. The copy would spend more than the task has
+        // reserved.
         let alone = alone && row.reservation.is_none() && row.quota.is_empty() && row.steps.is_none();
         let (clone, mut new) = (clone_id(id, row.epoch), clone_row(row, id));
         if !runs || !alone || self.find_task(clone)?.is_some() {
@@ -59,9 +61,9 @@ impl ApplyContext<'_> {
         (new.created_wall_us, new.created_cluster_us, new.ready_cluster_us) =
             (self.state.wall_us, self.state.cluster_us, self.state.cluster_us);
         (new.revision, new.submit_revision) = (self.state.revision, self.state.revision);
-        self.tasks.insert(clone, Box::new(TaskEdit { before: None, row: new, forgotten: false }));
+        self.tasks.create(clone, new);
         let Some(place) = self.reserve_agent(clone, item)? else {
-            self.tasks.remove(&clone);
+            self.tasks.discard(clone);
             return Ok(false);
         };
         let revision = self.state.revision;
@@ -73,8 +75,9 @@ impl ApplyContext<'_> {
         Ok(true)
     }
 
-    /// The task that a clone doubles, while it is its clone.
-    pub(super) fn original_of(&mut self, clone: TaskId) -> Step<Option<TaskId>> {
+    /// Returns the original task of which `clone` is a speculative copy. Returns `None` if the original has ended or no longer
+    /// refers to this copy.
+    pub(super) fn original_of(&mut self, clone: TaskId) -> ApplyResult<Option<TaskId>> {
         let Ok(id) = TaskId::from_slice(&self.task(clone)?.clone_of) else { return Ok(None) };
         if !self.machine.tasks.contains_key(&id) {
             return Ok(None);
@@ -82,8 +85,8 @@ impl ApplyContext<'_> {
         Ok((self.task(id)?.clone_id == clone.0).then_some(id))
     }
 
-    /// A clone ended without a result: its task goes on alone.
-    pub(super) fn forget_clone(&mut self, clone: TaskId) -> Step {
+    /// Unlinks a speculative copy (clone) that ended without a result from its original task, which keeps running.
+    pub(super) fn forget_clone(&mut self, clone: TaskId) -> ApplyResult {
         if let Some(id) = self.original_of(clone)? {
             let revision = self.state.revision;
             let row = self.task(id)?;
@@ -93,20 +96,17 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// A clone completed first: its result is the task's, and the attempt that it doubled is taken back.
-    pub(super) fn complete_original(&mut self, id: TaskId, command: &Complete) -> Step {
+    /// Completes a task with the result of its speculative copy (clone), which finished first, and stops the original attempt.
+    pub(super) fn complete_original(&mut self, id: TaskId, command: &Complete) -> ApplyResult {
         self.task(id)?.clone_id.clear();
         self.end_attempt(id, None, None, true)?;
-        let row = self.task(id)?;
+        let (row, state) = self.task_and_state(id)?;
         row.epoch += 1;
         row.assigned_agent_id.clone_from(&command.agent_id);
-        row.result_bytes = command.result.len() as u64;
         row.cost.clone_from(&command.cost);
         row.progress_bp = 10_000;
         row.error = None;
-        if !command.result.is_empty() {
-            self.state.write(Cf::Value, key::value(id, ValueKind::Result, 0), Some(command.result.clone()), None);
-        }
+        state.add_result(id, row, &command.result);
         self.end_task(id, Status::Completed, EventKind::TaskCompleted, "clone")
     }
 }

@@ -1,37 +1,37 @@
-//! Dependencies, parents and children: what the end of one task means for others.
+//! Propagates the end of a task to its dependents, parent and children.
 //!
-//! * A dependency that did not complete fails, skips or starts its dependents, as each of them
-//!   asked for. A parked one keeps them blocked.
-//! * A parent completes as soon as its join is reached; children that are still live then can no
-//!   longer matter, and are cancelled at once (killed). It fails only when every child has ended: a
-//!   clean-up that runs because another child failed is let finish, and a failed child can be retried.
-//! * `all` waits for every child, optional ones too, but only a required one can fail it; `any` and
-//!   `quorum` count completed children and ask nothing of the others.
-//! * A cancelled parent ends at once; children that run are asked first, so they may end after it.
-//!   What a child added itself goes the way of the child.
-//!   Its counts of children stay as they were when the command that ended it was applied.
+//! * When a dependency ends without completing, each dependent fails, is skipped or runs anyway, according to its own setting. A
+//!   parked dependency keeps its dependents blocked.
+//! * A parent completes as soon as its join is satisfied, and its remaining live children are then killed. It fails only after
+//!   every child has ended, so that cleanup tasks can finish and a failed child can be retried.
+//! * The `all` join waits for every child, including optional ones, but only a required child can fail it. The `any` and `quorum`
+//!   joins count completed children and ignore the others.
+//! * A cancelled parent ends immediately. Its running children are asked to stop first, so they may end later. Tasks that a child
+//!   added are cancelled with that child. The parent's child counts are frozen by the command that ends it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use codec::command::{Cancel, DependencyFailure, JoinPolicy};
-use codec::row::{EventKind, Status, TaskError, TaskRow};
+use codec::row::{EventKind, PendingCancelRow, Status, TaskError, TaskRow};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::DURATION_MS_MAX;
+use crate::tasks::last_attempt::deserves_last_attempt;
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
-/// From this version on, a task that runs whatever becomes of its dependencies waits for all of them.
+/// First machine version that recounts a task's unfinished dependencies before starting it. This matters for tasks that are set
+/// to run even if a dependency fails. Earlier versions could start such a task too early after a dependency was retried.
 const COUNTED_ANEW_VERSION: u32 = 3;
 
-/// All pairs whose first id is `id`.
+/// Returns the range of all id pairs whose first element is `id`.
 pub(crate) fn pairs_of(id: TaskId) -> RangeInclusive<(TaskId, TaskId)> {
     (id, TaskId([0; 16]))..=(id, TaskId([0xff; 16]))
 }
 
-/// How a dependency's end looks to one dependent.
+/// What a dependency's status means for a task that depends on it: the task keeps waiting, may proceed, fails, or is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Open,
@@ -52,10 +52,11 @@ pub(super) fn verdict(dependency: Status, policy: DependencyFailure) -> Verdict 
     }
 }
 
-/// The dependency that decides a task's fate, its status and what it means.
+/// A dependency that did not complete and therefore prevents a task from running. The fields are the dependency's id, its final
+/// status, and whether the dependent task fails or is skipped as a result.
 type Decided = (TaskId, Status, Verdict);
 
-/// What a child is to its parent's join.
+/// The properties of a child task that affect whether its parent completes or fails.
 #[derive(Clone, Copy)]
 pub(super) struct Part {
     optional: bool,
@@ -68,7 +69,7 @@ impl Part {
     }
 }
 
-/// What a parent's counts say.
+/// Whether enough children have completed for their parent to complete, according to the parent's join policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Joined {
     NotYet,
@@ -95,7 +96,8 @@ fn joined(row: &TaskRow) -> Joined {
     }
 }
 
-/// Counts one child's end in its parent (`by` 1), or takes it back (`by` −1). A plan alone never completes a join.
+/// Adds an ended child to its parent's counts (`by` is 1) or removes it (`by` is -1). A child whose only job is to plan the
+/// parent's other children is never counted as completed.
 pub(super) fn count_child(parent: &mut TaskRow, ended_as: Status, child: Part, by: i32) {
     parent.children_ended = parent.children_ended.saturating_add_signed(by);
     if ended_as == Status::Completed && !child.plans {
@@ -105,22 +107,35 @@ pub(super) fn count_child(parent: &mut TaskRow, ended_as: Status, child: Part, b
     }
 }
 
-/// What a command does to graphs.
+/// The current command's pending changes to task graphs.
 #[derive(Default)]
 pub(crate) struct GraphEdits {
-    /// Tasks that ended and whose dependents and parent have not been notified yet.
-    pub(super) ended: VecDeque<TaskId>,
-    /// How many were notified.
+    /// Tasks that have ended but whose dependents and parent have not been updated yet.
+    pub(crate) ended: VecDeque<TaskId>,
+    /// Number of dependents that this command has updated so far.
     pub(super) dependents_notified: usize,
-    /// (dependency, dependent) of the tasks that this command submits.
+    /// Pairs of (dependency, dependent) for the tasks that this command submits.
     pub(super) new_links: BTreeSet<(TaskId, TaskId)>,
-    /// (parent, child) of the same.
+    /// Pairs of (parent, child) for the tasks that this command submits.
     pub(super) new_children: BTreeSet<(TaskId, TaskId)>,
 }
 
+impl GraphEdits {
+    /// `ended` must be empty.
+    pub(crate) fn new(ended: VecDeque<TaskId>) -> Self {
+        Self { ended, ..Self::default() }
+    }
+
+    /// Records the links of a task that the command has submitted or reopened to its dependencies and its parent.
+    pub(super) fn link(&mut self, id: TaskId, row: &TaskRow) {
+        self.new_links.extend(dependencies_of(row).map(|dependency| (dependency, id)));
+        self.new_children.extend(parent_of(row).map(|parent| (parent, id)));
+    }
+}
+
 impl ApplyContext<'_> {
-    /// Notifies the dependents and parents of the tasks that ended, and of those that end by that.
-    pub(crate) fn cascade(&mut self) -> Step {
+    /// Updates the dependents and parents of the tasks that have ended, repeating for any tasks that end as a result.
+    pub(crate) fn cascade(&mut self) -> ApplyResult {
         while let Some(id) = self.graph.ended.pop_front() {
             self.notify_dependents(id)?;
             self.child_ended(id)?;
@@ -129,7 +144,10 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    pub(super) fn dependency_ended(&mut self, id: TaskId, dependency: TaskId) -> Step {
+    pub(super) fn dependency_ended(&mut self, id: TaskId, dependency: TaskId) -> ApplyResult {
+        if self.has_pending_cancel(id) {
+            return Ok(());
+        }
         let ended_as = status_of(self.task(dependency)?);
         let row = self.task(id)?;
         if status_of(row).held() && ended_as == Status::Completed {
@@ -152,8 +170,9 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// A dependency that failed, was retried and ended again has been taken off the count twice: the last one counts anew.
-    fn has_no_open_dependency(&mut self, id: TaskId) -> Step<bool> {
+    /// Confirms that all of a task's dependencies have ended by recounting them. The running count can be too low, because a
+    /// dependency that failed, was retried and ended again is subtracted twice.
+    fn has_no_open_dependency(&mut self, id: TaskId) -> ApplyResult<bool> {
         let runs_anyway = dependency_failure_of(self.task(id)?) == DependencyFailure::Run;
         if !runs_anyway || self.machine.meta().machine_version < COUNTED_ANEW_VERSION {
             return Ok(true);
@@ -163,14 +182,14 @@ impl ApplyContext<'_> {
         Ok(open == 0)
     }
 
-    pub(super) fn fail_dependent(&mut self, id: TaskId, dependency: TaskId, ended_as: Status) -> Step {
+    pub(super) fn fail_dependent(&mut self, id: TaskId, dependency: TaskId, ended_as: Status) -> ApplyResult {
         self.record_failed_dependency(id, dependency, ended_as)?;
         let message = format!("the dependency {dependency} is {}", ended_as.name());
         self.task(id)?.error = Some(TaskError { code: "dependency_failed".into(), message, retryable: false }.into());
         self.end_task(id, Status::Failed, EventKind::TaskFailed, "dependency_failed")
     }
 
-    fn unblock(&mut self, id: TaskId) -> Step {
+    fn unblock(&mut self, id: TaskId) -> ApplyResult {
         let wall_us = self.state.wall_us;
         if self.task(id)?.not_before_wall_us > wall_us {
             return self.transition(id, Status::Delayed, EventKind::TaskDelayed, "not_before");
@@ -178,7 +197,7 @@ impl ApplyContext<'_> {
         self.make_ready(id, "")
     }
 
-    fn child_ended(&mut self, id: TaskId) -> Step {
+    fn child_ended(&mut self, id: TaskId) -> ApplyResult {
         let child = self.task(id)?;
         if child.call.is_some() {
             return self.call_ended(id);
@@ -191,10 +210,12 @@ impl ApplyContext<'_> {
         }
         let (revision, knows_steps) = (self.state.revision, self.state.knows_steps());
         let row = self.task(parent)?;
-        // One that was asked to stop may end only after its parent was retried and has added others.
+        // Ignore a child from one of the parent's earlier attempts. Such a child can still be stopping after the parent has been
+        // retried and has added new children.
         let is_left_over = knows_steps && !status_of(row).ended() && !row.joins_epoch(parent_epoch);
         if row.join.is_none() || is_left_over {
-            // It was cancelled with the attempt that had added it.
+            // This child was added by an attempt of the parent that has been discarded, so it does not affect whether the parent
+            // completes.
             return Ok(());
         }
         row.revision = revision;
@@ -202,11 +223,13 @@ impl ApplyContext<'_> {
         if status_of(row) != Status::Waiting {
             return Ok(());
         }
-        self.decide_join(parent, &format!("; the last, {id}, is {}", ended_as.name()))
+        let last = self.state.reworded("the last", "the last child to end");
+        self.decide_join(parent, &format!("; {last}, {id}, is {}", ended_as.name()))
     }
 
-    /// Ends a waiting parent once its children have decided that. `last` is what a failure's message adds.
-    pub(super) fn decide_join(&mut self, parent: TaskId, last: &str) -> Step {
+    /// Completes a waiting parent task if enough of its children have completed, or fails it if that is no longer possible.
+    /// `last` is appended to the failure message.
+    pub(super) fn decide_join(&mut self, parent: TaskId, last: &str) -> ApplyResult {
         let row = self.task(parent)?;
         match joined(row) {
             Joined::NotYet => Ok(()),
@@ -217,87 +240,98 @@ impl ApplyContext<'_> {
             }
             Joined::Impossible => {
                 let (completed, failed) = (row.children_completed, row.children_failed);
-                let message = format!("{completed} children completed, {failed} required ones did not{last}");
+                let message = self.state.reworded(
+                    format!("{completed} children completed, {failed} required ones did not{last}"),
+                    format!("too few children completed ({completed} completed, {failed} required but not completed){last}"),
+                );
                 self.task(parent)?.error = Some(TaskError { code: "child_failed".into(), message, retryable: false }.into());
                 self.end_task(parent, Status::Failed, EventKind::TaskFailed, "child_failed")
             }
         }
     }
 
-    /// Children that have not ended at this point of the command, in order of id.
-    pub(crate) fn live_children(&mut self, parent: TaskId) -> Step<Vec<TaskId>> {
+    /// Returns the task's children that have not ended, in id order, including changes made by the current command.
+    pub(crate) fn live_children(&mut self, parent: TaskId) -> ApplyResult<Vec<TaskId>> {
         let row = self.task(parent)?;
         if row.join.is_none() && row.steps.as_ref().is_none_or(|steps| steps.calls_open == 0) {
             return Ok(Vec::new());
         }
         let mut children: Vec<TaskId> = self.machine.children.range(pairs_of(parent)).map(|(_, child)| *child).collect();
         children.extend(self.graph.new_children.range(pairs_of(parent)).map(|(_, child)| *child));
-        let mut live = Vec::with_capacity(children.len());
-        for child in children {
-            if !status_of(self.task(child)?).ended() {
-                live.push(child);
-            }
-        }
-        Ok(live)
+        children.retain(|child| self.is_live(*child));
+        Ok(children)
     }
 
-    pub(crate) fn cancel_children_now(&mut self, parent: TaskId, reason: &str) -> Step {
+    pub(crate) fn cancel_children_now(&mut self, parent: TaskId, reason: &str) -> ApplyResult {
         for child in self.live_children(parent)? {
-            self.cancel_now(child, reason)?;
+            self.kill_child(child, reason)?;
         }
         Ok(())
     }
 
-    /// Cancels a task and its children. A task without an agent ends at once; the holder of another is asked to
-    /// stop first, unless `kill`.
-    pub(crate) fn cancel(&mut self, command: &Cancel) -> Step<Outcome> {
+    /// Cancels a task and its children. Unless `kill` is set, a task that is on an agent is asked to stop first, and a suspended
+    /// task gets one more attempt in which to clean up. Any other task ends immediately.
+    pub(crate) fn cancel(&mut self, command: &Cancel) -> ApplyResult<Outcome> {
         let (id, row) = self.named_task(&command.task_id)?;
         match status_of(row) {
             Status::Cancelled => return Ok(Outcome { replayed: true, ..self.standing(id)? }),
-            Status::Cancelling if !command.kill => return Ok(Outcome { replayed: true, ..self.standing(id)? }),
+            _ if row.is_being_cancelled() && !command.kill => return Ok(Outcome { replayed: true, ..self.standing(id)? }),
             status if status.ended() => {
                 return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
             }
             _ => {}
         }
-        // A parent first: a child that ends must not decide its join any more.
-        let mut tree = vec![id];
-        while let Some(next) = tree.pop() {
-            self.cancel_one(next, command)?;
-            tree.extend(self.live_children(next)?.into_iter().rev());
-        }
+        self.cancel_tree(id, command)?;
         self.cascade()?;
         self.answer(id)
     }
 
-    /// The task as a replay answers: under the revision of its own last change.
-    fn standing(&mut self, id: TaskId) -> Step<Outcome> {
+    /// Cancels a live task and its descendants. If there are too many descendants, later commands cancel the rest.
+    pub(super) fn cancel_tree(&mut self, id: TaskId, command: &Cancel) -> ApplyResult {
+        // Cancel parents before their children. Otherwise the end of a child could complete or fail its parent first.
+        let mut tree = vec![id];
+        while let Some(next) = tree.pop() {
+            if next != id && self.has_had_its_portion() {
+                let kill_reason = if command.kill { "killed".to_owned() } else { String::new() };
+                self.cancel_later(next, PendingCancelRow { kill_reason, grace_ms: command.grace_ms, since_cluster_us: 0 });
+                continue;
+            }
+            self.cancel_one(next, command)?;
+            tree.extend(self.live_children(next)?.into_iter().rev());
+        }
+        Ok(())
+    }
+
+    /// Builds the response to a duplicate request. It carries the revision of the task's last change instead of the current
+    /// command's revision.
+    fn standing(&mut self, id: TaskId) -> ApplyResult<Outcome> {
         let revision = self.task(id)?.revision;
         Ok(Outcome { revision, ..self.answer(id)? })
     }
 
-    fn cancel_one(&mut self, id: TaskId, command: &Cancel) -> Step {
-        let cluster_us = self.state.cluster_us;
+    fn cancel_one(&mut self, id: TaskId, command: &Cancel) -> ApplyResult {
+        let grace_until_cluster_us = self.state.cluster_us + command.grace_ms.min(DURATION_MS_MAX) * 1_000;
         let row = self.task(id)?;
         let status = status_of(row);
         if command.kill {
             return self.cancel_now(id, "killed");
         }
         match status {
-            Status::Cancelling => Ok(()),
+            _ if row.is_being_cancelled() => Ok(()),
             Status::Assigned | Status::Running => {
-                let grace_us = command.grace_ms.min(DURATION_MS_MAX) * 1_000;
-                row.grace_until_cluster_us = cluster_us + grace_us;
+                row.grace_until_cluster_us = grace_until_cluster_us;
                 let agent = row.assigned_agent_id.as_str().into();
                 self.state.signals.push(Signal::Command { task: Some(id), agent });
                 self.transition(id, Status::Cancelling, EventKind::TaskCancelling, "")
             }
+            _ if command.grace_ms > 0 && deserves_last_attempt(row) => self.give_last_attempt(id, grace_until_cluster_us),
             _ => self.end_task(id, Status::Cancelled, EventKind::TaskCancelled, ""),
         }
     }
 
-    /// How all dependencies of a task look now: the first that decides it, or how many are open.
-    pub(super) fn weigh_dependencies(&mut self, id: TaskId) -> Step<(u32, Option<Decided>)> {
+    /// Returns the number of the task's dependencies that have not ended. If a dependency ended without completing, and the task
+    /// must therefore fail or be skipped, counting stops and that dependency is returned too.
+    pub(super) fn weigh_dependencies(&mut self, id: TaskId) -> ApplyResult<(u32, Option<Decided>)> {
         let row = self.task(id)?;
         let (policy, dependencies) = (dependency_failure_of(row), dependencies_of(row).collect::<Vec<_>>());
         let mut open = 0;
@@ -325,10 +359,10 @@ mod tests {
     }
 
     #[test]
-    fn all_waits_for_every_child_and_fails_with_a_required_one() {
+    fn all_waits_for_every_child_and_fails_if_a_required_child_fails() {
         assert_eq!(parent(JoinPolicy::All, 0, [3, 2, 2, 0]), Joined::NotYet);
         assert_eq!(parent(JoinPolicy::All, 0, [3, 2, 3, 0]), Joined::Reached, "an optional child failed");
-        assert_eq!(parent(JoinPolicy::All, 0, [3, 0, 1, 1]), Joined::NotYet, "a clean-up may still run");
+        assert_eq!(parent(JoinPolicy::All, 0, [3, 0, 1, 1]), Joined::NotYet, "a cleanup task may still run");
         assert_eq!(parent(JoinPolicy::All, 0, [3, 2, 3, 1]), Joined::Impossible);
     }
 

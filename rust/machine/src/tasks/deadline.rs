@@ -1,8 +1,7 @@
-//! Timing conflicts: a deadline that cannot be kept, or was not.
+//! Timing conflicts, which record that a task will miss or has missed its deadline.
 //!
-//! A deadline that cannot be kept is reported by the node that takes the submit, or by the leader's policy as predictions move.
-//! One that was not kept is found when the timer fires. What always holds: it is recorded once that a task will be late, until
-//! its deadline is another one.
+//! A predicted miss is reported by the node that receives the submission, or later by the scheduler as its predictions change. An
+//! actual miss is detected when the deadline's timer fires. A predicted miss is recorded only once for each deadline.
 
 use codec::command::{ConflictPolicy, ConflictRule, Forecast, LateTask, TaskSpec};
 use codec::row::{ConflictKind, ConflictRow, Status, TaskError};
@@ -10,7 +9,7 @@ use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::conflict_record::party;
 use crate::admission::read_conflicts::RECORDS_VERSION;
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::tasks::task::{parent_of, status_of};
 
 fn left_ms(deadline_wall_us: u64, wall_us: u64) -> u64 {
@@ -18,8 +17,8 @@ fn left_ms(deadline_wall_us: u64, wall_us: u64) -> u64 {
 }
 
 impl ApplyContext<'_> {
-    /// A deadline, or the time that a task may wait or take in all, has passed.
-    pub(crate) fn record_missed_deadline(&mut self, id: TaskId) -> Step {
+    /// Records a conflict for a task that has exceeded its deadline, its queue timeout or its total timeout.
+    pub(crate) fn record_missed_deadline(&mut self, id: TaskId) -> ApplyResult {
         if self.machine.meta().machine_version < RECORDS_VERSION {
             return Ok(());
         }
@@ -46,7 +45,7 @@ impl ApplyContext<'_> {
         self.record_timing(id, record)
     }
 
-    fn record_timing(&mut self, id: TaskId, record: ConflictRow) -> Step {
+    fn record_timing(&mut self, id: TaskId, record: ConflictRow) -> ApplyResult {
         let row = self.task(id)?;
         let (tenant, own) = (row.tenant.clone(), party(id, row));
         self.state
@@ -54,8 +53,8 @@ impl ApplyContext<'_> {
             .map(drop)
     }
 
-    /// Records that a task will be late.
-    fn expect_late(&mut self, id: TaskId, left_ms: u64, found: String, rule: ConflictRule, fails: bool) -> Step {
+    /// Records a conflict for a task that is predicted to miss its deadline.
+    fn expect_late(&mut self, id: TaskId, left_ms: u64, found: String, rule: ConflictRule, fails: bool) -> ApplyResult {
         let revision = self.state.revision;
         let row = self.task(id)?;
         (row.expected_late, row.revision) = (true, revision);
@@ -77,8 +76,9 @@ impl ApplyContext<'_> {
         self.record_timing(id, record)
     }
 
-    /// A new task that is not expected to end by its deadline: refused if its policy says so, else it competes as it is.
-    pub(super) fn check_window(&mut self, id: TaskId, spec: &TaskSpec, at: &str) -> Step {
+    /// Handles a new task that is predicted to miss its deadline. It is rejected if its policy says so, and otherwise queued
+    /// normally.
+    pub(super) fn check_window(&mut self, id: TaskId, spec: &TaskSpec, at: &str) -> ApplyResult {
         let left_ms = left_ms(spec.deadline_wall_us, self.state.wall_us);
         if spec.deadline_wall_us == 0 || spec.predicted_ms <= left_ms {
             return Ok(());
@@ -92,15 +92,15 @@ impl ApplyContext<'_> {
         self.expect_late(id, left_ms, found, rule, false)
     }
 
-    /// Predictions have moved: tasks that were expected in time are not any more.
-    pub(crate) fn forecast(&mut self, command: &Forecast) -> Step<Outcome> {
+    /// Handles the scheduler's report of tasks that are now predicted to miss their deadlines.
+    pub(crate) fn forecast(&mut self, command: &Forecast) -> ApplyResult<Outcome> {
         for item in &command.tasks {
             self.forecast_one(item)?;
         }
         Ok(Outcome::accepted(self.state.revision))
     }
 
-    fn forecast_one(&mut self, item: &LateTask) -> Step {
+    fn forecast_one(&mut self, item: &LateTask) -> ApplyResult {
         let Some(id) = TaskId::from_slice(&item.task_id).ok().filter(|id| self.machine.tasks.contains_key(id)) else {
             return Ok(());
         };
@@ -116,8 +116,9 @@ impl ApplyContext<'_> {
         self.forecast_end(id, item.ends_in_ms, found)
     }
 
-    /// What has begun, or is a graph, goes on; a task that only waits for an agent fails at once if its policy says so.
-    fn forecast_end(&mut self, id: TaskId, ends_in_ms: u64, found: String) -> Step {
+    /// Records a predicted deadline miss. A task that has never started fails immediately if its policy says so. Graphs and tasks
+    /// that have started keep running.
+    fn forecast_end(&mut self, id: TaskId, ends_in_ms: u64, found: String) -> ApplyResult {
         let wall_us = self.state.wall_us;
         let row = self.task(id)?;
         let left_ms = left_ms(row.deadline_wall_us, wall_us);

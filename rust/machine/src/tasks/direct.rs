@@ -1,15 +1,14 @@
-//! Direct assignment: a task that becomes ready goes to an agent in the same command, without the policy, while the queue is
-//! empty.
+//! Direct assignment. While the queue is empty, a task that becomes ready is assigned to an agent in the same command, without
+//! waiting for the scheduler.
 //!
-//! What always holds:
-//! * who may take tasks of a type, and in which order, is the policy's word ([`DirectRow`]); it counts while the leader that gave
-//!   it leads, and only for the registrations that it names;
-//! * a task that waits for an agent is never overtaken, unless the policy has seen it and knows that those agents cannot take it;
-//! * from the queue, a task is taken without a decision only while the policy has seen all that wait and says that they are
-//!   alike;
-//! * what a command makes ready goes directly as a whole, or waits for the policy as a whole: who comes first, where there is
-//!   room for some alone, is the policy's to say;
-//! * a task that had an agent before, or that asks for more than an agent, waits for the policy.
+//! Invariants:
+//! * The scheduler publishes, for each task type, an ordered list of the agents that may be given tasks directly (see
+//!   [`DirectRow`]). The list expires when the leader changes, and an agent drops out of it when it registers again.
+//! * A new task never overtakes a waiting task, unless the scheduler has found that the listed agents cannot run that task.
+//! * A task that is already queued is assigned directly only if the scheduler has found all queued tasks to be interchangeable.
+//! * The tasks that one command makes ready are either all assigned directly or all left to the scheduler, because only the
+//!   scheduler may choose among them.
+//! * A task that has run before, or that needs shared resources or has start conditions, always waits for the scheduler.
 
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ use codec::TaskId;
 use codec::command::{Amount, Assign, Assignment, DirectAgent, DirectType, StartRules};
 use codec::row::{DirectRow, HeldBack, Status, TaskRow};
 
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::{DIRECT_AGENTS_MAX, DIRECT_TASKS_MAX, DIRECT_TYPES_MAX};
 use crate::core::state_context::StateContext;
 use crate::state::entities::Entity;
@@ -26,13 +25,13 @@ use crate::tasks::task::status_of;
 
 impl Entity for DirectRow {}
 
-/// Since when a task has waited for an agent, in cluster time; `None` for one that does not.
+/// Returns the cluster time at which a task started waiting for an agent, or `None` if it is not waiting for one.
 pub(super) fn waits_since(row: &TaskRow) -> Option<u64> {
     let waits = status_of(row) == Status::Ready && row.held_back == HeldBack::Not as i32;
     waits.then(|| row.ready_cluster_us.max(row.admitted_cluster_us).max(1))
 }
 
-/// Whether a task that has just become ready asks for nothing but an agent.
+/// Returns whether a task is eligible for direct assignment: it has never run and needs nothing but an agent.
 fn is_plain(row: &TaskRow) -> bool {
     row.attempts == 0
         && !row.suspect
@@ -40,10 +39,10 @@ fn is_plain(row: &TaskRow) -> bool {
         && row.start.as_ref().is_none_or(|rules| **rules == StartRules::default())
 }
 
-/// All slots of an agent, see [`fullness`].
+/// The value of [`fullness`] for an agent whose slots are all in use.
 const FULL: u64 = 1_024;
 
-/// How full an agent is, in 1,024ths of its slots.
+/// Returns the fraction of an agent's slots that are in use, in units of 1/1024.
 fn fullness(resources: &[Amount], used: &[u64]) -> u64 {
     let slots = resources.iter().zip(used).find(|(resource, _)| resource.name == "slots");
     slots.map_or(0, |(total, used)| used.saturating_mul(FULL) / total.amount.max(1))
@@ -54,19 +53,28 @@ fn item_for(id: TaskId, epoch: u32, agent: &DirectAgent) -> Assignment {
     Assignment { task_id: id.to_vec(), epoch, agent_id, agent_epoch, ..Assignment::default() }
 }
 
-/// What a command leaves to be assigned directly.
+/// Information that is collected while a command runs. At the end of the command, it is used to assign tasks to agents without
+/// waiting for the scheduler.
 #[derive(Default)]
 pub(crate) struct DirectEdits {
-    /// Tasks that have become ready.
+    /// The tasks that this command has made ready.
     pub(crate) became_ready: Vec<TaskId>,
-    /// The agent whose report is applied.
+    /// The agent whose result this command reports.
     reporter: Option<Arc<str>>,
 }
 
+impl DirectEdits {
+    /// `became_ready` must be empty.
+    pub(crate) fn new(became_ready: Vec<TaskId>) -> Self {
+        Self { became_ready, reporter: None }
+    }
+}
+
 impl ApplyContext<'_> {
-    /// Notes what the policy says of agents that may take tasks directly. With it the policy says that what waited before the
-    /// newest task of this decision, and waits on, cannot be taken by them.
-    pub(super) fn update_direct_agents(&mut self, command: &Assign) -> Step {
+    /// Stores, for each task type, the scheduler's list of agents that may be given new tasks without waiting for the scheduler.
+    /// Also records the time up to which the scheduler had examined the queue. Tasks queued before that time that are still
+    /// waiting cannot run on these agents, so new tasks may overtake them.
+    pub(super) fn update_direct_agents(&mut self, command: &Assign) -> ApplyResult {
         let term = self.machine.meta().applied_term;
         let mut seen_cluster_us = 0;
         for item in &command.items {
@@ -97,23 +105,24 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Hands over what the command has made ready, if it may go directly.
-    pub(crate) fn assign_directly(&mut self) -> Step {
-        let became_ready = std::mem::take(&mut self.direct.became_ready);
-        if self.machine.entities.direct.is_empty() || became_ready.len() > DIRECT_TASKS_MAX {
+    /// Assigns the tasks that this command has made ready, if all of them are eligible for direct assignment.
+    pub(crate) fn assign_directly(&mut self) -> ApplyResult {
+        let count = self.direct.became_ready.len();
+        if self.machine.entities.direct.is_empty() || count > DIRECT_TASKS_MAX {
             return Ok(());
         }
-        if became_ready.is_empty() {
+        if count == 0 {
             return self.assign_next_in_queue();
         }
-        let mut places: Vec<(SlotReservation, Assignment)> = Vec::with_capacity(became_ready.len());
-        for id in &became_ready {
-            let row = self.task(*id)?;
-            // It has gone on, or waits for something else than an agent; or it became ready twice.
-            if waits_since(row).is_none() || places.iter().any(|(place, _)| place.task == *id) {
+        let mut places: Vec<(SlotReservation, Assignment)> = Vec::new();
+        for at in 0..count {
+            let id = self.direct.became_ready[at];
+            let row = self.task(id)?;
+            // Skip a task that is no longer waiting for an agent, or that appears in the list twice.
+            if waits_since(row).is_none() || places.iter().any(|(place, _)| place.task == id) {
                 continue;
             }
-            let found = if is_plain(row) { self.reserve_direct(*id)? } else { None };
+            let found = if is_plain(row) { self.reserve_direct(id)? } else { None };
             let Some(found) = found else {
                 return places.iter().try_for_each(|(place, _)| self.free_slots(place));
             };
@@ -122,9 +131,9 @@ impl ApplyContext<'_> {
         places.into_iter().try_for_each(|(place, item)| self.assign_reserved(place, &item))
     }
 
-    /// Takes room for a task on the emptiest of the agents that may have it directly. Among equals the one whose result has made
-    /// it ready comes first, then the one that the policy prefers.
-    fn reserve_direct(&mut self, id: TaskId) -> Step<Option<(SlotReservation, Assignment)>> {
+    /// Reserves capacity for a task on the least loaded eligible agent. Ties go to the agent whose result made the task ready,
+    /// and then to the scheduler's preference.
+    fn reserve_direct(&mut self, id: TaskId) -> ApplyResult<Option<(SlotReservation, Assignment)>> {
         let epoch = self.task(id)?.epoch;
         let Some(row) = self.tasks.get(&id).map(|edit| &edit.row) else { return Ok(None) };
         let Some(direct) = self.state.entity::<DirectRow>(row.task_type.as_bytes()) else { return Ok(None) };
@@ -134,13 +143,14 @@ impl ApplyContext<'_> {
         if direct.term != self.machine.meta().applied_term || overtakes {
             return Ok(None);
         }
-        // How full it is, whether another has reported the result, and its place in the policy's order.
+        // Candidate agents are sorted by load. On a tie, the agent that has just reported a result comes first, and then the
+        // scheduler's order of preference decides.
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(direct.agents.len());
         for (at, named) in direct.agents.iter().enumerate() {
             let Some(known) = self.machine.agents.get(&*named.agent_id) else { continue };
             let for_tenant = known.row.only_tenant().is_none_or(|only| only == row.tenant);
             if for_tenant && known.row.agent_epoch == named.agent_epoch {
-                let used = self.agents.get(&*named.agent_id).map_or(&known.used, |edit| &edit.used);
+                let used = self.agents.get(&named.agent_id).map_or(&known.used, |edit| &edit.used);
                 let is_other = self.direct.reporter.as_deref() != Some(&*named.agent_id);
                 order.push((fullness(&known.row.resources, used), is_other, at));
             }
@@ -157,8 +167,8 @@ impl ApplyContext<'_> {
         Ok(None)
     }
 
-    /// Gives the agent that reports a result the task that has waited longest, if all that wait are alike.
-    fn assign_next_in_queue(&mut self) -> Step {
+    /// Gives the longest-waiting task to the agent that has just reported a result, if all waiting tasks are interchangeable.
+    fn assign_next_in_queue(&mut self) -> ApplyResult {
         let machine = self.machine;
         let (Some(agent), Some((_, id)), Some((newest, _))) =
             (self.direct.reporter.take(), machine.queue.first(), machine.queue.last())
@@ -172,13 +182,14 @@ impl ApplyContext<'_> {
         if waits_since(row).is_none() || !is_plain(row) || !row.ahead_agent_id.is_empty() {
             return Ok(());
         }
-        let (epoch, tenant, task_type) = (row.epoch, row.tenant.clone(), row.task_type.clone());
-        let Some(direct) = self.state.entity::<DirectRow>(task_type.as_bytes()) else { return Ok(()) };
+        let (row, state) = self.task_and_state(*id)?;
+        let (epoch, kind) = (row.epoch, state.kinds.of(row));
+        let Some(direct) = self.state.entity::<DirectRow>(kind.task_type.as_bytes()) else { return Ok(()) };
         if direct.term != machine.meta().applied_term || *newest > direct.alike_until_cluster_us {
             return Ok(());
         }
         let Some(named) = direct.agents.iter().find(|named| *named.agent_id == *agent) else { return Ok(()) };
-        if self.agent_row(&agent).only_tenant().is_some_and(|only| only != tenant) {
+        if self.agents.row(&agent).only_tenant().is_some_and(|only| only != kind.tenant) {
             return Ok(());
         }
         let item = item_for(*id, epoch, named);
@@ -188,14 +199,15 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// The agent that reports a result, for [`ApplyContext::reserve_direct`].
+    /// Records which agent is reporting a result, so that [`ApplyContext::reserve_direct`] can prefer it.
     pub(super) fn set_reporter(&mut self, agent_id: &str) {
         self.direct.reporter = self.machine.agents.get_key_value(agent_id).map(|(id, _)| Arc::clone(id));
     }
 }
 
 impl StateContext<'_> {
-    /// What waits may be taken by other agents than the policy thought: it has to look again.
+    /// Stops assigning tasks without the scheduler until it has run again. Call this after a change that may affect which agents
+    /// can run the waiting tasks.
     pub(crate) fn clear_direct_agents(&mut self) {
         for name in self.machine.entities.direct.keys().cloned().collect::<Vec<_>>() {
             self.delete::<DirectRow>(name);

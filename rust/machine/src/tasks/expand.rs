@@ -1,10 +1,10 @@
-//! Graphs that grow: a running attempt adds children to its task, or a plan to its parent.
+//! Dynamic graphs. A running attempt can add children to its own task, and a planning task can add children to its parent.
 //!
-//! * Children belong to the attempt that added them. When it ends in any way but by completing, they
-//!   are cancelled with it, and the next attempt begins without them.
-//! * A task whose attempt has completed is `waiting` until its children have decided its join.
-//! * A child may wait for its siblings and for what has ended. Another live task could itself wait for
-//!   the child's parent, and then both would wait for ever.
+//! * Children belong to the attempt that added them. If the attempt ends without completing, they are cancelled, and the next
+//!   attempt starts without them.
+//! * After its attempt completes, a task is `waiting` until its children decide its join.
+//! * A child may depend only on its siblings and on tasks that have ended. Any other live task could be waiting for the child's
+//!   parent, which would be a deadlock.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,16 @@ use codec::row::{EventKind, Status, TaskRow};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
-use crate::admission::budget::{budget_of, inherit_budget};
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::admission::budget::Funding;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{CHILDREN_MAX, NESTING_MAX};
+use crate::steps::rows::end_function;
 use crate::tasks::attempts::{AttemptRef, Completion};
 use crate::tasks::submit::{Shape, check_spec, row_of};
 use crate::tasks::task::{parent_of, status_of};
 
 impl ApplyContext<'_> {
-    pub(crate) fn expand(&mut self, command: &Expand) -> Step<Outcome> {
+    pub(crate) fn expand(&mut self, command: &Expand) -> ApplyResult<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let parent = self.check_attempt(claim, &[Status::Assigned, Status::Running])?;
         let tenant = self.task(parent)?.tenant.clone();
@@ -35,9 +36,9 @@ impl ApplyContext<'_> {
         Ok(outcome)
     }
 
-    /// A planning task ends by giving its graph to its parent. Both happen or neither, so whatever fails
-    /// around it, the graph is there once.
-    pub(crate) fn plan(&mut self, command: &Plan) -> Step<Outcome> {
+    /// Completes a planning task and adds the planned tasks to its parent. Both happen atomically, so the graph is added exactly
+    /// once.
+    pub(crate) fn plan(&mut self, command: &Plan) -> ApplyResult<Outcome> {
         let Some(complete) = &command.complete else { return refuse(Refusal::Invalid, "", "a plan completes a task") };
         let id = match self.check_completion(complete)? {
             Completion::Now(id) => id,
@@ -58,27 +59,30 @@ impl ApplyContext<'_> {
         Ok(with_children(self.answer(id)?, &command.tasks))
     }
 
-    /// Adds children to a live task, all or none.
-    fn add_children(&mut self, parent: TaskId, specs: &[TaskSpec], join: Option<Join>) -> Step {
+    /// Adds children to a live task, either all of them or none.
+    fn add_children(&mut self, parent: TaskId, specs: &[TaskSpec], join: Option<Join>) -> ApplyResult {
+        if specs.is_empty() && self.state.allows_empty_graphs() {
+            return self.change_join(parent, join);
+        }
         let shape = Shape::Added { parent };
         let ids = self.check_new(shape, specs)?;
         let tenant = self.task(parent)?.tenant.clone();
         self.check_dependencies(shape, specs, &ids, &tenant)?;
         let join = self.check_family(parent, ids.len(), join)?;
         self.check_room(&tenant, specs.len() as u64, specs.iter().map(|spec| spec.payload.len() as u64).sum())?;
-        let budget = budget_of(self.task(parent)?).to_owned();
-        self.state.check_budgets(shape, specs, &tenant, &budget)?;
+        let funding = Funding::of(self.task(parent)?);
+        self.state.check_budgets(shape, specs, &tenant, &funding)?;
         self.state.check_quotas(shape, specs, &tenant)?;
+        let first = self.task(parent)?.children;
+        let inheritance = self.inheritance(parent, specs, first)?;
         let row = self.task(parent)?;
-        let first = row.children;
         row.children += u32::try_from(ids.len()).unwrap_or(u32::MAX);
         row.join = Some(join);
-        let parent_row = row.clone();
-        self.record_event(parent, EventKind::TaskExpanded, "")?;
+        self.record_event(parent, EventKind::TaskExpanded, if inheritance.lacks_labels { "labels_not_inherited" } else { "" })?;
         self.state.signals.push(Signal::Expanded { task: parent });
         for ((spec, id), position) in specs.iter().zip(&ids).zip(first + 1..) {
-            let row = TaskRow { submit_position: position, ..inherited(row_of(spec), parent, &parent_row) };
-            self.insert(*id, row, &spec.payload);
+            let row = TaskRow { submit_position: position, ..inheritance.passed_to(row_of(spec)) };
+            self.insert(*id, row, &spec.payload)?;
         }
         for id in &ids {
             self.place(*id)?;
@@ -86,8 +90,18 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// The ids of the new tasks, each of which is in order and not taken.
-    pub(crate) fn check_new(&mut self, shape: Shape, specs: &[TaskSpec]) -> Step<Vec<TaskId>> {
+    /// Handles a request that adds no children. If the task already has children, its join policy is updated. Otherwise nothing
+    /// changes.
+    fn change_join(&mut self, parent: TaskId, join: Option<Join>) -> ApplyResult {
+        if join.is_none() || self.task(parent)?.children == 0 {
+            return Ok(());
+        }
+        self.task(parent)?.join = Some(self.check_family(parent, 0, join)?);
+        self.record_event(parent, EventKind::TaskExpanded, "")
+    }
+
+    /// Validates the specs of new child tasks, checks that their ids are unused, and returns the ids.
+    pub(crate) fn check_new(&mut self, shape: Shape, specs: &[TaskSpec]) -> ApplyResult<Vec<TaskId>> {
         if specs.is_empty() || specs.len() > CHILDREN_MAX {
             return refuse(Refusal::Invalid, "/tasks", format!("1 to {CHILDREN_MAX} tasks"));
         }
@@ -109,8 +123,9 @@ impl ApplyContext<'_> {
         Ok(ids)
     }
 
-    /// The join that the parent has with `more` children, if it may have them.
-    fn check_family(&mut self, parent: TaskId, more: usize, join: Option<Join>) -> Step<Join> {
+    /// Checks that the parent task may have `more` additional children. Returns the rule (`Join`) that then decides how many of
+    /// its children must complete.
+    fn check_family(&mut self, parent: TaskId, more: usize, join: Option<Join>) -> ApplyResult<Join> {
         let row = self.task(parent)?;
         let (had, join) = (row.children as usize, join.or_else(|| row.join.clone()).unwrap_or_default());
         let children = had + more;
@@ -121,7 +136,8 @@ impl ApplyContext<'_> {
         if JoinPolicy::try_from(join.policy).is_err() || (quorum && !(1..=children).contains(&(join.count as usize))) {
             return refuse(Refusal::Invalid, "/join", format!("a quorum is from 1 to {children}"));
         }
-        // Calls have a limit of their own.
+        // Count the levels of nesting above the new children. Tasks that their parent awaits as a step are not counted, because
+        // `CALL_DEPTH_MAX` limits those separately.
         let (mut above, mut next) = (1, Some(parent));
         while let Some(id) = next {
             let Some(edit) = self.find_task(id)? else { break };
@@ -134,11 +150,13 @@ impl ApplyContext<'_> {
         Ok(join)
     }
 
-    /// The attempt has completed; so has the task, unless it waits for its children, or was being cancelled with them.
-    pub(super) fn attempt_completed(&mut self, id: TaskId, cancelled: bool) -> Step {
+    /// Completes a task whose attempt has completed, unless it must wait for its children or ends as cancelled.
+    pub(super) fn attempt_completed(&mut self, id: TaskId, cancelled: bool) -> ApplyResult {
         let row = self.task(id)?;
-        if cancelled && (row.join.is_some() || row.plans) {
-            // Its children were cancelled with it, or its plan is not wanted any more: half a result is none.
+        end_function(row);
+        if row.cancel_requested || (cancelled && (row.join.is_some() || row.plans)) {
+            // The attempt succeeded, but the task still ends as cancelled. Either this attempt ran only to clean up after a
+            // cancellation, or the task needs child tasks that the cancellation has stopped or prevented.
             return self.end_task(id, Status::Cancelled, EventKind::TaskCancelled, "agent_stopped");
         }
         match row.join {
@@ -153,16 +171,12 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// The attempt that held the task is over without a result: what it added goes with it.
-    pub(super) fn drop_children(&mut self, id: TaskId) -> Step {
+    /// Kills the children that an attempt added, after the attempt has ended without a result.
+    pub(super) fn drop_children(&mut self, id: TaskId) -> ApplyResult {
         if self.task(id)?.join.is_none() {
             return Ok(());
         }
-        for child in self.live_children(id)? {
-            if self.task(child)?.call.is_none() {
-                self.cancel_now(child, "parent_attempt_over")?;
-            }
-        }
+        self.kill_children(id, "parent_attempt_over", |_, _, child| child.call.is_none())?;
         let row = self.task(id)?;
         row.join = None;
         (row.children, row.children_completed, row.children_ended, row.children_failed) = (0, 0, 0, 0);
@@ -170,27 +184,11 @@ impl ApplyContext<'_> {
     }
 }
 
-/// An answer that also names the children.
+/// Adds the ids and names of the new children to an outcome.
 fn with_children(answer: Outcome, specs: &[TaskSpec]) -> Outcome {
     Outcome {
         task_ids: specs.iter().map(|t| t.id.clone()).collect(),
         names: specs.iter().map(|t| t.name.clone()).collect(),
         ..answer
-    }
-}
-
-/// A child's row with what it has from its parent, unless it says otherwise.
-pub(crate) fn inherited(mut row: TaskRow, parent: TaskId, parent_row: &TaskRow) -> TaskRow {
-    inherit_budget(&mut row, budget_of(parent_row));
-    let or = |own: u64, parents: u64| if own == 0 { parents } else { own };
-    TaskRow {
-        parent_id: parent.to_vec(),
-        // A plan joins the children that a graph has, also after a kill and a retry have raised its epoch.
-        parent_epoch: if status_of(parent_row) == Status::Waiting { parent_row.finished_epoch } else { parent_row.epoch },
-        tenant: parent_row.tenant.clone(),
-        priority: if row.priority == 0 { parent_row.priority } else { row.priority },
-        labels: if row.labels.is_empty() { parent_row.labels.clone() } else { row.labels },
-        deadline_wall_us: or(row.deadline_wall_us, parent_row.deadline_wall_us),
-        ..row
     }
 }

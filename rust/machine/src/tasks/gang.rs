@@ -1,4 +1,4 @@
-//! Gangs: tasks that start together or not at all.
+//! Gangs, which are groups of tasks that must all start together.
 
 use std::collections::BTreeSet;
 
@@ -6,29 +6,31 @@ use codec::TaskId;
 use codec::command::Assignment;
 use codec::row::TaskRow;
 
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::tasks::attempts::SlotReservation;
 
-/// Tenant, id and size: members that name another size are another gang.
+/// Identifies a gang (a group of tasks that must start together) by tenant, id and size. Tasks with the same id but a different
+/// size form a separate gang.
 type GangKey = (String, String, u32);
 
-/// The gang that a task must start with. One that has started once starts again alone: the others are under way.
+/// Returns the gang (the group of tasks that must start together) that this task is waiting for. Returns `None` for a task that
+/// has run before. It restarts alone, because the rest of its gang has already started.
 fn gang_of(row: &TaskRow) -> Option<GangKey> {
     let gang = row.start.as_ref()?.gang.as_ref().filter(|_| row.attempts == 0)?;
     Some((row.tenant.clone(), gang.id.clone(), gang.size))
 }
 
 impl ApplyContext<'_> {
-    /// The gang that the item's task must start with, `None` for a task that starts by itself.
-    pub(super) fn gang_of_item(&mut self, item: &Assignment) -> Step<Option<GangKey>> {
+    /// Returns the gang of the task in an assignment, or `None` if the task starts on its own.
+    pub(super) fn gang_of_item(&mut self, item: &Assignment) -> ApplyResult<Option<GangKey>> {
         match TaskId::from_slice(&item.task_id) {
             Ok(id) if self.machine.tasks.contains_key(&id) => Ok(gang_of(self.task(id)?)),
             _ => Ok(None),
         }
     }
 
-    /// Hands a whole gang over, or nothing: how many of its items were stale.
-    pub(super) fn assign_gang(&mut self, size: u32, items: &[&Assignment]) -> Step<usize> {
+    /// Assigns all tasks of a gang or none of them. Returns the number of assignments that were rejected as stale.
+    pub(super) fn assign_gang(&mut self, size: u32, items: &[&Assignment]) -> ApplyResult<usize> {
         let members: BTreeSet<&[u8]> = items.iter().map(|item| &*item.task_id).collect();
         let mut places: Vec<SlotReservation> = Vec::with_capacity(items.len());
         if members.len() == items.len() && members.len() >= size as usize {

@@ -1,13 +1,14 @@
-//! Attempts that run alone on their agents, because one more loss could park their tasks ([`crate::tasks::loss`]).
+//! Runs a task alone on an agent when it is suspected of crashing agents, and one more lost attempt could park it (see
+//! [`crate::tasks::loss`]).
 //!
-//! What always holds:
-//! * such a task is held back from the policy; the machine itself hands it to an agent that holds nothing, in the command that
-//!   empties it, and the agent gets nothing else meanwhile;
-//! * while no agent is free, one is kept for the first in line: it gets nothing new until it is empty;
-//! * all of this lasts for ten minutes at most. Then the task goes through the queue, and its agent takes others, like any other.
+//! Invariants:
+//! * The task is hidden from the scheduler. The state machine assigns it in the command that makes an agent idle, and that agent
+//!   receives no other tasks while it runs.
+//! * If no agent is idle, one is reserved for the first waiting task and receives no new work until it is idle.
+//! * Isolation lasts at most ten minutes. After that, the task is queued normally and its agent accepts other tasks again.
 //!
-//! The machine does this, not the policy, because every replica sees an agent become empty. A policy that has just started
-//! with a new leader would give the agent other tasks beside one that crashes it.
+//! The state machine does this because every replica sees an agent become idle. A scheduler that has just started on a new leader
+//! could place other tasks next to one that crashes its agent.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use codec::row::{EventKind, HeldBack, Status, TaskRow};
 use crate::Signal;
 use crate::admission::queue::{ISOLATED, QueuePosition, queue_position};
 use crate::agents::agent::mismatch;
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::{ISOLATION_SCAN_MAX, ISOLATION_TASKS_MAX};
 use crate::tasks::task::{needs_of, status_of};
 
@@ -27,8 +28,9 @@ fn waits_alone(row: &TaskRow) -> bool {
 }
 
 impl ApplyContext<'_> {
-    /// The task is in the queue: if it is to run alone, it waits for an agent without tasks instead.
-    pub(crate) fn isolate(&mut self, id: TaskId) -> Step {
+    /// If a queued task is suspected of crashing agents, takes it out of the ordinary queue so that it waits for an idle agent to
+    /// run on alone.
+    pub(crate) fn isolate(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
         if !row.suspect || status_of(row) != Status::Ready || row.held_back != HeldBack::Not as i32 {
             return Ok(());
@@ -39,8 +41,8 @@ impl ApplyContext<'_> {
         self.record_event(id, EventKind::TaskHeldBack, HeldBack::Isolation.name())
     }
 
-    /// The task waits for no agent of its own any more.
-    pub(crate) fn leave_isolation(&mut self, id: TaskId) -> Step {
+    /// Stops a task from waiting for an idle agent, and releases any agent that was reserved for it.
+    pub(crate) fn leave_isolation(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
         if row.held_back != HeldBack::Isolation as i32 {
             return Ok(());
@@ -51,8 +53,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// The task has run alone for long enough, has waited for it too long, or is suspected no more.
-    pub(crate) fn end_isolation(&mut self, id: TaskId) -> Step {
+    /// Ends a task's isolation because it has timed out or the task is no longer suspected of crashing agents.
+    pub(crate) fn end_isolation(&mut self, id: TaskId) -> ApplyResult {
         let revision = self.state.revision;
         let row = self.task(id)?;
         if !std::mem::take(&mut row.suspect) {
@@ -69,27 +71,27 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// The agent takes other tasks again, if this is the one that it was closed for.
+    /// Allows an agent to take other tasks again, if it was reserved for this task.
     pub(super) fn reopen_agent(&mut self, agent: &str, id: TaskId) {
-        if self.agent_row(agent).isolates == id.0 {
+        if self.agents.row(agent).isolates == id.0 {
             self.isolate_agent(agent, &[]);
         }
     }
 
-    /// From here on the agent gets nothing but this task; all tasks without one.
+    /// Reserves an agent for one task, or lifts the reservation if `task` is empty.
     fn isolate_agent(&mut self, agent: &str, task: &[u8]) {
         let Some(agent) = self.assignable_agent(agent) else { return };
         let revision = self.state.revision;
-        let edit = self.agent_or_new(&agent);
+        let edit = self.agents.edit(&agent);
         edit.row_changed = true;
         let row = Arc::make_mut(&mut edit.row);
         (row.isolates, row.revision) = (task.to_vec(), revision);
         self.state.signals.push(Signal::AgentChanged { agent });
     }
 
-    /// The agent is gone, or takes nothing new: another one is kept for the task that waits for it.
-    pub(crate) fn cancel_isolation_of(&mut self, agent: &Arc<str>) -> Step {
-        let Ok(id) = TaskId::from_slice(&self.agent_row(agent).isolates) else { return Ok(()) };
+    /// Cancels the reservation of an agent that is gone or draining, so that another agent can be reserved for the waiting task.
+    pub(crate) fn cancel_isolation_of(&mut self, agent: &Arc<str>) -> ApplyResult {
+        let Ok(id) = TaskId::from_slice(&self.agents.row(agent).isolates) else { return Ok(()) };
         let revision = self.state.revision;
         let row = self.task(id)?;
         if waits_alone(row) {
@@ -102,8 +104,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Hands waiting tasks to agents that hold nothing, if the command may have changed where that is possible.
-    pub(crate) fn assign_isolated(&mut self) -> Step {
+    /// Assigns tasks that must run alone, because they are suspected of crashing agents, to any agents that are now idle.
+    pub(crate) fn assign_isolated(&mut self) -> ApplyResult {
         if self.machine.waiting.is_empty() && self.admission.held_back.is_empty() {
             return Ok(());
         }
@@ -120,7 +122,7 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Agents that may have become free, or able to take the task, by the command.
+    /// Returns the agents that this command may have made idle or eligible for the task.
     fn candidates(&self, turn: QueuePosition) -> Vec<Arc<str>> {
         let is_new = self.admission.held_back.get(ISOLATED).is_some_and(|turns| turns.contains(&turn));
         let isolates = |id: &Arc<str>| self.machine.agents.get(id).map(|agent| &agent.row.isolates);
@@ -129,15 +131,17 @@ impl ApplyContext<'_> {
         all.chain(self.agents.iter().map(|(id, _)| id)).cloned().collect()
     }
 
-    /// Looks for an agent that holds nothing. If there is none, one is kept for the first in line.
-    fn assign_or_reserve_alone(&mut self, turn: QueuePosition, first: bool) -> Step {
+    /// Assigns a task to an idle agent. If there is none and the task is first in line, reserves the least busy agent for it.
+    fn assign_or_reserve_alone(&mut self, turn: QueuePosition, first: bool) -> ApplyResult {
         let (id, candidates) = (turn.3, self.candidates(turn));
         let row = self.task(id)?.clone();
         let able = candidates.into_iter().filter(|agent| self.could_isolate(agent, id, &row));
-        // Another agent than those that were lost with it shows sooner which of them is to blame.
-        let best = able.min_by_key(|agent| (self.held_by(agent).len(), row.lost_agents.iter().any(|lost| **lost == **agent)));
+        // Among equally busy agents, prefer one that has not crashed with this task before. That shows sooner whether the task or
+        // the agent is at fault.
+        let best =
+            able.min_by_key(|agent| (self.agents.held_by(agent).len(), row.lost_agents.iter().any(|lost| **lost == **agent)));
         let Some(agent) = best else { return Ok(()) };
-        if self.held_by(&agent).is_empty() {
+        if self.agents.held_by(&agent).is_empty() {
             return self.assign_alone(id, &agent);
         }
         if !row.held_back_by.is_empty() || !first {
@@ -152,7 +156,7 @@ impl ApplyContext<'_> {
     }
 
     fn could_isolate(&self, agent: &str, id: TaskId, task: &TaskRow) -> bool {
-        let row = self.agent_row(agent);
+        let row = self.agents.row(agent);
         let open = row.isolates.is_empty() || row.isolates == id.0;
         let total = |name: &str| row.resources.iter().find(|r| r.name == name).map_or(0, |r| r.amount);
         open && self.is_in_service(&row)
@@ -161,9 +165,9 @@ impl ApplyContext<'_> {
             && needs_of(task).iter().all(|need| total(&need.name) >= need.amount)
     }
 
-    fn assign_alone(&mut self, id: TaskId, agent: &Arc<str>) -> Step {
+    fn assign_alone(&mut self, id: TaskId, agent: &Arc<str>) -> ApplyResult {
         self.cancel_isolation_of(agent)?;
-        let (epoch, agent_epoch) = (self.task(id)?.epoch, self.agent_row(agent).agent_epoch);
+        let (epoch, agent_epoch) = (self.task(id)?.epoch, self.agents.row(agent).agent_epoch);
         let item = Assignment { task_id: id.to_vec(), epoch, agent_id: agent.to_string(), agent_epoch, ..Assignment::default() };
         let Some(place) = self.reserve_agent(id, &item)? else { return Ok(()) };
         self.leave_isolation(id)?;

@@ -1,13 +1,13 @@
-//! Lost attempts: an agent ends without a word, and what becomes of the tasks that it ran.
+//! Handles lost attempts, which occur when an agent disappears without reporting on its tasks.
 //!
-//! What always holds, from machine version 5 on:
-//! * an attempt that began and was lost counts, whichever agent it was and however the loss was noticed. One whose agent never
-//!   said that it began does not; instead the next agent calls the function only once its start is committed, so a task that ends
-//!   its process at once escapes the count at most once;
-//! * a saved checkpoint, a recorded step or a failure that the agent reports, begins the count anew;
-//! * a task is parked for a loss only if nothing else was lost with the agent. Before the loss that could park it, it therefore
-//!   runs alone ([`crate::tasks::isolation`]), so a crash is never held against the neighbours of the task that caused it. A
-//!   bound three times as high holds in any case: tasks may bring an agent down together that it can run one by one.
+//! Invariants, from machine version 5 on:
+//! * Every lost attempt that had started is counted, regardless of the agent and of how the loss was detected. An attempt whose
+//!   start was never reported is not counted, but the next agent must then commit its start before calling the function. A task
+//!   that crashes its process immediately therefore escapes the count at most once.
+//! * The count is reset by a saved checkpoint, a recorded step, or a failure that the agent reports.
+//! * A loss parks a task only if no other attempt was lost with it. The task therefore runs alone before the loss that could park
+//!   it (see [`crate::tasks::isolation`]), so other tasks on the agent are not blamed for the crash. A limit three times as high
+//!   applies regardless, because tasks that are harmless alone may crash an agent together.
 
 use std::sync::Arc;
 
@@ -15,29 +15,30 @@ use codec::TaskId;
 use codec::row::{EventKind, Status, TaskRow};
 
 use crate::Signal;
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::{LOSSES_IN_A_ROW_MAX, LOSSES_TOGETHER_MAX};
-use crate::tasks::task::default_retry;
+use crate::tasks::task::max_attempts_of;
 
-/// Attempts lost in a row, the last of them alone, that park the task. One loss never does: machines die.
+/// Returns how many times in a row a task's agent may be lost before the task is parked, provided that the task ran alone the
+/// last time. The minimum is 2, because a single loss may be an ordinary machine failure.
 fn losses_max(row: &TaskRow) -> u32 {
-    let max_attempts = row.retry.as_ref().map_or(default_retry().max_attempts, |retry| retry.max_attempts);
-    max_attempts.clamp(2, LOSSES_IN_A_ROW_MAX)
+    max_attempts_of(row).clamp(2, LOSSES_IN_A_ROW_MAX)
 }
 
-/// Whether the function was called, as far as the log can say. Agents that name no process do not wait for `confirm_start`: the
-/// second time that one of them falls silent, the attempt is taken to have begun.
+/// Returns whether the task's function is assumed to have started in an attempt that was lost. Normally this requires a start
+/// report from the agent. `confirms` is false for older agents, which can start the function before that report is stored. With
+/// such an agent, the function is also assumed to have started if the previous attempt was lost too.
 fn began(row: &TaskRow, confirms: bool) -> bool {
     row.started_cluster_us > 0 || (row.confirm_start && !confirms)
 }
 
 impl ApplyContext<'_> {
-    /// The agent's lease is gone, or another process has taken its place. Whether a task that had been lost before was among
-    /// those that it ran: then the agent may not be to blame.
-    pub(crate) fn lose_attempts(&mut self, agent: &Arc<str>, reason: &str) -> Step<bool> {
-        let confirms = !self.agent_row(agent).process.is_empty();
+    /// Handles the attempts of an agent whose lease expired or whose process was replaced. Returns true if one of its running
+    /// tasks had been lost before, which suggests that the task is at fault and not the agent.
+    pub(crate) fn lose_attempts(&mut self, agent: &Arc<str>, reason: &str) -> ApplyResult<bool> {
+        let confirms = !self.agents.row(agent).process.is_empty();
         let (mut begun, mut blamed) = (Vec::new(), false);
-        for id in self.held_by(agent) {
+        for id in self.agents.held_by(agent) {
             let row = self.task(id)?;
             if began(row, confirms) {
                 blamed |= row.losses > 0;
@@ -53,15 +54,15 @@ impl ApplyContext<'_> {
         Ok(blamed)
     }
 
-    /// The attempt was never reported to have begun: the task goes back to the queue, and its next start is confirmed first.
-    pub(crate) fn revoke_unstarted(&mut self, id: TaskId, reason: &str) -> Step {
+    /// Requeues a task whose attempt was never reported as started, and requires the next attempt to confirm its start.
+    pub(crate) fn revoke_unstarted(&mut self, id: TaskId, reason: &str) -> ApplyResult {
         if self.bounds_attempts() {
             self.task(id)?.confirm_start = true;
         }
         self.revoke_attempt(id, reason)
     }
 
-    fn lose_attempt(&mut self, id: TaskId, reason: &str, alone: bool) -> Step {
+    fn lose_attempt(&mut self, id: TaskId, reason: &str, alone: bool) -> ApplyResult {
         if !self.may_requeue(id, reason)? {
             return Ok(());
         }
@@ -86,11 +87,12 @@ impl ApplyContext<'_> {
             return self.transition(id, Status::Parked, EventKind::TaskParked, "agents_lost");
         }
         self.state.signals.push(Signal::Lost { task: id });
+        self.measure(id, crate::Measure::Retried)?;
         self.make_ready(id, reason)
     }
 
-    /// The attempt has got somewhere, or its agent says how it ended: what was lost before counts no more.
-    pub(crate) fn forget_losses(&mut self, id: TaskId) -> Step {
+    /// Resets a task's count of lost attempts, because the attempt has made progress or its agent has reported an outcome.
+    pub(crate) fn forget_losses(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
         if row.losses == 0 && !row.confirm_start {
             return Ok(());
@@ -100,23 +102,24 @@ impl ApplyContext<'_> {
         self.end_isolation(id)
     }
 
-    /// Takes note of a report's place in its attempt; false if a newer one was applied before. Agents that do not count their
-    /// reports are believed to send them in order.
-    pub(super) fn is_newer(&mut self, id: TaskId, sequence: u64) -> Step<bool> {
+    /// Records a progress report's sequence number, and returns false if a newer report was already applied. Reports without a
+    /// sequence number are assumed to arrive in order.
+    pub(super) fn is_newer(&mut self, id: TaskId, sequence: u64) -> ApplyResult<bool> {
         let row = self.task(id)?;
         let newer = sequence == 0 || sequence > row.progress_sequence || mutant::active("late-progress-counts");
         row.progress_sequence = row.progress_sequence.max(sequence);
         Ok(newer)
     }
 
-    /// A task was lost with several agents one after the other: it was not their fault.
-    fn forgive_agents(&mut self, id: TaskId) -> Step {
+    /// Lifts the cordons on the agents that were lost while running this task, so that they receive work again. This applies only
+    /// if several agents were lost, which shows that the task was the cause.
+    fn forgive_agents(&mut self, id: TaskId) -> ApplyResult {
         let agents = self.task(id)?.lost_agents.clone();
         if agents.len() < 2 {
             return Ok(());
         }
         for agent in agents {
-            self.end_cordon(&agent);
+            self.agents.end_cordon(&mut self.state, &agent);
         }
         Ok(())
     }

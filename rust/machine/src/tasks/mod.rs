@@ -1,4 +1,4 @@
-//! The life of a task: submitted alone or in a graph, ready, attempted until it ends, and forgotten.
+//! The lifecycle of a task, from submission (alone or in a graph) through its attempts to its deletion by retention.
 
 mod attempt_end;
 pub(crate) mod attempt_log;
@@ -10,12 +10,16 @@ mod dependents;
 pub(crate) mod direct;
 pub(crate) mod expand;
 mod gang;
+pub(crate) mod inheritance;
 mod isolation;
+mod last_attempt;
 mod loss;
+mod pending_cancel;
 mod prefetch;
-mod reopen;
+pub(crate) mod reopen;
 pub(crate) mod retention;
 mod retry;
 mod revocation;
 pub(crate) mod submit;
 pub(crate) mod task;
+mod warnings;

@@ -1,15 +1,15 @@
-//! Tasks fetched ahead: an agent without room has its next task at hand, and begins it the moment an attempt ends there.
+//! Prefetching. A full agent receives its next task in advance, and starts it as soon as one of its attempts ends.
 //!
-//! What always holds:
-//! * the task is in the queue all the while: it is ready, takes nothing of the agent, and goes to any other that has room;
-//! * an agent has one at most, and only while it holds something that can end;
-//! * the end of an attempt that the agent itself reports is its word that it has begun the next one: in the same command the
-//!   task takes the room. An attempt that is taken from an agent takes the one fetched ahead with it, for the room was wanted;
-//! * the agent begins it under the task's next epoch. Cancelling uses that epoch up, so an attempt that has begun by then is
-//!   fenced.
+//! Invariants:
+//! * A prefetched task stays in the queue. It is ready, uses none of the agent's capacity, and can go to any agent that has room.
+//! * An agent has at most one prefetched task, and only while it holds another task.
+//! * When an agent reports the end of an attempt, it has also started its prefetched task, which is assigned in the same command.
+//!   When an attempt is revoked, the prefetch is recalled too, because the capacity was needed for something else.
+//! * The agent starts the task under its next epoch. Recalling the task uses up that epoch, which fences an attempt that has
+//!   already started.
 //!
-//! That race has no exact handshake that is worth having: an agent that asks before it begins waits for just the time that
-//! fetching ahead saves. So a recalled task may be worked on twice for a moment, and only idempotent ones are fetched ahead.
+//! Avoiding this race would require a handshake, which would cost exactly the time that prefetching saves. A recalled task may
+//! therefore briefly run twice, so only idempotent tasks are prefetched.
 
 use std::sync::Arc;
 
@@ -18,18 +18,20 @@ use codec::command::{Assignment, StartRules};
 use codec::row::{EventKind, Status, TaskRow};
 
 use crate::Signal;
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::tasks::task::status_of;
 
-/// Whether a task may begin without a word of the leader: nothing else is asked at its start, and twice does no harm.
+/// Returns whether an agent may start this task before the cluster has confirmed the assignment. The task must be idempotent and
+/// have no recorded steps, concurrency limit, rate limit or gang.
 fn may_begin_alone(row: &TaskRow) -> bool {
     let is_free = row.start.as_ref().is_none_or(|rules| **rules == StartRules::default());
     row.idempotent && !row.confirm_start && row.steps.is_none() && is_free
 }
 
 impl ApplyContext<'_> {
-    /// Gives a ready task to an agent that has no room for it yet; false when the item is stale.
-    pub(super) fn prefetch(&mut self, item: &Assignment) -> Step<bool> {
+    /// Sends a ready task in advance to an agent that has no free slot, so that the agent can start it as soon as it has one.
+    /// Returns false if the assignment is no longer valid.
+    pub(super) fn prefetch(&mut self, item: &Assignment) -> ApplyResult<bool> {
         let Ok(id) = TaskId::from_slice(&item.task_id) else { return Ok(false) };
         if !self.machine.tasks.contains_key(&id) {
             return Ok(false);
@@ -42,16 +44,16 @@ impl ApplyContext<'_> {
             return Ok(true);
         }
         let Some(agent) = self.placeable_agent(id, item)? else { return Ok(false) };
-        if self.agent_row(&agent).prefetch == 0 || self.held_by(&agent).is_empty() {
+        if self.agents.row(&agent).prefetch == 0 || self.agents.held_by(&agent).is_empty() {
             return Ok(false);
         }
         self.cancel_prefetch_of(&agent, "another_task")?;
         if !self.task(id)?.ahead_agent_id.is_empty() {
             self.cancel_prefetch(id, "another_agent")?;
-            // The policy knows tasks by their epochs.
+            // Taking the task back from the other agent changed its epoch, so the scheduler must be notified again.
             self.state.signals.push(Signal::Ready { task: id });
         }
-        self.agent_or_new(&agent).ahead = Some(id);
+        self.agents.edit(&agent).ahead = Some(id);
         let row = self.task(id)?;
         row.ahead_agent_id = agent.to_string();
         row.score_terms.clone_from(&item.terms);
@@ -61,8 +63,8 @@ impl ApplyContext<'_> {
         Ok(true)
     }
 
-    /// The agent that has fetched the task ahead, if one has, must not begin it any more.
-    pub(crate) fn cancel_prefetch(&mut self, id: TaskId, reason: &str) -> Step {
+    /// Recalls a task from the agent that has prefetched it, if any.
+    pub(crate) fn cancel_prefetch(&mut self, id: TaskId, reason: &str) -> ApplyResult {
         let row = self.task(id)?;
         if row.ahead_agent_id.is_empty() {
             return Ok(());
@@ -70,13 +72,13 @@ impl ApplyContext<'_> {
         row.epoch += 1;
         self.record_event(id, EventKind::TaskRecalled, reason)?;
         let agent: Arc<str> = std::mem::take(&mut self.task(id)?.ahead_agent_id).into();
-        self.agent_or_new(&agent).ahead = None;
+        self.agents.edit(&agent).ahead = None;
         self.state.signals.push(Signal::Command { task: Some(id), agent });
         Ok(())
     }
 
-    /// What the agent has fetched ahead, if anything, is only in the queue again.
-    pub(crate) fn cancel_prefetch_of(&mut self, agent: &Arc<str>, reason: &str) -> Step {
+    /// Recalls the agent's prefetched task, if it has one. The task remains in the queue.
+    pub(crate) fn cancel_prefetch_of(&mut self, agent: &Arc<str>, reason: &str) -> ApplyResult {
         let ahead = match self.agents.get(agent) {
             Some(edit) => edit.ahead,
             None => self.machine.agents.get(agent).and_then(|known| known.ahead),
@@ -88,11 +90,13 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Attempts have ended: what was fetched ahead has begun where the agents ended them, and is recalled elsewhere.
-    pub(crate) fn start_prefetched(&mut self) -> Step {
-        for (agent, taken_back) in std::mem::take(&mut self.prefetch_due) {
-            let Some(id) = self.agent_or_new(&agent).ahead else { continue };
-            let agent_epoch = self.agent_row(&agent).agent_epoch;
+    /// Handles the prefetched task of each agent on which an attempt has just ended. If the agent reported the end itself, the
+    /// prefetched task is assigned to it. If the attempt was revoked, the prefetched task is taken back.
+    pub(crate) fn start_prefetched(&mut self) -> ApplyResult {
+        let Some(due) = self.agents.take_prefetch_due() else { return Ok(()) };
+        for (agent, taken_back) in due {
+            let Some(id) = self.agents.edit(&agent).ahead else { continue };
+            let agent_epoch = self.agents.row(&agent).agent_epoch;
             let row = self.task(id)?;
             let item = Assignment {
                 task_id: id.to_vec(),
@@ -109,7 +113,7 @@ impl ApplyContext<'_> {
                 continue;
             };
             self.task(id)?.ahead_agent_id.clear();
-            self.agent_or_new(&agent).ahead = None;
+            self.agents.edit(&agent).ahead = None;
             self.assign_reserved(place, &item)?;
         }
         Ok(())

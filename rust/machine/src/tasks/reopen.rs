@@ -1,7 +1,8 @@
-//! Tasks that have ended go on: a graph runs again what did not complete and what depends on that, and keeps the rest.
+//! Makes ended tasks live again (reopens them) for a retry. In a graph, the tasks that did not complete and their dependents run
+//! again, and the other tasks keep their results.
 //!
-//! What always holds: all of it opens in one command or none does; a completed task runs again only if a dependency of it does, and
-//! nothing alive waits for its result.
+//! All affected tasks are reopened in one command, or none are. A completed task runs again only if one of its dependencies runs
+//! again and no live task needs its current result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,40 +10,47 @@ use codec::row::{Cf, DependentsRow, EventKind, Status, TaskRow, ValueKind, index
 use codec::{Refusal, TaskId};
 
 use crate::Signal;
-use crate::core::apply_context::{ApplyContext, Step, Stop};
+use crate::core::apply_context::{ApplyContext, ApplyResult, Stop};
 use crate::core::limits::{REOPENED_ROWS_MAX, STEPS_MAX};
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
-use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
+use crate::tasks::task::{dependencies_of, dependency_failure_of, status_of};
 
-/// Whether all that it had left to do was to wait for its children.
+/// Returns whether a task is only the parent of a graph. Either it has no function of its own, or its function has returned and
+/// only its children remained to finish.
 pub(super) fn is_graph(row: &TaskRow) -> bool {
     let stopped_early = row.timeline.last().is_some_and(|event| event.reason == "agent_stopped");
     row.join.is_some() && (row.attempts == 0 || (row.result_bytes > 0 && !stopped_early))
 }
 
-/// How a task opens.
+/// Returns whether the task's function has returned a result.
+pub(crate) fn has_returned(row: &TaskRow) -> bool {
+    status_of(row) == Status::Completed || is_graph(row)
+}
+
+/// The way in which an ended task becomes live again when it is retried.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Opens {
-    /// It waits for its children again.
+    /// The task waits for its children again.
     AsGraph,
-    /// It runs with the results that its steps have.
+    /// The task runs again and reuses its recorded steps.
     AsTask,
-    /// It had come to its end with inputs that now change.
+    /// The task runs again from the start, because the inputs that it finished with are about to change.
     Anew,
 }
 
-/// All that opens, parents before their children.
+/// The ended tasks that a retry makes live again, with parents ordered before their children.
 #[derive(Default)]
 struct Reopening {
     order: Vec<TaskId>,
     opens: BTreeMap<TaskId, Opens>,
-    /// Of tasks and steps that were read.
+    /// Number of task and step rows read so far.
     rows: usize,
 }
 
 impl ApplyContext<'_> {
-    /// Opens a task that has ended without completing, and what has to run again below it. The caller checks that they have room.
-    pub(crate) fn reopen_ended(&mut self, root: TaskId) -> Step {
+    /// Makes an ended task live again, along with those of its descendants that must run again. The caller must check the limits
+    /// on live tasks.
+    pub(crate) fn reopen_ended(&mut self, root: TaskId) -> ApplyResult {
         let (plan, open) = self.prepare_reopening(root)?;
         for (id, open) in plan.order.iter().zip(open) {
             self.open_again(*id, plan.opens[id], open)?;
@@ -56,25 +64,27 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Whether [`ApplyContext::reopen_ended`] would not refuse.
-    pub(crate) fn can_reopen(&mut self, root: TaskId) -> Step<bool> {
+    /// Returns whether [`ApplyContext::reopen_ended`] would accept this task.
+    pub(crate) fn can_reopen(&mut self, root: TaskId) -> ApplyResult<bool> {
         match self.prepare_reopening(root) {
             Err(Stop::Refused(_)) => Ok(false),
             other => other.map(|_| true),
         }
     }
 
-    /// What opens, and how many dependencies each waits for. It only counts the children of graphs anew, and writes no row.
-    fn prepare_reopening(&mut self, root: TaskId) -> Step<(Reopening, Vec<u32>)> {
+    /// Returns the ended tasks that a retry of `root` must make live again, and for each the number of dependencies that it must
+    /// wait for. This updates the parents' counts of ended children in the working set, but writes no rows.
+    fn prepare_reopening(&mut self, root: TaskId) -> ApplyResult<(Reopening, Vec<u32>)> {
         let mut plan = Reopening::default();
         let opens = if is_graph(self.task(root)?) { Opens::AsGraph } else { Opens::AsTask };
         self.plan_reopening(root, opens, &mut plan)?;
-        // Before any of them changes: one that enters the queue may fail at once, which its dependents hear of afterwards.
-        let open = plan.order.iter().map(|id| self.dependencies_to_await(*id, &plan)).collect::<Step<_>>()?;
+        // Count each task's unfinished dependencies before any task is restarted. A restarted task can fail immediately, and its
+        // dependents subtract it from their counts only later, so it must still be included here.
+        let open = plan.order.iter().map(|id| self.dependencies_to_await(*id, &plan)).collect::<ApplyResult<_>>()?;
         Ok((plan, open))
     }
 
-    fn plan_reopening(&mut self, id: TaskId, opens: Opens, plan: &mut Reopening) -> Step {
+    fn plan_reopening(&mut self, id: TaskId, opens: Opens, plan: &mut Reopening) -> ApplyResult {
         plan.order.push(id);
         plan.opens.insert(id, opens);
         plan.rows += self.task(id)?.steps.as_ref().map_or(0, |steps| steps.count.min(STEPS_MAX) as usize);
@@ -97,14 +107,15 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// All children of a graph's join, which have ended.
-    fn joined_children(&mut self, id: TaskId, plan: &mut Reopening) -> Step<Vec<TaskId>> {
+    /// Returns the children that a graph's parent task waits for. Rejects the command if any of them is still ending or has been
+    /// deleted.
+    fn joined_children(&mut self, id: TaskId, plan: &mut Reopening) -> ApplyResult<Vec<TaskId>> {
         let (parent, prefix) = (self.task(id)?.clone(), index::by_parent_prefix(id));
         let stored = self.state.view.scan(Cf::Index, &prefix, &prefix, REOPENED_ROWS_MAX)?;
         plan.rows += stored.len();
         let mut children = Vec::new();
         for child in stored.iter().filter_map(|(index_key, _)| index::plain_id_at_end(index_key)) {
-            let is_telling = self.state.entity::<DependentsRow>(&child.0).is_some();
+            let is_telling = self.state.entity::<DependentsRow>(&child.0).is_some() || self.has_pending_cancel(child);
             let row = self.task(child)?;
             if !parent.joins(row) {
                 continue;
@@ -122,7 +133,7 @@ impl ApplyContext<'_> {
         Ok(children)
     }
 
-    fn children_to_reopen(&mut self, children: &[TaskId]) -> Step<BTreeMap<TaskId, Opens>> {
+    fn children_to_reopen(&mut self, children: &[TaskId]) -> ApplyResult<BTreeMap<TaskId, Opens>> {
         let (mut again, mut dependents) = (BTreeMap::new(), BTreeSet::new());
         for child in children {
             let row = self.task(*child)?;
@@ -134,7 +145,7 @@ impl ApplyContext<'_> {
         let mut changed: Vec<TaskId> = again.keys().copied().collect();
         while let Some(dependency) = changed.pop() {
             for (_, dependent) in dependents.range(crate::tasks::dag::pairs_of(dependency)) {
-                // The graph has the tasks of a plan, and would get them a second time.
+                // Never rerun a completed planning task, because it would add its tasks to the graph a second time.
                 let plans = self.task(*dependent)?.plans;
                 match again.get(dependent) {
                     Some(Opens::AsGraph) => {}
@@ -147,10 +158,11 @@ impl ApplyContext<'_> {
         Ok(again)
     }
 
-    /// How many dependencies it waits for. Refuses if one that does not open would end it again.
-    fn dependencies_to_await(&mut self, id: TaskId, plan: &Reopening) -> Step<u32> {
+    /// Returns how many dependencies a retried task must wait for. Rejects the retry if a dependency did not complete and is not
+    /// being retried, because the task would then fail or be skipped again.
+    fn dependencies_to_await(&mut self, id: TaskId, plan: &Reopening) -> ApplyResult<u32> {
         if plan.opens[&id] == Opens::AsGraph {
-            // It does not run, and needs no input.
+            // The parent task of a graph only waits for its children and does not run, so it needs no results from dependencies.
             return Ok(0);
         }
         let row = self.task(id)?;
@@ -173,27 +185,29 @@ impl ApplyContext<'_> {
         Ok(open)
     }
 
-    fn open_again(&mut self, id: TaskId, opens: Opens, open_dependencies: u32) -> Step {
+    fn open_again(&mut self, id: TaskId, opens: Opens, open_dependencies: u32) -> ApplyResult {
         if opens == Opens::Anew {
             self.roll_back_steps(id, 0)?;
             self.task(id)?.has_checkpoint = false;
             self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), None)?;
         }
         if opens != Opens::AsGraph {
-            self.delete_failed_steps(id)?;
+            self.prepare_steps_for_retry(id)?;
             self.state.replace(Cf::Value, key::value(id, ValueKind::Result, 0), None)?;
             let row = self.task(id)?;
-            // Children that it had added belong to an attempt that no longer counts.
+            // Reset the task's result and its list of children. Any children were added by the previous attempt, which is being
+            // discarded.
             (row.join, row.children, row.result_bytes, row.progress_bp, row.finished_epoch) = (None, 0, 0, 0, 0);
             row.finished_by.clear();
+            row.result.clear();
         }
         self.reset_attempts(id)?;
         let row = self.task(id)?;
         row.open_dependencies = open_dependencies;
         row.assigned_agent_id.clear();
-        let (parent, dependencies) = (parent_of(row), dependencies_of(row).collect::<Vec<_>>());
-        self.graph.new_links.extend(dependencies.into_iter().map(|dependency| (dependency, id)));
-        self.graph.new_children.extend(parent.map(|parent| (parent, id)));
+        if let Some(edit) = self.tasks.get(&id) {
+            self.graph.link(id, &edit.row);
+        }
         self.record_event(id, EventKind::TaskRetried, "")?;
         match opens {
             Opens::AsGraph => self.transition(id, Status::Waiting, EventKind::TaskWaiting, "retried"),

@@ -1,27 +1,102 @@
-//! Retention: what is past its age or number is deleted, by commands only, so that every replica
-//! forgets the same rows at the same index.
+//! Retention deletes data that exceeds its age or count limit. It works only through log commands, so every replica deletes the
+//! same rows at the same index.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use codec::command::Retention;
 use codec::document::Retention as Limits;
-use codec::row::{AgentStatus, Cf, EventKind, EventRow, ReadError, StateRead, TaskRow, index, key, row_hash};
-use codec::{Outcome, TaskId};
+use codec::row::{AgentStatus, Cf, EventKind, ReadError, StateRead, TaskRow, index, key, row_hash};
+use codec::{Message, Outcome, TaskId};
 
-use crate::core::apply_context::{ApplyContext, Step};
-use crate::core::limits::{CALL_DEPTH_MAX, NESTING_MAX, RETENTION_ITEMS_MAX, STEP_BYTES_MAX, STEPS_MAX};
+use crate::blobs::ended_tasks::ReleasedBlobs;
+use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::core::effort::row_effort;
+use crate::core::event::named_agent;
+use crate::core::forgotten::ForgottenTask;
+use crate::core::limits::{CALL_DEPTH_MAX, EFFORT_PORTION, NESTING_MAX, RETENTION_ITEMS_MAX, STEP_BYTES_MAX, STEPS_MAX};
 use crate::core::machine::Machine;
+use crate::core::state_context::StateContext;
+use crate::core::task_edits::TaskEdit;
 use crate::core::version::STEPS_VERSION;
 use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
-use crate::tasks::task::{decode_row, parent_of};
+use crate::tasks::task::{decode_task, parent_of, stored_bytes};
 
-/// After this cluster time a look begins at the oldest again, for what has stayed may go now.
+/// Interval, in microseconds of cluster time, at which the scan for expired data restarts from the oldest row. Rows that it
+/// skipped earlier because they were still needed may have become deletable.
 const ANEW_US: u64 = 30_000_000;
 
-/// Where the next look begins, by index: where the last one ended. What was before has been deleted, and a scan passes over every
-/// deleted row until the store has compacted it; or it stays as long as a live task does.
+/// The tags of the fields of a [`TaskRow`] that deleting a task does not need: its requirements, retry policy, body hash, score,
+/// timeline, finishing agent, payload and result. Decoding them would take most of the time.
+const UNNEEDED_FIELDS: [u32; 8] = [15, 21, 31, 52, 53, 57, 60, 61];
+
+/// The space to reserve for the encoded row of a task. A larger row makes the buffer grow.
+const USUAL_ROW_BYTES: usize = 512;
+
+/// The fields of a [`TaskRow`] that show whether a task can be deleted without looking at other rows, and how much that frees.
+#[derive(Message)]
+struct Outline {
+    #[prost(bytes = "vec", tag = "3")]
+    parent_id: Vec<u8>,
+    #[prost(uint64, tag = "50")]
+    payload_bytes: u64,
+    #[prost(uint64, tag = "51")]
+    result_bytes: u64,
+    #[prost(message, optional, tag = "140")]
+    dialogue: Option<()>,
+    #[prost(message, optional, tag = "160")]
+    steps: Option<()>,
+    #[prost(bool, tag = "173")]
+    has_blobs: bool,
+}
+
+/// An ended task without a parent, questions, steps or blobs.
+struct PlainTask {
+    id: TaskId,
+    row_bytes: usize,
+    stored_bytes: u64,
+}
+
+/// The encoded rows of some tasks, copied into one buffer.
+struct StoredTasks {
+    bytes: Vec<u8>,
+    /// The position of each row in `bytes`, in id order. It is `None` once the row has been taken.
+    rows: Vec<(TaskId, Option<Range<usize>>)>,
+}
+
+impl StoredTasks {
+    /// Reads the tasks in one scan, which is cheaper than separate reads.
+    fn read(state: &StateContext<'_>, mut ids: Vec<TaskId>) -> Result<Self, ReadError> {
+        ids.sort_unstable();
+        ids.dedup();
+        let (mut bytes, mut rows) = (Vec::with_capacity(ids.len() * USUAL_ROW_BYTES), Vec::with_capacity(ids.len()));
+        state.view.scan_each(Cf::Task, &ids, &mut |key, value| {
+            let Ok(id) = TaskId::from_slice(key) else { return };
+            rows.push((id, Some(bytes.len()..bytes.len() + value.len())));
+            bytes.extend_from_slice(value);
+        })?;
+        rows.sort_unstable_by_key(|(id, _)| *id);
+        Ok(Self { bytes, rows })
+    }
+
+    /// Returns a task's row, unless it does not exist or has been returned before.
+    fn take(&mut self, id: TaskId) -> Option<&[u8]> {
+        let at = self.rows.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        Some(&self.bytes[self.rows[at].1.take()?])
+    }
+}
+
+/// The time field of an [`codec::row::EventRow`].
+#[derive(Message)]
+struct EventTime {
+    #[prost(uint64, tag = "2")]
+    wall_us: u64,
+}
+
+/// The position in each index at which the next scan for expired data resumes. Rows before it are either still needed or already
+/// deleted. Skipping them matters, because the store is slow to scan over deleted rows until it has compacted them.
 #[derive(Default)]
 pub struct RetentionCursor {
     by_end: Vec<u8>,
@@ -30,11 +105,11 @@ pub struct RetentionCursor {
 }
 
 impl Machine {
-    /// What the leader should propose to forget now: at most `limit` items in all, the oldest
-    /// first, or `None`. `forgotten` goes from one look to the next, whose findings have been applied in between.
+    /// Returns the `Retention` command that the leader should propose, with at most `limit` items and the oldest first, or `None`
+    /// if there is nothing to delete. Pass the same cursor `forgotten` to each call, and apply each result before the next call.
     ///
     /// # Errors
-    /// If a row cannot be read.
+    /// Fails if a row cannot be read.
     pub fn retention(
         &self,
         rows: &dyn StateRead,
@@ -45,7 +120,8 @@ impl Machine {
         if self.cluster_us() >= forgotten.anew_us {
             *forgotten = RetentionCursor { anew_us: self.cluster_us() + ANEW_US, ..RetentionCursor::default() };
         }
-        let mut left = limit.min(RETENTION_ITEMS_MAX);
+        let limit = limit.min(RETENTION_ITEMS_MAX);
+        let mut left = limit;
         let task_ids = self.tasks_to_forget(rows, limits, left, &mut forgotten.by_end)?;
         left -= task_ids.len();
         let idempotency_keys = self.keys_to_forget(rows, limits, left, &mut forgotten.by_key_age)?;
@@ -56,15 +132,14 @@ impl Machine {
         let gone = self.agents.iter().filter(|(_, a)| is_gone(a.status()) && a.row.changed_wall_us < before);
         let agent_ids: Vec<String> = gone.take(left).map(|(id, _)| id.to_string()).collect();
         left -= agent_ids.len();
-        // Conflicts without a task may become as old as an ended task.
+        // Conflicts without a task are kept for as long as ended tasks.
         let conflicts = self.records_to_forget(rows, index::BY_CONFLICT_AGE, limits.tasks_ms, 0, left)?;
         left -= conflicts.len();
         let surplus = self.meta.audits.saturating_sub(limits.audits_max);
         let audits = self.records_to_forget(rows, index::BY_AUDIT_AGE, limits.audits_ms, surplus, left)?;
         let events_max = u32::try_from(events).unwrap_or(u32::MAX);
         let found = Retention { task_ids, idempotency_keys, events_below_revision, events_max, agent_ids, conflicts, audits };
-        let events_stay = Retention { events_below_revision: 0, events_max: 0, ..found.clone() };
-        Ok((events > 0 || events_stay != Retention::default()).then_some(found))
+        Ok((left < limit || !found.audits.is_empty()).then_some(found))
     }
 
     fn tasks_to_forget(
@@ -76,30 +151,43 @@ impl Machine {
     ) -> Result<Vec<Vec<u8>>, ReadError> {
         let ended = self.ended_tasks();
         let mut surplus = ended.saturating_sub(limits.tasks_max);
-        if self.meta.ended_bytes > limits.tasks_bytes_max && ended > 0 {
-            // By the average: the next round sees what is left.
-            let average = (self.meta.ended_bytes / ended).max(1);
-            surplus = surplus.max((self.meta.ended_bytes - limits.tasks_bytes_max).div_ceil(average));
-        }
+        let mut surplus_bytes = (self.meta.ended_bytes + self.entities.ended_bytes()).saturating_sub(limits.tasks_bytes_max);
+        let mut released = ReleasedBlobs::default();
         let before = self.wall_us().saturating_sub(us(limits.tasks_ms));
         let mut ids = Vec::new();
         let mut seen = 0usize;
-        // One command deletes about as many steps as one task may have.
-        let (mut steps, mut step_bytes) = (0, 0);
+        // Track the number and size of the selected tasks' steps. To bound the work of one command, stop once they reach the
+        // limits that apply to a single task.
+        let (mut steps, mut step_bytes, mut effort) = (0, 0, 0);
         let mut read = Ok(());
         let start = from.clone();
-        rows.scan(Cf::Index, &[index::BY_END], &start, &mut |index_key, _| {
+        let plain = plain_tasks(rows, &start, |taken, ended_at| {
+            taken < left && (ended_at < before || (taken as u64) < surplus || surplus_bytes > 0)
+        })?;
+        index::scan_keys(rows, &[index::BY_END], &start, &mut |index_key| {
             index_key.clone_into(from);
             let Some((ended_at, id)) = index::time_and_rest(index_key) else { return false };
-            let is_full = ids.len() >= left || steps >= STEPS_MAX || step_bytes >= STEP_BYTES_MAX;
-            if (ended_at >= before && surplus == 0) || is_full || seen >= 4 * RETENTION_ITEMS_MAX {
+            let is_full = ids.len() >= left || steps >= STEPS_MAX || step_bytes >= STEP_BYTES_MAX || effort >= EFFORT_PORTION;
+            if (ended_at >= before && surplus == 0 && surplus_bytes == 0) || is_full || seen >= 4 * RETENTION_ITEMS_MAX {
                 return false;
             }
             seen += 1;
             let Ok(task) = TaskId::from_slice(id) else { return true };
+            if let Some(at) = plain.binary_search_by_key(&task, |plain| plain.id).ok().filter(|_| !self.is_needed(task)) {
+                effort += 2 * row_effort(plain[at].row_bytes);
+                surplus_bytes = surplus_bytes.saturating_sub(plain[at].stored_bytes);
+                surplus = surplus.saturating_sub(1);
+                ids.push(id.to_vec());
+                return true;
+            }
             match self.forgettable(rows, task) {
                 Ok(None) => {}
                 Ok(Some(row)) => {
+                    effort += 2 * row_effort(row.encoded_len());
+                    match released.add(self, rows, task, &row) {
+                        Ok(blob_bytes) => surplus_bytes = surplus_bytes.saturating_sub(stored_bytes(&row) as u64 + blob_bytes),
+                        Err(error) => read = Err(error),
+                    }
                     let own = row.steps.unwrap_or_default();
                     (steps, step_bytes) = (steps + own.count, step_bytes + own.bytes);
                     surplus = surplus.saturating_sub(1);
@@ -136,7 +224,7 @@ impl Machine {
         Ok(keys)
     }
 
-    /// Names of records in an index by age: those older than `age_ms`, and the `surplus` oldest.
+    /// Returns the names of the records in an age index that are older than `age_ms` or are among the `surplus` oldest.
     fn records_to_forget(
         &self,
         rows: &dyn StateRead,
@@ -158,19 +246,21 @@ impl Machine {
         Ok(names)
     }
 
-    /// The revision below which events go, and how many rows that is (at most `left`).
+    /// Returns the revision below which events should be deleted, and the number of rows that this covers (at most `left`).
     fn events_to_forget(&self, rows: &dyn StateRead, limits: &Limits, left: usize) -> Result<(u64, usize), ReadError> {
         let before = self.wall_us().saturating_sub(us(limits.events_ms));
         let surplus_below = self.revision().saturating_sub(limits.events_max);
-        let (mut below, mut count) = (0, 0);
+        // Limit the total size too, because the command that deletes the rows holds all of them in memory.
+        let (mut below, mut count, mut bytes) = (0, 0, 0);
         let start = key::event(self.meta.events_first_revision);
         rows.scan(Cf::Event, &[], &start, &mut |event_key, value| {
             let Ok(revision) = <[u8; 8]>::try_from(event_key).map(u64::from_be_bytes) else { return false };
-            let old = codec::row::decode::<EventRow>(value).is_ok_and(|row| row.wall_us < before);
-            if count >= left || !(old || revision < surplus_below) {
+            let old = codec::row::decode::<EventTime>(value).is_ok_and(|row| row.wall_us < before);
+            if count >= left || bytes >= EFFORT_PORTION / 4 || !(old || revision < surplus_below) {
                 return false;
             }
             count += 1;
+            bytes += value.len();
             below = revision + 1;
             true
         })?;
@@ -182,7 +272,7 @@ impl Machine {
         by_status.filter(|(status, _)| status.ended()).map(|(_, count)| count).sum()
     }
 
-    /// Its row, unless [`ApplyContext::forget_task`] would pass over it.
+    /// Returns a task's row if it can be deleted, or `None` if [`ApplyContext::forget_tasks`] would skip it.
     fn forgettable(&self, rows: &dyn StateRead, id: TaskId) -> Result<Option<TaskRow>, ReadError> {
         if self.is_needed(id) {
             return Ok(None);
@@ -192,8 +282,9 @@ impl Machine {
         Ok((!self.is_part_of_result(&|cf, key| rows.get(cf, key), id, &row)?).then_some(row))
     }
 
-    /// A live parent's result is composed of its children's, and theirs of their children's. That of an awaited child is in the
-    /// parent's step, unless it is composed itself: then it stays as long as the step does.
+    /// Returns whether an ended task must be kept because the result of a live ancestor is assembled from it. This is usually not
+    /// the case for a child that its parent awaited as a step, because the child's result is copied into that step. The exception
+    /// is a child that is itself a graph, which is needed for as long as the step exists.
     fn is_part_of_result(&self, get: &GetRow<'_>, id: TaskId, row: &TaskRow) -> Result<bool, ReadError> {
         let (mut id, mut row) = (id, Cow::Borrowed(row));
         for _ in 0..=CALL_DEPTH_MAX + NESTING_MAX {
@@ -213,14 +304,39 @@ impl Machine {
         Ok(false)
     }
 
-    /// A live task depends on it: its result is still an input.
+    /// Returns whether a live task depends on this task and so still needs its result.
     pub(super) fn is_needed(&self, id: TaskId) -> bool {
         self.dependents.range(pairs_of(id)).next().is_some()
     }
 }
 
+/// Returns the plain tasks among the next ended ones, in id order. It reads their rows in one pass, which is much cheaper than
+/// looking each one up. `takes` is given the number of tasks so far and the next task's end time, and decides whether to go on.
+fn plain_tasks(rows: &dyn StateRead, start: &[u8], takes: impl Fn(usize, u64) -> bool) -> Result<Vec<PlainTask>, ReadError> {
+    let mut ids = Vec::new();
+    index::scan_keys(rows, &[index::BY_END], start, &mut |index_key| {
+        let is_taken = index::time_and_rest(index_key).is_some_and(|(ended_at, _)| takes(ids.len(), ended_at));
+        ids.extend(index::plain_id_at_end(index_key).filter(|_| is_taken));
+        is_taken
+    })?;
+    ids.sort_unstable();
+    let mut plain = Vec::with_capacity(ids.len());
+    rows.scan_each(Cf::Task, &ids, &mut |key, value| {
+        if let (Ok(id), Ok(row)) = (TaskId::from_slice(key), codec::row::decode::<Outline>(value))
+            && row.parent_id.is_empty()
+            && row.dialogue.is_none()
+            && row.steps.is_none()
+            && !row.has_blobs
+        {
+            plain.push(PlainTask { id, row_bytes: value.len(), stored_bytes: row.payload_bytes + row.result_bytes });
+        }
+    })?;
+    Ok(plain)
+}
+
 fn task_row(id: TaskId, value: &[u8]) -> Result<TaskRow, ReadError> {
-    decode_row(value).map_err(|e| ReadError::Damaged(format!("the row of task {id} cannot be decoded: {e}")))
+    let mut row = TaskRow::default();
+    decode_task(&mut row, id, value, &[]).map(|()| row)
 }
 
 fn us(ms: u64) -> u64 {
@@ -232,19 +348,15 @@ fn is_gone(status: AgentStatus) -> bool {
 }
 
 impl ApplyContext<'_> {
-    /// Items that may not be forgotten (live, needed, unknown) are passed over.
-    pub(crate) fn retain(&mut self, command: &Retention) -> Step<Outcome> {
-        // Most clusters have none: then no task need be asked for its own.
-        let any_conflict = !self.state.view.scan(Cf::Index, &[index::BY_CONFLICT], &[], 1)?.is_empty();
+    /// Deletes the items in a `Retention` command, skipping any that are live, still needed or unknown.
+    pub(crate) fn retain(&mut self, command: &Retention) -> ApplyResult<Outcome> {
         let ids = command.task_ids.iter().take(RETENTION_ITEMS_MAX).filter_map(|id| TaskId::from_slice(id).ok());
-        let in_order: BTreeSet<TaskId> = ids.clone().collect();
-        self.read_ended(&in_order.into_iter().collect::<Vec<_>>())?;
-        for id in ids {
-            self.forget_task(id, any_conflict)?;
-        }
+        let ended = ids.filter(|id| !self.machine.tasks.contains_key(id)).collect();
+        self.forget_tasks(ended)?;
         self.forget_values()?;
-        for row_key in command.idempotency_keys.iter().take(RETENTION_ITEMS_MAX) {
-            self.forget_key(row_key)?;
+        let mut forgotten_keys = BTreeSet::new();
+        for row_key in command.idempotency_keys.iter().take(RETENTION_ITEMS_MAX).filter(|key| forgotten_keys.insert(*key)) {
+            self.state.forget_key(row_key)?;
         }
         for id in command.agent_ids.iter().take(RETENTION_ITEMS_MAX) {
             self.forget_agent(id);
@@ -255,35 +367,40 @@ impl ApplyContext<'_> {
         for name in command.audits.iter().take(RETENTION_ITEMS_MAX) {
             self.state.forget_audit(name)?;
         }
-        self.forget_events(command)?;
+        self.state.forget_events(command)?;
         Ok(Outcome::accepted(self.state.revision))
     }
 
-    fn forget_task(&mut self, id: TaskId, any_conflict: bool) -> Step {
-        if self.machine.tasks.contains_key(&id) || self.machine.is_needed(id) {
-            return Ok(());
+    /// Deletes those of the ended tasks that exist and are no longer needed. Their events are emitted in the order of `ids`.
+    fn forget_tasks(&mut self, ids: Vec<TaskId>) -> ApplyResult {
+        let (machine, state) = (self.machine, &mut self.state);
+        // Most clusters have no conflict records, so one check here avoids a lookup for each task.
+        let any_conflict = !state.view.scan(Cf::Index, &[index::BY_CONFLICT], &[], 1)?.is_empty();
+        let mut stored = StoredTasks::read(state, ids.clone())?;
+        let mut forgotten = Vec::with_capacity(ids.len());
+        for id in ids {
+            let Some(value) = stored.take(id) else { continue };
+            let mut row = TaskRow::default();
+            decode_task(&mut row, id, value, &UNNEEDED_FIELDS)?;
+            if machine.is_needed(id) || machine.is_part_of_result(&|cf, key| state.view.get(cf, key), id, &row)? {
+                // A task that is kept counts as touched, which affects when the search for deadlocks is scheduled.
+                self.tasks.add_loaded(id, TaskEdit::of_ended(id, value)?);
+                continue;
+            }
+            if any_conflict {
+                state.forget_conflicts_of(id, &row.tenant)?;
+            }
+            state.events.push_task(EventKind::TaskForgotten, id, named_agent(&row), &row);
+            forgotten.push(ForgottenTask::new(id, &row, value, state.kinds.of(&row)));
         }
-        self.find_task(id)?;
-        let Some(edit) = self.tasks.get(&id) else { return Ok(()) };
-        if edit.forgotten || self.machine.is_part_of_result(&|cf, key| self.state.view.get(cf, key), id, &edit.row)? {
-            return Ok(());
-        }
-        let tenant = edit.row.tenant.clone();
-        if any_conflict {
-            self.state.forget_conflicts_of(id, &tenant)?;
-        }
-        self.emit_event(id, EventKind::TaskForgotten)?;
-        if let Some(edit) = self.find_task(id)? {
-            edit.forgotten = true;
-        }
+        self.tasks.forget(forgotten);
         Ok(())
     }
 
-    /// Those of the forgotten tasks.
-    fn forget_values(&mut self) -> Step {
-        let forgotten = self.tasks.iter().filter(|(_, edit)| edit.forgotten);
-        let ids: Vec<TaskId> = forgotten.map(|(id, _)| *id).collect();
-        let mut values = Vec::with_capacity(2 * ids.len());
+    /// Deletes the value rows of all tasks that this command deletes.
+    fn forget_values(&mut self) -> ApplyResult {
+        let ids: Vec<TaskId> = self.tasks.forgotten().iter().map(|task| task.id).collect();
+        let mut values = Vec::new();
         self.state
             .view
             .scan_each(Cf::Value, &ids, &mut |key, value| values.push((key.to_vec(), row_hash(Cf::Value, key, value))))?;
@@ -293,33 +410,32 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    fn forget_key(&mut self, row_key: &[u8]) -> Step {
-        let Some(row) = self.state.view.decode::<codec::row::IdempotencyRow>(Cf::Idempotency, row_key)? else { return Ok(()) };
-        if !self.forgotten_keys.insert(row_key.to_vec()) {
-            return Ok(());
-        }
-        self.state.write(Cf::Index, index::by_key_age(row.created_cluster_us, row_key), None, None);
-        self.state.replace(Cf::Idempotency, row_key.to_vec(), None)?;
-        self.state.counters.idempotency_rows -= 1;
-        Ok(())
-    }
-
     fn forget_agent(&mut self, id: &str) {
         let Some((id, agent)) = self.machine.agents.get_key_value(id) else { return };
-        if is_gone(agent.status()) && self.forgotten_agents.insert(id.clone()) {
+        if is_gone(agent.status()) && self.agents.forget(id) {
             self.state.write(Cf::Agent, id.as_bytes().to_vec(), None, Some(agent.hash));
             self.state.signals.push(crate::Signal::AgentChanged { agent: id.clone() });
         }
     }
+}
 
-    fn forget_events(&mut self, command: &Retention) -> Step {
+impl StateContext<'_> {
+    fn forget_key(&mut self, row_key: &[u8]) -> ApplyResult {
+        let Some(row) = self.view.decode::<codec::row::IdempotencyRow>(Cf::Idempotency, row_key)? else { return Ok(()) };
+        self.write(Cf::Index, index::by_key_age(row.created_cluster_us, row_key), None, None);
+        self.replace(Cf::Idempotency, row_key.to_vec(), None)?;
+        self.counters.idempotency_rows -= 1;
+        Ok(())
+    }
+
+    fn forget_events(&mut self, command: &Retention) -> ApplyResult {
         let first = self.machine.meta().events_first_revision;
-        let below = command.events_below_revision.min(self.state.revision);
+        let below = command.events_below_revision.min(self.revision);
         let most = (command.events_max as usize).min(RETENTION_ITEMS_MAX);
         if below <= first || most == 0 {
             return Ok(());
         }
-        let rows = self.state.view.scan(Cf::Event, &[], &key::event(first), most)?;
+        let rows = self.view.scan(Cf::Event, &[], &key::event(first), most)?;
         let mut reached = below;
         let full = rows.len() == most;
         let mut replaced = 0;
@@ -332,14 +448,14 @@ impl ApplyContext<'_> {
                 reached = revision;
                 break;
             }
-            replaced += self.state.forget_key_history(&value)?;
+            replaced += self.forget_key_history(&value)?;
             if full {
                 reached = revision + 1;
             }
             let old = Some(row_hash(Cf::Event, &event_key, &value));
-            self.state.write(Cf::Event, event_key, None, old);
+            self.write(Cf::Event, event_key, None, old);
         }
-        self.state.counters.events_first_revision = Some(reached);
+        self.counters.events_first_revision = Some(reached);
         Ok(())
     }
 }

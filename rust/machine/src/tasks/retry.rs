@@ -1,24 +1,27 @@
-//! Putting tasks back by hand: into the queue with other terms, or from the dead with all their attempts.
+//! Manual rescheduling and retrying: requeues a live task with new settings, or revives a failed task with fresh attempts.
 
 use codec::command::{Reschedule, Retry};
 use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
-use crate::admission::budget::budget_of;
-use crate::core::apply_context::{ApplyContext, Step, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::EXCLUDED_AGENTS_MAX;
+use crate::steps::rows::count_new_data;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
-use crate::tasks::reopen::is_graph;
+use crate::tasks::reopen::{has_returned, is_graph};
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
 impl ApplyContext<'_> {
-    /// Puts a ready, delayed or held task back into the queue with other exclusions, priority or time.
-    pub(crate) fn reschedule(&mut self, command: &Reschedule) -> Step<Outcome> {
+    /// Requeues a ready, delayed or assigned task with new excluded agents, priority or start time.
+    pub(crate) fn reschedule(&mut self, command: &Reschedule) -> ApplyResult<Outcome> {
         let wall_us = self.state.wall_us;
         let (id, row) = self.named_task(&command.task_id)?;
         let status = status_of(row);
         if !matches!(status, Status::Ready | Status::Delayed | Status::Assigned | Status::Running) {
             return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
+        }
+        if row.cancel_requested {
+            return self.refuse_task(id, Refusal::WrongState, "the task cannot be rescheduled, because it is being cancelled");
         }
         if command.priority.is_some_and(|p| !(-10..=10).contains(&p)) {
             return refuse(Refusal::Invalid, "/priority", "must be from -10 to 10");
@@ -54,15 +57,47 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    /// A parked or failed task gets all its attempts again. A graph that has ended goes on, also if one of its tasks is named.
-    pub(crate) fn retry(&mut self, command: &Retry) -> Step<Outcome> {
-        let (id, row) = self.named_task(&command.task_id)?;
-        let status = status_of(row);
-        let graph = self.ended_graph_of(id)?;
+    /// Retries a parked or failed task with a fresh set of attempts. Retrying an ended graph, or one of its tasks, resumes the
+    /// graph.
+    pub(crate) fn retry(&mut self, command: &Retry) -> ApplyResult<Outcome> {
+        let (id, _) = self.named_task(&command.task_id)?;
+        if command.from_step == 0 {
+            let graph = self.ended_graph_of(id)?;
+            return self.run_again(id, graph, command);
+        }
+        self.check_rewind(id)?;
+        let returned = has_returned(self.task(id)?);
+        let kept = self.rewind(id, command.from_step, returned)?;
+        // Clear the result size, because the task's function will run again. A task with children and a result would be treated
+        // as only waiting for those children.
+        self.task(id)?.result_bytes = 0;
+        let has_ended = status_of(self.task(id)?).ended();
+        let root = self.ended_graph_of(id)?.or(has_ended.then_some(id));
+        Ok(Outcome { step: Some(kept.into()), ..self.run_again(id, root, command)? })
+    }
+
+    /// Rejects a task that cannot be retried from an earlier step.
+    fn check_rewind(&mut self, id: TaskId) -> ApplyResult {
+        let status = status_of(self.task(id)?);
+        let detail = if !status.ended() && status != Status::Parked {
+            format!("the task is {}: cancel it before you retry it from a step, or fork it", status.name())
+        } else if status == Status::Completed && self.machine.is_needed(id) {
+            "the task's result is an input of a task that has not ended: wait for that task, or fork this one".to_owned()
+        } else {
+            return Ok(());
+        };
+        self.refuse_task(id, Refusal::WrongState, detail)
+    }
+
+    /// Makes a parked or ended task live again. `graph` is the outermost ended task that must be restarted with it, if any. That
+    /// can be the task itself or one of its ancestors.
+    fn run_again(&mut self, id: TaskId, graph: Option<TaskId>, command: &Retry) -> ApplyResult<Outcome> {
+        let status = status_of(self.task(id)?);
         if graph.is_none() && !matches!(status, Status::Parked | Status::Failed) {
             return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
         }
-        // A task that has ended is weighed whole when it opens again; a parked one is live, and counts already.
+        // A parked task already counts toward the tenant's limits, so check only the additional bytes of its new data. An ended
+        // task is checked in full when it is reopened.
         let row = self.task(id)?;
         let more_bytes = command.payload.as_ref().map_or(0, |new| (new.len() as u64).saturating_sub(row.payload_bytes));
         if status == Status::Parked && more_bytes > 0 {
@@ -81,7 +116,7 @@ impl ApplyContext<'_> {
         if status == Status::Failed {
             self.reopen(id)?;
         }
-        self.delete_failed_steps(id)?;
+        self.prepare_steps_for_retry(id)?;
         self.reset_attempts(id)?;
         let row = self.task(id)?;
         (row.open_dependencies, row.finished_epoch, row.progress_bp) = (0, 0, 0);
@@ -91,8 +126,8 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    /// Nothing that went wrong before counts against the task.
-    pub(super) fn reset_attempts(&mut self, id: TaskId) -> Step {
+    /// Clears a task's error and its counts of failed and lost attempts, and restarts its total timeout.
+    pub(super) fn reset_attempts(&mut self, id: TaskId) -> ApplyResult {
         let cluster_us = self.state.cluster_us;
         let row = self.task(id)?;
         row.lost_agents.clear();
@@ -101,8 +136,9 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// The topmost graph that has ended without completing, of which the task is a part that did not complete, or all.
-    fn ended_graph_of(&mut self, id: TaskId) -> Step<Option<TaskId>> {
+    /// Returns the outermost graph that must be reopened to retry this task. That is the task itself or an ancestor, and it ended
+    /// without completing. Returns `None` if there is no such graph.
+    fn ended_graph_of(&mut self, id: TaskId) -> ApplyResult<Option<TaskId>> {
         let is_unfinished = |row: &TaskRow| status_of(row).ended() && status_of(row) != Status::Completed;
         let mut row = self.task(id)?.clone();
         if !self.state.knows_steps() || !is_unfinished(&row) {
@@ -119,8 +155,8 @@ impl ApplyContext<'_> {
         Ok(graph)
     }
 
-    /// Other data for the task, and other limits for its budget.
-    fn change_terms(&mut self, id: TaskId, command: &Retry) -> Step {
+    /// Applies the new task data and budget limits of a retry request.
+    fn change_terms(&mut self, id: TaskId, command: &Retry) -> ApplyResult {
         if let Some(payload) = &command.payload {
             let revision = self.state.revision;
             let row = self.task(id)?;
@@ -131,22 +167,29 @@ impl ApplyContext<'_> {
                     "a graph does not run itself: retry the task that is to get the data",
                 );
             }
-            // It stays as it ended if a task above it begins anew.
+            // A task's row is written only if its revision changes, so update the revision here. The rest of the retry may not
+            // touch this task, for example if an ancestor restarts from the beginning and discards it.
             (row.payload_bytes, row.revision) = (payload.len() as u64, revision);
-            self.state.replace(Cf::Value, key::value(id, ValueKind::Payload, 0), Some(payload.clone()))?;
+            let (row, state) = self.task_and_state(id)?;
+            if state.knows_journal() && state.payload_of(id, row)?.as_ref() != Some(payload) {
+                count_new_data(row);
+            }
+            let is_small = state.is_small_value(payload);
+            row.payload = if is_small { payload.clone() } else { Vec::new() };
+            state.replace(Cf::Value, key::value(id, ValueKind::Payload, 0), (!is_small).then(|| payload.clone()))?;
         }
         if command.limits.is_empty() {
             return Ok(());
         }
         let (row, state) = self.task_and_state(id)?;
-        if budget_of(row).is_empty() {
+        let Some(budget) = state.budget_to_change(row, &command.limits)? else {
             return refuse(Refusal::Invalid, "/budget", "the task has no budget");
-        }
-        state.change_limits(&row.tenant, budget_of(row), "/budget", &command.limits, |_, limit| limit).map(drop)
+        };
+        state.change_limits(&row.tenant, &budget, "/budget", &command.limits, |_, limit| limit).map(drop)
     }
 
-    /// The parent of a task that opens again, if it has one, waits for it as before.
-    fn rejoin_parent(&mut self, id: TaskId) -> Step {
+    /// Makes the parent of a reopened task wait for it again. Rejects the retry if the parent can no longer do so.
+    fn rejoin_parent(&mut self, id: TaskId) -> ApplyResult {
         let row: TaskRow = self.task(id)?.clone();
         let Some(parent) = parent_of(&row) else { return Ok(()) };
         if row.call.is_some() {
@@ -159,7 +202,7 @@ impl ApplyContext<'_> {
         if !self.machine.tasks.contains_key(&parent) {
             return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} has ended"));
         }
-        if self.state.knows_steps() && status_of(self.task(parent)?) == Status::Cancelling {
+        if self.state.knows_steps() && self.task(parent)?.is_being_cancelled() {
             return self.refuse_task(id, Refusal::WrongState, format!("its parent {parent} is being cancelled"));
         }
         let revision = self.state.revision;
@@ -172,8 +215,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// What must hold before a failed task may be live again.
-    fn reopen(&mut self, id: TaskId) -> Step {
+    /// Checks that a failed task may become live again, and makes its parent wait for it again.
+    fn reopen(&mut self, id: TaskId) -> ApplyResult {
         let row: TaskRow = self.task(id)?.clone();
         self.check_room(&row.tenant, 1, row.payload_bytes)?;
         if row.join.is_some() {
@@ -189,9 +232,8 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// The first dependency that keeps the task from running. One that retention has forgotten no
-    /// longer does.
-    fn weigh_stored_dependencies(&mut self, row: &TaskRow) -> Step<Option<(TaskId, Status)>> {
+    /// Returns the first dependency that prevents the task from running, ignoring those that retention has deleted.
+    fn weigh_stored_dependencies(&mut self, row: &TaskRow) -> ApplyResult<Option<(TaskId, Status)>> {
         for dependency in dependencies_of(row) {
             let Some(edit) = self.find_task(dependency)? else { continue };
             let status = status_of(&edit.row);

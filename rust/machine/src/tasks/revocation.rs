@@ -1,18 +1,19 @@
-//! What the policy takes back from agents that run it: preempted, rebalanced or drained attempts.
+//! Revokes attempts at the scheduler's request, for preemption, rebalancing or draining.
 //!
-//! Whether it pays is the policy's judgement. What always holds, whoever leads: the item names the attempt that holds the
-//! task, and no task is taken back twice within a minute. The checkpoint stays, and nothing counts as a failure.
+//! The scheduler decides whether a revocation is worthwhile. Regardless of the leader, the state machine ensures that the request
+//! names the task's current attempt and that no task is revoked twice within a minute. The checkpoint is kept, and no failure is
+//! counted.
 
 use codec::command::{Revocation, Revoke, RevokeReason};
 use codec::row::Status;
 use codec::{Outcome, TaskId};
 
-use crate::core::apply_context::{ApplyContext, Step};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::MOVE_PAUSE_US;
 use crate::tasks::task::status_of;
 
 impl ApplyContext<'_> {
-    pub(crate) fn revoke_attempts(&mut self, command: &Revoke) -> Step<Outcome> {
+    pub(crate) fn revoke_attempts(&mut self, command: &Revoke) -> ApplyResult<Outcome> {
         let mut stale = 0;
         for item in &command.items {
             stale += usize::from(!self.revoke_item(item)?);
@@ -21,7 +22,7 @@ impl ApplyContext<'_> {
         Ok(Outcome { detail, ..Outcome::accepted(self.state.revision) })
     }
 
-    fn revoke_item(&mut self, item: &Revocation) -> Step<bool> {
+    fn revoke_item(&mut self, item: &Revocation) -> ApplyResult<bool> {
         let Ok(id) = TaskId::from_slice(&item.task_id) else { return Ok(false) };
         let Ok(reason) = RevokeReason::try_from(item.reason) else { return Ok(false) };
         if !self.machine.tasks.contains_key(&id) {
@@ -29,7 +30,7 @@ impl ApplyContext<'_> {
         }
         let cluster_us = self.state.cluster_us;
         let row = self.task(id)?;
-        // What the attempt has added would go with it: that is never worth a better place.
+        // Never move a task that has added children, because revoking its attempt would cancel them.
         let held = matches!(status_of(row), Status::Assigned | Status::Running) && row.join.is_none();
         let rested = row.moved_cluster_us == 0 || cluster_us >= row.moved_cluster_us + MOVE_PAUSE_US;
         if !held || !rested || row.epoch != item.epoch || row.assigned_agent_id != item.agent_id {

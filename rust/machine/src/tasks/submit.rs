@@ -1,28 +1,29 @@
-//! Submit: one task or a DAG, taken whole or not at all.
+//! Submits a single task or a graph of tasks. A submission is accepted or rejected as a whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::command::{Amount, JoinPolicy, Requirements, Sharing, Submit, TaskSpec};
-use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, index, key};
-use codec::{Outcome, Refusal, TaskId};
+use codec::row::{Cf, EventKind, Status, TaskRow, index};
+use codec::{Message, Outcome, Refusal, TaskId};
 
-use crate::admission::budget::inherit_budget;
+use crate::admission::budget::Funding;
 use crate::admission::claims;
-use crate::core::apply_context::{ApplyContext, Step, TaskEdit, refuse};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits;
 use crate::tasks::dag::Verdict;
-use crate::tasks::task::{parent_of, status_of};
+use crate::tasks::task::{label_bytes, parent_of, status_of};
 
-/// From this behaviour of apply on, a task waits only for tasks of its own tenant: it gets their results.
+/// First machine version in which a task can depend only on tasks of its own tenant, since it receives their results.
 const OWN_DEPENDENCIES_VERSION: u32 = 2;
 
-/// What tasks that enter together are to each other.
+/// How the tasks in one request are related to each other.
 #[derive(Clone, Copy)]
 pub(crate) enum Shape {
     Single,
-    /// The first is the parent of all others.
+    /// The first task is the parent of all the others.
     Dag,
-    /// Children of a task that is live already.
+    /// The tasks are new children of a task that is already live.
     Added {
         parent: TaskId,
     },
@@ -33,7 +34,7 @@ impl Shape {
         if command.tasks.first().is_some_and(|t| t.join.is_some()) { Self::Dag } else { Self::Single }
     }
 
-    /// Where a task stands in the request's body, as a JSON pointer: a DAG's `tasks` begin after its parent.
+    /// Returns the JSON pointer of a task within the request body. In a graph, the `tasks` array does not include the parent.
     pub(crate) fn pointer(self, position: usize) -> String {
         match (self, position) {
             (Self::Added { .. }, _) => format!("/tasks/{position}"),
@@ -44,7 +45,7 @@ impl Shape {
 }
 
 impl ApplyContext<'_> {
-    pub(crate) fn submit(&mut self, command: &Submit) -> Step<Outcome> {
+    pub(crate) fn submit(&mut self, command: &Submit) -> ApplyResult<Outcome> {
         if command.tenant.len() > limits::NAME_BYTES_MAX {
             return refuse(Refusal::Invalid, "/tenant", format!("at most {} bytes", limits::NAME_BYTES_MAX));
         }
@@ -52,7 +53,7 @@ impl ApplyContext<'_> {
         if let Some(outcome) = self.state.replay_of_key(&command.tenant, &command.idempotency_key, &command.body_hash)? {
             return Ok(outcome);
         }
-        let ids = check_shape(command)?;
+        let ids = check_shape(command, self.state.allows_empty_graphs())?;
         if let Some(outcome) = self.replay_of_id(command, ids[0])? {
             return Ok(outcome);
         }
@@ -68,18 +69,20 @@ impl ApplyContext<'_> {
             }
         }
         self.check_dependencies(Shape::of(command), &command.tasks, &ids, &command.tenant)?;
-        let budget = first.sharing.as_ref().map_or("", |sharing| &sharing.budget);
-        self.state.check_budgets(Shape::of(command), &command.tasks, &command.tenant, budget)?;
+        let budget = first.sharing.as_ref().map(|sharing| sharing.budget.clone()).unwrap_or_default();
+        let mut funding = Funding { budget, ..Funding::default() };
+        self.state.check_budgets(Shape::of(command), &command.tasks, &command.tenant, &funding)?;
         self.state.check_quotas(Shape::of(command), &command.tasks, &command.tenant)?;
         for (position, (spec, id)) in command.tasks.iter().zip(&ids).enumerate() {
-            let mut row = TaskRow {
-                submit_position: u32::try_from(position).unwrap_or(u32::MAX),
-                body_hash: if position == 0 { command.body_hash.clone() } else { Vec::new() },
-                tenant: command.tenant.clone(),
-                ..row_of(spec)
-            };
-            inherit_budget(&mut row, budget);
-            self.insert(*id, row, &spec.payload);
+            let mut row = row_of(spec);
+            row.submit_position = u32::try_from(position).unwrap_or(u32::MAX);
+            row.body_hash = if position == 0 { command.body_hash.clone() } else { Vec::new() };
+            row.tenant = command.tenant.clone();
+            funding.pass_to(&mut row);
+            self.insert(*id, row, &spec.payload)?;
+            if position == 0 && spec.join.is_some() {
+                funding = Funding::of(self.task(*id)?);
+            }
         }
         if let Some(parent) = self.tasks.get_mut(&ids[0]).filter(|_| first.join.is_some()) {
             parent.row.children = u32::try_from(ids.len() - 1).unwrap_or(u32::MAX);
@@ -89,6 +92,9 @@ impl ApplyContext<'_> {
         }
         for (position, (spec, id)) in command.tasks.iter().zip(&ids).enumerate() {
             self.check_window(*id, spec, &Shape::of(command).pointer(position))?;
+        }
+        if first.join.is_some() && ids.len() == 1 {
+            self.decide_join(ids[0], "")?;
         }
         self.cascade()?;
         let status = self.task(ids[0])?.status;
@@ -102,8 +108,8 @@ impl ApplyContext<'_> {
         Ok(outcome)
     }
 
-    /// Refuses a dependency that is unknown to the tenant or closes a circle.
-    pub(super) fn check_dependencies(&mut self, shape: Shape, specs: &[TaskSpec], ids: &[TaskId], tenant: &str) -> Step {
+    /// Rejects dependencies that do not exist in the tenant or that form a cycle.
+    pub(super) fn check_dependencies(&mut self, shape: Shape, specs: &[TaskSpec], ids: &[TaskId], tenant: &str) -> ApplyResult {
         if specs.iter().all(|spec| spec.dependencies.is_empty()) {
             return Ok(());
         }
@@ -132,7 +138,8 @@ impl ApplyContext<'_> {
                 let found = self.find_task(id)?.filter(|edit| any_tenant || edit.row.tenant == tenant);
                 match found {
                     None => return refuse(Refusal::UnknownDependency, field(), format!("no task {id}")),
-                    // A live task may wait for the parent itself.
+                    // A newly added child may depend only on its siblings and on tasks that have ended. Any other task could
+                    // itself be waiting for the child's parent, which would be a deadlock.
                     Some(edit) if added && !status_of(&edit.row).ended() && parent_of(&edit.row) != parent => {
                         let detail = format!("{id} has not ended and is no child of the same task: both might wait for ever");
                         return refuse(Refusal::Cycle, field(), detail);
@@ -141,7 +148,8 @@ impl ApplyContext<'_> {
                 }
             }
         }
-        // Kahn: what is never free is on a cycle or behind one.
+        // Detect dependency cycles with a topological sort (Kahn's algorithm). Any task that is left over is in a cycle or
+        // depends on one.
         let mut free: Vec<usize> = (0..open.len()).filter(|at| open[*at] == 0).collect();
         let mut seen = 0;
         while let Some(at) = free.pop() {
@@ -161,30 +169,26 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// A new task; [`ApplyContext::place`] then gives it its first state.
-    pub(crate) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) {
-        let mut row = TaskRow {
-            created_wall_us: self.state.wall_us,
-            created_cluster_us: self.state.cluster_us,
-            ready_cluster_us: self.state.cluster_us,
-            revision: self.state.revision,
-            submit_revision: self.state.revision,
-            ..row
-        };
+    /// Adds a new task. The caller must then call [`ApplyContext::place`] to give it its initial status.
+    pub(crate) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) -> ApplyResult {
+        let row = self.tasks.create(id, row);
+        row.created_wall_us = self.state.wall_us;
+        (row.created_cluster_us, row.ready_cluster_us) = (self.state.cluster_us, self.state.cluster_us);
+        (row.revision, row.submit_revision) = (self.state.revision, self.state.revision);
+        self.state.create_cost_limit(id, row)?;
         if codec::blob::may_refer(payload) && self.state.knows_steps() {
-            // An agent that knows no blobs would take the reference for the data.
-            crate::steps::rows::require_steps_label(&mut row);
+            // An agent without blob support would mistake the blob reference for the task's data.
+            crate::steps::rows::require_label(row, codec::row::STEPS_LABEL);
         }
-        self.graph.new_links.extend(crate::tasks::task::dependencies_of(&row).map(|dependency| (dependency, id)));
-        self.graph.new_children.extend(parent_of(&row).map(|parent| (parent, id)));
-        self.tasks.insert(id, Box::new(TaskEdit { before: None, row, forgotten: false }));
-        if !payload.is_empty() {
-            self.state.write(Cf::Value, key::value(id, ValueKind::Payload, 0), Some(payload.to_vec()), None);
-        }
+        self.graph.link(id, row);
+        self.state.add_payload(id, row, payload);
+        self.effort.add_row(row.encoded_len());
+        Ok(())
     }
 
-    /// The first state of a new task. Dependencies that have ended already decide at once.
-    pub(crate) fn place(&mut self, id: TaskId) -> Step {
+    /// Gives a new task its initial status. If one of its dependencies has already ended without completing, the task may fail or
+    /// be skipped immediately.
+    pub(crate) fn place(&mut self, id: TaskId) -> ApplyResult {
         let wall_us = self.state.wall_us;
         let (open, decided) = self.weigh_dependencies(id)?;
         let row = self.task(id)?;
@@ -208,8 +212,9 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// The same id again: the first submit's answer if the body is the same.
-    fn replay_of_id(&mut self, command: &Submit, id: TaskId) -> Step<Option<Outcome>> {
+    /// Handles a submission whose task id already exists. Returns the original outcome if the body is the same, and rejects it
+    /// otherwise.
+    fn replay_of_id(&mut self, command: &Submit, id: TaskId) -> ApplyResult<Option<Outcome>> {
         let Some(edit) = self.find_task(id)? else { return Ok(None) };
         let row = &edit.row;
         let same = row.tenant == command.tenant && row.submit_position == 0 && row.body_hash == command.body_hash;
@@ -224,14 +229,14 @@ impl ApplyContext<'_> {
         let stored = self.state.view.scan(Cf::Index, &prefix, &prefix, children.max(1))?;
         let mut found: Vec<TaskId> = stored.iter().filter_map(|(index_key, _)| index::plain_id_at_end(index_key)).collect();
         if found.is_empty() {
-            // The same transaction submitted it: it is in no index yet.
+            // The task was submitted earlier in the same transaction, so its children are not in the index yet.
             let own = self.tasks.iter().filter(|(_, edit)| parent_of(&edit.row) == Some(id));
             let mut own: Vec<(u32, TaskId)> = own.map(|(child, edit)| (edit.row.submit_position, *child)).collect();
             own.sort_unstable();
             found = own.into_iter().map(|(_, child)| child).collect();
         }
         for child in found {
-            // Children that were added later are no part of the submit.
+            // Children that were added later were not part of the original submission.
             if let Some(edit) = self.find_task(child)?.filter(|edit| edit.row.submit_revision == revision) {
                 outcome.task_ids.push(child.to_vec());
                 outcome.names.push(edit.row.name.clone());
@@ -240,19 +245,19 @@ impl ApplyContext<'_> {
         Ok(Some(outcome))
     }
 
-    /// Refuses tasks that would go beyond what the cluster or the tenant may have alive.
-    pub(crate) fn check_room(&self, tenant: &str, tasks: u64, bytes: u64) -> Step {
-        // The command may have submitted some already, or opened them again.
+    /// Rejects new tasks that would exceed the cluster's or the tenant's limits on live tasks.
+    pub(crate) fn check_room(&self, tenant: &str, tasks: u64, bytes: u64) -> ApplyResult {
+        // Include the tasks that this command has already submitted or reopened.
         let is_reopened = |id: &TaskId, row: &TaskRow| !row.status().ended() && !self.machine.tasks.contains_key(id);
-        let own = self.tasks.iter().filter(|(id, edit)| edit.before.is_none() || is_reopened(id, &edit.row));
+        let own = self.tasks.iter().filter(|(id, edit)| edit.is_new() || is_reopened(id, &edit.row));
         let own: Vec<&TaskRow> = own.map(|(_, edit)| &edit.row).collect();
-        let most = self.machine.documents.settings().limits.live_tasks.min(limits::LIVE_TASKS_MAX as u64);
-        if (self.machine.tasks.len() + own.len()) as u64 + tasks > most {
-            return refuse(Refusal::LimitExceeded, "", format!("at most {most} tasks may be live"));
-        }
         let allowed = self.machine.documents.tenant(tenant);
         let mut used = self.machine.usage.get(tenant).copied().unwrap_or_default();
         own.iter().filter(|row| row.tenant == tenant).for_each(|row| used.add(row.payload_bytes));
+        let added = own.len() as u64 + tasks;
+        if added > 0 || !self.state.knows_shares() {
+            self.state.check_share(Stock::LiveTasks, tenant, used.tasks + tasks, self.machine.tasks.len() as u64 + added)?;
+        }
         if let Some(most) = allowed.max_live.filter(|most| used.tasks + tasks > *most) {
             let detail = format!("the tenant has {} live tasks and may have {most}", used.tasks);
             return refuse(Refusal::TenantLimit, "/tenant", detail);
@@ -263,10 +268,21 @@ impl ApplyContext<'_> {
         }
         Ok(())
     }
+
+    /// Rejects a command if the tasks that it created or retried would take the total size of their tenant's labels over its
+    /// limit.
+    pub(crate) fn check_label_share(&self) -> ApplyResult {
+        let added = self.tasks.iter().map(|(_, edit)| edit).filter(|edit| edit.is_new() || edit.was_ended());
+        let mut labelled = added.map(|edit| &edit.row).filter(|row| !row.labels.is_empty() && !status_of(row).ended()).peekable();
+        let Some(tenant) = labelled.peek().copied().map(|row| &row.tenant) else { return Ok(()) };
+        let used = self.machine.usage.get(tenant).map_or(0, |used| used.label_bytes);
+        let own = used + labelled.map(|row| label_bytes(&row.labels)).sum::<u64>();
+        self.state.check_share(Stock::LabelBytes, tenant, own, own)
+    }
 }
 
-/// Checks what needs no state, and gives the ids in order.
-fn check_shape(command: &Submit) -> Step<Vec<TaskId>> {
+/// Performs the checks on a submission that need no state, and returns the task ids in order.
+fn check_shape(command: &Submit, may_be_empty: bool) -> ApplyResult<Vec<TaskId>> {
     let invalid =
         |position, field: &str, detail: String| refuse(Refusal::Invalid, Shape::of(command).pointer(position) + field, detail);
     if command.tasks.len() > limits::SUBMIT_TASKS_MAX {
@@ -279,7 +295,7 @@ fn check_shape(command: &Submit) -> Step<Vec<TaskId>> {
     if let Some(join) = &first.join {
         let children = command.tasks.len() - 1;
         let quorum = join.policy == JoinPolicy::Quorum as i32;
-        if children == 0 {
+        if children == 0 && !(may_be_empty && join.policy == JoinPolicy::All as i32) {
             return invalid(0, "/tasks", "a DAG has at least one task".into());
         }
         if JoinPolicy::try_from(join.policy).is_err() || (quorum && !(1..=children).contains(&(join.count as usize))) {
@@ -308,13 +324,13 @@ fn check_shape(command: &Submit) -> Step<Vec<TaskId>> {
     Ok(ids)
 }
 
-/// Whether a task with this is admitted by itself, before it has an agent.
+/// Returns whether these settings make a task hold claims, budget or quota before it is assigned to an agent.
 fn takes_something(sharing: &Sharing) -> bool {
     let Sharing { reads, writes, budget, quotas, .. } = sharing;
     !(reads.is_empty() && writes.is_empty() && budget.is_empty() && quotas.is_empty())
 }
 
-/// The id of a task whose own fields are in order; else the field that is not, and why.
+/// Validates the fields of a task spec. Returns the task's id, or the invalid field and an error message.
 pub(super) fn check_spec(spec: &TaskSpec) -> Result<TaskId, (&'static str, String)> {
     let Ok(id) = TaskId::from_slice(&spec.id) else { return Err(("/id", "a task id has 16 bytes".into())) };
     if spec.task_type.is_empty() || spec.task_type.len() > limits::NAME_BYTES_MAX {
@@ -351,8 +367,8 @@ pub(super) fn check_spec(spec: &TaskSpec) -> Result<TaskId, (&'static str, Strin
     }
 }
 
-/// The stored part of a spec, made regular: dependencies once each, `slots` among the resources,
-/// resources sorted by name, durations bounded.
+/// Builds a task's row from its spec. Removes duplicate dependencies, adds the `slots` resource, sorts resources by name and caps
+/// durations.
 pub(crate) fn row_of(spec: &TaskSpec) -> TaskRow {
     let mut seen = BTreeSet::new();
     let dependencies = spec.dependencies.iter().filter(|id| seen.insert(id.as_slice())).cloned().collect();
@@ -389,6 +405,7 @@ pub(crate) fn row_of(spec: &TaskSpec) -> TaskRow {
         produces: spec.produces.clone(),
         expected_ms: ms(spec.expected_ms),
         plans: spec.plans,
+        releases_while_waiting: spec.releases_while_waiting,
         sharing: spec.sharing.clone(),
         status: Status::Ready as i32,
         ..TaskRow::default()
@@ -400,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_is_regular_whatever_the_spec_says() {
+    fn row_of_normalizes_the_spec() {
         let dependency = vec![1; 16];
         let spec =
             TaskSpec { dependencies: vec![dependency.clone(), dependency.clone()], run_ms: u64::MAX, ..TaskSpec::default() };

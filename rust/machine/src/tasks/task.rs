@@ -1,21 +1,24 @@
-//! A live task in memory: its encoded row and the few fields that timers and the policy look at.
+//! The in-memory form of a live task: its encoded row, plus the few fields that timers and the scheduler need.
 //!
-//! The row stays encoded, which is what keeps a task near half a KiB; a command decodes the rows
-//! it touches, and that copy is at the same time the working copy that a refusal throws away.
+//! Keeping the row encoded holds a task to about half a KiB. A command decodes the rows that it touches, and the decoded row
+//! doubles as the working copy that is discarded if the command is rejected.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use codec::command::{Amount, DependencyFailure, Requirements, RetryPolicy};
-use codec::row::{self, Status, TaskRow};
+use codec::command::{Amount, DependencyFailure, Label, Requirements, RetryPolicy};
+use codec::row::{self, ReadError, Status, TaskRow};
 use codec::{DecodeError, TaskId};
 
 use crate::admission::claims::{self, Claimant};
+use crate::admission::hold_index::Tenure;
 use crate::admission::queue::{self, QueuePosition};
+use crate::agents::signals;
+use crate::core::decoded::Ticket;
 use crate::core::timers::Timers;
 use crate::tasks::direct;
 
-/// A task that has not ended.
+/// The in-memory state of a task that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LiveTask {
     value: Box<[u8]>,
@@ -25,16 +28,22 @@ pub struct LiveTask {
     priority: i32,
     agent: Option<Arc<str>>,
     timers: Timers,
-    /// See [`direct::waits_since`].
+    /// The cluster time at which the task started waiting for an agent. See [`direct::waits_since`].
     waits_since: Option<NonZeroU64>,
-    /// What it waits for besides an agent, and when its turn is.
+    /// The key of the shared resource that the task is waiting for, and the task's queue position. `None` if no resource blocks
+    /// the task.
     waits: Option<Box<(Vec<u8>, QueuePosition)>>,
-    /// What it reads and writes, from when it has or wants it on.
+    /// The task's entries in the index of waiting tasks, one for each signal that it is waiting for.
+    signal_waits: Box<[(Vec<u8>, QueuePosition)]>,
+    /// The resource claims that the task holds or is waiting for.
     claims: Option<Box<Claimant>>,
+    tenure: Option<Box<Tenure>>,
+    asks_person: bool,
+    pub(crate) cached: Ticket,
 }
 
 impl LiveTask {
-    /// `hash` is that of the row with this value.
+    /// Builds the in-memory form of a task. `value` is the encoded `row`, and `hash` is its row hash.
     pub(crate) fn new(id: TaskId, row: &TaskRow, value: Box<[u8]>, hash: u128, agent: Option<Arc<str>>) -> Self {
         Self {
             value,
@@ -46,16 +55,28 @@ impl LiveTask {
             timers: Timers::of(row),
             waits_since: direct::waits_since(row).and_then(NonZeroU64::new),
             waits: queue::place_of(id, row).map(Box::new),
+            signal_waits: signals::places_of(id, row),
             claims: claims::standing(id, row).map(Box::new),
+            tenure: Tenure::of(row),
+            cached: Ticket::default(),
+            asks_person: row.dialogue.as_ref().is_some_and(|dialogue| {
+                dialogue.question.iter().any(|question| question.signal.is_empty())
+                    || dialogue.open.iter().any(|open| open.signal.is_empty())
+            }),
         }
     }
 
-    /// The row, decoded: everything that is known of the task but its values.
-    pub fn row(&self) -> TaskRow {
-        row::decode(&self.value).expect("this crate encoded the row")
+    /// Returns whether the task has an open question for a person. Waits for signals do not count.
+    pub fn asks_person(&self) -> bool {
+        self.asks_person
     }
 
-    /// The row's value as it is stored.
+    /// Decodes the task's row, which holds everything except large values.
+    pub fn row(&self) -> TaskRow {
+        row::decode(&self.value).expect("a live task's row was encoded by this crate, so it must decode")
+    }
+
+    /// Returns the task's row in its encoded, stored form.
     pub fn value(&self) -> &[u8] {
         &self.value
     }
@@ -68,22 +89,22 @@ impl LiveTask {
         self.epoch
     }
 
-    /// −10..=10, higher first.
+    /// Returns the task's priority, from -10 to 10. Higher priorities run first.
     pub fn priority(&self) -> i32 {
         self.priority
     }
 
-    /// Who holds it; `None` unless assigned, running or cancelling.
+    /// Returns the agent that holds the task, or `None` unless the task is assigned, running or cancelling.
     pub fn agent(&self) -> Option<&Arc<str>> {
         self.agent.as_ref()
     }
 
-    /// Something that it shares with others keeps it from being assigned.
+    /// Returns true if the task is ready but cannot be assigned because it is waiting for a shared resource.
     pub fn is_held_back(&self) -> bool {
         self.status == Status::Ready && self.waits.is_some()
     }
 
-    /// Since when it has waited for an agent alone, in cluster time.
+    /// Returns the cluster time since which the task has been waiting only for an agent.
     pub(crate) fn waits_since(&self) -> Option<u64> {
         self.waits_since.map(NonZeroU64::get)
     }
@@ -92,8 +113,16 @@ impl LiveTask {
         self.waits.as_deref()
     }
 
+    pub(crate) fn signal_waits(&self) -> &[(Vec<u8>, QueuePosition)] {
+        &self.signal_waits
+    }
+
     pub(crate) fn claims(&self) -> Option<&Claimant> {
         self.claims.as_deref()
+    }
+
+    pub(crate) fn tenure(&self) -> Option<&Tenure> {
+        self.tenure.as_deref()
     }
 
     pub(crate) fn hash(&self) -> u128 {
@@ -109,19 +138,34 @@ pub(crate) fn decode_row(value: &[u8]) -> Result<TaskRow, DecodeError> {
     row::decode(value)
 }
 
-/// The row's status. A number that this release does not know cannot be in a row it wrote.
-pub(crate) fn status_of(row: &TaskRow) -> Status {
-    Status::try_from(row.status).expect("rows hold known statuses")
+/// Decodes the stored row of the task `id` into an empty row, without the fields whose tags are in `skipped`.
+pub(crate) fn decode_task(row: &mut TaskRow, id: TaskId, value: &[u8], skipped: &[u32]) -> Result<(), ReadError> {
+    row::decode_into(row, value, skipped)
+        .map_err(|e| ReadError::Damaged(format!("the stored row of task {id} cannot be decoded: {e}")))
 }
 
-/// The agent that holds the task or has fetched it ahead, "" for none.
+/// Returns a task's status. Panics on an unknown status, which cannot occur in a row that this release has loaded or written.
+#[inline]
+pub(crate) fn status_of(row: &TaskRow) -> Status {
+    *Status::ALL.get(row.status as usize).expect("a task's row must have a status that this release knows")
+}
+
+/// Returns the agent that holds or has prefetched the task, or an empty string if there is none.
 pub(crate) fn agent_of(row: &TaskRow) -> &str {
     if status_of(row).held() { &row.assigned_agent_id } else { &row.ahead_agent_id }
 }
 
-/// Bytes of its data, result and steps: what retention counts of a task that has ended.
+/// Returns the total size of a task's data, result, steps and queued signals. Once the task has ended, this counts toward the
+/// size limit on retained tasks.
 pub(crate) fn stored_bytes(row: &TaskRow) -> i64 {
-    i64::try_from(row.payload_bytes + row.result_bytes + row.steps.as_ref().map_or(0, |steps| steps.bytes)).unwrap_or(i64::MAX)
+    let step_bytes = row.steps.as_ref().map_or(0, |steps| steps.bytes);
+    let queued_bytes = row.dialogue.as_ref().map_or(0, |dialogue| dialogue.queued_bytes);
+    i64::try_from(row.payload_bytes + row.result_bytes + step_bytes + queued_bytes).unwrap_or(i64::MAX)
+}
+
+/// Returns the approximate size of the labels when encoded as a JSON object.
+pub(crate) fn label_bytes(labels: &[Label]) -> u64 {
+    labels.iter().map(|label| (label.key.len() + label.value.len() + 6) as u64).sum()
 }
 
 pub(crate) fn parent_of(row: &TaskRow) -> Option<TaskId> {
@@ -136,12 +180,12 @@ pub(super) fn dependency_failure_of(row: &TaskRow) -> DependencyFailure {
     DependencyFailure::try_from(row.on_dependency_failure).unwrap_or(DependencyFailure::Fail)
 }
 
-/// Resources that an attempt takes, sorted by name; `slots` is always among them (see submit).
+/// Returns the resources that an attempt uses, sorted by name. `slots` is always included, because submission adds it.
 pub(crate) fn needs_of(row: &TaskRow) -> &[Amount] {
     row.requirements.as_ref().map_or(&[], |r: &Requirements| r.resources.as_slice())
 }
 
-/// Milliseconds to wait before the attempt after `failures` failures, without jitter.
+/// Returns the backoff in milliseconds, without jitter, after the given number of failures.
 pub(crate) fn backoff_ms(policy: &RetryPolicy, failures: u32) -> u64 {
     let cap = policy.max_backoff_ms.min(crate::core::limits::BACKOFF_MS_MAX);
     let mut delay = policy.backoff_ms;
@@ -154,9 +198,14 @@ pub(crate) fn backoff_ms(policy: &RetryPolicy, failures: u32) -> u64 {
     delay.min(cap)
 }
 
-/// The policy of a task that names none: three attempts, 0.2 s doubling up to a minute.
+/// Returns the default retry policy: three attempts, with a backoff that starts at 0.2 s and doubles up to one minute.
 pub(crate) fn default_retry() -> RetryPolicy {
     RetryPolicy { max_attempts: 3, backoff_ms: 200, factor_milli: 2_000, max_backoff_ms: 60_000, non_retryable: Vec::new() }
+}
+
+/// Returns the number of failed attempts after which the task fails permanently.
+pub fn max_attempts_of(row: &TaskRow) -> u32 {
+    row.retry.as_ref().map_or(default_retry().max_attempts, |retry| retry.max_attempts)
 }
 
 #[cfg(test)]

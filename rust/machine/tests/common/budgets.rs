@@ -1,4 +1,4 @@
-//! Budgets and quotas in tests: how their commands are written down, and what must hold of them after every entry.
+//! Test helpers that build commands for budgets and quotas, and check their invariants after every log entry.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::Cluster;
 
 pub const TENANT: &str = "default";
 
-/// `tokens:5,calls:1`
+/// Parses a list of amounts such as `tokens:5,calls:1`.
 pub fn amounts(text: &str) -> Vec<Amount> {
     let pairs = text.split(',').filter_map(|pair| pair.split_once(':'));
     pairs.map(|(name, amount)| Amount { name: name.into(), amount: amount.parse().expect("an amount") }).collect()
@@ -24,7 +24,7 @@ pub fn budget(id: &str, limits: &str, parent: &str) -> PutBudget {
     PutBudget { tenant, id, limits: amounts(limits), parent, ..PutBudget::default() }
 }
 
-/// Those that random histories begin with.
+/// Returns the commands that create the budgets and quotas at the start of a random history.
 pub fn first() -> Vec<Body> {
     let quota = |id: &str| {
         Body::PutQuota(PutQuota {
@@ -38,14 +38,14 @@ pub fn first() -> Vec<Body> {
     vec![put_budget("whole", "tokens:30", ""), put_budget("part", "tokens:15", "whole"), quota("q0"), quota("q1")]
 }
 
-/// What the task spends from: `Sharing` with a budget and quotas, or none of it.
+/// Returns a `Sharing` with the given budget and quotas, or `None` if both are empty.
 pub fn sharing(budget: &str, quotas: &[&str]) -> Option<Sharing> {
     let quotas = quotas.iter().map(|quota| (*quota).to_owned()).collect();
     let sharing = Sharing { budget: budget.into(), quotas, ..Sharing::default() };
     (sharing != Sharing::default()).then_some(sharing)
 }
 
-/// All rows of a kind by id.
+/// Returns all rows of one kind, by id.
 pub fn rows_of<M: codec::Message + Default>(cluster: &Cluster, kind: SharedKind) -> BTreeMap<String, M> {
     let prefix = key::all_shared(kind);
     let rows = cluster.rows.family(Cf::Key).filter(|(key, _)| key.starts_with(&prefix));
@@ -56,18 +56,28 @@ pub fn rows_of<M: codec::Message + Default>(cluster: &Cluster, kind: SharedKind)
     named.collect()
 }
 
-/// For each unit, what is reserved is what tasks and steps have reserved; a quota has as many of them as draw on it; and a task that is
-/// not in play has nothing.
+/// Checks that each budget's reserved amounts and each quota's running count match the tasks and steps that use them. Only a task
+/// that is ready or held by an agent may have a reservation or a quota.
 pub fn check(cluster: &Cluster) {
     let tasks: Vec<TaskRow> = cluster.rows.tasks().map(|(_, row)| row).collect();
     for row in &tasks {
         let in_play = row.status().held() || row.status() == row::Status::Ready;
-        assert!(in_play || (!row.admitted && row.reservation.is_none() && row.quota.is_empty()), "kept by {:?}", row.status());
-        assert!(row.admitted || row.reservation.is_none() && row.quota.is_empty(), "taken without being let in");
+        assert!(
+            in_play || (!row.admitted && row.reservation.is_none() && row.quota.is_empty()),
+            "a {:?} task still has a reservation or a quota",
+            row.status()
+        );
+        assert!(
+            row.admitted || row.reservation.is_none() && row.quota.is_empty(),
+            "a task has a reservation or a quota but was not admitted"
+        );
     }
     let calls = || tasks.iter().flat_map(|row| &row.steps).flat_map(|steps| &steps.open);
     for (id, budget) in rows_of::<BudgetRow>(cluster, SharedKind::Budget) {
-        assert!(budget.question.is_none() || (budget.asks && !budget.declined), "{id} asks though it may not");
+        assert!(
+            budget.question.is_none() || (budget.asks && !budget.declined),
+            "the budget {id} has a question although it may not ask one"
+        );
         for unit in &budget.units {
             let reservations = tasks.iter().filter_map(|row| row.reservation.as_deref());
             let reservations = reservations.chain(calls().filter_map(|call| call.reservation.as_ref()));
@@ -78,7 +88,8 @@ pub fn check(cluster: &Cluster) {
     }
     for (id, quota) in rows_of::<QuotaRow>(cluster, SharedKind::Quota) {
         let running = tasks.iter().filter(|row| row.quota == id && row.quota_revision == quota.create_revision).count();
-        let calls = calls().filter(|call| call.is_running && call.quota == id && call.quota_revision == quota.create_revision);
+        let calls = calls()
+            .filter(|call| call.is_running && !call.borrows && call.quota == id && call.quota_revision == quota.create_revision);
         assert_eq!(quota.running, (running + calls.count()) as u64, "tasks and steps with {id}");
     }
 }

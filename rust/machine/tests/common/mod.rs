@@ -1,8 +1,9 @@
-//! Rows in memory, and a machine over them that is checked after every entry.
+//! A state machine on in-memory rows for tests, with checks of its invariants that can run after every log entry.
 #![allow(dead_code)]
 
 pub mod blobs;
 pub mod budgets;
+pub mod holds;
 pub mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +15,9 @@ use codec::row::{ReadError, SharedKind, StateRead, Status, TaskRow, index};
 use codec::{Command, EntryPayload, TaskId};
 use machine::{Applied, LoadPath, Machine};
 
-/// Indexes of other things than tasks.
-const OTHER_INDEXES: [u8; 7] = [
+/// Indexes whose entries are not tasks.
+const OTHER_INDEXES: [u8; 8] = [
+    index::BY_LIVE,
     index::BY_KEY_AGE,
     index::BY_DUE,
     index::BY_CONFLICT,
@@ -43,6 +45,28 @@ impl Rows {
         self.0.range((cf, Vec::new())..).take_while(move |((c, _), _)| *c == cf).map(|((_, k), v)| (k.as_slice(), v.as_slice()))
     }
 
+    /// Returns the index keys with the given prefix, including those that are stored in groups.
+    pub fn index_keys(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        let scanned = index::scan_keys(self, prefix, prefix, &mut |key| {
+            keys.push(key.to_vec());
+            true
+        });
+        scanned.expect("memory can be read");
+        assert!(keys.is_sorted_by(|a, b| a < b), "index keys are in order, and none is stored twice");
+        keys
+    }
+
+    /// Returns the events of each revision that has any.
+    pub fn events(&self) -> Vec<(u64, Vec<row::Event>)> {
+        let mut all = Vec::new();
+        for (key, value) in self.family(Cf::Event) {
+            let (row, last) = (row::decode::<EventRow>(value).expect("an event row"), key.try_into().expect("a revision"));
+            all.extend(row.by_revision(u64::from_be_bytes(last)).map(|(revision, events)| (revision, events.to_vec())));
+        }
+        all
+    }
+
     pub fn tasks(&self) -> impl Iterator<Item = (TaskId, TaskRow)> {
         self.family(Cf::Task).map(|(key, value)| (TaskId::from_slice(key).expect("an id"), row::decode(value).expect("a row")))
     }
@@ -66,7 +90,7 @@ impl StateRead for Rows {
 pub const SESSION: u64 = 7;
 pub const START_WALL_US: u64 = 1_700_000_000_000_000;
 
-/// A cluster's state with one session open, and the clock that stamps entries.
+/// A state machine with its rows, one open session, and the clocks that give log entries their timestamps.
 pub struct Cluster {
     pub machine: Machine,
     pub rows: Rows,
@@ -94,6 +118,22 @@ impl Cluster {
             Self { machine, origin: rows.clone(), rows, cluster_us: 0, wall_us: START_WALL_US, sequence: 0, log: Vec::new() };
         let open = Body::OpenSession(codec::command::OpenSession { node_id: "tester".into() });
         cluster.apply(vec![Command { session: SESSION, body: Some(open), ..Command::default() }]);
+        cluster
+    }
+
+    /// Returns a cluster that is still on an earlier machine version.
+    pub fn of_version(machine_version: u32) -> Self {
+        Self::new().lowered_to(machine_version)
+    }
+
+    /// Puts a cluster that has no tasks yet on an earlier machine version.
+    pub fn lowered_to(self, machine_version: u32) -> Self {
+        let mut cluster = self;
+        assert_eq!(cluster.rows.tasks().count(), 0);
+        let stored = cluster.rows.0.get_mut(&(Cf::Meta, Vec::new())).expect("the meta row");
+        *stored = row::encode(&row::MetaRow { machine_version, ..row::decode(stored).expect("a row") });
+        cluster.machine = Machine::load(&cluster.rows).expect("the rows load");
+        (cluster.origin, cluster.log) = (cluster.rows.clone(), Vec::new());
         cluster
     }
 
@@ -127,7 +167,7 @@ impl Cluster {
         let applied = self.machine.apply(&self.rows, index, 1, &payload).expect("memory can be read");
         self.rows.write(&applied.changes);
         self.log.push(payload);
-        // The leader's clock follows the time that was skipped.
+        // Advance the clock past any skipped time, as the leader does.
         self.cluster_us = self.cluster_us.max(self.machine.cluster_us());
         applied
     }
@@ -142,7 +182,7 @@ impl Cluster {
         Some(row::decode(&value).expect("a row"))
     }
 
-    /// Everything that must hold between entries, recomputed from the rows.
+    /// Checks all invariants by recomputing the expected state from the rows.
     pub fn check(&self) {
         assert_eq!(self.machine.hash(), Machine::hash_of_rows(&self.rows).expect("readable"), "state hash");
         for path in [LoadPath::Sweep, LoadPath::Index] {
@@ -155,7 +195,7 @@ impl Cluster {
         for (id, row) in self.rows.tasks() {
             let status = Status::try_from(row.status).expect("a status");
             by_status[status as usize] += 1;
-            expect_index(&mut expected_index, id, &row, status);
+            expect_index(&mut expected_index, self.machine.meta(), id, &row);
             if status.held() {
                 for need in &row.requirements.clone().expect("normalised").resources {
                     *used.entry((row.assigned_agent_id.clone(), need.name.clone())).or_default() += need.amount;
@@ -167,14 +207,20 @@ impl Cluster {
         let meta = self.machine.meta();
         assert_eq!(meta.tasks_by_status, by_status);
         assert_eq!(by_status.iter().sum::<u64>(), meta.tasks_submitted - meta.tasks_forgotten);
-        for (key, _) in self.rows.family(Cf::Index).filter(|(key, _)| !OTHER_INDEXES.contains(&key[0])) {
-            assert!(expected_index.remove(key).is_some(), "an index row too many: {}", key[0] as char);
+        for key in self.rows.index_keys(&[]).iter().filter(|key| !OTHER_INDEXES.contains(&key[0])) {
+            assert!(expected_index.remove(key).is_some(), "unexpected row in index {}", key[0] as char);
         }
         assert!(expected_index.is_empty(), "{} index rows are missing", expected_index.len());
+        for range in row::live_ranges(&self.rows).expect("memory can be read") {
+            assert!(self.machine.tasks().any(|(id, _)| index::live_range(id) == range), "{range} is marked without a live task");
+        }
         for (id, agent) in self.machine.agents() {
             let fetched = self.rows.tasks().filter(|(_, row)| row.ahead_agent_id == **id).map(|(task, _)| task);
             assert_eq!(fetched.collect::<Vec<_>>(), agent.ahead().into_iter().collect::<Vec<_>>(), "fetched ahead by {id}");
-            assert!(agent.ahead().is_none() || agent.held().next().is_some(), "{id} waits for an end that cannot come");
+            assert!(
+                agent.ahead().is_none() || agent.held().next().is_some(),
+                "{id} has a prefetched task but no running task for it to follow"
+            );
             for (total, taken) in agent.row().resources.iter().zip(agent.used()) {
                 assert!(*taken <= total.amount);
                 assert_eq!(*taken, used.get(&(id.to_string(), total.name.clone())).copied().unwrap_or(0));
@@ -185,6 +231,7 @@ impl Cluster {
         assert_eq!(meta.audits as usize, self.rows.family(Cf::Key).filter(|(key, _)| key.starts_with(&audits)).count());
         steps::check(self);
         blobs::check(self);
+        holds::check(self);
         self.check_documents();
         self.check_locks();
     }
@@ -195,24 +242,28 @@ impl Cluster {
         stored.map(|value| row::decode(&value).expect("a row")).unwrap_or_default()
     }
 
-    /// 0 when there is no such key.
+    /// Returns the key's revision, or 0 if the key does not exist.
     pub fn key_revision(&self, name: &str) -> u64 {
         let stored = self.rows.get(Cf::Key, &row::key::tenant_scoped("default", name)).expect("memory can be read");
         stored.map_or(0, |value| row::decode::<KeyRow>(&value).expect("a row").revision)
     }
 
-    /// A lock has one holder or such that share it; nobody waits who could have it; only live attempts have or want one.
+    /// Checks that each lock has one exclusive holder or only shared holders, and that no waiter could be granted the lock.
+    /// Attempts that hold or wait for a lock must still be running.
     fn check_locks(&self) {
         let all = row::key::all_shared(SharedKind::Lock);
         for (_, value) in self.rows.family(Cf::Key).filter(|(key, _)| key.starts_with(&all)) {
-            let lock: LockRow = row::decode(value).expect("a row");
-            assert!(lock.holders.len() == 1 || lock.holders.len() > 1 && lock.holders.iter().all(|hold| hold.shared), "{lock:?}");
+            let mut lock: LockRow = row::decode(value).expect("a row");
+            assert!(!lock.holders.is_empty(), "{lock:?}");
             let first = lock.waiting.first();
             assert!(first.is_none_or(|wait| !(wait.shared && lock.holders.iter().all(|hold| hold.shared))), "{lock:?}");
+            holds::check_lock(self, &lock);
+            lock.holders.retain(|hold| !hold.kept);
+            assert!(lock.holders.len() <= 1 || lock.holders.iter().all(|hold| hold.shared), "{lock:?}");
             let owners = lock.holders.iter().map(|hold| &hold.owner).chain(lock.waiting.iter().map(|wait| &wait.owner));
             let owners: Vec<_> = owners.flatten().collect();
             for owner in &owners {
-                assert_eq!(owners.iter().filter(|other| other == &owner).count(), 1, "{owner:?} stands twice in {lock:?}");
+                assert_eq!(owners.iter().filter(|other| other == &owner).count(), 1, "{owner:?} appears twice in {lock:?}");
                 let attempt = TaskId::from_slice(&owner.task_id).ok().map(|task| self.row(task).expect("a task"));
                 assert!(attempt.is_none_or(|task| task.status().held() && task.epoch == owner.epoch), "{owner:?}");
             }
@@ -222,7 +273,8 @@ impl Cluster {
         self.check_claims();
     }
 
-    /// Each record is found by its tasks, or by its age where there is none; a task that waits names one that is open.
+    /// Checks that each conflict is indexed by its tasks, or by age if it has none, and that open conflicts match the waiting
+    /// tasks.
     fn check_conflicts(&self) {
         let prefix = row::key::all_shared(SharedKind::Conflict);
         let mut expected = BTreeSet::new();
@@ -248,13 +300,16 @@ impl Cluster {
         assert_eq!(waiting, open, "tasks that wait, and open conflicts");
     }
 
-    /// No two tasks have resources that clash, and each that waits for one waits for a task that is there.
+    /// Checks that no two tasks hold conflicting claims, and that a task that waits for a claim is blocked by a task that exists.
     fn check_claims(&self) {
         let sharing: Vec<(TaskId, TaskRow)> = self.rows.tasks().filter(|(_, row)| row.sharing.is_some()).collect();
-        let has: Vec<_> = sharing.iter().filter(|(_, row)| row.admitted).collect();
+        let has: Vec<_> = sharing.iter().filter(|(_, row)| row.admitted || holds::keeps_claims(row)).collect();
         let meet = |one: &[String], other: &[String]| one.iter().any(|a| other.iter().any(|b| codec::pattern::meet(a, b)));
         for (at, (id, one)) in has.iter().enumerate() {
             for (other_id, other) in &has[at + 1..] {
+                if !(one.admitted && other.admitted) && holds::are_in_line(self, *id, *other_id) {
+                    continue;
+                }
                 let (one, other) = (one.sharing.as_ref().expect("shares"), other.sharing.as_ref().expect("shares"));
                 let clash =
                     meet(&one.writes, &other.writes) || meet(&one.writes, &other.reads) || meet(&one.reads, &other.writes);
@@ -263,12 +318,16 @@ impl Cluster {
         }
         for (id, row) in sharing.iter().filter(|(_, row)| row.held_back == HeldBack::Claim as i32) {
             let other = TaskId::parse(&row.held_back_by).and_then(|other| self.row(other)).expect("a task that has it");
-            assert!(other.admitted || other.held_back == HeldBack::Claim as i32, "{id} waits for one that is done");
+            assert!(
+                other.admitted || holds::keeps_claims(&other) || other.held_back == HeldBack::Claim as i32,
+                "{id} is blocked by a task that neither holds nor waits for a claim"
+            );
         }
         self.check_negotiations();
     }
 
-    /// Only tasks that may still be awarded, or are, are negotiated; whoever is asked finds the call.
+    /// Checks that only ready or assigned tasks have a negotiation, and that each agent that still has to bid can find its call
+    /// in the index.
     fn check_negotiations(&self) {
         let prefix = row::key::all_shared(SharedKind::Negotiation);
         let mut calls = BTreeSet::new();
@@ -277,7 +336,11 @@ impl Cluster {
             let task = self.row(id).expect("a negotiated task has a row");
             let row: NegotiationRow = row::decode(value).expect("a row");
             assert!(task.status() == Status::Ready || task.status().held(), "{id} is negotiated and {}", task.status().name());
-            assert_eq!(task.status().held(), row.until_cluster_us == 0, "{id} waits for bids, for a winner, or is held by it");
+            assert_eq!(
+                task.status().held(),
+                row.until_cluster_us == 0,
+                "the negotiation of {id} must have a deadline exactly while the task is unassigned"
+            );
             assert!(!task.negotiated && row.round <= 3);
             if row.awarded == 0 && !row.wants_offer {
                 let answered = |agent: &&String| !row.bids.iter().any(|bid| bid.round == row.round && bid.agent_id == **agent);
@@ -289,8 +352,8 @@ impl Cluster {
         self.check_keys();
     }
 
-    /// Keys with a lease are found by it; every past that can be read is what the events say it was, and nothing older
-    /// is kept.
+    /// Checks that keys are indexed by their lease, that reads at past revisions match the events, and that no older history is
+    /// kept.
     fn check_keys(&self) {
         let all = || self.rows.family(Cf::Key).filter(|(key, _)| key[0] != 0);
         let leased = all().filter_map(|(key, value)| {
@@ -315,8 +378,7 @@ impl Cluster {
         for (name, row) in read(oldest) {
             keys.insert(name, row.value);
         }
-        for (event_key, value) in self.rows.family(Cf::Event) {
-            let events = row::decode::<EventRow>(value).expect("an event row").events;
+        for (revision, events) in self.rows.events() {
             for event in events.iter().filter(|event| event.kind().aggregate() == "kv") {
                 kept += usize::from(event.replaced > 0);
                 let name = String::from_utf8(event.id.clone()).expect("a name");
@@ -325,7 +387,10 @@ impl Cluster {
                     _ => drop(keys.remove(&name)),
                 }
             }
-            let revision = u64::from_be_bytes(event_key.try_into().expect("a revision"));
+            // Retention deletes whole rows, so the oldest row can start with revisions that cannot be read any more.
+            if revision < oldest {
+                continue;
+            }
             let then = read(revision);
             assert!(then.iter().map(|(name, row)| (name, &row.value)).eq(&keys), "the keys at revision {revision}");
             for (name, row) in &then {
@@ -337,7 +402,7 @@ impl Cluster {
         assert_eq!(self.rows.family(Cf::Key).filter(|(key, _)| key.starts_with(&past)).count(), kept, "past rows");
     }
 
-    /// Documents are counted, and schedules found by their next due time.
+    /// Checks the document count, and that schedules are indexed by their next due time.
     fn check_documents(&self) {
         let documents: Vec<_> =
             self.rows.family(Cf::Key).filter(|(key, _)| key[0] == 0 && key[1] < SharedKind::Lease as u8).collect();
@@ -348,12 +413,13 @@ impl Cluster {
         assert_eq!(found.map(|(key, _)| key.to_vec()).collect::<BTreeSet<_>>(), expected);
     }
 
-    /// A live parent counts its children; a live child that was added belongs to an attempt that stands.
+    /// Checks that an unfinished parent's child counts are correct, and that a dynamically added child does not outlive the
+    /// attempt that added it.
     fn check_family(&self, id: TaskId, row: &TaskRow, status: Status) {
         let parent = TaskId::from_slice(&row.parent_id).ok().and_then(|parent| self.row(parent));
         if let Some(parent) = parent.filter(|p| row.parent_epoch > 0 && !p.status().ended() && !status.ended()) {
             let stands = row.call.is_some() || (parent.join.is_some() && joined_epoch(&parent) == row.parent_epoch);
-            assert!(stands || status == Status::Cancelling, "{id} outlived the attempt that added it");
+            assert!(stands || row.is_being_cancelled(), "{id} outlived the attempt that added it");
         }
         if row.join.is_some() && !status.ended() {
             let is_joined = |child: &TaskRow| child.call.is_none() && child.parent_epoch == joined_epoch(row);
@@ -367,7 +433,7 @@ impl Cluster {
         }
     }
 
-    /// A second machine fed with the same log has the same rows.
+    /// Checks that replaying the log on a second state machine produces the same rows.
     pub fn check_replay(&self) {
         let mut rows = self.origin.clone();
         let mut machine = Machine::load(&rows).expect("the first rows load");
@@ -377,25 +443,39 @@ impl Cluster {
         }
         assert!(rows == self.rows, "a replay gives the same rows");
         assert_eq!(machine.difference(&self.machine), None);
+        let mut rows = self.origin.clone();
+        let mut machine = Machine::load(&rows).expect("the first rows load");
+        for payloads in self.log.chunks(7) {
+            let mut batch = machine::Batch::default();
+            for payload in payloads {
+                machine.apply_in(&mut batch, &rows, machine.applied_index() + 1, 1, payload).expect("readable");
+            }
+            rows.write(&machine.end(batch).0);
+        }
+        assert!(rows == self.rows, "a replay in batches gives the same rows");
     }
 }
 
-/// Of the children in a live parent's join. One that was killed and retried waits for them under a later epoch of its own.
+/// Returns the epoch of the children that an unfinished parent waits for. It differs from the parent's current epoch if the
+/// parent was killed and retried.
 fn joined_epoch(parent: &TaskRow) -> u32 {
     if parent.status() == Status::Waiting { parent.finished_epoch } else { parent.epoch }
 }
 
-fn expect_index(expected: &mut BTreeMap<Vec<u8>, ()>, id: TaskId, row: &TaskRow, status: Status) {
-    let created = row.created_wall_us;
+fn expect_index(expected: &mut BTreeMap<Vec<u8>, ()>, meta: &row::MetaRow, id: TaskId, row: &TaskRow) {
+    let (created, status) = (row.created_wall_us, row.status());
+    let is_old = meta.machine_version < machine::GROUPS_VERSION || row.revision <= meta.groups_from;
     expected.insert(index::by_time(&row.tenant, created, id), ());
     expected.insert(index::by_type(&row.tenant, &row.task_type, created, id), ());
-    expected.insert(index::by_status(&row.tenant, status, created, id), ());
+    if is_old || index::is_stored_status(status) {
+        expected.insert(index::by_status(&row.tenant, status, created, id), ());
+    }
     if let Ok(parent) = TaskId::from_slice(&row.parent_id) {
         expected.insert(index::by_parent(parent, row.submit_position, id), ());
     }
-    if status.held() {
+    if is_old && status.held() {
         expected.insert(index::by_agent(&row.assigned_agent_id, id), ());
-    } else if !row.ahead_agent_id.is_empty() {
+    } else if is_old && !row.ahead_agent_id.is_empty() {
         expected.insert(index::by_agent(&row.ahead_agent_id, id), ());
     }
     if status.ended() {
@@ -403,7 +483,7 @@ fn expect_index(expected: &mut BTreeMap<Vec<u8>, ()>, id: TaskId, row: &TaskRow,
     }
 }
 
-/// The state of a new cluster of m1 and m2 that was restored from `old`.
+/// Returns a new cluster with the members m1 and m2, restored from the state of `old`.
 pub fn seeded(old: &Cluster) -> Cluster {
     let member = |n: u64| BootstrapMember { node_id: format!("m{n}"), raft_id: 70 + n, address: format!("host:{n}") };
     let members = (1..=2).map(member).collect();
@@ -442,7 +522,7 @@ pub fn register(agent: &str, node: &str, slots: u64) -> Body {
         node_id: node.into(),
         resources: vec![Amount { name: "slots".into(), amount: slots }],
         prefetch: 1,
-        labels: vec![Label { key: row::STEPS_LABEL.into(), value: "true".into() }],
+        labels: [row::JOURNAL_LABEL, row::STEPS_LABEL].map(|key| Label { key: key.into(), value: "true".into() }).into(),
         ..RegisterAgent::default()
     })
 }

@@ -1,4 +1,4 @@
-//! What agents say of the tasks that they hold, or bid for.
+//! Builds the commands with which agents report on their tasks and bid for tasks.
 
 use std::sync::Arc;
 
@@ -32,7 +32,8 @@ impl History {
         })
     }
 
-    /// Each child waits for the one before, and the first for the parent's last one if there is any.
+    /// Builds an expansion in which each child depends on the previous one. The first depends on the parent's last existing
+    /// child, if any.
     pub(super) fn expand_body(&mut self, task: TaskId, children: usize, policy: i32, stale: bool, plan: bool) -> Body {
         let (epoch, agent_id) = self.holder(task, stale);
         let siblings = self.cluster.rows.tasks().filter(|(_, row)| row.parent_id == task.0).map(|(id, _)| id.to_vec());
@@ -97,7 +98,7 @@ impl History {
         Body::Fail(Fail { task_id, epoch, agent_id, code, retryable, retry_after_ms, message, cost })
     }
 
-    /// Each agent in its own command, and in each round that there may be: most of these bids are for another one.
+    /// Builds one command per agent, with a bid for every possible round. Most of these bids are therefore for the wrong round.
     pub(super) fn bids(&self, task: TaskId, cost: u64, p90_ms: u64, refuses: bool) -> Vec<Body> {
         let agents = self.cluster.machine.agents().enumerate();
         let body = |(at, (agent_id, agent)): (usize, (&Arc<str>, &AgentState))| {

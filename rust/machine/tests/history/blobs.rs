@@ -1,11 +1,11 @@
-//! Every value of a history's commands becomes a reference to a blob.
+//! Replaces every value in a history's commands with a blob reference.
 
 use codec::command::*;
 
 use super::History;
 use crate::common::blobs::{reference, store};
 
-/// So many that some lose their last reference.
+/// Number of blobs. It is high enough that some blobs lose their last reference during a history.
 const BLOBS: u64 = 5;
 
 impl History {
@@ -35,12 +35,16 @@ fn values_of(body: &mut Body) -> Vec<&mut Vec<u8>> {
         | Body::PutKey(PutKey { value, .. })
         | Body::GiveInput(GiveInput { value, .. })
         | Body::SendSignal(SendSignal { value, .. })
+        | Body::SignalTask(SignalTask { value, .. })
         | Body::ForgetSteps(ForgetSteps { checkpoint: value, .. }) => vec![value],
         Body::Progress(Progress { checkpoint: value, .. }) | Body::Retry(Retry { payload: value, .. }) => {
             value.iter_mut().collect()
         }
         Body::Suspend(suspend) => suspend.otherwise.iter_mut().chain(&mut suspend.checkpoint).collect(),
-        Body::RecordSteps(record) => record.steps.iter_mut().map(|step| &mut step.result).collect(),
+        Body::RecordSteps(record) => {
+            let steps = record.steps.iter_mut();
+            steps.map(|step| step.question.as_mut().and_then(|ask| ask.otherwise.as_mut()).unwrap_or(&mut step.result)).collect()
+        }
         Body::Txn(txn) => {
             let steps = txn.then.iter_mut().chain(&mut txn.otherwise).filter_map(|operation| operation.step.as_mut());
             steps.filter_map(|step| if let TxnStep::Put(put) = step { Some(&mut put.value) } else { None }).collect()

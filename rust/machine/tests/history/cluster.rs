@@ -1,4 +1,4 @@
-//! Agents and members.
+//! Builds commands for agents and cluster membership.
 
 use codec::command::*;
 
@@ -10,7 +10,7 @@ impl History {
         let Body::RegisterAgent(new) = register(&agent_name(agent), &format!("n{}", agent % 3 + 1), slots) else {
             unreachable!()
         };
-        // Some name their process, and find the id taken.
+        // Some registrations include a process id, so that they can be rejected because the agent id is in use.
         let process = if slots.is_multiple_of(2) { vec![slots as u8; 16] } else { Vec::new() };
         Body::RegisterAgent(RegisterAgent { process, ..new })
     }
@@ -19,7 +19,8 @@ impl History {
         Body::DrainNode(DrainNode { node_id: format!("n{node}"), drain, deadline_ms: 1_000 })
     }
 
-    /// The leader settles what stands in the row; `raft_id` is also the one that nobody hears.
+    /// Builds a membership command. The node with `raft_id` is treated as unreachable, and `SettleMember` uses the member's
+    /// current row.
     pub(super) fn member_body(&self, verb: u8, node: u8, other: u8, role: i32, raft_id: u64) -> Body {
         let node_id = format!("n{node}");
         let alive = (1..9).filter(|id| *id != raft_id).collect();

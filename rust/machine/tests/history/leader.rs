@@ -1,4 +1,4 @@
-//! What the leader proposes by itself: decisions, and what is due.
+//! Builds the commands that the leader proposes: scheduling decisions, expiry and retention.
 
 use codec::TaskId;
 use codec::command::*;

@@ -1,8 +1,9 @@
-//! From made-up operations to commands that mean something: on tasks and agents that there are.
+//! Turns random operations into commands that refer to existing tasks and agents.
 
 mod attempts;
 mod blobs;
 mod cluster;
+mod journal;
 mod leader;
 mod state;
 mod steps;
@@ -14,13 +15,13 @@ use codec::command::*;
 use crate::common::{Cluster, budgets, id, register};
 use crate::operations::{Aim, Op};
 
-/// A cluster, and the operations that make commands for it.
+/// A cluster, together with the state needed to build commands for it.
 pub struct History {
     pub cluster: Cluster,
     next_id: u64,
-    /// Of the operation at hand.
+    /// The kind of task that the current operation should target.
     aim: Option<Aim>,
-    /// Values are references to blobs.
+    /// Whether values are replaced with blob references.
     refers: bool,
 }
 
@@ -32,7 +33,7 @@ impl History {
         Self { cluster, next_id: 0, aim: None, refers: false }
     }
 
-    /// What an operation comes to, on the cluster as it is now.
+    /// Returns the commands for an operation, based on the cluster's current state.
     pub fn bodies(&mut self, op: &Op) -> Vec<Body> {
         let mut bodies = self.plain_bodies(op);
         if self.refers {
@@ -88,6 +89,7 @@ impl History {
             Op::Quota { second, bounds } => Self::quota_body(second, bounds),
             Op::Spend { task, amount } => self.spend_body(task, amount),
             Op::Step { task, n, op } => self.step_body(self.pick(task), n, op),
+            Op::Journal { task, op } => self.journal_body(self.pick(task), op),
             Op::RetryChanged { task, payload_bytes, limit } => self.retry_body(task, payload_bytes, limit),
             Op::AnswerBudget { part, raise_by } => Self::answer_budget_body(part, raise_by),
             Op::SkipTime { ms } => Body::SkipTime(SkipTime { skip_ms: ms }),
@@ -106,9 +108,9 @@ impl History {
         id(self.next_id)
     }
 
-    /// An existing task near the wanted number, so that most operations meet one.
+    /// Maps a random number to an existing task, preferring tasks that match the current aim.
     fn pick(&self, wanted: u64) -> TaskId {
-        let hit = |aim: Aim| self.cluster.rows.tasks().filter(move |(_, row)| aim.hits(row.status())).map(|(id, _)| id);
+        let hit = |aim: Aim| self.cluster.rows.tasks().filter(move |(_, row)| aim.hits(row)).map(|(id, _)| id);
         let hits: Vec<TaskId> = self.aim.into_iter().flat_map(hit).collect();
         hits.get(wanted as usize % hits.len().max(1)).copied().unwrap_or(id(wanted % self.next_id.max(1) + 1))
     }

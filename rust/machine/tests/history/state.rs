@@ -1,4 +1,4 @@
-//! What clients share: keys, leases, locks, documents, budgets and quotas.
+//! Builds commands for shared state: keys, leases, locks, documents, budgets and quotas.
 
 use codec::command::*;
 use codec::document::DocumentKind;
@@ -8,7 +8,7 @@ use crate::common::{budgets, spec};
 use crate::operations::Op;
 
 impl History {
-    /// Each value is another.
+    /// Builds a write whose value is the current revision, so that successive writes differ.
     fn put_of(&self, key: u8) -> PutKey {
         let value = self.cluster.machine.revision().to_string().into_bytes();
         PutKey { tenant: "default".into(), key: format!("k{key}"), value, ..PutKey::default() }
@@ -73,13 +73,15 @@ impl History {
         let lock = self.cluster.lock(&name);
         let hold = lock.holders.first().cloned().unwrap_or_default();
         match verb {
-            0 => Body::ReleaseLock(ReleaseLock { tenant, name, token: hold.token, owner: hold.owner }),
+            0 => Body::ReleaseLock(ReleaseLock { tenant, name, token: hold.token, owner: hold.owner, keep: shared }),
             1 => Body::RenewLock(RenewLock { tenant, name, token: hold.token, owner: None }),
             2 => Body::LeaveLock(LeaveLock { tenant, name, asked: lock.waiting.last().map_or(hold.asked, |wait| wait.asked) }),
             _ => Body::AcquireLock(AcquireLock {
                 tenant,
                 name,
                 ttl_ms: if owner.task_id.is_empty() { 1_500 } else { 0 },
+                keep: if owner.task_id.is_empty() { 0 } else { (wait_ms % 3) as i32 },
+                yields: !wound,
                 owner: Some(owner),
                 wait_ms: if wait_ms < 300 { 0 } else { wait_ms },
                 shared,

@@ -1,4 +1,4 @@
-//! Steps and awaited children, and what owners do about tasks and budgets that have stopped.
+//! Builds commands for steps, awaited child tasks, retries of stopped tasks and answers to budget questions.
 
 use codec::TaskId;
 use codec::command::*;
@@ -19,7 +19,17 @@ impl History {
         match op {
             StepOp::Begin { round, quota, tokens: estimate } => {
                 let (id, quota, estimate) = (Some(step(n)), quota.into(), tokens(Some(estimate)));
-                Body::BeginStep(BeginStep { task_id, epoch, agent_id, generation, id, round, quota, estimate })
+                Body::BeginStep(BeginStep {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    generation,
+                    id,
+                    round,
+                    quota,
+                    estimate,
+                    borrows: round % 2 == 1,
+                })
             }
             StepOp::Record { state, round, tokens: cost, pause_ms, reads } => {
                 let record = StepRecord {
@@ -32,13 +42,37 @@ impl History {
                     ..StepRecord::default()
                 };
                 let reads = reads.then(|| KeyRead { key: "k0".into(), revision: 1 }).into_iter().collect();
-                Body::RecordSteps(RecordSteps { task_id, epoch, agent_id, generation, steps: vec![record], reads })
+                Body::RecordSteps(RecordSteps {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    generation,
+                    steps: vec![record],
+                    reads,
+                    ..RecordSteps::default()
+                })
             }
             StepOp::Call { children, tokens: estimate } => {
                 let steps = (n..n + children).map(step).collect();
-                let tasks =
-                    (0..children).map(|_| TaskSpec { cost_estimate: tokens(Some(estimate)), ..spec(self.fresh()) }).collect();
-                Body::CallTasks(CallTasks { task_id, epoch, agent_id, generation, steps, tasks, reads: Vec::new() })
+                // Half of the children request the same claims and concurrency key as their parent.
+                let parent = self.cluster.row(task).filter(|_| estimate % 2 == 0).unwrap_or_default();
+                let child = |id| TaskSpec {
+                    cost_estimate: tokens(Some(estimate)),
+                    sharing: parent.sharing.clone(),
+                    start: parent.start.clone(),
+                    ..spec(id)
+                };
+                let tasks = (0..children).map(|_| child(self.fresh())).collect();
+                Body::CallTasks(CallTasks {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    generation,
+                    steps,
+                    tasks,
+                    reads: Vec::new(),
+                    ..CallTasks::default()
+                })
             }
             StepOp::Await { calls, sleep_ms, needs } => Body::AwaitSteps(AwaitSteps {
                 task_id,
@@ -48,6 +82,7 @@ impl History {
                 until_cluster_us: if sleep_ms > 0 { self.cluster.machine.cluster_us() + sleep_ms * 1_000 } else { 0 },
                 needs: tokens((needs > 0).then_some(needs)),
                 cost: Vec::new(),
+                ..AwaitSteps::default()
             }),
             StepOp::Forget => Body::ForgetSteps(ForgetSteps { task_id, epoch, agent_id, generation, checkpoint: b"1".to_vec() }),
         }
@@ -55,7 +90,7 @@ impl History {
 
     pub(super) fn retry_body(&self, task: u64, payload_bytes: Option<usize>, limit: Option<u64>) -> Body {
         let payload = payload_bytes.map(|bytes| vec![b'1'; bytes]);
-        Body::Retry(Retry { task_id: self.pick(task).to_vec(), payload, limits: tokens(limit) })
+        Body::Retry(Retry { task_id: self.pick(task).to_vec(), payload, limits: tokens(limit), ..Retry::default() })
     }
 
     pub(super) fn answer_budget_body(part: bool, raise_by: u64) -> Body {

@@ -1,4 +1,4 @@
-//! Tasks and graphs: what clients ask for.
+//! Builds the commands that clients send for tasks and graphs.
 
 use codec::TaskId;
 use codec::command::*;
@@ -19,6 +19,7 @@ impl History {
             on_dependency_failure: *policy,
             run_ms: *run_ms / 1_000 * 700,
             idempotent: *run_ms % 4 != 0,
+            releases_while_waiting: *run_ms % 13 == 0,
             total_ms: if *run_ms % 5 == 0 { 4_000 } else { 0 },
             queue_ms: if *run_ms % 7 == 0 { 1_500 } else { 0 },
             not_before_wall_us: if *not_before_ms > 0 { wall_us + not_before_ms * 1_000 } else { 0 },
@@ -120,6 +121,6 @@ impl History {
             return Body::SendSignal(SendSignal { tenant: "default".into(), name: "s".into(), value: b"1".to_vec() });
         }
         let (task_id, epoch) = (self.pick(task).to_vec(), self.holder(self.pick(task), false).0);
-        Body::GiveInput(GiveInput { task_id, epoch, value: b"1".to_vec() })
+        Body::GiveInput(GiveInput { task_id, epoch, value: b"1".to_vec(), ..GiveInput::default() })
     }
 }

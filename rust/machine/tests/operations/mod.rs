@@ -1,8 +1,10 @@
-//! The operations that random histories are made of, and how often each comes.
+//! The operations from which random histories are built, and their relative frequencies.
 
+mod journal;
 mod steps;
 
 use codec::command::{ConflictRule, Sharing};
+pub use journal::{JournalOp, RecordOp, journal_op};
 use proptest::prelude::*;
 pub use steps::{Aim, StepOp, durable_op};
 
@@ -16,7 +18,7 @@ pub enum Op {
         attempts: u32,
         slots: u64,
         key: Option<u8>,
-        /// What it reads and writes, and its rule; 0 for nothing.
+        /// Encodes the task's reads, writes and conflict rule (see `sharing`). Values up to 60 mean no claims.
         claims: u8,
     },
     Dag {
@@ -29,7 +31,7 @@ pub enum Op {
         task: u64,
         same: bool,
     },
-    /// The holder adds children, or gives its parent a plan.
+    /// A running task adds child tasks, or completes with a plan for its parent.
     Expand {
         task: u64,
         children: usize,
@@ -55,7 +57,7 @@ pub enum Op {
         node: u8,
         drain: bool,
     },
-    /// A command on members; `verb` chooses which.
+    /// A membership command, selected by `verb`.
     Member {
         verb: u8,
         node: u8,
@@ -68,12 +70,12 @@ pub enum Op {
         agent: u8,
         stale: bool,
     },
-    /// For an agent without room.
+    /// Prefetches a task for an agent that has no free slot.
     Ahead {
         task: u64,
         agent: u8,
     },
-    /// The task goes to one agent, and from now others of its type go to several without a decision.
+    /// Assigns the task to one agent, and turns on direct assignment of its type to `agents` agents.
     Direct {
         task: u64,
         agent: u8,
@@ -89,10 +91,10 @@ pub enum Op {
     Complete {
         task: u64,
         stale: bool,
-        /// The result rests on a key at this revision.
+        /// The revision of a key that the result depends on.
         read: Option<u64>,
     },
-    /// An operator decides the conflict in which the task waits.
+    /// An operator resolves the conflict that blocks the task.
     Resolve {
         task: u64,
         itself: bool,
@@ -116,17 +118,17 @@ pub enum Op {
     Revoke {
         task: u64,
     },
-    /// Predictions have moved: the task, or its graph, ends so late.
+    /// A new forecast says that the task will finish in `ms` milliseconds.
     Forecast {
         task: u64,
         ms: u64,
     },
-    /// An operator's call is recorded.
+    /// Adds an audit record for an operator's request.
     Audit,
     Lose {
         agent: u8,
     },
-    /// Every agent takes the task and is lost with it.
+    /// Each agent in turn receives the task and then loses its lease.
     Poison {
         task: u64,
     },
@@ -139,12 +141,12 @@ pub enum Op {
         absent: bool,
         lease: Option<u8>,
     },
-    /// `verb`: grant, renew, revoke.
+    /// Grants (`verb` 0), renews (1) or revokes (2) a lease.
     Lease {
         lease: u8,
         verb: u8,
     },
-    /// Operations that may also come alone, all or none: else the others.
+    /// A transaction that runs `operations` if its condition holds, and runs them in reverse order if it does not.
     Txn {
         operations: Vec<(u8, u8)>,
         version: u64,
@@ -153,7 +155,7 @@ pub enum Op {
     Delete {
         key: u8,
     },
-    /// A command on a lock; `verb` chooses which. An owner from 3 on is the attempt at a task.
+    /// A lock command, selected by `verb`. Owners 0 to 2 are clients, and higher numbers are task attempts.
     Lock {
         verb: u8,
         name: u8,
@@ -162,7 +164,7 @@ pub enum Op {
         shared: bool,
         wound: bool,
     },
-    /// The holder asks: a person, or for a signal.
+    /// A running task asks a question or waits for a signal.
     Ask {
         task: u64,
         signal: bool,
@@ -173,13 +175,13 @@ pub enum Op {
         task: u64,
         signal: bool,
     },
-    /// A task that is put out to bid.
+    /// Submits a task that agents must bid for.
     Negotiate {
         matter: i32,
         unwanted: i32,
         deadline_ms: u64,
     },
-    /// All agents answer the call for a task, as the numbers say.
+    /// Every agent bids for the task, with values derived from these fields.
     Bid {
         task: u64,
         cost: u64,
@@ -190,12 +192,12 @@ pub enum Op {
         task: u64,
         deadline_ms: u64,
     },
-    /// The tenant's limit, or a pause of what nobody submits; `None` deletes it.
+    /// Writes the tenant's task limit, or a pause for an unused task type. If `most` is `None`, deletes the document.
     Document {
         pause: bool,
         most: Option<u8>,
     },
-    /// Writes or deletes one of two budgets, of which the second is a part of the first.
+    /// Writes or deletes one of two budgets: `whole`, or its child `part`.
     Budget {
         part: bool,
         limit: Option<u64>,
@@ -209,19 +211,23 @@ pub enum Op {
         task: u64,
         amount: u64,
     },
-    /// The holder says something about its step `n`.
+    /// A running task sends a command about its step `n`.
     Step {
         task: u64,
         n: u32,
         op: StepOp,
     },
-    /// With other data, and another limit for its budget.
+    Journal {
+        task: u64,
+        op: JournalOp,
+    },
+    /// Retries a task with new data, a new budget limit, or both.
     RetryChanged {
         task: u64,
         payload_bytes: Option<usize>,
         limit: Option<u64>,
     },
-    /// 0 declines.
+    /// Answers a budget's question. A `raise_by` of 0 declines it.
     AnswerBudget {
         part: bool,
         raise_by: u64,
@@ -229,13 +235,13 @@ pub enum Op {
     SkipTime {
         ms: u64,
     },
-    /// The operation chooses among tasks in certain states.
+    /// Runs the inner operation on a task that matches the `Aim`.
     Aimed(Aim, Box<Op>),
     Again,
     NewSession,
 }
 
-/// Budget, quotas and tokens of a submit; many have none.
+/// Derives a submit's budget, quotas and token estimate from a random number. Many submits get no budget and no quota.
 pub fn allowance(from: u64) -> (&'static str, Vec<&'static str>, u64) {
     let budget = ["", "", "", "", "", "whole", "part", "part"][from as usize % 8];
     let quotas = [&[][..], &[], &[], &[], &[], &["q0"], &["q0", "q1"], &["q1"]][from as usize / 8 % 8].to_vec();
@@ -313,7 +319,7 @@ pub fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Few resources, so that tasks clash; every rule, and none.
+/// Derives claims and a conflict rule from a random number. There are only a few resources, so that tasks conflict often.
 pub fn sharing(claims: u8, spends: Option<Sharing>) -> Option<Sharing> {
     let pattern = |number: u8| match number {
         0 => vec![],

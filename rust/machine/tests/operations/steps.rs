@@ -1,7 +1,7 @@
-//! Operations on steps, and a mix in which tasks get far enough to be suspended, woken and retried many times.
+//! Random operations on steps, weighted so that tasks are suspended, woken and retried many times.
 
 use codec::command::StepState;
-use codec::row::Status;
+use codec::row::{Status, TaskRow};
 use proptest::prelude::*;
 
 use super::{Op, op};
@@ -20,32 +20,37 @@ pub enum Aim {
     Ready,
     Held,
     Live,
-    /// Parked, or ended without completing.
+    /// Tasks that are parked, or that finished without completing.
     Stopped,
+    /// Tasks that have journal entries, in any status.
+    Journaled,
 }
 
 impl Aim {
-    pub fn hits(self, status: Status) -> bool {
+    pub fn hits(self, row: &TaskRow) -> bool {
+        let status = row.status();
         match self {
             Self::Ready => status == Status::Ready,
             Self::Held => status.held(),
+            Self::Journaled => row.steps.as_ref().is_some_and(|steps| steps.has_entries()),
             Self::Live => !status.ended(),
             Self::Stopped => status == Status::Parked || (status.ended() && status != Status::Completed),
         }
     }
 }
 
-fn aimed(aim: Aim, op: impl Strategy<Value = Op>) -> impl Strategy<Value = Op> {
+pub(super) fn aimed(aim: Aim, op: impl Strategy<Value = Op>) -> impl Strategy<Value = Op> {
     op.prop_map(move |op| Op::Aimed(aim, op.into()))
 }
 
-/// Tasks get agents, and their attempts fight over one lock: by chance alone, an older one hardly ever takes it from a younger.
+/// Assigns tasks and makes their attempts compete for one lock. Purely random operations would almost never make an older attempt
+/// take a lock from a younger one.
 pub(super) fn contention() -> impl Strategy<Value = Op> {
     let lock = |owner| Op::Lock { verb: 3, name: 0, owner, wait_ms: 1_000, shared: false, wound: true };
     prop_oneof![assignment(), aimed(Aim::Held, (3..9u8).prop_map(lock))]
 }
 
-fn assignment() -> impl Strategy<Value = Op> {
+pub(super) fn assignment() -> impl Strategy<Value = Op> {
     aimed(Aim::Ready, (0..12u64, 0..4u8).prop_map(|(task, agent)| Op::Assign { task, agent, stale: false }))
 }
 

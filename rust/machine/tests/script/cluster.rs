@@ -1,4 +1,4 @@
-//! Agents and members.
+//! Parses scenario commands for agents and cluster membership.
 
 use codec::command::*;
 use codec::row::{self, MemberRole, MemberState};
@@ -7,10 +7,11 @@ use super::{Scenario, Words};
 use crate::common::register;
 
 impl Scenario {
-    /// Agents, and nodes that are drained of them.
+    /// Parses commands that register, remove or drain agents, or that drain a node.
     pub(crate) fn agent_command(words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=] [old]: an old one knows no steps
+            // Syntax: `agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=] [old]`. An `old` agent does not support
+            // steps.
             "agent" => {
                 let node = words.options.get("node").copied().unwrap_or("n1");
                 let Body::RegisterAgent(agent) = register(words.at(1), node, words.number("slots").unwrap_or(1)) else {
@@ -26,9 +27,9 @@ impl Scenario {
             }
             "leave" => Body::LeaveAgent(LeaveAgent { agent_id: words.at(1).into() }),
             "reset" => Body::ResetAgent(ResetAgent { agent_id: words.at(1).into() }),
-            // drain|resume AGENT
+            // Syntax: `drain AGENT` or `resume AGENT`
             verb @ ("drain" | "resume") => Body::DrainAgent(DrainAgent { agent_id: words.at(1).into(), drain: verb == "drain" }),
-            // drain-node NODE [ms=]; resume-node NODE
+            // Syntax: `drain-node NODE [ms=]` or `resume-node NODE`
             verb @ ("drain-node" | "resume-node") => Body::DrainNode(DrainNode {
                 node_id: words.at(1).into(),
                 drain: verb == "drain-node",
@@ -38,7 +39,7 @@ impl Scenario {
         })
     }
 
-    /// Commands on members. `dead=1,2`: raft ids that the leader does not hear.
+    /// Parses membership commands. The option `dead=1,2` lists the Raft ids that the leader cannot reach.
     pub(crate) fn member_command(&self, words: &Words<'_>) -> Option<Body> {
         let node_id = words.at(1).to_owned();
         let dead: Vec<u64> = words.list("dead").iter().filter_map(|id| id.parse().ok()).collect();
@@ -46,19 +47,19 @@ impl Scenario {
         let address = words.options.get("at").map(|a| (*a).to_owned()).unwrap_or_default();
         let raft_id = words.number("id").unwrap_or_default();
         Some(match words.at(0) {
-            // add NODE [at=host:port] [role=learner] [dead=]
+            // Syntax: `add NODE [at=host:port] [role=learner] [dead=]`
             "add" => {
                 let name = words.options.get("role").copied().unwrap_or("voter");
                 let role = MemberRole::ALL.into_iter().find(|r| r.name() == name).expect("a role");
                 Body::AddMember(AddMember { node_id, address, role: role as i32, alive })
             }
-            // remove NODE [dead=]; replace NODE [at=] [dead=]
+            // Syntax: `remove NODE [dead=]` or `replace NODE [at=] [dead=]`
             "remove" => Body::RemoveMember(RemoveMember { node_id, alive }),
             "replace" => Body::ReplaceMember(ReplaceMember { node_id, address, alive }),
-            // admit NODE id= [retires=]; swap LEARNER VOTER; settle NODE [state=leaving]
+            // Syntax: `admit NODE id= [retires=]`, `swap LEARNER VOTER` or `settle NODE [late]`
             "admit" => Body::AdmitMember(AdmitMember { node_id, raft_id, retires: words.number("retires").unwrap_or_default() }),
             "swap" => Body::SwapVoter(SwapVoter { learner: node_id, voter: words.at(2).into() }),
-            // fence NODE REASON; unfence NODE
+            // Syntax: `fence NODE REASON` or `unfence NODE`
             "fence" => Body::FenceMember(FenceMember { node_id, reason: words.at(2).into() }),
             "unfence" => Body::FenceMember(FenceMember { node_id, reason: String::new() }),
             "settle" => {

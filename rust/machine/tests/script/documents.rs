@@ -1,4 +1,4 @@
-//! Documents and schedules.
+//! Parses scenario commands for documents and schedules.
 
 use codec::command::*;
 use codec::document::DocumentKind;
@@ -6,10 +6,10 @@ use codec::document::DocumentKind;
 use super::{Scenario, Words};
 
 impl Scenario {
-    /// Documents, and schedules as they fall due.
+    /// Parses commands that write or delete a document, or that fire a schedule.
     pub(crate) fn document_command(&mut self, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // document KIND NAME JSON [next=] [if=REVISION | absent]; drop KIND NAME
+            // Syntax: `document KIND NAME JSON [next=] [if=REVISION | absent]` or `drop KIND NAME`
             "document" => {
                 let absent = words.flag("absent").then_some(KeyCondition::Absent(true));
                 Body::PutDocument(PutDocument {
@@ -25,7 +25,7 @@ impl Scenario {
                 let kind = document_kind(words) as i32;
                 Body::DeleteDocument(DeleteDocument { kind, name: words.at(2).into(), ..DeleteDocument::default() })
             }
-            // pass SCHEDULE due= next= revision= [error=WORD]: a due time that submits nothing
+            // `pass SCHEDULE due= next= revision= [error=WORD]` moves a schedule past a due time without submitting a task.
             "pass" => Body::FireSchedule(FireSchedule {
                 name: words.at(1).into(),
                 revision: words.number("revision").unwrap_or_default(),
@@ -34,7 +34,7 @@ impl Scenario {
                 error: words.options.get("error").copied().unwrap_or_default().into(),
                 ..FireSchedule::default()
             }),
-            // fire SCHEDULE TASK due= next= revision= [overlap=queue|cancel]
+            // Syntax: `fire SCHEDULE TASK due= next= revision= [overlap=queue|cancel]`
             "fire" => {
                 let overlap = match words.options.get("overlap").copied() {
                     Some("queue") => Overlap::Queue,

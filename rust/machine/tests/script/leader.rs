@@ -1,4 +1,4 @@
-//! Decisions of the leader, and what is due.
+//! Parses scenario commands that the leader would propose: scheduling decisions, expiry and retention.
 
 use codec::command::*;
 use machine::RetentionCursor;
@@ -6,15 +6,15 @@ use machine::RetentionCursor;
 use super::{Scenario, Words};
 
 impl Scenario {
-    /// What the leader proposes by itself.
     pub(crate) fn leader_command(&mut self, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // assign TASK AGENT [TASK AGENT …] [epoch=]; clone TASK AGENT: a second attempt beside the first;
-            // ahead TASK AGENT: for an agent without room; direct=AGENT,… [alike]: as `direct`, with the decision
+            // `assign TASK AGENT [TASK AGENT ...] [epoch=]` assigns tasks. `clone TASK AGENT` starts a second, speculative
+            // attempt. `ahead TASK AGENT` prefetches a task for a busy agent. The option `direct=AGENT,... [alike]` also turns on
+            // direct assignment.
             "assign" | "clone" | "ahead" => self.assign(words),
-            // direct AGENT …: tasks of the type `work` go to them without a decision; nobody withdraws it
+            // `direct AGENT ...` assigns future tasks of type `work` directly to these agents. With no agents, it turns that off.
             "direct" => Body::Assign(Assign { direct: self.direct(&words.plain[1..], false), ..Assign::default() }),
-            // revoke TASK [preempted|drained] [epoch= agent=]: the policy takes it back
+            // `revoke TASK [preempted|drained] [epoch= agent=]` takes a task back from its agent, as the scheduler would.
             "revoke" => {
                 let (task_id, epoch, agent_id) = self.claim(words);
                 let reason = match (words.flag("preempted"), words.flag("drained")) {
@@ -24,26 +24,27 @@ impl Scenario {
                 };
                 Body::Revoke(Revoke { items: vec![Revocation { task_id, epoch, agent_id, reason: reason as i32 }] })
             }
-            // forecast TASK ms= [graph=]: when it, and what follows it, will have ended as the policy sees it now
+            // `forecast TASK ms= [graph=]` reports in how many milliseconds the scheduler expects the task and its graph to
+            // finish.
             "forecast" => {
                 let (task_id, epoch, _) = self.claim(words);
                 let ends_in_ms = words.number("ms").unwrap_or(0);
                 let graph_ends_in_ms = words.number("graph").unwrap_or(ends_in_ms);
                 Body::Forecast(Forecast { tasks: vec![LateTask { task_id, epoch, ends_in_ms, graph_ends_in_ms }] })
             }
-            // lose AGENT: the leader saw its lease run out
+            // `lose AGENT` expires the agent's lease.
             "lose" => {
                 let agent_epoch = self.cluster.machine.agent(words.at(1)).map_or(0, |a| a.row().agent_epoch);
                 let agents = vec![ExpiredAgent { agent_id: words.at(1).into(), agent_epoch }];
                 Body::Expire(Expire { agents, ..Expire::default() })
             }
-            // wait MS: time passes, and the leader proposes what is due
+            // `wait MS` advances the clock and applies the work that has become due.
             "wait" => {
                 self.cluster.advance_ms(words.at(1).parse().expect("milliseconds"));
                 let due = self.cluster.machine.due(self.cluster.cluster_us, self.cluster.wall_us, 100);
                 due.map_or(Body::ClockAdvance(ClockAdvance {}), Body::Expire)
             }
-            // forget: the leader keeps no ended task
+            // `forget` runs retention with a limit of zero finished tasks.
             "forget" => {
                 let limits = codec::document::Retention { tasks_max: 0, ..Default::default() };
                 let retention = self
@@ -57,7 +58,8 @@ impl Scenario {
         })
     }
 
-    /// Each with what waits now if that is `alike`.
+    /// Builds a direct assignment of type `work` to `agents`. If `alike` is true, it also covers the tasks that are already
+    /// waiting.
     pub(crate) fn direct(&self, agents: &[&str], alike: bool) -> Vec<DirectType> {
         let named = |agent: &&str| {
             let agent_epoch = self.cluster.machine.agent(agent).map_or(0, |a| a.row().agent_epoch);

@@ -1,7 +1,8 @@
-//! The words of a scenario: what each line of `tests/scenarios/*.txt` stands for.
+//! The interpreter for `tests/scenarios/*.txt`, which turns each line into a command.
 
 mod cluster;
 mod documents;
+mod journal;
 mod leader;
 mod state;
 mod steps;
@@ -18,14 +19,14 @@ use machine::Signal;
 
 use crate::common::{Cluster, id, seeded};
 
-/// A cluster and the names that its scenario gives to tasks.
+/// A cluster, and the names that the scenario uses for its tasks.
 pub(crate) struct Scenario {
     pub(crate) cluster: Cluster,
-    /// Tasks are named in the text; ids follow the order of first mention.
+    /// Task ids by name. Ids are allocated in the order in which the names first appear.
     pub(crate) names: BTreeMap<String, TaskId>,
 }
 
-/// One line's words: a verb, plain arguments, `key=value` options and bare flags.
+/// One parsed line: a verb, positional arguments and flags in `plain`, and `key=value` pairs in `options`.
 pub(crate) struct Words<'a> {
     pub(crate) plain: Vec<&'a str>,
     pub(crate) options: BTreeMap<&'a str, &'a str>,
@@ -63,13 +64,13 @@ impl<'a> Words<'a> {
 }
 
 impl Scenario {
-    /// Scenarios begin with an empty cluster.
+    /// Creates a scenario with an empty cluster.
     pub(crate) fn new() -> Self {
         Self { cluster: Cluster::new(), names: BTreeMap::new() }
     }
 
     pub(crate) fn task(&mut self, name: &str) -> TaskId {
-        // A clone is named after its task, from the first mention on: t' is the clone of t.
+        // The name `t'` refers to the clone that task `t` has when the name first appears.
         if let Some(original) = name.strip_suffix('\'').filter(|_| !self.names.contains_key(name)) {
             let original = self.task(original);
             let row = self.cluster.row(original).expect("a task with a clone");
@@ -84,10 +85,11 @@ impl Scenario {
     }
 
     pub(crate) fn step(&mut self, line: &str) -> String {
-        if let Some(shown) = self.show(&Words::of(line)).or_else(|| self.show_steps(&Words::of(line))) {
+        let words = Words::of(line);
+        if let Some(shown) = self.show(&words).or_else(|| self.show_steps(&words)).or_else(|| self.show_journal(&words)) {
             return format!("> {shown}\n");
         }
-        // restore: a new cluster begins with these rows
+        // `restore` replaces the cluster with a new one that is restored from the current rows.
         if line == "restore" {
             self.cluster.check_replay();
             self.cluster = seeded(&self.cluster);
@@ -109,7 +111,7 @@ impl Scenario {
             Signal::LockTurn { asked, token } if *asked < applied.outcomes[0].revision => Some((asked, token)),
             _ => None,
         });
-        // The last one counts.
+        // If a wait is signalled more than once, only the last signal is printed.
         for (asked, token) in turns.collect::<BTreeMap<_, _>>() {
             let _ = writeln!(out, ">   the wait since {asked} is over, token={token}");
         }
@@ -124,6 +126,7 @@ impl Scenario {
             .or_else(|| self.task_command(line, &words))
             .or_else(|| self.attempt_command(&words))
             .or_else(|| self.step_command(line, &words))
+            .or_else(|| self.journal_command(line, &words))
             .or_else(|| self.leader_command(&words))
             .or_else(|| self.key_command(line, &words))
             .or_else(|| self.shared_command(&words))

@@ -1,4 +1,4 @@
-//! What tasks share: locks, budgets and quotas, transactions; what agents and people say to it.
+//! Parses scenario commands for keys, locks, budgets, quotas, transactions, bids, questions and signals.
 
 use codec::TaskId;
 use codec::command::*;
@@ -8,10 +8,10 @@ use super::{Scenario, Words};
 use crate::common::budgets;
 
 impl Scenario {
-    /// Keys and the leases that they hang on.
+    /// Parses commands for keys, leases and transactions.
     pub(crate) fn key_command(&mut self, line: &str, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // put KEY VALUE [lease=ID] [if=REVISION | absent]; delete KEY
+            // Syntax: `put KEY VALUE [lease=ID] [if=REVISION | absent]` or `delete KEY`
             "put" => {
                 let absent = words.flag("absent").then_some(KeyCondition::Absent(true));
                 let condition = words.number("if").map(KeyCondition::Revision).or(absent);
@@ -19,7 +19,7 @@ impl Scenario {
                 let lease = words.options.get("lease").copied().unwrap_or_default().into();
                 Body::PutKey(PutKey { tenant: "default".into(), key, value, lease, condition })
             }
-            // grant LEASE ms=; renew LEASE; end LEASE
+            // Syntax: `grant LEASE ms=`, `renew LEASE` or `end LEASE`
             "grant" => {
                 let (id, ttl_ms) = (words.at(1).into(), words.number("ms").unwrap_or(1_000));
                 Body::GrantLease(GrantLease { tenant: "default".into(), id, ttl_ms })
@@ -32,10 +32,10 @@ impl Scenario {
         })
     }
 
-    /// Locks, budgets and quotas, bids, and what people say.
+    /// Parses commands for audit records, locks, budgets, quotas, bids, questions and signals.
     pub(crate) fn shared_command(&mut self, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // audit WHO ACTION
+            // Syntax: `audit WHO ACTION`
             "audit" => Body::Audit(Audit { by: words.at(1).into(), action: words.at(2).into(), ..Audit::default() }),
             verb if verb.ends_with("lock") => self.lock(verb, words),
             "budget" | "drop-budget" | "quota" | "drop-quota" | "spend" => self.allowance(words),
@@ -44,7 +44,7 @@ impl Scenario {
         })
     }
 
-    /// An owner is a name, or `@TASK` for the attempt that holds the task.
+    /// Parses a lock owner: either a plain name, or `@TASK` for the task's current attempt.
     pub(crate) fn owner(&mut self, text: &str) -> LockOwner {
         let Some(name) = text.strip_prefix('@') else { return LockOwner { name: text.into(), ..LockOwner::default() } };
         let task = self.task(name);
@@ -59,7 +59,7 @@ impl Scenario {
         let token = row.holders.iter().find(|hold| hold.owner.as_ref() == Some(&owner)).map_or(0, |hold| hold.token);
         let token = words.number("token").unwrap_or(token);
         match verb {
-            // lock NAME OWNER [ttl=10000] [wait=] [shared] [wound] [priority=]
+            // Syntax: `lock NAME OWNER [ttl=10000] [wait=] [shared] [wound] [priority=] [keep=waits|retries] [yields]`
             "lock" => Body::AcquireLock(AcquireLock {
                 tenant,
                 name,
@@ -70,11 +70,23 @@ impl Scenario {
                 order: words.options.get("priority").map_or(LockOrder::Fifo, |_| LockOrder::Priority) as i32,
                 priority: words.number("priority").unwrap_or(0) as i32,
                 policy: if words.flag("wound") { LockPolicy::Wound } else { LockPolicy::Wait } as i32,
+                keep: match words.options.get("keep") {
+                    None => LockKeep::Attempt,
+                    Some(&"retries") => LockKeep::Retries,
+                    Some(_) => LockKeep::Waits,
+                } as i32,
+                yields: words.flag("yields"),
             }),
-            // renew-lock|unlock NAME OWNER [token=]: with the owner's own token unless the line says otherwise
+            // Syntax: `renew-lock|unlock NAME OWNER [token=]`. The token defaults to the owner's current one.
             "renew-lock" => Body::RenewLock(RenewLock { tenant, name, token, owner: words.flag("named").then_some(owner) }),
-            "unlock" => Body::ReleaseLock(ReleaseLock { tenant, name, token, owner: words.flag("named").then_some(owner) }),
-            // leave-lock NAME OWNER: the client that asked last for the owner has gone
+            "unlock" => Body::ReleaseLock(ReleaseLock {
+                tenant,
+                name,
+                token,
+                owner: words.flag("named").then_some(owner),
+                keep: words.flag("keep"),
+            }),
+            // `leave-lock NAME OWNER` simulates a disconnect of the client that last requested the lock for this owner.
             _ => {
                 let held = row.holders.iter().map(|hold| (&hold.owner, hold.asked));
                 let all = held.chain(row.waiting.iter().map(|wait| (&wait.owner, wait.asked)));
@@ -89,7 +101,8 @@ impl Scenario {
         TaskId::from_slice(&owner.task_id).map_or(owner.name, |task| format!("@{}", self.name(task)))
     }
 
-    /// budget ID UNIT:LIMIT,… [parent=] [asks]; drop-budget ID; quota ID [rpm= tpm= at_once=]; drop-quota ID; spend TASK cost=
+    /// Parses `budget ID UNIT:LIMIT,... [parent=] [asks]`, `drop-budget ID`, `quota ID [rpm= tpm= at_once=]`, `drop-quota ID` and
+    /// `spend TASK cost=`.
     pub(crate) fn allowance(&mut self, words: &Words<'_>) -> Body {
         let (tenant, id) = (budgets::TENANT.to_owned(), words.at(1).to_owned());
         match words.at(0) {
@@ -114,9 +127,11 @@ impl Scenario {
         }
     }
 
-    /// txn [key=] [tenant=BYTES] [if SUBJECT FIELD OP VALUE], then one operation per `;` as it stands alone, or `get KEY`; after `else` the
-    /// others: `txn if k version gt 1 ; delete k ; else ; put k 1`. A subject with a `?` is a task, `lock/` and `budget/` name
-    /// those.
+    /// Parses `txn [key=] [tenant=BYTES] [if SUBJECT FIELD OP VALUE]`, followed by operations that each start with `;`.
+    ///
+    /// An operation is an ordinary command or `get KEY`. Operations after `else` run if the condition is false, as in `txn if k
+    /// version gt 1 ; delete k ; else ; put k 1`. The subject is a key, a task (`NAME?`), a lock (`lock/NAME`) or a budget
+    /// (`budget/ID`).
     pub(crate) fn txn(&mut self, line: &str) -> Body {
         let mut parts = line.split(';').map(str::trim);
         let words = Words::of(parts.next().unwrap_or_default());
@@ -152,7 +167,7 @@ impl Scenario {
                     Body::AcquireLock(c) => TxnStep::Acquire(c),
                     Body::ReleaseLock(c) => TxnStep::Release(c),
                     Body::Spend(c) => TxnStep::Reserve(c),
-                    other => panic!("{} is no operation of a transaction", other.name()),
+                    other => panic!("{} cannot be used in a transaction", other.name()),
                 },
             };
             if otherwise { &mut txn.otherwise } else { &mut txn.then }.push(TxnOperation { step: Some(step) });
@@ -160,7 +175,7 @@ impl Scenario {
         Body::Txn(txn)
     }
 
-    /// bid AGENT TASK [cost= start= p90= valid= round=] [refuse=WHY]: the round is the current one unless the line says otherwise
+    /// Parses `bid AGENT TASK [cost= start= p90= valid= round=] [refuse=WHY]`. The round defaults to 1.
     pub(crate) fn bid(&mut self, words: &Words<'_>) -> Body {
         let (agent_id, task) = (words.at(1).to_owned(), self.task(words.at(2)));
         let bid = Bid {
@@ -176,10 +191,11 @@ impl Scenario {
         Body::PlaceBids(PlaceBids { agent_id, agent_epoch, bids: vec![bid] })
     }
 
-    /// Tasks that wait for people.
+    /// Parses commands for questions, answers and signals.
     pub(crate) fn people(&mut self, verb: &str, words: &Words<'_>) -> Option<Body> {
         Some(match verb {
-            // ask TASK [name=] [signal=] [deadline_ms=] [otherwise=JSON] [cost=] [epoch= agent=]; a question has a prompt, a signal none
+            // Syntax: `ask TASK [name=] [signal=] [deadline_ms=] [otherwise=JSON] [cost=] [epoch= agent=]`. With `signal=`, the
+            // task waits for that signal instead of asking a question.
             "ask" => {
                 let (task_id, epoch, agent_id) = self.claim(words);
                 let text = |key: &str| words.options.get(key).map(|text| (*text).to_owned()).unwrap_or_default();
@@ -197,10 +213,10 @@ impl Scenario {
                     ..Suspend::default()
                 })
             }
-            // input TASK JSON [epoch=]; signal NAME JSON
+            // Syntax: `input TASK JSON [epoch=]` or `signal NAME JSON`
             "input" => {
                 let (task_id, epoch, _) = self.claim(words);
-                Body::GiveInput(GiveInput { task_id, epoch, value: words.at(2).into() })
+                Body::GiveInput(GiveInput { task_id, epoch, value: words.at(2).into(), ..GiveInput::default() })
             }
             "signal" => {
                 Body::SendSignal(SendSignal { tenant: "default".into(), name: words.at(1).into(), value: words.at(2).into() })

@@ -1,8 +1,8 @@
-//! Steps, sleeps and awaited children; answers to budgets.
+//! Parses scenario commands for steps, sleeps, awaited child tasks and answers to budget questions.
 
 use codec::TaskId;
 use codec::command::*;
-use codec::row::{Cf, StateRead, StepRow, ValueKind, key};
+use codec::row::{StepRow, ValueKind};
 
 use super::tasks::cost;
 use super::{Scenario, Words};
@@ -16,7 +16,7 @@ fn amounts(words: &Words<'_>, option: &str) -> Vec<Amount> {
     budgets::amounts(words.options.get(option).copied().unwrap_or_default())
 }
 
-/// STEP [failed|begun|abandoned|sleep=MS] [result=] [round=] [cost=] [retry_after=]
+/// Parses a step record: `STEP [failed|begun|abandoned|sleep=MS] [result=] [round=] [cost=] [retry_after=]`.
 fn record(words: &Words<'_>) -> StepRecord {
     let named = [StepState::Failed, StepState::Begun, StepState::Abandoned].into_iter().find(|state| words.flag(state.name()));
     StepRecord {
@@ -29,6 +29,7 @@ fn record(words: &Words<'_>) -> StepRecord {
         cost: cost(words),
         sleep_ms: words.number("sleep").unwrap_or(0),
         retry_after_ms: words.number("retry_after").unwrap_or(0),
+        ..StepRecord::default()
     }
 }
 
@@ -36,20 +37,20 @@ impl Scenario {
     pub(crate) fn step_command(&mut self, line: &str, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
             "step" | "begin" | "call" | "await" | "forget-steps" => self.holder_command(line),
-            // raise BUDGET [by=UNIT:AMOUNT,…] [question=]: without an amount the owner declines
+            // `raise BUDGET [by=UNIT:AMOUNT,...] [question=]` answers a budget's question. Without `by=`, it declines.
             "raise" => Body::AnswerBudget(AnswerBudget {
                 tenant: budgets::TENANT.into(),
                 id: words.at(1).into(),
                 question: words.number("question").unwrap_or(0),
                 raise_by: amounts(words, "by"),
             }),
-            // skip MS
+            // Syntax: `skip MS`
             "skip" => Body::SkipTime(SkipTime { skip_ms: words.at(1).parse().expect("milliseconds") }),
             _ => return None,
         })
     }
 
-    /// VERB TASK … [epoch= agent= generation=] [read=KEY]
+    /// Parses a command from a running task: `VERB TASK ... [epoch= agent= generation=] [read=KEY]`.
     fn holder_command(&mut self, line: &str) -> Body {
         let mut parts = line.split(';').map(Words::of);
         let words = parts.next().expect("a verb");
@@ -60,25 +61,46 @@ impl Scenario {
         let read = words.options.get("read").map(|key| KeyRead { key: (*key).into(), revision: self.cluster.key_revision(key) });
         let reads = read.into_iter().collect();
         match words.at(0) {
-            // step TASK and what [`record`] reads
-            "step" => Body::RecordSteps(RecordSteps { task_id, epoch, agent_id, generation, steps: vec![record(&words)], reads }),
-            // begin TASK STEP [quota=] [estimate=] [round=]
+            // Syntax: `step TASK`, followed by the arguments that `record` parses
+            "step" => Body::RecordSteps(RecordSteps {
+                task_id,
+                epoch,
+                agent_id,
+                generation,
+                steps: vec![record(&words)],
+                reads,
+                ..RecordSteps::default()
+            }),
+            // Syntax: `begin TASK STEP [quota=] [estimate=] [round=] [borrows]`
             "begin" => {
                 let StepRecord { id, round, .. } = record(&words);
                 let (quota, estimate) =
                     (words.options.get("quota").copied().unwrap_or_default().into(), amounts(&words, "estimate"));
-                Body::BeginStep(BeginStep { task_id, epoch, agent_id, generation, id, round, quota, estimate })
+                Body::BeginStep(BeginStep {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    generation,
+                    id,
+                    round,
+                    quota,
+                    estimate,
+                    borrows: words.flag("borrows"),
+                })
             }
-            // call TASK then one child per `;`, as in `dag`; its step has its name, or that of `step=`
+            // Syntax: `call TASK`, followed by child tasks that each start with `;`. Each child's step is named after the child,
+            // unless `step=` is given. With `after=`, the calls are recorded as journal entries.
             "call" => {
                 let call = |child: Words<'_>| {
                     let name = child.options.get("step").copied().unwrap_or(child.at(0));
                     (step_id(name), TaskSpec { name: name.into(), ..self.spec(child.at(0), &child) })
                 };
                 let (steps, tasks) = parts.map(call).unzip();
-                Body::CallTasks(CallTasks { task_id, epoch, agent_id, generation, steps, tasks, reads })
+                let entry = words.options.contains_key("after").then(|| super::journal::entry(&words, StepKind::Child));
+                let entries = entry.map_or(Vec::new(), |entry| vec![entry; line.matches(';').count()]);
+                Body::CallTasks(CallTasks { task_id, epoch, agent_id, generation, steps, tasks, reads, entries })
             }
-            // await TASK [calls=] [ms=] [needs=] [cost=]
+            // Syntax: `await TASK [calls=] [ms=] [needs=] [cost=] [seen=NUMBER]`
             "await" => Body::AwaitSteps(AwaitSteps {
                 task_id,
                 epoch,
@@ -87,16 +109,18 @@ impl Scenario {
                 until_cluster_us: words.number("ms").map_or(0, |ms| self.cluster.cluster_us + ms * 1_000),
                 needs: amounts(&words, "needs"),
                 cost: cost(&words),
+                seen_number: words.number("seen").map(|number| number as u32),
+                ..AwaitSteps::default()
             }),
             _ => Body::ForgetSteps(ForgetSteps { task_id, epoch, agent_id, generation, checkpoint: b"1".to_vec() }),
         }
     }
 
-    /// `steps TASK`: its rows in order, and what they have cost; `data TASK`.
+    /// Handles `steps TASK`, which prints the task's steps and their cost, and `data TASK`, which prints its data.
     pub(crate) fn show_steps(&mut self, words: &Words<'_>) -> Option<String> {
         let task = matches!(words.at(0), "steps" | "data").then(|| self.task(words.at(1)))?;
         if words.at(0) == "data" {
-            let data = self.cluster.rows.get(Cf::Value, &key::value(task, ValueKind::Payload, 0)).expect("memory can be read");
+            let data = codec::row::task_value(&self.cluster.rows, task, ValueKind::Payload).expect("memory can be read");
             return Some(String::from_utf8(data.unwrap_or_default()).expect("text"));
         }
         let rows: Vec<String> = steps::rows_of(&self.cluster, task).iter().map(|(_, step)| self.step_row(step)).collect();
@@ -106,7 +130,7 @@ impl Scenario {
         Some(format!("generation={} [{}]{cost}", steps.generation, rows.join(", ")))
     }
 
-    fn step_row(&self, step: &StepRow) -> String {
+    pub(super) fn step_row(&self, step: &StepRow) -> String {
         let name = step.id.as_ref().map_or("", |id| &id.name);
         let child = TaskId::from_slice(&step.child_id).map_or(String::new(), |child| format!(" by {}", self.name(child)));
         let outcome = step.error.as_ref().map_or(String::from_utf8_lossy(&step.result), |error| (&error.code).into());

@@ -1,4 +1,4 @@
-//! Tasks and graphs, and who claims an attempt.
+//! Parses scenario commands for tasks, graphs and attempts.
 
 use codec::TaskId;
 use codec::command::*;
@@ -22,7 +22,7 @@ fn join_of(text: &str) -> Join {
 }
 
 impl Scenario {
-    /// limit=KEY:MAX and gang=ID:SIZE
+    /// Parses the options `limit=KEY:MAX` and `gang=ID:SIZE`.
     pub(crate) fn start_rules(words: &Words<'_>) -> Option<Box<StartRules>> {
         let pair = |name: &str| {
             let (text, number) = words.options.get(name)?.split_once(':')?;
@@ -36,8 +36,8 @@ impl Scenario {
         (rules != StartRules::default()).then(|| rules.into())
     }
 
-    /// reads=PATTERN,… writes=PATTERN,… policy=NAME, or prefer=oldest|newest loser=wait|cancel|rollback; budget=ID quotas=ID,…;
-    /// negotiate=MATTER [otherwise=fail]
+    /// Parses the options `reads=PATTERN,...`, `writes=PATTERN,...`, `budget=ID`, `quotas=ID,...` and `negotiate=MATTER
+    /// [otherwise=fail]`. The conflict rule is either `policy=NAME` or `prefer=oldest|newest loser=wait|cancel|rollback`.
     pub(crate) fn sharing(words: &Words<'_>) -> Option<Box<Sharing>> {
         let list = |name: &str| words.list(name).into_iter().map(str::to_owned).collect();
         let rule = match (words.options.get("policy"), words.options.get("prefer")) {
@@ -51,6 +51,7 @@ impl Scenario {
             rule: rule.map(|json| serde_json::from_str::<codec::rule::Rule>(&json).expect("a rule").0),
             budget: words.options.get("budget").copied().unwrap_or_default().to_owned(),
             quotas: list("quotas"),
+            max_cost: budgets::amounts(words.options.get("max_cost").copied().unwrap_or_default()),
             negotiate: Self::terms(words),
         };
         (sharing != Sharing::default()).then(|| sharing.into())
@@ -67,8 +68,11 @@ impl Scenario {
         Some(Negotiate { matter: matter as i32, round_ms: 1_000, unwanted: unwanted as i32 })
     }
 
-    /// submit NAME [after=A,B] [on=fail|skip|run] [attempts=N] [run_ms= queue_ms= total_ms=] [wait_ms=] [slots=] [key=] [body=]
-    /// [limit=KEY:MAX] [gang=ID:SIZE] [budget=] [cost=UNIT:AMOUNT,…] [quotas=A,B] [priority=] [deadline_ms= predicted_ms=] and what [`Scenario::sharing`] reads
+    /// Builds the task for `submit NAME [OPTION...]`.
+    ///
+    /// The options are `after=A,B`, `on=fail|skip|run`, `attempts=`, `run_ms=`, `queue_ms=`, `total_ms=`, `wait_ms=`, `slots=`,
+    /// `key=`, `body=`, `limit=KEY:MAX`, `gang=ID:SIZE`, `cost=UNIT:AMOUNT,...`, `priority=`, `deadline_ms=`, `predicted_ms=` and
+    /// those of [`Scenario::sharing`].
     pub(crate) fn spec(&mut self, name: &str, words: &Words<'_>) -> TaskSpec {
         let task = self.task(name);
         let dependencies = words.list("after").into_iter().map(|d| self.task(d).to_vec()).collect();
@@ -88,6 +92,7 @@ impl Scenario {
             total_ms: words.number("total_ms").unwrap_or(0),
             optional: words.flag("optional"),
             plans: words.flag("plans"),
+            releases_while_waiting: words.flag("releases"),
             idempotent: words.flag("idempotent"),
             retry: words.number("attempts").map(|n| RetryPolicy {
                 max_attempts: n as u32,
@@ -107,7 +112,8 @@ impl Scenario {
         }
     }
 
-    /// dag NAME join=all|any|quorum:N then one `child` per `;`: `dag d join=all ; a ; b after=a`
+    /// Parses `dag NAME join=all|any|quorum:N`, followed by child tasks that each start with `;`. For example: `dag d join=all ;
+    /// a ; b after=a`.
     pub(crate) fn dag(&mut self, line: &str) -> Body {
         let mut parts = line.split(';');
         let words = Words::of(parts.next().unwrap_or_default());
@@ -123,7 +129,7 @@ impl Scenario {
         Body::Submit(Submit { tenant: "default".into(), body_hash: vec![1; 16], tasks, ..Submit::default() })
     }
 
-    /// expand TASK [join= epoch= key=] then one child per `;`, as in `dag`.
+    /// Parses `expand TASK [join= epoch= key=]`, followed by child tasks that each start with `;`.
     pub(crate) fn expand(&mut self, line: &str) -> Body {
         let mut parts = line.split(';');
         let words = Words::of(parts.next().unwrap_or_default());
@@ -137,7 +143,7 @@ impl Scenario {
         Body::Expand(Expand { tasks: tasks.collect(), task_id, epoch, agent_id, join, idempotency_key, body_hash: vec![1; 16] })
     }
 
-    /// Epoch and agent of a claim: as the task stands, unless the line says otherwise.
+    /// Returns the task id, epoch and agent for a command. The epoch and agent default to the task's current ones.
     pub(crate) fn claim(&mut self, words: &Words<'_>) -> (Vec<u8>, u32, String) {
         let task = self.task(words.at(1));
         let row = self.cluster.row(task).unwrap_or_default();
@@ -146,7 +152,7 @@ impl Scenario {
         (task.to_vec(), epoch, agent)
     }
 
-    /// What clients ask for.
+    /// Parses the commands that clients send for tasks.
     pub(crate) fn task_command(&mut self, line: &str, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
             "submit" => {
@@ -158,7 +164,7 @@ impl Scenario {
             }
             "dag" => self.dag(line),
             "expand" => self.expand(line),
-            // plan TASK [join=] then one child per `;`: completes a task submitted with `plans`
+            // `plan TASK [join=] ; CHILD ...` completes a task that was submitted with the flag `plans`.
             "plan" => {
                 let Body::Expand(Expand { task_id, epoch, agent_id, tasks, join, .. }) = self.expand(line) else {
                     unreachable!()
@@ -166,7 +172,7 @@ impl Scenario {
                 let complete = Some(Complete { task_id, epoch, agent_id, ..Complete::default() });
                 Body::Plan(Plan { complete, tasks, join })
             }
-            // resolve TASK winner=TASK [loser=wait|cancel|rollback]: the conflict in which the task waits, or waited last
+            // `resolve TASK winner=TASK [loser=wait|cancel|rollback]` resolves the task's most recent conflict.
             "resolve" => {
                 let (waits, winner) = (self.task(words.at(1)), self.task(words.options["winner"]));
                 let (revision, position) = self.conflict_of(waits);
@@ -183,25 +189,26 @@ impl Scenario {
                     loser,
                 })
             }
-            // cancel TASK [kill] [grace_ms=]
+            // Syntax: `cancel TASK [kill] [grace_ms=]`
             "cancel" => {
                 let task_id = self.task(words.at(1)).to_vec();
                 Body::Cancel(Cancel { task_id, kill: words.flag("kill"), grace_ms: words.number("grace_ms").unwrap_or(30_000) })
             }
-            // reschedule TASK [without=AGENT,…] [wait_ms=]
+            // Syntax: `reschedule TASK [without=AGENT,...] [wait_ms=]`
             "reschedule" => Body::Reschedule(Reschedule {
                 task_id: self.task(words.at(1)).to_vec(),
                 exclude_agents: words.list("without").into_iter().map(str::to_owned).collect(),
                 priority: None,
                 not_before_wall_us: words.number("wait_ms").map(|ms| self.cluster.wall_us + ms * 1_000),
             }),
-            // retry TASK [data=JSON] [limits=UNIT:LIMIT,…]
+            // Syntax: `retry TASK [data=JSON] [limits=UNIT:LIMIT,...] [from=NUMBER]`
             "retry" => Body::Retry(Retry {
                 task_id: self.task(words.at(1)).to_vec(),
                 payload: words.options.get("data").map(|json| json.as_bytes().to_vec()),
                 limits: budgets::amounts(words.options.get("limits").copied().unwrap_or_default()),
+                from_step: words.number("from").unwrap_or(0) as u32,
             }),
-            // offer TASK deadline_ms=
+            // Syntax: `offer TASK deadline_ms=`
             "offer" => {
                 let task_id = self.task(words.at(1)).to_vec();
                 Body::OfferDeadline(OfferDeadline { task_id, deadline_wall_us: self.deadline(words) })
@@ -210,22 +217,22 @@ impl Scenario {
         })
     }
 
-    /// The newest conflict in which a task waits, or took part.
+    /// Returns the revision and position of the newest conflict that involves the task.
     pub(crate) fn conflict_of(&self, task: TaskId) -> (u64, u32) {
         let prefix = row::index::by_conflict_prefix(task);
         let mut keys = self.cluster.rows.family(Cf::Index).filter(|(key, _)| key.starts_with(&prefix));
         keys.next().and_then(|(key, _)| row::index::conflict_at_end(key)).unwrap_or_default()
     }
 
-    /// What the holder of a task says.
+    /// Parses the commands with which an agent reports on an attempt.
     pub(crate) fn attempt_command(&mut self, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // start|complete|fail TASK [epoch= agent=] [code=] [final] [cost=] [retry_after=] [read=KEY[:REVISION]]
+            // Syntax: `start|complete|fail TASK [epoch= agent=] [code=] [final] [cost=] [retry_after=] [read=KEY[:REVISION]]`
             "start" => {
                 let (task_id, epoch, agent_id) = self.claim(words);
                 Body::Start(Start { task_id, epoch, agent_id })
             }
-            // progress TASK [at=BASIS_POINTS] [sequence=] [checkpoint=]
+            // Syntax: `progress TASK [at=BASIS_POINTS] [sequence=] [checkpoint=]`
             "progress" => {
                 let (task_id, epoch, agent_id) = self.claim(words);
                 let progress_bp = Some(words.number("at").unwrap_or(5_000) as u32);

@@ -1,4 +1,4 @@
-//! What a line came to, in words.
+//! Formats outcomes, events and rows as the text that scenario files record.
 
 use std::fmt::Write as _;
 
@@ -13,20 +13,30 @@ use super::{Scenario, Words};
 use crate::common::budgets;
 
 impl Scenario {
-    /// `show NAME`: the task's row; `show-agent NAME`; `show-node NAME`; `show-budget ID`; `show-quota ID`.
+    /// Handles the commands that print state, such as `show TASK`, `show-agent NAME`, `show-node NAME` and `show-budget ID`.
     pub(crate) fn show(&mut self, words: &Words<'_>) -> Option<String> {
         match words.at(0) {
             "show" => {
                 let task = self.task(words.at(1));
                 Some(self.show_task(task))
             }
-            // answers TASK: what its next attempt gets
+            // `answers TASK` prints the answers that the task's next attempt will receive.
             "answers" => {
                 let key = row::key::value(self.task(words.at(1)), ValueKind::Answers, 0);
                 let answers = self.cluster.rows.get(Cf::Value, &key).expect("memory can be read").unwrap_or_default();
                 Some(String::from_utf8(answers).expect("text"))
             }
-            // trust AGENT: what its bids have cost it, in basis points
+            // `warnings TASK` prints the code and the first clause of each warning.
+            "warnings" => {
+                let key = row::key::value(self.task(words.at(1)), ValueKind::Warnings, 0);
+                let stored = self.cluster.rows.get(Cf::Value, &key).expect("memory can be read");
+                let row: row::WarningsRow = stored.map(|value| row::decode(&value).expect("a row")).unwrap_or_default();
+                let begins = |one: &codec::command::Warning| {
+                    format!("{}: {}", one.code, one.message.split([',', '.']).next().unwrap_or(""))
+                };
+                Some(format!("[{}]", row.warnings.iter().map(begins).collect::<Vec<_>>().join("; ")))
+            }
+            // `trust AGENT` prints how much trust the agent has lost through inaccurate bids, in basis points.
             "trust" => Some(format!("{} lost", self.cluster.machine.agent(words.at(1))?.row().bid_gap_bp)),
             "show-agent" => {
                 let agent = self.cluster.machine.agent(words.at(1))?;
@@ -40,14 +50,23 @@ impl Scenario {
                 let (role, state) = (row.role().name(), row.state().name());
                 Some(format!("{drain:?} {state} {role} id={} replaces={:?} at={}", row.raft_id, row.replaces, row.address))
             }
-            // show-lock NAME: holders with their tokens, then the queue
+            // `show-lock NAME` prints the lock's holders with their tokens, and then its waiters.
             "show-lock" => {
                 let lock = self.cluster.lock(words.at(1));
-                let holders = lock.holders.iter().map(|hold| format!("{}:{}", self.owner_name(hold.owner.as_ref()), hold.token));
+                let holders = lock.holders.iter().map(|hold| {
+                    let state = if hold.kept {
+                        " kept"
+                    } else if hold.carried {
+                        " taken over"
+                    } else {
+                        ""
+                    };
+                    format!("{}:{}{state}", self.owner_name(hold.owner.as_ref()), hold.token)
+                });
                 let queue = lock.waiting.iter().map(|wait| self.owner_name(wait.owner.as_ref()));
                 Some(format!("held by {:?}, wanted by {:?}", holders.collect::<Vec<_>>(), queue.collect::<Vec<_>>()))
             }
-            // show-schedule NAME
+            // Syntax: `show-schedule NAME`
             "show-schedule" => {
                 let key = row::key::document(DocumentKind::Schedule, "", words.at(1));
                 let row: DocumentRow =
@@ -60,6 +79,14 @@ impl Scenario {
                 let asks = row.question.map_or(String::new(), |question| format!(", asks for {}", question.missing));
                 Some(format!("{} of {} {} reserved, {} spent{asks}", unit.reserved, unit.limit, unit.name, unit.spent))
             }
+            // `show-limit TASK` prints the first unit of the task's `max_cost`.
+            "show-limit" => {
+                let key = row::key::value(self.task(words.at(1)), ValueKind::CostLimit, 0);
+                let stored = self.cluster.rows.get(Cf::Value, &key).expect("memory can be read");
+                let Some(stored) = stored else { return Some("no limit".into()) };
+                let unit = row::decode::<BudgetRow>(&stored).expect("a row").units.remove(0);
+                Some(format!("{} of {} {} reserved, {} spent", unit.reserved, unit.limit, unit.name, unit.spent))
+            }
             "show-quota" => {
                 let row: QuotaRow = budgets::rows_of(&self.cluster, SharedKind::Quota).remove(words.at(1))?;
                 let now_us = self.cluster.cluster_us;
@@ -67,7 +94,7 @@ impl Scenario {
                     [row.closed_until_cluster_us, row.wake_cluster_us].map(|us| us.saturating_sub(now_us) / 1_000);
                 Some(format!("{} have it, closed for {closed} ms, looks again in {wake} ms", row.running))
             }
-            // past KEY REVISION: what the key was then
+            // `past KEY REVISION` prints the key's value at that revision.
             "past" => {
                 let revision = words.at(2).parse().expect("a revision");
                 let row = machine::key_at(&self.cluster.rows, "default", words.at(1), revision).expect("readable");
@@ -91,11 +118,13 @@ impl Scenario {
         let counts = if row.losses == 0 { counts } else { format!("{counts} in_a_row={}", row.losses) };
         let flag = |holds: bool, name: &str| if holds { format!(" {name}") } else { String::new() };
         let doubts = flag(row.confirm_start, "confirm_start") + &flag(row.suspect, "alone");
+        let holding = row.holding.unwrap_or_default();
+        let doubts = doubts + &flag(holding.claims, "keeps its claims") + &flag(holding.key, "keeps its key");
         let waits = if row.held_back == 0 { String::new() } else { format!(" waits for {}", row.held_back_by) };
         format!("{status} epoch={} attempts={} {counts} agent={agent:?}{ahead}{error}{waits}{doubts}", row.epoch, row.attempts)
     }
 
-    /// The records that a command wrote, in words.
+    /// Formats the conflict records that a command wrote.
     pub(crate) fn conflicts(&self, applied: &machine::Applied) -> String {
         let prefix = row::key::all_shared(row::SharedKind::Conflict);
         let mut out = String::new();
@@ -121,7 +150,7 @@ impl Scenario {
         self.named(out)
     }
 
-    /// Ids of tasks by their names.
+    /// Replaces task ids in the text with the tasks' names.
     pub(crate) fn named(&self, text: String) -> String {
         self.names.iter().fold(text, |text, (name, id)| text.replace(&id.to_string(), name))
     }
@@ -151,6 +180,9 @@ impl Scenario {
         }
         if let Some(step) = outcome.step.as_ref().filter(|step| step.held_back != 0) {
             let _ = write!(text, " waits for its {}, {} ms", step.held_back().name(), step.wait_ms);
+        }
+        for effect in outcome.step.iter().flat_map(|step| &step.kept) {
+            let _ = write!(text, " kept {}: {}", effect.number, effect.id.as_ref().map_or("", |id| &id.name));
         }
         if !outcome.conflict.is_empty() {
             let _ = write!(text, " conflict={}", outcome.conflict);

@@ -1,4 +1,4 @@
-//! Controllers that keep the log short and snapshots at hand: flush, truncation, snapshot.
+//! Decides when to flush the state, truncate the log and create snapshots.
 
 mod log_sizes;
 pub(crate) mod retention_pacer;
@@ -12,39 +12,42 @@ use crate::driver::node::Node;
 use crate::effect::Effect;
 use crate::event::Micros;
 
-/// While a snapshot is on its way, or may be resumed, the log behind it is kept up to so many times
-/// `keep_bytes`, whatever its number of entries.
+/// While a snapshot is being sent or its transfer can be resumed, the log entries after it are kept, up to this multiple of
+/// `keep_bytes`. `keep_entries` does not apply during that time.
 const SENDING_KEEP_FACTOR: u64 = 4;
-/// A transfer that broke may be resumed for this long.
+/// How long an interrupted snapshot transfer can be resumed.
 pub const RESUME_US: Micros = 600_000_000;
 
-/// Decides when the state store is flushed, how far the log may be cut, and when a checkpoint is
-/// made. Truncation stays below the *flushed* applied index (invariants.md: truncate-below-flushed).
+/// Decides when the state store is flushed, how far the log may be truncated, and when a checkpoint is created. Truncation never
+/// goes beyond the *flushed* applied index (invariants.md: truncate-below-flushed).
 #[derive(Default)]
 pub struct Compaction {
     log_bytes_unflushed: u64,
     dirty_since_us: Option<Micros>,
     flushing: bool,
+    /// Number of flushes that the limits have started.
+    flushes: u64,
     flushed_index: u64,
     snapshotting: bool,
     snapshot_index: u64,
     sizes: LogSizes,
-    /// Peer → the snapshot it is being sent, and since when the transfer is broken.
+    /// For each peer that is being sent a snapshot: the snapshot's index and, if the transfer was interrupted, when that
+    /// happened.
     sending: BTreeMap<u64, (u64, Option<Micros>)>,
 }
 
 impl Compaction {
-    /// `base_index` is that of the log; its entries follow by [`Compaction::appended`].
+    /// Creates the controller for a log that starts after `base_index`. Report existing entries with [`Compaction::appended`].
     pub fn new(applied_index: u64, base_index: u64) -> Self {
         Self { flushed_index: applied_index, sizes: LogSizes::new(base_index), ..Self::default() }
     }
 
-    /// An entry is on its way to the log.
+    /// Records an entry that is about to be written to the log.
     pub fn appended(&mut self, index: u64, data_bytes: u64) {
         self.sizes.appended(index, data_bytes);
     }
 
-    /// Bytes of the log, as counted here.
+    /// Returns the estimated size of the log in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.sizes.bytes()
     }
@@ -54,19 +57,29 @@ impl Compaction {
         self.dirty_since_us.get_or_insert(now_us);
     }
 
-    /// Whether to flush now; the answer is `flushed`.
+    /// Returns true if a flush should start now. Call `flushed` when it has finished.
     pub fn start_flush(&mut self, config: &Config, now_us: Micros) -> bool {
-        let old = self.dirty_since_us.is_some_and(|since| now_us >= since + config.flush_dirty_ms * 1_000);
-        if self.flushing || !(old || self.log_bytes_unflushed >= config.flush_log_bytes) {
+        let early = |limit: u64| limit - limit / 1_024 * self.earliness(config);
+        let old = self.dirty_since_us.is_some_and(|since| now_us >= since + early(config.flush_dirty_ms * 1_000));
+        if self.flushing || !(old || self.log_bytes_unflushed >= early(config.flush_log_bytes)) {
             return false;
         }
+        self.flushes += 1;
         self.flushing = true;
         self.log_bytes_unflushed = 0;
         self.dirty_since_us = None;
         true
     }
 
-    /// Flush now, whatever is dirty; false while one is under way.
+    /// Returns how early the next flush comes, in 1/1,024 of the flush limits. It is less than a quarter. All nodes apply the
+    /// same entries, so with equal limits they would flush together and delay every commit. The amount differs for each process
+    /// and each flush.
+    fn earliness(&self, config: &Config) -> u64 {
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        config.incarnation.wrapping_mul(GOLDEN_RATIO).wrapping_mul(2 * self.flushes + 1) >> 56
+    }
+
+    /// Starts a flush regardless of the thresholds. Returns false if a flush is already running.
     pub fn flush_now(&mut self) -> bool {
         !std::mem::replace(&mut self.flushing, true)
     }
@@ -80,13 +93,13 @@ impl Compaction {
         self.flushed_index
     }
 
-    /// A snapshot at `index` is on its way to a peer: what follows it is kept, so that the peer can go
-    /// on behind it.
+    /// Records that the snapshot at `index` is being sent to a peer. The log after it is kept so that the peer can continue from
+    /// there.
     pub fn snapshot_sending(&mut self, to: u64, index: u64) {
         self.sending.insert(to, (index, None));
     }
 
-    /// The transfer has ended; one that broke may be resumed for [`RESUME_US`].
+    /// Records the end of a transfer. An interrupted transfer can be resumed for [`RESUME_US`].
     pub fn snapshot_sent(&mut self, to: u64, installed: bool, now_us: Micros) {
         if installed {
             self.sending.remove(&to);
@@ -95,18 +108,18 @@ impl Compaction {
         }
     }
 
-    /// Peers whose logs reach to their snapshot need nothing kept.
+    /// Stops keeping log entries for peers whose log has reached their snapshot's index.
     pub fn caught_up(&mut self, matched: impl Fn(u64) -> Option<u64>) {
         self.sending.retain(|peer, (index, _)| matched(*peer).is_none_or(|at| at < *index));
     }
 
-    /// Only a leader sends snapshots.
+    /// Discards all transfers after a change of leadership, because only the leader sends snapshots.
     pub fn stop_sending(&mut self) {
         self.sending.clear();
     }
 
-    /// The index up to which the log can be cut, if that is worth it. What is kept is bounded twice:
-    /// a follower that is more than `keep_entries` or `keep_bytes` behind gets a snapshot.
+    /// Returns the index up to which the log should be truncated, or `None` if too little would be freed. A follower that lags by
+    /// more than `keep_entries` or `keep_bytes` then needs a snapshot.
     pub fn truncate_to(&mut self, config: &Config, base_index: u64, last_index: u64, now_us: Micros) -> Option<u64> {
         self.sending.retain(|_, (_, broken)| broken.is_none_or(|since| now_us < since + RESUME_US));
         let by_count = last_index.saturating_sub(config.keep_entries);
@@ -123,12 +136,12 @@ impl Compaction {
         (worth && to > base_index).then_some(to)
     }
 
-    /// The log was cut.
+    /// Records that the log was truncated up to `base_index`.
     pub fn truncated(&mut self, base_index: u64) {
         self.sizes.cut(base_index);
     }
 
-    /// A checkpoint is wanted; true if it must be made now.
+    /// Requests a checkpoint. Returns true if the caller must create it, or false if one is already being created.
     pub fn start_snapshot(&mut self) -> bool {
         !std::mem::replace(&mut self.snapshotting, true)
     }
@@ -143,14 +156,14 @@ impl Compaction {
         self.snapshotting = false;
     }
 
-    /// State and log start over behind an installed snapshot.
+    /// Resets the controller after a snapshot was installed at `index`.
     pub fn installed(&mut self, index: u64) {
         *self = Self::new(index, index);
     }
 }
 
 impl Compaction {
-    /// Cuts the log as far as that is worth it.
+    /// Truncates the log if enough would be freed.
     pub(super) fn truncate(&mut self, node: &mut Node) {
         let Some(consensus) = &mut node.consensus else { return };
         if mutant::active("truncate-above-flushed") {
@@ -172,7 +185,7 @@ impl Compaction {
         }
     }
 
-    /// What Raft lacks in memory: entries for a follower, or a snapshot.
+    /// Requests the data that Raft needs but does not have in memory: older entries for a follower, or a snapshot.
     pub(super) fn fetch_and_snapshot(&mut self, node: &mut Node) {
         let Some(consensus) = &mut node.consensus else { return };
         for (fetch, low, high, bytes_max) in consensus.wanted_entries() {
@@ -189,7 +202,7 @@ mod tests {
     use super::{Compaction, RESUME_US};
     use crate::Config;
 
-    /// 9,990 entries of 1,000 bytes behind index 10.
+    /// Returns a controller with 9,990 entries of 1,000 bytes after index 10.
     fn filled() -> Compaction {
         let mut compaction = Compaction::new(10, 10);
         (11..=10_000).for_each(|index| compaction.appended(index, 1_000));
@@ -197,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_cut_below_the_flushed_index_only() {
+    fn the_log_is_truncated_only_up_to_the_flushed_index() {
         let mut config = Config::new("n", 1);
         config.keep_entries = 100;
         let mut compaction = filled();
@@ -205,26 +218,26 @@ mod tests {
         compaction.flushed(5_000);
         assert_eq!(compaction.truncate_to(&config, 10, 10_000, 0), Some(5_000));
         compaction.flushed(9_990);
-        assert_eq!(compaction.truncate_to(&config, 5_000, 10_000, 0), Some(9_900), "and some are kept for followers");
+        assert_eq!(compaction.truncate_to(&config, 5_000, 10_000, 0), Some(9_900), "some entries must be kept for followers");
     }
 
     #[test]
-    fn the_log_is_cut_by_bytes_when_they_are_reached_first() {
+    fn the_log_is_truncated_by_size_when_that_limit_is_reached_first() {
         let mut config = Config::new("n", 1);
         config.keep_bytes = 1 << 20;
         let mut compaction = filled();
         compaction.flushed(10_000);
-        let to = compaction.truncate_to(&config, 10, 10_000, 0).expect("10 MiB are too many");
+        let to = compaction.truncate_to(&config, 10, 10_000, 0).expect("10 MiB exceeds keep_bytes");
         assert!((8_900..9_100).contains(&to), "{to}");
         compaction.truncated(to);
         assert!(compaction.log_bytes() < 5 << 18, "{}", compaction.log_bytes());
-        assert_eq!(compaction.truncate_to(&config, to, 10_000, 0), None, "not again for a few bytes");
+        assert_eq!(compaction.truncate_to(&config, to, 10_000, 0), None, "a few extra bytes must not cause another truncation");
     }
 
-    /// a snapshot at 2,000 is on its way → what follows it stays, up to four times the bytes → it
-    /// breaks → the same for ten minutes → the log is cut as before.
+    /// While the snapshot at index 2,000 is being sent, the later entries are kept, up to four times `keep_bytes`. After an
+    /// interruption they are kept for ten more minutes.
     #[test]
-    fn what_follows_a_snapshot_on_its_way_is_kept() {
+    fn the_log_after_a_snapshot_is_kept_while_it_is_being_sent() {
         let mut config = Config::new("n", 1);
         (config.keep_entries, config.keep_bytes) = (100, 3 << 20);
         let mut compaction = filled();
@@ -232,11 +245,11 @@ mod tests {
         compaction.snapshot_sending(7, 2_000);
         assert_eq!(compaction.truncate_to(&config, 10, 10_000, 0), Some(2_000));
         config.keep_bytes = 1 << 20;
-        let to = compaction.truncate_to(&config, 10, 10_000, 0).expect("more than four times the bound");
+        let to = compaction.truncate_to(&config, 10, 10_000, 0).expect("the log exceeds four times keep_bytes");
         assert!((5_900..6_200).contains(&to), "{to}");
         config.keep_bytes = 3 << 20;
         compaction.snapshot_sent(7, false, 5);
-        assert_eq!(compaction.truncate_to(&config, 10, 10_000, RESUME_US), Some(2_000), "it may be resumed");
+        assert_eq!(compaction.truncate_to(&config, 10, 10_000, RESUME_US), Some(2_000), "the transfer can still be resumed");
         assert_eq!(compaction.truncate_to(&config, 10, 10_000, RESUME_US + 5), Some(9_900));
         compaction.snapshot_sending(7, 2_000);
         compaction.snapshot_sent(7, true, 5);
@@ -244,7 +257,19 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_is_asked_for_once() {
+    fn nodes_flush_at_different_times_within_the_limit() {
+        let first_flush_ms = |incarnation| {
+            let (config, mut compaction) = (Config::new("n", incarnation), Compaction::new(0, 0));
+            compaction.applied(1, 0);
+            (0..=config.flush_dirty_ms).find(|ms| compaction.start_flush(&config, ms * 1_000)).expect("a flush within the limit")
+        };
+        let mut times_ms = [1, 2, 3].map(first_flush_ms);
+        times_ms.sort_unstable();
+        assert!(times_ms[0] >= 22_500 && times_ms.windows(2).all(|pair| pair[1] - pair[0] > 500), "{times_ms:?}");
+    }
+
+    #[test]
+    fn only_one_flush_is_requested_at_a_time() {
         let config = Config::new("n", 1);
         let mut compaction = Compaction::new(0, 0);
         assert!(!compaction.start_flush(&config, 0));

@@ -1,13 +1,13 @@
-//! How a cluster begins, and what an empty directory does (invariants.md: bootstrap-only-when-all-empty).
+//! Forms a new cluster and handles nodes with an empty data directory (invariants.md: bootstrap-only-when-all-empty).
 //!
-//! Only when every listed node is connected and says that it is empty does the lowest name fix the
-//! cluster's id and first configuration. An empty directory that meets an existing cluster waits:
-//! it joins on its own only if the cluster's first configuration names its raft id, because then
-//! it can never have voted.
+//! The node with the lowest name chooses the cluster id and the first configuration, but only when every listed node is connected
+//! and reports that it is empty. An empty node that finds an existing cluster waits for an operator to add it. The exception is a
+//! node whose Raft id is in the cluster's first configuration. It only missed the start and has never voted, so it joins by
+//! itself.
 //!
-//! A node that was restored from a backup is empty with a seed: the nodes begin only if all of them
-//! hold the same one, and their cluster is a new one, with an id and raft ids of its own. Ids derived from
-//! the backup would be wrong: a node that lost its disk and was restored again would vote a second time.
+//! A node restored from a backup counts as empty, and the backup's state is called its seed. The cluster forms only if all nodes
+//! hold the same seed, and it gets a new cluster id and new Raft ids. Ids derived from the backup would be unsafe, because a node
+//! that lost its disk and was restored again could vote twice.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub struct EmptyPeers {
     peers: BTreeMap<String, Hello>,
 }
 
-/// Why a node is not in a cluster yet, for people.
+/// Returns a message for operators that explains why the node has not joined a cluster yet.
 pub fn waiting_reason(config: &Config, empty_peers: &EmptyPeers, identity: &Identity) -> String {
     if !identity.retired.is_empty() {
         return damaged_reason(config, empty_peers, identity);
@@ -35,56 +35,69 @@ pub fn waiting_reason(config: &Config, empty_peers: &EmptyPeers, identity: &Iden
     if let Some(member) = empty_peers.peers.values().find(|h| h.cluster_id != 0) {
         let name = &config.node_id;
         return format!(
-            "cluster {:016x} exists and does not know this directory (raft id {raft_id:016x}): run `taskquorum cluster replace {name}` \
-             against it if {name} was a member, else `taskquorum cluster add {name} --address {}`",
+            "cluster {:016x} already exists and does not know this data directory (raft id {raft_id:016x}). If {name} was \
+             a member, run `taskquorum cluster replace {name}` against the cluster. Otherwise run `taskquorum cluster add \
+             {name} --address {}`",
             member.cluster_id, config.address
         );
     }
     let missing: Vec<&str> = empty_peers.missing(config);
     if !missing.is_empty() {
-        return format!("waiting for {} to bootstrap the cluster together", missing.join(", "));
+        return format!(
+            "waiting for {} to connect. A new cluster forms only when all listed nodes are running",
+            missing.join(", ")
+        );
     }
     let agreed = |h: &&Hello| h.expected_nodes != agreement(config);
     if let Some(other) = empty_peers.peers.values().find(agreed) {
         if listed(&other.expected_nodes) == names(config) {
-            return format!("{} was not restored from the same backup as this node", other.node_id);
+            return format!(
+                "{} was not restored from the same backup as this node. Restore the same backup on every node",
+                other.node_id
+            );
         }
-        return format!("{} was started with another node list: {}", other.node_id, other.expected_nodes.join(", "));
+        return format!(
+            "{} was started with another node list: {}. Start every node with the same --cluster list",
+            other.node_id,
+            other.expected_nodes.join(", ")
+        );
     }
-    "waiting for the lowest name to bootstrap the cluster".into()
+    "all nodes are connected. Waiting for the node with the lowest name to bootstrap the cluster".into()
 }
 
-/// What a node says whose directory was damaged: it waits for the others, and never begins a new cluster.
+/// Returns the message for a node whose data directory was damaged. Such a node waits for the others and never starts a new
+/// cluster.
 fn damaged_reason(config: &Config, empty_peers: &EmptyPeers, identity: &Identity) -> String {
     let name = &config.node_id;
-    let begun = format!("this node's directory was damaged, and its old identity is retired: {}. ", identity.damaged);
+    let begun = format!("this node's data directory was damaged, so its old identity is retired: {}. ", identity.damaged);
     let others: Vec<&str> = empty_peers.peers.values().filter(|h| !h.retired.is_empty()).map(|h| h.node_id.as_str()).collect();
     if empty_peers.peers.values().any(|h| h.cluster_id != 0) && others.is_empty() {
         return format!(
-            "{begun}The leader gives {name} its place back as soon as a majority of the voters is up; if it cannot, run \
-             `taskquorum cluster replace {name}` against the cluster"
+            "{begun}The leader readmits {name} automatically once a majority of the voters is up. If that does not \
+             happen, run `taskquorum cluster replace {name}` against the cluster"
         );
     }
-    let too = if others.is_empty() { String::new() } else { format!("So are {}. ", others.join(", ")) };
+    let too = if others.is_empty() { String::new() } else { format!("These nodes are also damaged: {}. ", others.join(", ")) };
     format!(
-        "{begun}{too}If a majority of the cluster is damaged it stays stopped, so that nothing is lost: nothing was deleted. Stop \
-         these nodes, put their original files back (a sound disk or copy; `log`, `witness`, `identity` and `state-*` in place of the \
-         new ones) and start them again, or restore a backup into a new cluster"
+        "{begun}{too}If a majority of the nodes is damaged, the cluster stays stopped to avoid losing data. No files were \
+         deleted. To recover, stop the damaged nodes, put their original files back from an intact disk or copy (`log`, \
+         `witness`, `identity` and `state-*`, replacing the new ones), and start them again. Alternatively, restore a \
+         backup into a new cluster"
     )
 }
 
-/// The expected nodes' names in order, as every node says them in its Hello.
+/// Returns the sorted names of the expected nodes, as every node sends them in its `Hello`.
 pub fn names(config: &Config) -> Vec<String> {
     let mut names: Vec<String> = config.expected_nodes.iter().map(|(name, _)| name.clone()).collect();
     names.sort();
     names
 }
 
-/// Before the digest of a restored backup, in the list that nodes must agree on. No node id begins so.
+/// Prefix that marks the digest of a restored backup in the list that nodes must agree on. No node id starts with it.
 const SEED_MARK: char = '~';
 
-/// What nodes say in their Hello, and must agree on to begin a cluster: their names, and the backup
-/// they were restored from.
+/// Returns the list that nodes send in their `Hello` and must agree on to form a cluster: the node names and, after a restore,
+/// the digest of the backup.
 pub fn agreement(config: &Config) -> Vec<String> {
     let mut agreed = names(config);
     agreed.extend(config.seed.iter().map(|seed| {
@@ -94,7 +107,7 @@ pub fn agreement(config: &Config) -> Vec<String> {
     agreed
 }
 
-/// The names alone.
+/// Returns the node names from a list built by [`agreement`], without the digest of the backup.
 fn listed(agreed: &[String]) -> Vec<String> {
     agreed.iter().filter(|name| !name.starts_with(SEED_MARK)).cloned().collect()
 }
@@ -113,7 +126,8 @@ impl EmptyPeers {
         others.filter(|name| *name != config.node_id && !self.peers.contains_key(*name)).collect()
     }
 
-    /// The first configuration, if this node is the one to fix it and everything is in place.
+    /// Returns the first configuration if this node has the lowest name and all other nodes are connected, empty and in
+    /// agreement.
     pub fn bootstrap(&self, config: &Config, raft_id: u64, wall_us: u64) -> Option<Bootstrap> {
         let names = names(config);
         if names.first() != Some(&config.node_id) || !self.missing(config).is_empty() {
@@ -122,20 +136,22 @@ impl EmptyPeers {
         let mut members = vec![BootstrapMember { node_id: config.node_id.clone(), raft_id, address: config.address.clone() }];
         for name in names.iter().filter(|n| **n != config.node_id) {
             let hello = self.peers.get(name)?;
-            // One that lost its directory was in a cluster: a new one would hide that.
+            // A node that gave up an earlier identity after disk damage used to belong to a cluster. Forming a new cluster with
+            // it would hide that the old cluster's data was lost.
             if hello.cluster_id != 0 || !hello.retired.is_empty() || hello.expected_nodes != agreement(config) {
                 return None;
             }
             let address = config.expected_nodes.iter().find(|(n, _)| n == name).map(|(_, a)| a.clone())?;
             members.push(BootstrapMember { node_id: name.clone(), raft_id: hello.raft_id, address });
         }
-        // Never 0, which means "no cluster"; both inputs were drawn at random.
+        // Both inputs are random. The id must not be 0, which means "no cluster".
         let cluster_id = (config.incarnation.rotate_left(17) ^ raft_id).max(1);
         Some(Bootstrap { cluster_id, members, wall_us, seed: config.seed.clone() })
     }
 }
 
-/// Whether a first configuration that arrives is for this node.
+/// Returns true if the initial configuration of a new cluster includes this node, and starts from the same backup as this node
+/// (or neither has a backup).
 pub fn names_this_node(bootstrap: &Bootstrap, config: &Config, raft_id: u64) -> bool {
     let node_id = &config.node_id;
     bootstrap.cluster_id != 0
@@ -155,7 +171,10 @@ impl Driver {
         if self.node.identity.cluster_id == 0 {
             self.empty_peers.peer_up(&hello);
             if let Err(error) = self.try_bootstrap() {
-                self.node.halt(format!("the first configuration cannot be used: {error}"));
+                self.node.halt(format!(
+                    "cannot start Raft with the cluster's first configuration: {error}. Check that all nodes run the same \
+                     release with the same --cluster list"
+                ));
             }
             return;
         }
@@ -164,7 +183,7 @@ impl Driver {
             && bootstrap.members.iter().any(|m| m.raft_id == raft_id)
             && self.node.consensus.as_ref().is_some_and(|c| has_member(c.configuration(), raft_id))
         {
-            // It was named by the first configuration, and still is by this one, and missed it: it has never voted.
+            // The peer is a founding member that missed the bootstrap message. It has never voted, so resending is safe.
             self.node.effects.push(Effect::Send {
                 to: raft_id,
                 lane: Lane::Control,
@@ -177,13 +196,16 @@ impl Driver {
         }
     }
 
-    /// The cluster has taken this node in.
+    /// Handles the leader's message that this node has been admitted to the cluster.
     pub(super) fn welcome(&mut self, welcome: Welcome) {
         let Welcome { raft_id, bootstrap, members } = welcome;
         let Some(bootstrap) = bootstrap.filter(|b| raft_id == self.node.identity.raft_id && b.cluster_id != 0) else { return };
         if self.node.identity.cluster_id == 0 {
             if let Err(error) = self.enter_cluster(bootstrap) {
-                return self.node.halt(format!("the cluster's first configuration cannot be used: {error}"));
+                return self.node.halt(format!(
+                    "cannot start Raft with the cluster's first configuration: {error}. Check that this node runs the \
+                     same release as the cluster"
+                ));
             }
         } else if self.node.identity.cluster_id != bootstrap.cluster_id {
             return;
@@ -233,7 +255,8 @@ impl Driver {
         let mut report = AppliedReport { members: Some(members), cluster_us: bootstrap.wall_us, ..AppliedReport::default() };
         let (mut hard_state, mut base) = (HardState::default(), (0, 0));
         if let Some(seed) = &bootstrap.seed {
-            // What else it holds follows with `SnapshotInstalled`, which the runtime answers with.
+            // Only the log position, time and revision are taken from the backup here. The runtime reports the rest of the
+            // restored state later with `SnapshotInstalled`.
             base = (machine::SEED_INDEX, machine::SEED_TERM);
             hard_state = HardState { term: base.1, vote: 0, commit: base.0 };
             report.cluster_us = seed.cluster_us;
@@ -265,19 +288,19 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_name_bootstraps_once_all_are_empty_and_there() {
+    fn the_lowest_name_bootstraps_once_all_nodes_are_empty_and_connected() {
         let mut empty_peers = EmptyPeers::default();
         empty_peers.peer_up(&hello("n2", 2, 0));
         assert_eq!(empty_peers.bootstrap(&config("n1"), 1, 0), None, "n3 is missing");
         empty_peers.peer_up(&hello("n3", 3, 0));
         assert_eq!(empty_peers.bootstrap(&config("n2"), 2, 0), None, "n2 is not the lowest name");
-        let bootstrap = empty_peers.bootstrap(&config("n1"), 1, 0).expect("all are there");
+        let bootstrap = empty_peers.bootstrap(&config("n1"), 1, 0).expect("all nodes are connected");
         assert_eq!(bootstrap.members.iter().map(|m| m.raft_id).collect::<Vec<_>>(), [1, 2, 3]);
     }
 
-    /// All directories of a cluster are damaged: their nodes are as good as empty, and still begin no new cluster.
+    /// Nodes whose directories were damaged look empty, but they must not form a new cluster.
     #[test]
-    fn a_damaged_directory_among_them_stops_it() {
+    fn a_damaged_node_prevents_bootstrap() {
         let mut empty_peers = EmptyPeers::default();
         empty_peers.peer_up(&Hello { retired: vec![22], damaged: "log".into(), ..hello("n2", 2, 0) });
         empty_peers.peer_up(&hello("n3", 3, 0));
@@ -288,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn restored_nodes_begin_only_with_the_same_backup() {
+    fn restored_nodes_bootstrap_only_with_the_same_backup() {
         let seed = |digest: u8| codec::log::Seed { digest: vec![digest; 16], ..Default::default() };
         let restored = |name: &str, digest: u8| Config { seed: Some(seed(digest)), ..config(name) };
         let says = |name: &str, id: u64, config: &Config| Hello { expected_nodes: agreement(config), ..hello(name, id, 0) };
@@ -302,14 +325,14 @@ mod tests {
                     .contains("not restored from the same backup")
             );
         }
-        assert_eq!(empty_peers.bootstrap(&config("n1"), 1, 0), None, "nor is an empty one taken in");
+        assert_eq!(empty_peers.bootstrap(&config("n1"), 1, 0), None, "an empty node must not bootstrap with restored nodes");
         empty_peers.peer_up(&says("n3", 3, &restored("n3", 7)));
-        let bootstrap = empty_peers.bootstrap(&restored("n1", 7), 1, 0).expect("all hold the same");
+        let bootstrap = empty_peers.bootstrap(&restored("n1", 7), 1, 0).expect("all nodes hold the same backup");
         assert_eq!((bootstrap.members.len(), bootstrap.seed), (3, Some(seed(7))));
     }
 
     #[test]
-    fn a_member_of_a_cluster_among_them_stops_it() {
+    fn a_member_of_an_existing_cluster_prevents_bootstrap() {
         let mut empty_peers = EmptyPeers::default();
         empty_peers.peer_up(&hello("n2", 2, 0));
         empty_peers.peer_up(&hello("n3", 3, 77));

@@ -1,7 +1,6 @@
-//! What a node takes in: events, peers' messages, time, and what was applied.
+//! Handles the driver's inputs: events, peer messages, time, and reports of applied entries.
 //!
-//! Each input goes to the part of the driver that it concerns; what is to be done about it gathers
-//! until the next [`Driver::ready`].
+//! Each input is passed to the responsible part of the driver. The resulting effects accumulate until the next [`Driver::ready`].
 
 use codec::log::ConfState;
 use codec::peer::{Beat, BeatAnswers, Beats, Forward, Lane, PeerBody, ReadIndexAnswer, ReadIndexRequest};
@@ -21,7 +20,7 @@ use crate::sessions::Ended;
 const REPORT_US: Micros = 1_000_000;
 
 impl Driver {
-    /// Takes one event. Effects gather until [`Driver::ready`].
+    /// Processes one event. Its effects accumulate until [`Driver::ready`].
     pub fn step(&mut self, event: Event) {
         match event {
             Event::Tick { now_us, wall_us } => self.tick(now_us, wall_us),
@@ -76,7 +75,12 @@ impl Driver {
             }
             Event::TakeSnapshot { token } => {
                 if self.node.consensus.is_none() {
-                    return self.node.complete_task(token, false, "the node belongs to no cluster yet");
+                    return self.node.complete_task(
+                        token,
+                        false,
+                        "this node has not joined a cluster yet. Run `taskquorum cluster status` against it to see what \
+                         it is waiting for",
+                    );
                 }
                 self.snapshots.request(token);
                 self.compaction.make_snapshot(&mut self.node);
@@ -89,7 +93,7 @@ impl Driver {
             Event::StateDamaged { reason } => self.integrity_handler().state_damaged(reason),
             Event::LogDamaged { reason } => self.node.halt(reason),
             Event::Stop => {
-                // Children look for another parent first.
+                // Disconnect the observers that follow this node first, so that they can find another node to follow.
                 self.observers.stop();
                 self.transfers.stop(&mut self.node);
             }
@@ -106,7 +110,7 @@ impl Driver {
         }
     }
 
-    /// A transfer has ended, to a member of Raft or to an observer.
+    /// Handles the end of a snapshot transfer to a Raft member or an observer.
     fn snapshot_sent(&mut self, to: u64, installed: bool) {
         self.compaction.snapshot_sent(to, installed, self.node.now_us);
         if !self.observers.snapshot_sent(to, installed, self.node.now_us)
@@ -116,12 +120,13 @@ impl Driver {
         }
     }
 
-    /// This node's own utilisation in basis points: cpu, memory, network.
+    /// Sets this node's CPU, memory and network load, in basis points.
     pub fn set_load(&mut self, load_bp: [u32; 3]) {
         self.node.load_bp = Some(load_bp);
     }
 
-    /// Sets the time without ticking: before events are taken, so that stamps and deadlines are exact.
+    /// Updates the current time without running any timers. Call it before processing events, so that timestamps and deadlines
+    /// are exact.
     pub fn observe_time(&mut self, now_us: Micros, wall_us: u64) {
         assert!(now_us >= self.node.now_us, "monotonic time ran backwards");
         self.node.now_us = now_us;
@@ -139,7 +144,8 @@ impl Driver {
                 consensus.tick();
                 ticks += 1;
             } else {
-                // A stall is not silence of the others: the rest of it is not reported.
+                // Skip the remaining missed ticks. Otherwise Raft would count the time that this process was stalled as time
+                // without messages from its peers.
                 self.next_tick_us = self.next_tick_us.max(now_us.saturating_sub(self.node.config.tick_us) + 1);
             }
         }
@@ -175,7 +181,7 @@ impl Driver {
         self.node.peers.heard(from, self.node.now_us, self.node.wall_us);
         match body {
             PeerBody::Raft(message) => self.step_raft(&message),
-            PeerBody::Forward(Forward { commands }) => self.incoming_commands.extend(commands),
+            PeerBody::Forward(Forward { commands }) => self.commands_arrived(commands),
             PeerBody::ReadIndexRequest(ReadIndexRequest { round }) => {
                 if self.is_leader() {
                     self.reads.wait(Reader::Peer { raft_id: from, round });
@@ -200,7 +206,10 @@ impl Driver {
                     && names_this_node(&bootstrap, &self.node.config, self.node.identity.raft_id)
                     && let Err(error) = self.enter_cluster(bootstrap)
                 {
-                    self.node.halt(format!("the first configuration cannot be used: {error}"));
+                    self.node.halt(format!(
+                        "cannot start Raft with the cluster's first configuration: {error}. Check that all nodes run the \
+                         same release with the same --cluster list"
+                    ));
                 }
             }
             PeerBody::NodeReport(report) => {
@@ -225,7 +234,7 @@ impl Driver {
             | PeerBody::VerifyRequest(_)
             | PeerBody::VerifyResult(_)
             | PeerBody::Acknowledged(_)) => self.integrity_handler().received(from, body),
-            // The runtime moves the files of snapshots and blobs, and answers by itself; Hello never reaches the driver.
+            // The runtime handles snapshot and blob transfers itself, and `Hello` never reaches the driver.
             PeerBody::Hello(_)
             | PeerBody::BlobRead(_)
             | PeerBody::BlobChunk(_)
@@ -244,7 +253,10 @@ impl Driver {
         if let Err(error) = consensus.step(message) {
             match error {
                 ConsensusError::Malformed(_) => {
-                    self.node.alerts.insert("a peer sent a malformed Raft message".into());
+                    self.node.alerts.insert(
+                        "a peer sent a malformed Raft message, which was ignored. Check that all nodes run compatible releases"
+                            .into(),
+                    );
                 }
                 ConsensusError::LostEntries { .. } => self.node.retire(&error.to_string()),
                 error => self.node.halt(error.to_string()),

@@ -1,4 +1,4 @@
-//! What only a leader does: pack commands into entries, extend leases, propose what is due.
+//! The leader's duties: packing commands into entries, extending leases, and proposing expired timers and deletions.
 
 use codec::command::{Body, Command, Expire, Retention};
 use codec::peer::{Beat, BeatAnswer, BeatAnswers, Lane, PeerBody, ReadIndexAnswer};
@@ -6,61 +6,65 @@ use codec::{EntryPayload, Message};
 
 use crate::compaction::retention_pacer::RetentionPacer;
 use crate::driver::Driver;
+use crate::driver::entry_pacer::EntryPacer;
 use crate::effect::Effect;
 use crate::event::{ApplyInput, Micros};
 use crate::leases::Standing;
 use crate::membership;
 use crate::reads::Reader;
 
-/// Look for due timers at least this often while tasks are live (it costs one look at a tree).
+/// Interval between scans for expired timers. A scan costs one tree lookup.
 const SCAN_US: Micros = 10_000;
-/// Assignments and other own commands that wait to be packed.
+/// Maximum number of the leader's own commands, such as assignments, that can wait to be packed.
 const OWN_COMMANDS_MAX: usize = 65_536;
 
-/// A batch of so many commands is proposed at once; a smaller one may wait for more.
+/// A batch with this many items (see [`items`]) is proposed immediately. A smaller batch may wait for more commands.
 const SMALL_BATCH_MAX: usize = 16;
 
-/// State of one leadership; a new one begins with every change of leader or term.
+/// The state of one leadership. It is reset whenever the leader or the term changes.
 #[derive(Default)]
 pub struct Leader {
-    /// Own commands of this term, to be packed.
+    /// The leader's own commands in this term that are waiting to be packed.
     commands: Vec<Body>,
-    /// Leases were granted: the own term's first entry has been applied.
+    /// True once the first entry of this term has been applied and the agents' leases have been restarted.
     established: bool,
     first_index: u64,
-    /// The tick after the newest entry.
+    /// Time of the first tick after the newest entry was proposed. A small batch of commands is not delayed beyond this time.
     batch_until_us: Micros,
+    entry_pacer: EntryPacer,
+    /// Time until which the entry pacer holds back the waiting commands, if it does.
+    pub(super) paced_until_us: Option<Micros>,
     scan_at_us: Micros,
     retention_pacer: RetentionPacer,
     scanning: bool,
-    /// What was proposed as due stands at or below this index; not looked for again before.
+    /// Log index of the last proposed expirations or deletions. No new scan starts until it has been applied.
     due_index: u64,
     next_due: (Option<u64>, Option<u64>),
-    /// A quorum answered a round that began at this time.
+    /// Start time of the latest check in which a majority of the voters confirmed this node's leadership.
     quorum_us: Option<Micros>,
-    /// With the index that must be applied first: the relaying node may have applied a registration
-    /// that this one has only committed.
+    /// Agent heartbeats that await a response, each with the node that relayed it and the log index that the leader must apply
+    /// first. Without that wait, the leader might not know an agent whose registration the relaying node has already applied.
     waiting_beats: Vec<(Option<u64>, Beat, u64)>,
     salt: u64,
-    /// This leadership has proposed a machine version.
+    /// True if this leader has already proposed raising the cluster's state machine version.
     pub(crate) version_asked: bool,
 }
 
 impl Leader {
-    /// When the newest round that a quorum has confirmed began.
+    /// Returns the start time of the latest check in which a majority of the voters confirmed this node's leadership.
     pub fn confirmed_us(&self) -> Option<Micros> {
         self.quorum_us
     }
 
-    /// An own command of this term, packed in the next turn; dropped beyond the bound, and proposed
-    /// again by the part that wants it.
+    /// Queues a command that the leader itself generated, to be proposed in the next log entry. If the queue is full, the command
+    /// is dropped, and the code that generated it will generate it again.
     pub(crate) fn push(&mut self, body: Body) {
         if self.commands.len() < OWN_COMMANDS_MAX {
             self.commands.push(body);
         }
     }
 
-    /// Takes in what the apply side found due.
+    /// Queues commands for the expired timers and the data past its retention period that the apply thread found.
     pub fn applied(
         &mut self,
         due: Option<Expire>,
@@ -87,15 +91,15 @@ impl Leader {
         self.established
     }
 
-    /// A command on members waits to be packed.
+    /// Returns true if one of the leader's membership commands is waiting to be packed.
     pub fn has_own_member_command(&self) -> bool {
         self.commands.iter().any(membership::is_own_command)
     }
 }
 
 impl Driver {
-    /// The policy's decision; one of another term is dropped, as apply would refuse it, and so is what some member does not know
-    /// yet.
+    /// Queues a decision of the scheduling policy. A decision from another term is dropped, because the state machine would
+    /// reject it. So is a decision that the cluster's state machine version does not support.
     pub(super) fn decided(&mut self, term: u64, mut body: Body) {
         body.adapt_to(self.node.machine_version);
         let current = self.node.consensus.as_ref().is_some_and(|c| c.term() == term) && self.is_leader();
@@ -104,7 +108,7 @@ impl Driver {
         }
     }
 
-    /// Leader's part of a tick: establish, expire, look for what is due.
+    /// Runs the leader's periodic work: completes the start of its term, expires agents' leases, and scans for expired timers.
     pub(super) fn lead(&mut self) {
         if !self.is_leader() {
             return;
@@ -133,7 +137,7 @@ impl Driver {
         self.integrity_handler().propose_fences();
     }
 
-    /// Leadership counts once an entry of the own term is applied: then leases start.
+    /// Marks the leader as ready once an entry of its own term has been applied, and starts the agents' leases.
     fn establish(&mut self) {
         if self.leader.established {
             return;
@@ -168,11 +172,29 @@ impl Driver {
         self.node.effects.push(Effect::Apply(ApplyInput::LookForDue { cluster_us, wall_us: self.node.wall_us, forget }));
     }
 
-    /// Packs everything that waits into as few entries as the bounds allow.
+    /// Queues the commands of this node's callers, or commands that another node has forwarded.
+    pub(super) fn commands_arrived(&mut self, commands: Vec<Command>) {
+        if !commands.is_empty()
+            && self.is_leader()
+            && let Some(consensus) = &self.node.consensus
+        {
+            self.leader.entry_pacer.arrived(self.node.now_us, consensus.commit_index());
+        }
+        self.incoming_commands.extend(commands);
+    }
+
+    /// Packs all waiting commands into as few entries as the limits allow, unless they are few and should wait for more.
     pub(super) fn pack(&mut self) {
         let Some(term) = self.node.consensus.as_ref().map(consensus::Consensus::term) else { return };
-        if self.should_delay_batch() {
+        self.leader.paced_until_us = None;
+        if self.leader.commands.is_empty() && self.incoming_commands.is_empty() {
             return;
+        }
+        if self.is_batch_small() {
+            self.leader.paced_until_us = self.leader.entry_pacer.wait_until_us(self.node.now_us);
+            if self.leader.paced_until_us.is_some() || self.is_busy_with_earlier_entry() {
+                return;
+            }
         }
         let own = std::mem::take(&mut self.leader.commands);
         let due = own.iter().any(is_found_due);
@@ -181,6 +203,10 @@ impl Driver {
         let mut commands: Vec<Command> = std::mem::take(&mut self.incoming_commands);
         for alive in commands.iter_mut().filter_map(|c| membership::alive_in(c.body.as_mut()?)) {
             *alive = self.node.peers.alive(self.node.identity.raft_id, self.node.now_us);
+        }
+        for body in commands.iter().filter_map(|command| command.body.as_ref()) {
+            self.leader.retention_pacer.note_proposal(body, self.node.now_us);
+            self.leader.retention_pacer.note_written(items(body));
         }
         commands.extend(own);
         self.integrity.hold_back(&mut commands);
@@ -199,28 +225,37 @@ impl Driver {
                 batch.extend(rest.next());
             }
             if let Err(refused) = self.propose_entry(batch) {
-                // Sessions hand their commands over again; the leader keeps its own for the next turn.
+                // Raft rejected the entry. Keep only the commands that the leader itself generated for another try, because all
+                // other commands are resent by the node that proposed them.
                 let own = refused.into_iter().chain(rest).filter(|c| c.session == 0).filter_map(|c| c.body);
                 self.leader.commands.extend(own);
                 break;
             }
         }
-        if due && let Some(consensus) = &self.node.consensus {
-            self.leader.due_index = consensus.last_index();
+        let Some(last_index) = self.node.consensus.as_ref().map(consensus::Consensus::last_index) else { return };
+        self.leader.entry_pacer.proposed(self.node.now_us, last_index);
+        if due {
+            self.leader.due_index = last_index;
         }
-        if on_members && let Some(consensus) = &self.node.consensus {
-            self.membership.asked(consensus.last_index());
+        if on_members {
+            self.membership.asked(last_index);
         }
     }
 
-    /// Delays a small batch while an earlier entry is still persisted or applied here, at most until the next tick: each entry
-    /// costs every node an apply and a dozen wake-ups. What only other nodes have to do is no reason to wait.
-    fn should_delay_batch(&self) -> bool {
+    fn is_batch_small(&self) -> bool {
+        let bodies = self.incoming_commands.iter().filter_map(|command| command.body.as_ref()).chain(&self.leader.commands);
+        bodies.take(SMALL_BATCH_MAX).map(items).sum::<usize>() < SMALL_BATCH_MAX
+    }
+
+    /// Returns true if a small batch should wait because this node is still persisting or applying an earlier entry.
+    ///
+    /// Every entry costs each node an apply and about a dozen wake-ups, so larger batches are cheaper. The wait lasts until the
+    /// next tick at most, and never depends on other nodes.
+    fn is_busy_with_earlier_entry(&self) -> bool {
         let Some(consensus) = &self.node.consensus else { return false };
         let (commit, last) = (consensus.commit_index(), consensus.last_index());
         let at_work = consensus.persisted_index() < last || self.node.applied_index < commit;
-        let few = self.leader.commands.len() + self.incoming_commands.len() < SMALL_BATCH_MAX;
-        at_work && few && self.node.now_us < self.leader.batch_until_us
+        at_work && self.node.now_us < self.leader.batch_until_us
     }
 
     fn propose_entry(&mut self, commands: Vec<Command>) -> Result<(), Vec<Command>> {
@@ -236,7 +271,7 @@ impl Driver {
         }
     }
 
-    /// Beats that reached the leader, from a relaying node or from this one.
+    /// Handles agent heartbeats on the leader. `from` is the relaying node, or `None` for local agents.
     pub(super) fn beats(&mut self, from: Option<u64>, beats: Vec<Beat>) {
         let leaving =
             self.integrity.fenced().is_some() || self.node.consensus.as_ref().is_some_and(consensus::Consensus::transferring);
@@ -250,13 +285,15 @@ impl Driver {
             self.node.effects.push(Effect::AgentLoads(loads));
         }
         let index = self.node.consensus.as_ref().map_or(0, consensus::Consensus::commit_index);
-        // That an agent is connected says that it lives, but only its own beats extend the lease: it counts from them.
+        // Token 0 marks a node's report that an agent is connected, which is not a heartbeat. It must not extend the lease,
+        // because the agent measures its lease only from the heartbeats that it sent itself.
         let beats = beats.into_iter().filter(|beat| beat.token != 0);
         self.leader.waiting_beats.extend(beats.map(|beat| (from, beat, index)));
         self.answer_waiting_beats();
     }
 
-    /// Extends leases while a recent round proves that a quorum still follows; else asks for one.
+    /// Extends the leases of agents with pending heartbeats if a majority of the voters recently confirmed this node's
+    /// leadership. Otherwise requests a new confirmation.
     pub(super) fn answer_waiting_beats(&mut self) {
         if self.leader.waiting_beats.is_empty() {
             return;
@@ -301,7 +338,8 @@ impl Driver {
         }
     }
 
-    /// A read index round of this leader was confirmed by a quorum.
+    /// Handles the confirmation by a majority of the voters that this node is still the leader. Reads that waited for
+    /// confirmation `id` can proceed once `index` is applied.
     pub(super) fn confirmed_read(&mut self, id: u64, index: u64) {
         let Some(confirmed) = self.reads.confirm(id, index) else { return };
         self.leader.quorum_us = Some(confirmed.begun_us);
@@ -318,11 +356,23 @@ fn load_of(beat: &Beat) -> Option<(String, [u16; 3])> {
     Some((beat.agent_id.clone(), load.map(|bp| bp.min(10_000) as u16)))
 }
 
+/// Returns the number of tasks that a command submits, assigns or deletes. Any other command counts as one item.
+fn items(body: &Body) -> usize {
+    let tasks = match body {
+        Body::Submit(submit) => submit.tasks.len(),
+        Body::Expand(expand) => expand.tasks.len(),
+        Body::Assign(assign) => assign.items.len(),
+        Body::Retention(retention) => retention.task_ids.len(),
+        _ => 0,
+    };
+    tasks.max(1)
+}
+
 fn is_found_due(body: &Body) -> bool {
     matches!(body, Body::Expire(_) | Body::Retention(_))
 }
 
-/// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014): spreads the bits of a counter.
+/// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014), used to mix the bits of a counter.
 fn splitmix(seed: u64) -> u64 {
     let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

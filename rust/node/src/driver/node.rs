@@ -1,4 +1,4 @@
-//! [`Node`]: what every part of the driver works with, whatever else it owns.
+//! [`Node`] holds the state that all parts of the driver share.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,12 @@ use crate::effect::Effect;
 use crate::event::{Member, Micros, Token};
 use crate::membership::peers::Peers;
 
-/// Who this node is, what time it is, how far it has applied, the consensus below, and the effects that gather until the
-/// next turn: they are executed in the order in which they stand.
+/// The driver's shared state: identity, current time, applied index, Raft state and pending effects. The runtime collects the
+/// effects after each batch of events and executes them in order.
 pub(crate) struct Node {
     pub(crate) config: Config,
     pub(crate) identity: Identity,
-    /// `None` while the node belongs to no cluster.
+    /// The Raft state, or `None` while the node belongs to no cluster.
     pub(crate) consensus: Option<Consensus>,
     pub(crate) peers: Peers,
     pub(crate) now_us: Micros,
@@ -26,9 +26,9 @@ pub(crate) struct Node {
     /// The state hash at `applied_index`.
     pub(crate) hash: [u8; 16],
     pub(crate) machine_version: u32,
-    /// This node's own utilisation in basis points: cpu, memory, network.
+    /// This node's CPU, memory and network load, in basis points.
     pub(super) load_bp: Option<[u32; 3]>,
-    /// What operators should look at.
+    /// Alert messages for operators.
     pub(crate) alerts: BTreeSet<String>,
     pub(crate) effects: Vec<Effect>,
 }
@@ -38,12 +38,12 @@ impl Node {
         self.consensus.as_ref().is_some_and(|c| c.role() == Role::Leader)
     }
 
-    /// The leader, if it is another node.
+    /// Returns the leader's Raft id, if another node is the leader.
     pub(crate) fn leader_peer(&self) -> Option<u64> {
         self.consensus.as_ref().map(Consensus::leader).filter(|id| *id != 0 && *id != self.identity.raft_id)
     }
 
-    /// The voter to hand leadership to, among those that `fits`.
+    /// Returns the most up-to-date active voter for which `fits` is true, as the target of a leadership transfer.
     pub(crate) fn most_caught_up_of(&self, fits: impl Fn(&u64) -> bool) -> Option<u64> {
         let consensus = self.consensus.as_ref()?;
         let voters = &consensus.configuration().voters;
@@ -65,46 +65,54 @@ impl Node {
         self.effects.push(Effect::Halt { reason });
     }
 
-    /// Voters and learners.
+    /// Returns the Raft ids of all voters and learners.
     pub(crate) fn members_with_log(&self) -> Vec<u64> {
         let Some(consensus) = &self.consensus else { return Vec::new() };
         let configuration = consensus.configuration();
         configuration.voters.iter().chain(&configuration.learners).copied().collect()
     }
 
-    /// Those that a verification waits for: with the log, and heard lately.
+    /// Returns the members whose results a state verification waits for. These are the voters and learners that were recently
+    /// reachable.
     pub(crate) fn verifying_members(&self) -> Vec<u64> {
         let mut members = self.members_with_log();
         members.retain(|id| *id == self.identity.raft_id || self.peers.fresh(*id, self.now_us));
         members
     }
 
-    /// This log has lost what it had promised: its identity must never vote again.
+    /// Permanently gives up this node's Raft identity, because its log has lost data that the node had acknowledged. The node
+    /// must never vote under that identity again.
     pub(crate) fn retire(&mut self, what: &str) {
-        let reason = format!("{what}: the directory is an older copy, or has lost what was synced");
+        let reason = format!("{what}. The data directory is an older copy, or the disk has lost data that was synced");
         self.effects.push(Effect::Retire { reason });
     }
 
-    /// This node joined a cluster that began with restored rows and has no state yet: an append that
-    /// begins at index 1 belongs onto rows that it does not have.
+    /// Returns true if an append starting at index 1 must be ignored. In a cluster restored from a backup, the first entry builds
+    /// on the restored rows, which a newly joined node does not have.
     pub(super) fn lacks_rows_for(&self, message: &[u8]) -> bool {
         let blank = self.identity.bootstrap.as_ref().is_some_and(|b| b.members.is_empty());
         blank && self.applied_index == 0 && consensus::begins_at_first_entry(message)
     }
 
-    /// How far a member has come, for people.
+    /// Describes the progress of a member's membership change, for operators.
     pub(crate) fn progress_of(&self, member: &Member) -> String {
         let configuration = self.consensus.as_ref().map(|c| c.configuration().clone()).unwrap_or_default();
         let (name, role) = (member.role.name(), member.state);
         match role {
             MemberState::Active => name.to_owned(),
-            MemberState::Leaving => "waits to be let go by the configuration".to_owned(),
-            MemberState::Replacing => format!("waits for an empty directory of this name at {}", member.address),
-            MemberState::Joining if member.raft_id == 0 => format!("waits for the node to answer at {}", member.address),
-            MemberState::Joining if !has_member(&configuration, member.raft_id) => "waits to enter the configuration".to_owned(),
-            MemberState::Joining if member.lacks_blobs => format!("fetches blobs before it is a {name}"),
-            MemberState::Joining if configuration.learners.contains(&member.raft_id) => format!("catches up to be a {name}"),
-            MemberState::Joining => format!("becomes a {name}"),
+            MemberState::Leaving => "waiting to be removed from the Raft configuration".to_owned(),
+            MemberState::Replacing => {
+                format!("waiting for a node with this name and an empty data directory at {}", member.address)
+            }
+            MemberState::Joining if member.raft_id == 0 => format!("waiting for the node to respond at {}", member.address),
+            MemberState::Joining if !has_member(&configuration, member.raft_id) => {
+                "waiting to be added to the Raft configuration".to_owned()
+            }
+            MemberState::Joining if member.lacks_blobs => format!("fetching blobs before it becomes a {name}"),
+            MemberState::Joining if configuration.learners.contains(&member.raft_id) => {
+                format!("catching up with the log before it becomes a {name}")
+            }
+            MemberState::Joining => format!("becoming a {name}"),
         }
     }
 }

@@ -1,7 +1,6 @@
-//! What a node puts out: Raft's rounds as effects, and what waited for a leader.
+//! Converts Raft's pending output into the driver's effects, and forwards waiting commands and reads to the leader.
 //!
-//! Commands and reads go to the leader before the rounds are taken, so that what this node proposes
-//! leaves with the same turn.
+//! Commands and reads are handled before Raft's output is collected, so that a new proposal is sent by the same call to `ready`.
 
 use codec::log::LogBase;
 use codec::peer::{Forward, Lane, PeerBody, ReadIndexRequest};
@@ -13,7 +12,7 @@ use crate::effect::Effect;
 use crate::event::ApplyInput;
 
 impl Driver {
-    /// Everything to do now, in order.
+    /// Returns all pending effects, in the order in which they must be executed.
     pub fn ready(&mut self) -> Vec<Effect> {
         self.route_commands();
         self.begin_reads();
@@ -49,7 +48,8 @@ impl Driver {
         for message in round.messages {
             self.send_raft(message);
         }
-        // Behind a snapshot that is being installed they wait for it in the apply queue: they are not handed over again.
+        // A node with damaged state normally applies no entries. While it installs a snapshot, however, committed entries must be
+        // queued to be applied after the snapshot, because Raft will not deliver them again.
         if !round.committed.is_empty() && (!self.integrity.is_shut() || self.snapshots.is_installing()) {
             let (entries, configurations) = (round.committed, round.configurations);
             self.observers.committed(&entries);
@@ -94,7 +94,8 @@ impl Driver {
         self.leader = Leader::default();
         self.membership.stop_leading();
         self.incoming_commands.retain(|c| c.session == 0 || leader == self.node.identity.raft_id);
-        // The policy starts later, once the own term's first entry is applied.
+        // Report `leader: false` even on a newly elected leader. Its scheduling policy starts only once the first entry of the
+        // new term has been applied.
         self.node.effects.push(Effect::Apply(ApplyInput::Role { leader: false, term }));
         self.announce_leader();
     }
@@ -106,23 +107,25 @@ impl Driver {
         self.node.effects.push(Effect::LeaderChanged { leader, node_id, term, is_self: leader == self.node.identity.raft_id });
     }
 
-    /// A node may hear a leader before it has applied the entry that admitted it: callers get its name when it is known.
+    /// Announces the leader again once its name is known. A node can receive messages from a leader before it has applied the
+    /// entry that admitted that leader.
     fn announce_leader_name(&mut self) {
         if !self.leader_name_known && self.node.peers.node_id(self.known_leader.0).is_some() {
             self.announce_leader();
         }
     }
 
-    /// Local commands go to the leader: into the own packer, or over the forward lane.
+    /// Routes this node's commands to the leader. If this node is the leader, it packs them into log entries. Otherwise it
+    /// forwards them.
     fn route_commands(&mut self) {
         let Some(consensus) = &self.node.consensus else { return };
         let leader = consensus.leader();
         if leader == 0 || self.integrity.is_shut() {
             return;
         }
-        let mut commands = self.sessions.take_commands(self.node.now_us, &self.node.config.node_id);
+        let commands = self.sessions.take_commands(self.node.now_us, &self.node.config.node_id);
         if leader == self.node.identity.raft_id {
-            self.incoming_commands.append(&mut commands);
+            self.commands_arrived(commands);
             self.pack();
         } else {
             self.incoming_commands.clear();

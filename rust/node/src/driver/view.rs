@@ -1,4 +1,4 @@
-//! What a node knows of itself and the cluster without asking another one.
+//! A node's local view of itself and the cluster, built without contacting other nodes.
 
 use codec::peer::{Lane, NodeReport, PeerBody};
 use codec::row::{DrainState, MemberRole, MemberState};
@@ -13,17 +13,17 @@ use crate::integrity::verification::VerifyRound;
 use crate::leases::Leases;
 use crate::membership::peers::drained_or_healthy;
 
-/// An observer's role in the API.
+/// The API name of the observer role.
 pub const OBSERVER: &str = "observer";
 
-/// This node's own view; everything it cannot know is `None`.
+/// This node's view of the cluster. Values that the node cannot know are `None`.
 #[derive(Clone, Debug, Default)]
 pub struct NodeView {
     pub node_id: String,
     pub raft_id: u64,
-    /// 0 while the node belongs to no cluster.
+    /// The cluster's id, or 0 while the node belongs to no cluster.
     pub cluster_id: u64,
-    /// Why the node is not in a cluster; empty when it is.
+    /// Why the node has not joined a cluster, or empty if it has.
     pub waiting: String,
     pub role: &'static str,
     pub term: u64,
@@ -33,56 +33,57 @@ pub struct NodeView {
     pub applied_index: u64,
     pub last_index: u64,
     pub base_index: u64,
-    /// Bytes of the log behind the base, as truncation counts them.
+    /// Estimated size in bytes of the log entries that have not been truncated.
     pub log_bytes: u64,
     pub revision: u64,
     pub cluster_us: u64,
     pub wall_us: u64,
     pub voters: u32,
-    /// Voters heard from lately, this one included.
+    /// Number of voters that were recently reachable, including this node.
     pub voters_healthy: u32,
     pub has_quorum: bool,
     pub hash_index: u64,
     pub hash: [u8; 16],
-    /// `None` until a peer has reported a hash at an index that this node remembers.
+    /// Whether the peers' state hashes match this node's. `None` until a peer reports a hash at an index that can be compared.
     pub hash_agrees: Option<bool>,
-    /// Why this node has fenced itself; empty if it has not.
+    /// The reason why this node has stopped serving its state (fenced itself), or empty if it has not.
     pub fenced: String,
-    /// How often it has, since the start.
+    /// Number of times since startup that this node has found its state damaged and stopped serving it.
     pub fences: u64,
-    /// Directories with damaged files that this node keeps aside (filled in by the runtime).
+    /// Directories with damaged files that this node has set aside. The runtime fills this in.
     pub kept_aside: Vec<String>,
-    /// Why no node takes writes; empty if they do.
+    /// Why the whole cluster rejects writes, or empty if it accepts them.
     pub writes_stopped: String,
-    /// The newest verification that was applied, and whether all members agreed (null: not all have answered).
+    /// The most recent state verification whose request this node has applied.
     pub verify: Option<VerifyView>,
     pub members: Vec<MemberView>,
     pub alerts: Vec<String>,
     pub live_agents: usize,
     pub live_tasks: u64,
-    /// Version of the machine that the cluster runs ([`machine::MACHINE_VERSION`] is this release's).
+    /// The state machine version that the cluster runs. [`machine::MACHINE_VERSION`] is the highest that this release supports.
     pub machine_version: u32,
     pub proposals_pending: usize,
     pub entry_reads: EntryReads,
     pub elections: u64,
     pub leader_changes: u64,
-    /// Raft's configuration by name; `outgoing` is not empty in a joint configuration.
+    /// The Raft configuration as node names. `outgoing_names` is non-empty only in a joint configuration.
     pub voter_names: Vec<String>,
     pub learner_names: Vec<String>,
     pub outgoing_names: Vec<String>,
-    /// What the rows still wait for, (node, how far); empty when nothing changes.
+    /// Pending membership changes, as (node, description of its progress).
     pub changes: Vec<(String, String)>,
-    /// The cluster has removed this node: it stops.
+    /// True if the cluster has removed this node, which then stops.
     pub removed: bool,
 }
 
-/// A verification as this node knows it.
+/// This node's view of a state verification, in which every member recomputes its state hash from all its rows.
 #[derive(Clone, Debug, Default)]
 pub struct VerifyView {
     pub round: VerifyRound,
-    /// Every member that was heard lately has answered.
+    /// True if every recently reachable member has sent its result.
     pub complete: bool,
-    /// By raft id: whether its rows could be read, add up to the hash it had kept and to the majority's.
+    /// For each member's Raft id, whether the member passed. It passes if its rows were readable and their recomputed hash equals
+    /// both its stored hash and the majority's hash.
     pub sound: Vec<(u64, bool)>,
 }
 
@@ -93,29 +94,29 @@ pub struct MemberView {
     pub address: String,
     pub http_address: String,
     pub role: &'static str,
-    /// `healthy`, `suspect`, `down`, `draining`, `drained`, `damaged`
+    /// One of `healthy`, `suspect`, `down`, `draining`, `drained` or `damaged`.
     pub status: &'static str,
     pub match_index: Option<u64>,
     pub lag: Option<u64>,
-    /// Whom an observer follows.
+    /// For an observer, the node that it follows.
     pub parent: Option<String>,
-    /// Wall time at which something was last heard, 0 for never.
+    /// Wall time of the last message from the member, or 0 if there was none.
     pub heard_wall_us: u64,
-    /// Basis points: cpu, memory, network; `None` when not reported.
+    /// CPU, memory and network load in basis points, or `None` if not reported.
     pub load_bp: Option<[u32; 3]>,
     pub agents: Option<u32>,
     pub version: String,
     /// The member's wall clock minus this node's, in µs.
     pub clock_skew_us: Option<i64>,
-    /// The role that is wanted: `voter`, `learner` or `observer`; empty for a stranger.
+    /// The requested role: `voter`, `learner` or `observer`. Empty if the node has no member row.
     pub wanted_role: &'static str,
-    /// `active`, `joining`, `leaving` or `replacing`
+    /// One of `active`, `joining`, `leaving` or `replacing`.
     pub state: &'static str,
-    /// Its newest state hash that this node could compare: (index, hash, whether it is this node's).
+    /// The member's newest state hash that this node could compare, as (index, hash, whether it matches).
     pub hash: Option<(u64, [u8; 16], bool)>,
 }
 
-/// A role's name by what a report said.
+/// Converts a role name from a peer's report to a static string. Unknown names become `follower`.
 pub fn role_name(name: &str) -> &'static str {
     [Role::Leader, Role::Follower, Role::Candidate, Role::Learner]
         .map(Role::name)
@@ -124,7 +125,7 @@ pub fn role_name(name: &str) -> &'static str {
         .unwrap_or("follower")
 }
 
-/// Sends the other members what this node says of itself.
+/// Sends this node's status report to the other members.
 pub(crate) fn report(node: &mut Node, leases: &Leases, compaction: &Compaction, integrity: &Integrity) {
     let Some(consensus) = &node.consensus else { return };
     let report = NodeReport {
@@ -147,7 +148,7 @@ pub(crate) fn report(node: &mut Node, leases: &Leases, compaction: &Compaction, 
 }
 
 impl Driver {
-    /// This node's view of the cluster.
+    /// Returns this node's view of the cluster.
     pub fn view(&self) -> NodeView {
         let mut view = NodeView {
             node_id: self.node.config.node_id.clone(),
@@ -197,7 +198,7 @@ impl Driver {
         view.voters = voters.len() as u32;
         view.voters_healthy = healthy as u32;
         view.has_quorum = leader != 0 && healthy > voters.len() / 2;
-        // A joint configuration needs both majorities.
+        // A joint configuration needs a majority of both the old and the new voters.
         view.has_quorum &= outgoing.is_empty() || healthy_outgoing > outgoing.len() / 2;
         self.membership_view(&mut view);
         view.members = self.member_views(consensus, leader);
@@ -207,7 +208,8 @@ impl Driver {
     fn membership_view(&self, view: &mut NodeView) {
         let Some(consensus) = &self.node.consensus else { return };
         let configuration = consensus.configuration();
-        // An id without a row is a lost directory's, or has a row that is not applied here yet.
+        // Show the Raft id if no node name is known for it. Either the id belongs to a data directory that was lost, or this node
+        // has not yet applied the entry that added the member.
         let name = |id: &u64| self.node.peers.node_id(*id).map_or_else(|| format!("{id:016x}"), str::to_owned);
         let names = |ids: &[u64]| ids.iter().map(name).collect();
         view.voter_names = names(&configuration.voters);

@@ -1,38 +1,38 @@
-//! Whether the replicas agree: hashes of the state, compared at equal indexes (invariants.md: equal-state-hash).
+//! Checks that replicas agree by comparing their state hashes at equal indexes (invariants.md: equal-state-hash).
 //!
-//! What always holds:
-//! * a member is judged only by what voters said of the same applied index, so one that lags, was just
-//!   started or has just installed a snapshot is never taken for one that differs;
-//! * a majority of *all* voters decides, not of those that happen to answer;
-//! * what was judged at an index is final: later checks look at later indexes only.
+//! Invariants:
+//! * A member is compared only with voters' hashes for the same applied index. A member that lags, has just started or has just
+//!   installed a snapshot is therefore never reported as different.
+//! * The deciding majority is a majority of *all* voters, not only of those that responded.
+//! * Once the comparison at an index is decided, its result is final. Later checks consider only later indexes.
 
 use std::collections::{BTreeMap, VecDeque};
 
 pub type Hash = [u8; 16];
 
-/// Own hashes kept, one an applied entry: how far behind a peer may be and still be compared.
+/// Number of this node's own hashes to keep, one per applied entry. It limits how far a peer can lag and still be compared.
 const OWN_MAX: usize = 16_384;
-/// Hashes kept of each peer, for this node to reach their indexes.
+/// Number of hashes kept per peer while this node catches up to their indexes.
 const HEARD_MAX: usize = 256;
-/// Every member sends its hash at multiples of this index.
+/// Every member sends its state hash to its peers whenever its applied index is a multiple of this number.
 pub const CHECK_ENTRIES: u64 = 4_096;
 
-/// What can be said at the newest index at which anything can.
+/// The result of comparing the voters' state hashes, at the newest log index for which enough hashes have arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing new is known.
+    /// Too few new hashes have arrived to decide whether the replicas agree.
     Open,
-    /// A majority shares this node's hash; `differing` do not.
+    /// A majority has this node's hash. The voters in `differing` have another hash.
     Agreed { index: u64, differing: Vec<u64> },
-    /// A majority shares a hash that is not this node's.
+    /// A majority has a hash that differs from this node's.
     Minority { index: u64, own: Hash, majority: Hash, agreeing: Vec<u64> },
-    /// Voters differ, and those not heard of yet decide who is right.
+    /// The voters disagree, and the result depends on voters that have not reported yet.
     Disputed { index: u64, hashes: Vec<(u64, Hash)> },
-    /// No hash can have a majority any more.
+    /// No hash can reach a majority.
     Split { index: u64, hashes: Vec<(u64, Hash)> },
 }
 
-/// Own and heard hashes.
+/// This node's recent state hashes and those received from peers.
 #[derive(Debug, Default)]
 pub struct Hashes {
     own: VecDeque<(u64, Hash)>,
@@ -41,7 +41,7 @@ pub struct Hashes {
 }
 
 impl Hashes {
-    /// Own hashes after applied entries, in order of their indexes.
+    /// Records this node's hashes after applied entries, in index order.
     pub fn applied(&mut self, hashes: impl IntoIterator<Item = (u64, Hash)>) {
         for (index, hash) in hashes {
             if self.own.back().is_none_or(|(last, _)| *last < index) {
@@ -52,7 +52,7 @@ impl Hashes {
         self.own.drain(..excess);
     }
 
-    /// The state was replaced: what was known of the old one says nothing of the new.
+    /// Discards this node's hashes after its state was replaced, because they describe the old state.
     pub fn replaced(&mut self) {
         self.own.clear();
     }
@@ -66,7 +66,7 @@ impl Hashes {
         }
     }
 
-    /// What a peer said before it started again, or fenced itself, counts no longer.
+    /// Discards the hashes that a peer sent before it restarted or fenced itself.
     pub fn forget(&mut self, raft_id: u64) {
         self.heard.remove(&raft_id);
     }
@@ -76,20 +76,21 @@ impl Hashes {
         self.own.get(at).map(|(_, hash)| *hash)
     }
 
-    /// The newest hash of a peer that can be compared with this node's: (index, hash, whether they agree).
+    /// Returns a peer's newest hash that can be compared with this node's, as (index, hash, whether they match).
     pub fn compared(&self, raft_id: u64) -> Option<(u64, Hash, bool)> {
         let heard = self.heard.get(&raft_id)?;
         heard.iter().rev().find_map(|(index, hash)| self.own_at(*index).map(|own| (*index, *hash, own == *hash)))
     }
 
-    /// `Some(false)` if any peer's newest comparable hash differs from this node's.
+    /// Returns whether every peer's newest comparable hash matches this node's, or `None` if none is comparable.
     pub fn agrees(&self) -> Option<bool> {
         let mut compared = self.heard.keys().filter_map(|id| self.compared(*id)).map(|(_, _, agrees)| agrees);
         let first = compared.next()?;
         Some(first && compared.all(|agrees| agrees))
     }
 
-    /// Judges the newest index that the voters' hashes decide; what is final is not judged again.
+    /// Compares this node's state hash with the voters' hashes, and returns the result for the newest index at which the outcome
+    /// is certain. Indexes that an earlier call has decided are skipped.
     pub fn judge(&mut self, own_id: u64, voters: &[u64]) -> Verdict {
         let mut indexes: Vec<u64> = self.heard.values().flat_map(|h| h.range(self.judged + 1..).map(|(i, _)| *i)).collect();
         indexes.sort_unstable();
@@ -132,12 +133,12 @@ impl Hashes {
     }
 }
 
-/// What votes of some of the voters come to.
+/// The result of counting the hashes of the voters that have reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
     Majority(Hash),
     Open,
-    /// Whatever the others say, no hash gets a majority.
+    /// No hash can reach a majority, whatever the remaining voters report.
     Impossible,
 }
 
@@ -155,7 +156,7 @@ pub fn count(votes: &[(u64, Hash)], voters: usize) -> Count {
     }
 }
 
-/// The first bytes of a hash, for people.
+/// Formats the first six bytes of a hash for messages.
 pub fn short(hash: &[u8]) -> String {
     hash.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
@@ -181,11 +182,11 @@ mod tests {
         assert_eq!(other.judge(3, &[1, 2, 3]), Verdict::Minority { index: 10, own: B, majority: A, agreeing: vec![1, 2] });
         let mut sound = hashes(A, &[(2, 10, A), (3, 10, B)]);
         assert_eq!(sound.judge(1, &[1, 2, 3]), Verdict::Agreed { index: 10, differing: vec![3] });
-        assert_eq!(sound.judge(1, &[1, 2, 3]), Verdict::Open, "what was judged is final");
+        assert_eq!(sound.judge(1, &[1, 2, 3]), Verdict::Open, "a final verdict must not be returned again");
     }
 
     #[test]
-    fn two_that_differ_wait_for_the_third() {
+    fn two_differing_voters_wait_for_the_third() {
         let mut one = hashes(A, &[(2, 10, B)]);
         assert!(matches!(one.judge(1, &[1, 2, 3]), Verdict::Disputed { index: 10, .. }));
         one.heard(3, 10, &A);
@@ -204,8 +205,7 @@ mod tests {
         assert!(matches!(one.judge(1, &[1, 2, 3, 4]), Verdict::Split { .. }));
     }
 
-    /// A peer that is behind, or ahead, or was told of at an index that this node has forgotten, is not
-    /// compared at all; nor is one that is no voter.
+    /// A peer's hash is ignored if this node has no hash for that index or if the peer is not a voter.
     #[test]
     fn only_equal_indexes_and_voters_count() {
         let mut one = hashes(A, &[(2, 40, B), (3, 50, C), (4, 10, B)]);
@@ -213,11 +213,11 @@ mod tests {
         assert_eq!(one.compared(2), None);
         one.replaced();
         one.heard(2, 10, &B);
-        assert_eq!(one.judge(1, &[1, 2, 3]), Verdict::Open, "an installed state has no past");
+        assert_eq!(one.judge(1, &[1, 2, 3]), Verdict::Open, "hashes from before a snapshot install must not be compared");
     }
 
     #[test]
-    fn a_member_without_a_vote_is_judged_by_the_voters() {
+    fn a_learner_is_compared_with_the_voters() {
         let mut learner = hashes(B, &[(1, 10, A), (2, 10, A)]);
         assert!(matches!(learner.judge(9, &[1, 2, 3]), Verdict::Minority { .. }));
     }

@@ -1,10 +1,12 @@
-//! The integrity of this node's state: it compares hashes, fences itself, and installs a sound state from the others.
+//! Protects the integrity of this node's state: compares state hashes, takes a damaged state out of service, and fetches an
+//! intact state from the peers.
 //!
-//! A *fenced* node serves nothing, votes for nobody, does not campaign, extends no lease and applies nothing.
-//! Its log is sound, so it goes on storing and acknowledging entries under its identity; it asks the leader
-//! for a snapshot, and is itself again once that is installed. What it had is kept aside by the runtime.
+//! A node with damaged state *fences* itself. It serves no data, does not vote or campaign, extends no lease and applies no
+//! entries. Its log is intact, so it keeps its identity and asks the leader for a snapshot. Until the snapshot is installed, it
+//! stores and acknowledges no entries and does not count toward the majority. With three voters, losing one more node therefore
+//! stops writes. The runtime sets the old state aside.
 //!
-//! Writes *stop* where no majority of the voters agrees on the state: then no state can be called right.
+//! If no majority of the voters agrees on the state, no state can be trusted and the whole cluster *stops writes*.
 
 pub(crate) mod hashes;
 pub(crate) mod verification;
@@ -25,23 +27,24 @@ use crate::integrity::verification::{ASK_AGAIN_US, Asker, Verifies, WAITING_MAX}
 use crate::leases::Leases;
 use crate::reads::Reads;
 
-/// The leader checks this often if anything was applied.
+/// Interval at which the leader proposes a hash check, if any entries were applied.
 const CHECK_US: Micros = 2_000_000;
-/// Voters that differ while others are silent: writes stop when that is undecided for so long.
+/// When the state hashes of some voters differ, the remaining voters have this long to form a majority for one hash. Otherwise
+/// the cluster stops writes.
 const DISPUTE_US: Micros = 5_000_000;
-/// A leader that must fence itself gives leadership away in this time, or just steps down.
+/// Time that a leader with damaged state is given to transfer leadership. After that it steps down without a successor.
 const HAND_OVER_US: Micros = 1_500_000;
-/// A verification that is not complete after this time does not hold up the next one: a member that is still
-/// reading answers the older one only.
+/// The next state verification may start after this time even if the previous one is incomplete. A member that is still reading
+/// its rows for the previous verification sends no result for the new one.
 const VERIFY_US: Micros = 2_000_000;
-/// How often a fenced node asks for a snapshot; Raft drops what is asked twice.
+/// How often a node with damaged state asks the leader for a snapshot. Raft ignores duplicate requests.
 const ASK_US: Micros = 500_000;
 
-/// A node that has fenced itself.
+/// Records that this node has stopped serving its damaged state (fenced itself), and how far its recovery has progressed.
 #[derive(Debug)]
 struct Fence {
     reason: String,
-    /// Leader: still giving leadership away, until then.
+    /// The deadline for transferring leadership, if this node was the leader and the transfer is still in progress.
     leaving_until_us: Option<Micros>,
     asked_us: Option<Micros>,
 }
@@ -50,67 +53,68 @@ struct Fence {
 pub struct Integrity {
     pub(super) verifies: Verifies,
     fence: Option<Fence>,
-    /// Why writes have stopped.
+    /// The reason why writes have stopped, if they have.
     stopped: Option<String>,
     disputed: Option<(u64, Micros)>,
-    /// Leader: when to check next, and the entry up to which nothing is unchecked.
+    /// The time at which the leader next proposes a comparison of the members' state hashes.
     check_at_us: Micros,
     checked_index: u64,
-    /// Leader: what it last said of members that have fenced themselves, and when to say it again.
+    /// The members that the leader last proposed to mark as damaged or recovered, and when it may repeat that proposal.
     fences_proposed: (Vec<(String, String)>, Micros),
     fences: u64,
 }
 
 impl Integrity {
-    /// A node that starts without a usable state.
+    /// Creates the fenced state for a node that starts without a usable state store.
     pub fn without_state() -> Self {
         let reason = "the state is missing or damaged".to_owned();
         Self { fence: Some(Fence { reason, leaving_until_us: None, asked_us: None }), ..Self::default() }
     }
 
-    /// Why this node has fenced itself.
+    /// Returns the reason if this node has stopped serving its state because that state is damaged.
     pub fn fenced(&self) -> Option<&str> {
         self.fence.as_ref().map(|f| f.reason.as_str())
     }
 
-    /// Fenced, and no longer giving leadership away.
+    /// Returns true if the node is fenced and is no longer transferring leadership.
     pub fn is_shut(&self) -> bool {
         self.fence.as_ref().is_some_and(|f| f.leaving_until_us.is_none())
     }
 
-    /// Why no node takes writes.
+    /// Returns the reason if the cluster has stopped writes.
     pub fn stopped(&self) -> Option<&str> {
         self.stopped.as_deref()
     }
 
-    /// Says what is wrong with the state that this node was started without.
+    /// Sets the reason to report for a node that started without a usable state.
     pub(super) fn explain_fence(&mut self, reason: String) {
         if let Some(fence) = &mut self.fence {
             fence.reason = reason;
         }
     }
 
-    /// A snapshot from the others is in use: this node is sound again.
+    /// Returns a node with damaged state to normal service after a snapshot from another node has been installed.
     pub(super) fn installed(&mut self, node: &mut Node) {
         if let (Some(_), Some(consensus)) = (self.fence.take(), &mut node.consensus) {
             consensus.set_fenced(false);
         }
     }
 
-    /// Leader: what it does not pack while writes stop. Sessions hand their commands over again.
+    /// Removes the commands that the leader must not propose while its own state is damaged or writes are stopped. The nodes that
+    /// proposed them resend them later.
     pub(super) fn hold_back(&self, commands: &mut Vec<Command>) {
         if self.stopped.is_some() || self.fence.is_some() {
             commands.retain(|c| c.body.as_ref().is_some_and(repairs));
         }
     }
 
-    /// How often this process has fenced itself.
+    /// Returns how often this process has found its state damaged and stopped serving it.
     pub fn fences(&self) -> u64 {
         self.fences
     }
 }
 
-/// What may be proposed while writes stop: what finds out, and what brings in other members.
+/// Returns true for the commands allowed while writes are stopped: opening a session, hash checks and membership changes.
 fn repairs(body: &Body) -> bool {
     matches!(body, Body::OpenSession(_) | Body::HashCheck(_)) || is_about_members(body)
 }
@@ -119,7 +123,8 @@ fn is_about_members(body: &Body) -> bool {
     matches!(body, Body::AddMember(_) | Body::RemoveMember(_) | Body::ReplaceMember(_)) || crate::membership::is_own_command(body)
 }
 
-/// The integrity of the state with what a fence changes besides.
+/// Borrows the state of the integrity checks, together with the other parts of the driver that are affected when the node stops
+/// serving a damaged state.
 pub(super) struct IntegrityHandler<'d> {
     pub(super) node: &'d mut Node,
     pub(super) integrity: &'d mut Integrity,
@@ -128,14 +133,15 @@ pub(super) struct IntegrityHandler<'d> {
     pub(super) heartbeats: &'d mut LocalHeartbeats,
     pub(super) leases: &'d Leases,
     pub(super) compaction: &'d Compaction,
-    /// A snapshot is being installed.
+    /// True while a snapshot is being installed.
     pub(super) installing: bool,
 }
 
 impl IntegrityHandler<'_> {
     // ---- checks ------------------------------------------------------------------------------
 
-    /// Own hashes after a batch: remembered, and sent at each check.
+    /// Records this node's state hashes for a batch of applied entries. Sends the other members the hash at every index for which
+    /// a comparison is due.
     pub(super) fn applied(&mut self, hashes: Vec<(u64, Hash)>, checks: &[CheckApplied]) {
         let mut due: Vec<u64> = hashes.iter().map(|(i, _)| *i).filter(|i| i % CHECK_ENTRIES == 0).collect();
         self.node.peers.hashes.applied(hashes);
@@ -160,7 +166,7 @@ impl IntegrityHandler<'_> {
         self.judge();
     }
 
-    /// The state was loaded or replaced: only its newest hash is known.
+    /// Resets the hash history after the state was loaded or replaced, because only the newest hash is known.
     pub(super) fn loaded(&mut self) {
         self.node.peers.hashes.replaced();
         if self.node.applied_index > 0 {
@@ -217,16 +223,16 @@ impl IntegrityHandler<'_> {
         };
         let shown: Vec<String> = hashes.iter().map(named).collect();
         self.integrity.stopped = Some(format!(
-            "writes have stopped: no majority of the voters has the same state at index {index} ({}). Nothing was changed. Copy every \
-             data directory, run `taskquorum cluster verify`, and on each node whose state is not to be trusted (hand leadership to \
-             another one first) stop the process, move its newest state-* directory aside and start it again: it takes the state of \
-             the leader",
+            "writes have stopped because no majority of the voters has the same state at index {index} ({}). No data was \
+             changed. First copy every data directory and run `taskquorum cluster verify`. Then repair each node whose \
+             state you do not trust: transfer leadership to another node if it leads, stop it, move its newest state-* \
+             directory aside, and start it again. It will fetch the leader's state",
             shown.join(", ")
         ));
     }
 
-    /// Leader: has the log say which members have fenced themselves, and which serve again. What is said twice before it is
-    /// applied counts once.
+    /// On the leader, records in the log which members have reported damaged state and which have recovered. A duplicate proposal
+    /// has no effect.
     pub(super) fn propose_fences(&mut self) {
         let news = self.node.peers.fences(self.node.identity.raft_id);
         let (told, again_us) = &self.integrity.fences_proposed;
@@ -240,7 +246,7 @@ impl IntegrityHandler<'_> {
         self.integrity.fences_proposed = (news, self.node.now_us + CHECK_US);
     }
 
-    /// Leader: proposes a check if anything was applied since the last one, or a difference is open.
+    /// On the leader, proposes a hash check if entries were applied since the last check or a mismatch is unresolved.
     pub(super) fn check_hashes(&mut self) {
         let open = self.integrity.stopped.is_some() || self.integrity.disputed.is_some();
         let changed = self.node.applied_index > self.integrity.checked_index || open;
@@ -256,7 +262,7 @@ impl IntegrityHandler<'_> {
         }
     }
 
-    /// One verification at a time: every member reads all rows for it.
+    /// Returns true if another verification may start. Only one runs at a time, because every member has to read all its rows.
     fn may_verify(&self) -> bool {
         let Some((verify, since_us)) = self.integrity.verifies.proposed else { return true };
         let round = self.integrity.verifies.rounds.iter().find(|r| r.verify == verify);
@@ -265,7 +271,8 @@ impl IntegrityHandler<'_> {
 
     // ---- the fence ---------------------------------------------------------------------------
 
-    /// Stops serving with this state. `sound` are voters that can lead instead; none: any that is caught up.
+    /// Stops this node from serving its damaged state. A leader first transfers leadership to one of the voters in `sound`, whose
+    /// state is known to be intact, or to any voter if that list is empty.
     fn fence(&mut self, reason: String, sound: &[u64]) {
         if self.integrity.fence.is_some() || self.node.consensus.is_none() {
             return;
@@ -282,11 +289,13 @@ impl IntegrityHandler<'_> {
         self.integrity.fence = Some(fence);
         self.give_up_waiters();
         self.shut();
-        // Reported now: it may be over before the next report.
+        // Report the damage to the peers immediately. The node may have recovered by the next periodic report, and the peers
+        // would then never learn of it.
         report(self.node, self.leases, self.compaction, self.integrity);
     }
 
-    /// Closes the fence once this node does not lead.
+    /// Finishes taking a node with damaged state out of service, once it is no longer the leader or its leadership transfer has
+    /// timed out.
     fn shut(&mut self) {
         let (now_us, leads) = (self.node.now_us, self.node.is_leader());
         let (Some(fence), Some(consensus)) = (&mut self.integrity.fence, &mut self.node.consensus) else { return };
@@ -301,7 +310,7 @@ impl IntegrityHandler<'_> {
         self.node.effects.push(Effect::Fence { reason: fence.reason.clone() });
     }
 
-    /// Ends what waits for an answer that this node will not give.
+    /// Fails the waiting reads and heartbeats, which a fenced node will not serve.
     fn give_up_waiters(&mut self) {
         for token in self.reads.expire(Micros::MAX) {
             self.node.effects.push(Effect::CompleteRead { token, readable: false });
@@ -309,7 +318,8 @@ impl IntegrityHandler<'_> {
         self.heartbeats.give_up(&mut self.node.effects);
     }
 
-    /// Part of a tick: closes the fence, asks for a snapshot, ends disputes and verifications.
+    /// Runs the periodic integrity work. A node with damaged state finishes going out of service and requests a snapshot.
+    /// Undecided hash mismatches and state verifications are checked for timeouts.
     pub(super) fn tick(&mut self) {
         if self.integrity.fence.as_ref().is_some_and(|f| f.leaving_until_us.is_some()) {
             self.shut();
@@ -329,7 +339,7 @@ impl IntegrityHandler<'_> {
         self.ask_to_verify();
     }
 
-    /// True if the group was refused: this node, or the whole cluster, takes no writes.
+    /// Rejects a group of proposals if this node is fenced or the cluster has stopped writes. Returns true if it was rejected.
     pub(super) fn refuses(&mut self, token: Token, bodies: &[Body]) -> bool {
         let refuse = self.integrity.fence.is_some() || (self.integrity.stopped.is_some() && !bodies.iter().all(repairs));
         if refuse {
@@ -350,8 +360,8 @@ impl IntegrityHandler<'_> {
         }
     }
 
-    /// A peer's stream came up: what it said before may be of another process, and if this node leads
-    /// it says what that peer has acknowledged.
+    /// Handles a new connection from a peer. Discards the peer's old state hashes, because it may have restarted. A leader also
+    /// sends the peer the last log index that the peer acknowledged, so that the peer can detect lost entries.
     pub(super) fn peer_up(&mut self, raft_id: u64) {
         self.node.peers.hashes.forget(raft_id);
         let Some(consensus) = self.node.consensus.as_ref().filter(|_| self.node.is_leader()) else { return };
@@ -362,28 +372,30 @@ impl IntegrityHandler<'_> {
         }
     }
 
-    /// A leader saw this node acknowledge more in its term than this node remembers: entries, or the term
-    /// itself, that were promised are gone, so this identity must never vote again.
+    /// Compares the local log with the leader's record of what this node has acknowledged. If the log lacks acknowledged entries
+    /// or has an older term, the node has lost data and must never vote under this identity again.
     fn acknowledged(&mut self, acknowledged: &Acknowledged) {
         let Some(consensus) = &self.node.consensus else { return };
         let (last_index, term) = (consensus.last_index(), consensus.term());
-        // What was acknowledged in a term can only be cut in a later one.
+        // In the same term, a shorter log means that acknowledged entries were lost. In a later term it proves nothing, because a
+        // new leader may have overwritten them.
         let forgotten = term < acknowledged.term || (term == acknowledged.term && last_index < acknowledged.index);
         if !forgotten {
             return;
         }
         self.node.retire(&format!(
-            "the log ends with entry {last_index} and term {term}, but this node had acknowledged entry {} to the leader of term {}",
+            "this node's log ends at entry {last_index} in term {term}, but it had acknowledged entry {} to the leader of \
+             term {}",
             acknowledged.index, acknowledged.term
         ));
     }
 
-    /// Rows or records of the state could not be read, or contradict their checksums.
+    /// Fences the node because rows of its state are unreadable or fail their checksums.
     pub(super) fn state_damaged(&mut self, reason: String) {
         self.fence(format!("the state is damaged: {reason}"), &[]);
     }
 
-    /// To all members with the log; observers follow on their own.
+    /// Sends a message to all other voters and learners. Observers compare hashes with their parent instead.
     fn send_to_members(&mut self, body: PeerBody) {
         let own = self.node.identity.raft_id;
         for to in self.node.members_with_log().into_iter().filter(|id| *id != own) {
@@ -398,10 +410,17 @@ impl IntegrityHandler<'_> {
             driver.node.effects.push(Effect::CompleteTask { token, done: false, detail: detail.to_owned() });
         };
         if self.node.consensus.is_none() {
-            return refuse(self, "the node belongs to no cluster yet");
+            return refuse(
+                self,
+                "this node has not joined a cluster yet. Run `taskquorum cluster status` against it to see what it is \
+                 waiting for",
+            );
         }
         if self.integrity.verifies.askers.len() >= WAITING_MAX {
-            return refuse(self, "too many verifications wait");
+            return refuse(
+                self,
+                "too many verification requests are waiting on this node. Retry when the running verification has finished",
+            );
         }
         let verify = self.integrity.verifies.number(self.node.config.incarnation);
         self.integrity.verifies.round(verify);
@@ -409,7 +428,8 @@ impl IntegrityHandler<'_> {
         self.ask_to_verify();
     }
 
-    /// Asks the leader until the check is applied, and ends what is complete or late.
+    /// Keeps asking the leader to start each requested state verification until its log entry is applied. Also responds to the
+    /// callers whose verification has finished or timed out.
     fn ask_to_verify(&mut self) {
         if self.integrity.verifies.askers.is_empty() {
             return;
@@ -421,7 +441,12 @@ impl IntegrityHandler<'_> {
             let round = self.integrity.verifies.round(asker.verify);
             if round.is_complete(&heard) || now_us >= asker.deadline_us {
                 let done = round.index != 0;
-                let detail = if done { String::new() } else { "no leader took the verification up in time".to_owned() };
+                let detail = if done {
+                    String::new()
+                } else {
+                    "no leader started the verification before the timeout. Check that the cluster has a leader, then retry"
+                        .to_owned()
+                };
                 self.node.complete_task(asker.token, done, detail);
                 continue;
             }
@@ -441,7 +466,7 @@ impl IntegrityHandler<'_> {
         self.integrity.verifies.askers = waiting;
     }
 
-    /// This node has read its rows.
+    /// Handles this node's own verification result and sends it to the other members.
     pub(super) fn verified(&mut self, result: VerifyResult) {
         self.send_to_members(PeerBody::VerifyResult(result.clone()));
         self.verify_result(self.node.identity.raft_id, result);
@@ -469,7 +494,7 @@ impl IntegrityHandler<'_> {
         match counted {
             Count::Majority(hash) if hash.as_slice() != own.computed.as_slice() => {
                 let reason = format!(
-                    "the rows of this node's state add up to hash {} at index {}, those of {} of {} voters to {}",
+                    "this node's rows have hash {} at index {}, but {} of {} voters have hash {}",
                     short(&own.computed),
                     own.index,
                     agreeing.len(),
@@ -479,7 +504,11 @@ impl IntegrityHandler<'_> {
                 self.fence(reason, &agreeing);
             }
             Count::Majority(_) if own.kept != own.computed => {
-                self.node.alerts.insert(format!("the kept state hash differs from that of the rows at index {}", own.index));
+                self.node.alerts.insert(format!(
+                    "the stored state hash differs from the hash computed from the rows at index {}, although the rows \
+                     match the majority. Please report this bug",
+                    own.index
+                ));
             }
             Count::Majority(_) | Count::Open => {}
             Count::Impossible => {

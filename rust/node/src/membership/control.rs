@@ -1,7 +1,7 @@
-//! The leader's controller: admits, welcomes, promotes, swaps, settles and removes, one step at a time.
+//! The leader's membership controller. It adds, promotes, replaces and removes cluster members, one step at a time.
 //!
-//! Nothing is proposed before the leader's own term's first entry is applied, nor while a change or
-//! a command of this controller is under way.
+//! It proposes nothing until the first entry of the leader's term is applied, or while one of its own changes or commands is in
+//! flight.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +16,14 @@ use crate::effect::Effect;
 use crate::event::{Member, Micros};
 use crate::membership::plan::{MemberProgress, NextStep, is_settled, next_step};
 
-/// A member that joins is sent the cluster's members this often, until it has its role.
+/// How often the leader resends the member list to a joining member, until that member has reached its requested role.
 const WELCOME_US: Micros = 500_000;
-/// Leadership is offered again after this time: an election's worth.
+/// Delay before a leadership transfer is retried. It is about one election timeout.
 const HAND_OVER_US: Micros = 1_000_000;
 
 impl MembershipHandler<'_> {
-    /// One step, if one is due. Called with every tick of an established leader.
+    /// Takes the next step of a pending membership change, if there is one. Called on every tick once the leader has applied an
+    /// entry of its own term.
     pub(crate) fn lead(&mut self) {
         let since_us = *self.membership.since_us.get_or_insert(self.node.now_us);
         self.welcome_members();
@@ -45,8 +46,8 @@ impl MembershipHandler<'_> {
         }
     }
 
-    /// A cluster that began with restored rows: who joins cannot make them from the first configuration,
-    /// and must begin with a snapshot. So the log may not begin at index 1 any more. True: not yet.
+    /// Makes sure that new members of a restored cluster start from a snapshot, because they cannot build the restored rows from
+    /// the log. To force that, the first log entry is truncated. Returns true while this is still in progress.
     fn begins_with_a_snapshot(&mut self) -> bool {
         let restored = self.node.identity.bootstrap.as_ref().is_some_and(|b| b.seed.is_some());
         let joins = self.node.peers.members().iter().any(|m| m.state == MemberState::Joining && m.raft_id != 0);
@@ -67,7 +68,8 @@ impl MembershipHandler<'_> {
         }
         self.membership.welcome_at_us = self.node.now_us + WELCOME_US;
         let members = self.node.peers.members();
-        // A learner at rest may still be a directory that has not heard of its admission.
+        // A learner can be marked as active before it has received the `Welcome` message. Keep sending the message while the
+        // learner reports that it belongs to no cluster.
         let stranger = |m: &Member| self.membership.strangers.get(&m.node_id).is_some_and(|s| s.raft_id == m.raft_id);
         let waits = |m: &Member| m.state == MemberState::Joining || stranger(m);
         let joins = |m: &&Member| waits(m) && m.raft_id != 0 && m.raft_id != self.node.identity.raft_id;
@@ -75,8 +77,8 @@ impl MembershipHandler<'_> {
         if to.is_empty() {
             return;
         }
-        // Rows of a cluster that began with restored ones are not made from its first configuration:
-        // such a log never begins at index 1, so that its members begin with a snapshot.
+        // A new member normally builds its initial rows from the cluster's first configuration. That is impossible in a cluster
+        // restored from a backup, so send only the cluster id. The member then starts from a snapshot.
         let own =
             self.node.identity.bootstrap.clone().filter(|b| b.cluster_id == self.node.identity.cluster_id && b.seed.is_none());
         let bootstrap = own.unwrap_or(Bootstrap { cluster_id: self.node.identity.cluster_id, ..Bootstrap::default() });
@@ -92,8 +94,8 @@ impl MembershipHandler<'_> {
         }
     }
 
-    /// The command that the rows wait for: admit who was met, settle what is done, give a silent
-    /// voter's place to a spare.
+    /// Returns the next membership command, which admits a connected node, marks a finished change as complete, or replaces an
+    /// unreachable voter with a learner.
     fn member_command(&self, since_us: Micros) -> Option<Body> {
         let consensus = self.node.consensus.as_ref()?;
         let members = self.node.peers.members();
@@ -101,7 +103,8 @@ impl MembershipHandler<'_> {
         for member in members {
             let Some(stranger) = self.membership.strangers.get(&member.node_id) else { continue };
             let invited = member.state == MemberState::Joining && member.raft_id == 0;
-            // Where the damaged directory's own id could not be read, the name alone says whose it was.
+            // `retired` lists the Raft ids that the node had before its data directory was damaged. An id of 0 means that the old
+            // id was unreadable, and the node is then matched by name only.
             let said = stranger.retired.contains(&member.raft_id) || stranger.retired.last() == Some(&0);
             let retired = said && member.raft_id != 0 && member.state != MemberState::Leaving;
             if (invited || retired || member.state == MemberState::Replacing) && !known.contains(&stranger.raft_id) {
@@ -121,7 +124,8 @@ impl MembershipHandler<'_> {
         self.spare_for_a_silent_voter(since_us)
     }
 
-    /// A learner is there once it has caught up; a silent one, a voter until now, is not waited for.
+    /// Returns true if a member's change is complete. A learner must also have caught up, unless it is unreachable, as a demoted
+    /// voter may be.
     fn may_settle(&self, member: &Member, consensus: &Consensus) -> bool {
         let learns = member.state == MemberState::Joining && member.role == MemberRole::Learner;
         let caught_up = || self.membership.catching.get(&member.raft_id).is_some_and(|c| c.caught_up);
@@ -129,8 +133,8 @@ impl MembershipHandler<'_> {
         is_settled(member, consensus.configuration()) && (!learns || caught_up() || silent())
     }
 
-    /// A voter that is silent for `replace_dead_ms`, and a learner at rest that is caught up; one place
-    /// at a time.
+    /// Returns a command that swaps a voter that has been unreachable for `replace_dead_ms` with an active, caught-up learner.
+    /// Only one swap runs at a time.
     fn spare_for_a_silent_voter(&self, since_us: Micros) -> Option<Body> {
         let limit_us = self.node.config.replace_dead_ms * 1_000;
         let members = self.node.peers.members();
@@ -160,7 +164,8 @@ impl MembershipHandler<'_> {
         let known = self.known();
         let (own, now_us) = (self.node.identity.raft_id, self.node.now_us);
         let Some(consensus) = self.node.consensus.as_mut().filter(|c| c.may_change()) else { return };
-        // What is refused here is proposed again at a later tick: the step follows from the state.
+        // Errors can be ignored. The next configuration change is recomputed from the stored state on every tick, so a failed one
+        // is proposed again.
         match next_step(self.node.peers.members(), consensus.configuration(), &known, own) {
             NextStep::Nothing => {}
             NextStep::Leave => drop(consensus.leave_joint()),
@@ -173,8 +178,9 @@ impl MembershipHandler<'_> {
                     && let Some(consensus) = &mut self.node.consensus
                 {
                     consensus.transfer_leader(to);
-                    // Without a member to hand over to, the next tick looks again: check-quorum forgets who was
-                    // active twice in this time, and in step with it none would ever be found.
+                    // Delay the next try only if a transfer has started. Raft periodically clears the flags that mark voters as
+                    // active. If failed searches were delayed too, each might run just after the flags were cleared and never
+                    // find a voter.
                     self.membership.hand_over_at_us = now_us + HAND_OVER_US;
                 }
             }

@@ -1,11 +1,17 @@
-//! Membership: whom a node knows, dials and refuses, and the callers that wait for a member.
+//! Membership: which peers a node knows, connects to and rejects, and the callers that wait for a membership change.
 //!
-//! Three things move together (docs/architecture.md, "Membership"): member rows, changed by commands;
-//! Raft's configuration, changed by entries of its own; and identities, drawn with each directory.
-//! The leader compares them and takes one step at a time (`control`), each of which any later leader
-//! would take from the same rows and the same configuration. What always holds:
-//! * only a directory that belongs to no cluster is admitted, under the raft id that it drew;
-//! * a raft id that was in the rows and is no more is refused for good.
+//! Three things must stay consistent (docs/internals/architecture.md, "Membership"):
+//! * The member rows in the state, which record the requested members and their roles.
+//! * The Raft configuration, which is changed by its own log entries.
+//! * The node identities, one of which is generated for each data directory.
+//!
+//! The leader compares them and takes one step at a time (see `control`). Any later leader would take the same step from the same
+//! rows and configuration.
+//!
+//! Invariants:
+//! * A node is admitted only if its data directory belongs to no cluster. It keeps the Raft id that was generated for that
+//!   directory.
+//! * A Raft id that was removed from the member rows is rejected permanently.
 
 mod control;
 pub(crate) mod peers;
@@ -26,15 +32,15 @@ use crate::effect::Effect;
 use crate::event::{Member, Micros, Token};
 use crate::reads::{Reader, Reads};
 
-/// Without a leader for this long, a node also dials those that only its settings name.
+/// After this long without a leader, a node also connects to the peers that appear only in its settings.
 const LOST_US: Micros = 2_000_000;
-/// Raft ids that are refused when they come back; the newest are remembered.
+/// Number of recently removed Raft ids that are remembered and rejected when they reconnect.
 const REFUSED_MAX: usize = 1_024;
-/// Directories without a cluster that are connected.
+/// Maximum number of tracked peers that are connected but belong to no cluster.
 const STRANGERS_MAX: usize = 1_024;
 
-/// How far a learner is behind (Raft thesis §4.2.1): rounds of catching up, each with what stood in
-/// the log when it began. It keeps up when a round takes no longer than an election timeout.
+/// Tracks a learner's progress in rounds (Raft thesis §4.2.1). A round's target is the last log index at its start. The learner
+/// has caught up when a round takes at most one election timeout.
 struct Catching {
     target: u64,
     since_us: Micros,
@@ -49,22 +55,24 @@ struct Waiter {
 
 #[derive(Default)]
 pub struct Membership {
-    /// Directories that belong to no cluster and are connected, by name.
+    /// Connected peers that belong to no cluster, keyed by name.
     strangers: BTreeMap<String, Stranger>,
     waiters: Vec<Waiter>,
     refused: VecDeque<u64>,
     dialed: Vec<(String, String)>,
-    /// Members as the leader that admitted this node said, until its own rows name it.
+    /// The member list sent by the leader that admitted this node. It is used to find peers until this node's own state lists the
+    /// node as a member.
     welcomed: Vec<(String, String)>,
     leaderless_since_us: Option<Micros>,
     /// The cluster has removed this node.
     removed: bool,
-    /// From here on: of one leadership.
+    /// When this node started acting as leader. This field and the following ones are reset when leadership changes.
     since_us: Option<Micros>,
-    /// Members without a row, and when they came.
+    /// Peers that claim to be members but are not in the stored member list, and when they were first seen.
     doubted: BTreeMap<u64, Micros>,
     catching: BTreeMap<u64, Catching>,
-    /// The own commands proposed last stand at or below this index.
+    /// Index of the last log entry when the leader last proposed a membership command. It proposes no further change until that
+    /// index is applied.
     asked_index: u64,
     welcome_at_us: Micros,
     hand_over_at_us: Micros,
@@ -72,12 +80,12 @@ pub struct Membership {
 
 struct Stranger {
     raft_id: u64,
-    /// Raft ids of its own whose directories are gone.
+    /// The peer's earlier Raft ids, whose data directories were lost.
     retired: Vec<u64>,
 }
 
 impl Membership {
-    /// Leadership moved.
+    /// Resets the leader's state after a change of leadership.
     pub fn stop_leading(&mut self) {
         (self.since_us, self.asked_index, self.welcome_at_us, self.hand_over_at_us) = (None, 0, 0, 0);
         self.catching.clear();
@@ -88,7 +96,7 @@ impl Membership {
         self.removed
     }
 
-    /// The leader has put its own commands on members into the log.
+    /// Records that the leader's membership commands were appended at or before `last_index`.
     pub fn asked(&mut self, last_index: u64) {
         self.asked_index = last_index;
     }
@@ -97,7 +105,7 @@ impl Membership {
         self.refused.contains(&raft_id)
     }
 
-    /// Members as the leader that admitted this node names them.
+    /// Stores the member list sent by the leader that admitted this node.
     pub(super) fn welcomed(&mut self, members: Vec<BootstrapMember>) {
         self.welcomed = members.into_iter().map(|m| (m.node_id, m.address)).collect();
     }
@@ -132,12 +140,12 @@ impl Membership {
     }
 }
 
-/// Whether the leader alone proposes it, and one at a time.
+/// Returns true for the membership commands that only the leader proposes, one at a time.
 pub fn is_own_command(body: &Body) -> bool {
     matches!(body, Body::AdmitMember(_) | Body::SettleMember(_) | Body::SwapVoter(_))
 }
 
-/// Where a command says who is alive, which the leader knows where it packs the command.
+/// Returns a membership command's list of live members, which the leader fills in when it packs the command.
 pub fn alive_in(body: &mut Body) -> Option<&mut Vec<u64>> {
     match body {
         Body::AddMember(c) => Some(&mut c.alive),
@@ -147,12 +155,13 @@ pub fn alive_in(body: &mut Body) -> Option<&mut Vec<u64>> {
     }
 }
 
-/// What a node says when it hears that the cluster has removed it.
+/// Returns the message that a node logs when it learns that the cluster has removed it.
 pub fn removed_reason(identity: &Identity, node_id: &str) -> String {
     let Identity { raft_id, cluster_id, .. } = identity;
     format!(
-        "this node (raft id {raft_id:016x}) was removed from cluster {cluster_id:016x}. Its directory is of no more use to the \
-         cluster and was left as it is; to take part again, start with an empty directory and run `taskquorum cluster add {node_id}`"
+        "this node (raft id {raft_id:016x}) was removed from cluster {cluster_id:016x}. Its data directory was left \
+         unchanged but cannot be used in the cluster again. To rejoin, start the node with an empty directory and run \
+         `taskquorum cluster add {node_id}`"
     )
 }
 
@@ -160,7 +169,7 @@ fn ids(members: &[Member]) -> BTreeSet<u64> {
     members.iter().flat_map(|m| std::iter::once(m.raft_id).chain(m.replaces.iter().copied())).filter(|id| *id != 0).collect()
 }
 
-/// The membership with what its steps change besides.
+/// Borrows the membership state and the other parts of the driver that membership changes affect.
 pub(super) struct MembershipHandler<'d> {
     pub(super) node: &'d mut Node,
     pub(super) membership: &'d mut Membership,
@@ -170,9 +179,10 @@ pub(super) struct MembershipHandler<'d> {
 }
 
 impl MembershipHandler<'_> {
-    // ---- whom this node knows, dials and refuses --------------------------------------------
+    // ---- known, dialed and rejected peers ----------------------------------------------------
 
-    /// A stream to a peer is up. False: there is nothing more to do with it.
+    /// Handles a new connection from a peer. Returns false if the peer connected only to report that this node was removed from
+    /// the cluster.
     pub(super) fn meet(&mut self, hello: &Hello) -> bool {
         if hello.you_were_removed {
             let own = [0, hello.cluster_id].contains(&self.node.identity.cluster_id) && hello.cluster_id != 0;
@@ -182,7 +192,8 @@ impl MembershipHandler<'_> {
             return false;
         }
         self.membership.met(hello);
-        // An observer may know the cluster before it is registered.
+        // Skip observers, which are the peers with `duplex` set. They may know the cluster id before they are registered as
+        // members.
         if hello.cluster_id != 0 && hello.cluster_id == self.node.identity.cluster_id && !hello.duplex {
             self.refuse_unknown(hello.raft_id);
         }
@@ -193,22 +204,27 @@ impl MembershipHandler<'_> {
         self.membership.removed = true;
         for waiter in std::mem::take(&mut self.membership.waiters) {
             let done = waiter.node_id == self.node.config.node_id;
-            let detail = if done { "removed" } else { "the node that was asked was removed" };
+            let detail = if done {
+                "removed"
+            } else {
+                "the node that handled this request was removed from the cluster. Check the progress on another node"
+            };
             self.node.complete_task(waiter.token, done, detail);
         }
         let reason = removed_reason(&self.node.identity, &self.node.config.node_id);
         self.node.effects.push(Effect::Removed { reason });
     }
 
-    /// A member of the cluster that an established leader has no row for was removed: nothing but
-    /// rows that it has applied ever admitted one.
+    /// On the leader, starts rejecting a peer that claims to be a member but is not in the stored member list. A node is always
+    /// added to that list before it joins, so this peer must have been removed.
     pub(super) fn refuse_unknown(&mut self, raft_id: u64) {
         let Some(consensus) = &self.node.consensus else { return };
-        // With every message of Raft: voters first, and nothing built.
+        // This runs for every Raft message, so check the configuration first and do not allocate.
         let has_row = || self.node.peers.members().iter().any(|m| m.raft_id == raft_id || m.replaces.contains(&raft_id));
         let known = has_member(consensus.configuration(), raft_id) || has_row();
         if !known && self.leader.is_established() && self.node.is_leader() {
-            // This leader may have been deposed without knowing, and the member admitted by the next one.
+            // Confirm leadership before rejecting. This leader may have been deposed, and its successor may have admitted the
+            // peer.
             if self.membership.doubted.len() < REFUSED_MAX {
                 self.membership.doubted.entry(raft_id).or_insert(self.node.now_us);
             }
@@ -216,8 +232,8 @@ impl MembershipHandler<'_> {
         }
     }
 
-    /// A quorum has confirmed a round that began after a stranger came: whoever admitted it led before
-    /// this leader did, or was this one, and its row would be here.
+    /// Rejects peers that claim to be members but are not in the stored member list, once a majority has confirmed this node's
+    /// leadership after they appeared. The confirmation proves that no newer leader has admitted them in the meantime.
     fn refuse_doubted(&mut self) {
         let confirmed_us = self.leader.confirmed_us();
         let sure = |at: &Micros| confirmed_us.is_some_and(|begun| begun >= *at);
@@ -245,7 +261,7 @@ impl MembershipHandler<'_> {
         self.node.effects.push(Effect::RefusePeer { raft_id });
     }
 
-    /// The rows have changed, as applied here.
+    /// Updates the peers after changed member rows were applied, and rejects the removed Raft ids.
     pub(super) fn members_changed(&mut self, members: Vec<Member>) {
         let (before, now) = (ids(self.node.peers.members()), ids(&members));
         self.node.peers.set_members(members);
@@ -260,8 +276,8 @@ impl MembershipHandler<'_> {
         self.dial();
     }
 
-    /// Dials the members. What only the settings or a welcome name is dialed as long as this node is
-    /// no settled member, or knows no leader for a while: the rows it has may be old.
+    /// Updates the list of peers to connect to. The stored member list may be outdated while this node is still joining or has
+    /// had no leader for a while. The peers from the settings and from the leader's `Welcome` message are then included too.
     pub(super) fn dial(&mut self) {
         if self.node.consensus.is_none() {
             return;
@@ -273,7 +289,8 @@ impl MembershipHandler<'_> {
         let settled = members.iter().any(|m| m.raft_id == self.node.identity.raft_id && m.state != MemberState::Joining);
         let lost = self.membership.leaderless_since_us.is_some_and(|since| self.node.now_us >= since + LOST_US);
         if !settled || lost {
-            // The leader's word is newer than rows that do not name this node yet.
+            // While the stored member list does not include this node, the list in the leader's `Welcome` message is newer, so
+            // its addresses take precedence.
             for (node_id, address) in &self.membership.welcomed {
                 match dialed.iter_mut().find(|(n, _)| n == node_id) {
                     Some(known) if !settled => known.1 = address.clone(),
@@ -295,7 +312,8 @@ impl MembershipHandler<'_> {
         }
     }
 
-    /// Every member's part of a tick.
+    /// Runs the periodic membership work of every member: reconnects to peers while there is no leader, and times out waiting
+    /// callers.
     pub(super) fn tick(&mut self) {
         let leader = self.node.consensus.as_ref().map_or(0, Consensus::leader);
         match (leader, self.membership.leaderless_since_us) {
@@ -310,14 +328,15 @@ impl MembershipHandler<'_> {
         self.answer_awaiting(true);
     }
 
-    // ---- callers that wait -------------------------------------------------------------------
+    // ---- waiting callers ---------------------------------------------------------------------
 
     pub(super) fn await_member(&mut self, token: Token, node_id: String, deadline_us: Micros) {
         self.membership.waiters.push(Waiter { token, node_id, deadline_us });
         self.answer_awaiting(false);
     }
 
-    /// Answers those whose member is settled or gone, and those whose deadline has passed.
+    /// Responds to the callers that wait for a member which is now active or removed. If `expire` is true, also responds to
+    /// callers whose deadline has passed.
     pub(super) fn answer_awaiting(&mut self, expire: bool) {
         if self.membership.waiters.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! What is known of the other members: who they are, whether they are heard, what they report.
+//! Tracks the other members: their identity, their reachability and their status reports.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::driver::view::{MemberView, role_name};
 use crate::event::{Member, Micros};
 use crate::integrity::hashes::{Hash, Hashes};
 
-/// Silence after which a member is suspected, and after which it counts as down.
+/// Time without a message after which a member is `suspect`. After `DOWN_US` it is `down`.
 const SUSPECT_US: Micros = 1_500_000;
 const DOWN_US: Micros = 5_000_000;
 /// Clock difference between nodes that raises an alert.
@@ -28,7 +28,7 @@ struct Peer {
 pub struct Peers {
     members: Vec<Member>,
     peers: BTreeMap<u64, Peer>,
-    /// State hashes, own and heard.
+    /// This node's state hashes and those received from peers.
     pub(crate) hashes: Hashes,
 }
 
@@ -49,30 +49,31 @@ impl Peers {
         self.members.iter().find(|m| m.node_id == node_id && m.raft_id != 0).map(|m| m.raft_id)
     }
 
-    /// Members with a log beside `own`: observers send and receive through their tree.
+    /// Returns the Raft ids of the other voters and learners. Observers are excluded, because messages reach them through the
+    /// nodes that they follow.
     pub fn others(&self, own: u64) -> Vec<u64> {
         let logged = self.members.iter().filter(|m| m.role != MemberRole::Observer);
         logged.map(|m| m.raft_id).filter(|id| *id != own && *id != 0).collect()
     }
 
-    /// Heard of lately.
+    /// Returns true if a message was received from the member recently.
     pub fn fresh(&self, raft_id: u64, now_us: Micros) -> bool {
         self.peers.get(&raft_id).and_then(|p| p.heard_us).is_some_and(|at| now_us < at + SUSPECT_US)
     }
 
-    /// HTTP address as the member reported it.
+    /// Returns the HTTP address that the member reported.
     pub fn http_address(&self, raft_id: u64) -> String {
         let report = self.peers.get(&raft_id).and_then(|p| p.report.as_ref());
         report.map(|r| r.http_address.clone()).unwrap_or_default()
     }
 
-    /// Highest machine version that the member says it can apply; 0 while it has said nothing.
+    /// Returns the highest state machine version that the member supports, or 0 if it has not reported yet.
     pub fn machine_version_max(&self, raft_id: u64) -> u32 {
         let report = self.peers.get(&raft_id).and_then(|p| p.report.as_ref());
         report.map_or(0, |r| r.machine_version_max)
     }
 
-    /// This node's own hash after an entry, if it is remembered.
+    /// Returns this node's state hash after an entry, if it is still kept.
     pub fn hash_at(&self, index: u64) -> Option<[u8; 16]> {
         self.hashes.own_at(index)
     }
@@ -93,7 +94,7 @@ impl Peers {
         self.peers.get(&raft_id)?.heard_us
     }
 
-    /// Raft ids heard lately, with this node's.
+    /// Returns the Raft ids of this node and all recently reachable peers.
     pub fn alive(&self, own: u64, now_us: Micros) -> Vec<u64> {
         let fresh = self.peers.iter().filter(|(_, p)| p.heard_us.is_some_and(|at| now_us < at + SUSPECT_US));
         std::iter::once(own).chain(fresh.map(|(id, _)| *id).filter(|id| *id != own)).collect()
@@ -121,14 +122,15 @@ impl Peers {
         peer.report = Some(report);
     }
 
-    /// Voters among `voters` that were heard lately, with this node.
+    /// Counts the given voters that were recently reachable, including this node.
     pub fn healthy(&self, voters: &[u64], own: u64, now_us: Micros) -> usize {
         let fresh =
             |id: &&u64| **id == own || self.peers.get(*id).and_then(|p| p.heard_us).is_some_and(|at| now_us < at + SUSPECT_US);
         voters.iter().filter(fresh).count()
     }
 
-    /// Members that have fenced themselves, or serve again, while the log says otherwise; with the reason, empty for the latter.
+    /// Returns the members that have reported damaged state, or recovery from it, which the log does not record yet. Each comes
+    /// with the reason for the damage, which is empty if the member has recovered.
     pub fn fences(&self, own: u64) -> Vec<(String, String)> {
         let said = |member: &Member| match member.raft_id {
             id if id == own => Some(""),
@@ -149,13 +151,17 @@ impl Peers {
                 alerts.push(format!("{} has fenced itself: {fenced}", member.node_id));
             }
             if peer.clock_skew_us.abs() > CLOCK_SKEW_US_MAX {
-                alerts.push(format!("clock of {} is {} ms away from this node's", member.node_id, peer.clock_skew_us / 1_000));
+                alerts.push(format!(
+                    "clock of {} is {} ms away from this node's clock. Synchronize the clocks with NTP",
+                    member.node_id,
+                    peer.clock_skew_us / 1_000
+                ));
             }
         }
         alerts
     }
 
-    /// The members as `/cluster/nodes` shows them; `own` describes this node itself.
+    /// Returns the members as shown by `/cluster/nodes`. `own_view` is used for this node.
     pub fn views(&self, own: u64, own_view: &MemberView, now_us: Micros) -> Vec<MemberView> {
         self.members.iter().map(|m| if m.raft_id == own { own_view.clone() } else { self.view(m, now_us) }).collect()
     }
@@ -193,7 +199,7 @@ impl Peers {
     }
 }
 
-/// The status of a member that is heard.
+/// Returns the status of a reachable member.
 pub fn drained_or_healthy(drain: DrainState) -> &'static str {
     match drain {
         DrainState::None => "healthy",

@@ -1,13 +1,14 @@
-//! What brings Raft's configuration one step closer to what the member rows want.
+//! Plans the next step that brings the Raft configuration closer to the member rows.
 //!
-//! A pure function of the rows, the configuration and what the leader knows of each member, so that
-//! any leader at any moment goes on where the one before it stopped: nothing but the rows and the
-//! configuration says how far a change has come. What always holds of its steps:
-//! * a joint configuration is left before anything else changes;
-//! * a member becomes a voter only from a learner that is caught up, and takes the place of those it
-//!   replaces in the same joint change, so that the number of voters is kept;
-//! * the voters of the next configuration that are alive are a majority of it;
-//! * a leader that is to lose its vote hands leadership over first.
+//! The plan is a pure function of the rows, the configuration and the leader's knowledge of each member. Only the rows and the
+//! configuration record the progress of a change, so a new leader continues where the previous one stopped.
+//!
+//! Invariants:
+//! * A joint configuration is left before any other change.
+//! * Only a learner that has caught up becomes a voter. The voters that it replaces leave in the same joint change, so the number
+//!   of voters stays the same.
+//! * A majority of the voters in the next configuration is alive.
+//! * A leader that is about to lose its vote transfers leadership first.
 
 use std::collections::BTreeSet;
 
@@ -17,37 +18,37 @@ use consensus::{MemberChange, has_member, is_joint};
 
 use crate::event::Member;
 
-/// What the leader knows of the members, by raft id.
+/// The leader's knowledge of the members, as sets of Raft ids.
 #[derive(Default)]
 pub struct MemberProgress {
-    /// Answered lately, the leader itself among them.
+    /// Members that responded recently, including the leader.
     pub alive: BTreeSet<u64>,
-    /// Learners that keep up with the log (their own, synced one).
+    /// Learners whose synced log is keeping up with the leader's.
     pub caught_up: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep {
-    /// The configuration is what the rows want, or what is missing for the next step is not there.
+    /// The configuration already matches the rows, or the next step is not possible yet.
     Nothing,
     /// Leave the joint configuration.
     Leave,
     Change(Vec<MemberChange>),
-    /// This leader is to lose its vote: another voter must lead.
+    /// This leader is about to lose its vote and must transfer leadership first.
     HandOver,
 }
 
-/// Whether the row says that the member takes part in Raft's configuration.
+/// Returns true if the member should be in the Raft configuration, according to its stored role and state.
 fn takes_part(member: &Member) -> bool {
     member.raft_id != 0 && member.state != MemberState::Leaving && member.role != MemberRole::Observer
 }
 
-/// The row that stands for a raft id, if the id is to stay.
+/// Returns the member row for a Raft id, if that id should stay in the configuration.
 fn row_of(members: &[Member], raft_id: u64) -> Option<&Member> {
     members.iter().find(|m| takes_part(m) && m.raft_id == raft_id)
 }
 
-/// Whether the configuration is what the row wants, so that it can be settled.
+/// Returns true if the Raft configuration matches the member's row, so that its change can be marked as complete.
 pub fn is_settled(member: &Member, configuration: &ConfState) -> bool {
     if is_joint(configuration) {
         return false;
@@ -57,7 +58,7 @@ pub fn is_settled(member: &Member, configuration: &ConfState) -> bool {
         (MemberState::Leaving, _) => ids.chain(&member.replaces).all(|id| !has_member(configuration, *id)),
         (_, _) if member.raft_id == 0 => false,
         (_, MemberRole::Observer) => true,
-        // A lost directory stays only where it became a learner, as another row's.
+        // The member that this voter replaces only has to lose its vote. It may stay in the Raft configuration as a learner.
         (_, MemberRole::Voter) => {
             configuration.voters.contains(&member.raft_id) && !member.replaces.iter().any(|id| configuration.voters.contains(id))
         }
@@ -67,7 +68,7 @@ pub fn is_settled(member: &Member, configuration: &ConfState) -> bool {
     }
 }
 
-/// The next step of leader `own`.
+/// Returns the next step for the leader whose Raft id is `own`.
 pub fn next_step(members: &[Member], configuration: &ConfState, known: &MemberProgress, own: u64) -> NextStep {
     if is_joint(configuration) {
         return NextStep::Leave;
@@ -77,7 +78,7 @@ pub fn next_step(members: &[Member], configuration: &ConfState, known: &MemberPr
     }
     let promoted = promotions(members, configuration, known);
     if !promoted.is_empty() {
-        // All that are ready in one joint change; if too few of them all are alive, one by one.
+        // Promote all ready learners in one joint change. If that leaves no live majority, try them one at a time.
         let each = promoted.iter().map(std::slice::from_ref);
         for group in std::iter::once(promoted.as_slice()).chain(each) {
             let step = change(promote(members, configuration, group), configuration, known, own);
@@ -95,13 +96,13 @@ pub fn next_step(members: &[Member], configuration: &ConfState, known: &MemberPr
     NextStep::Nothing
 }
 
-/// A member that the configuration does not know yet: it begins as a learner.
+/// Returns a member that is not in the configuration yet. It is first added as a learner.
 fn newcomer(members: &[Member], configuration: &ConfState) -> Option<u64> {
     let new = |m: &&Member| takes_part(m) && m.state != MemberState::Replacing && !has_member(configuration, m.raft_id);
     members.iter().find(new).map(|m| m.raft_id)
 }
 
-/// Wanted voters that are learners, caught up and alive, and have the blobs (invariants.md: voter-has-blobs).
+/// Returns the learners that should become voters and are caught up, alive and have all blobs (invariants.md: voter-has-blobs).
 fn promotions<'m>(members: &'m [Member], configuration: &ConfState, known: &MemberProgress) -> Vec<&'m Member> {
     let ready = |id: u64| configuration.learners.contains(&id) && known.caught_up.contains(&id) && known.alive.contains(&id);
     members.iter().filter(|m| takes_part(m) && m.role == MemberRole::Voter && ready(m.raft_id) && !m.lacks_blobs).collect()
@@ -118,7 +119,7 @@ fn promote(members: &[Member], configuration: &ConfState, promoted: &[&Member]) 
     changes
 }
 
-/// Members to remove or to make learners of, unless they keep a place for a voter that is not ready.
+/// Returns the members to remove or demote to learners, except those whose replacement is not a voter yet.
 fn departures(members: &[Member], configuration: &ConfState) -> Vec<MemberChange> {
     let waits = |m: &&Member| {
         m.state != MemberState::Leaving && m.role == MemberRole::Voter && !configuration.voters.contains(&m.raft_id)
@@ -133,7 +134,7 @@ fn departures(members: &[Member], configuration: &ConfState) -> Vec<MemberChange
     .collect()
 }
 
-/// The step that makes these changes, if a majority of the voters after them is alive.
+/// Returns the step that makes these changes, provided that a majority of the resulting voters is alive.
 fn change(changes: Vec<MemberChange>, configuration: &ConfState, known: &MemberProgress, own: u64) -> NextStep {
     let mut voters: BTreeSet<u64> = configuration.voters.iter().copied().collect();
     for change in &changes {
@@ -220,11 +221,11 @@ mod tests {
         assert_eq!(next_step(&rows, &learning, &all, 1), NextStep::Change(vec![AddVoter(4), AddVoter(5)]));
         let joint = ConfState { voters_outgoing: vec![1, 2, 3], ..configuration(&[1, 2, 3, 4, 5], &[]) };
         assert_eq!(next_step(&rows, &joint, &all, 1), NextStep::Leave);
-        assert!(!is_settled(&rows[3], &joint), "not before the joint configuration is left");
+        assert!(!is_settled(&rows[3], &joint), "a member must not be settled in a joint configuration");
     }
 
     #[test]
-    fn a_replaced_voter_leaves_when_its_place_is_taken_and_not_before() {
+    fn a_replaced_voter_leaves_only_when_its_replacement_is_promoted() {
         let rows = [voter(1), Member { node_id: "n2".into(), ..joining(22, &[2]) }, voter(3)];
         let (alive, two_lost) = (known(&[1, 3, 22], &[]), configuration(&[1, 2, 3], &[22]));
         assert_eq!(next_step(&rows, &two_lost, &alive, 1), NextStep::Nothing);
@@ -235,12 +236,12 @@ mod tests {
     }
 
     #[test]
-    fn a_spare_takes_a_silent_voters_place_and_that_one_becomes_a_learner() {
+    fn a_spare_learner_swaps_roles_with_an_unreachable_voter() {
         let silent = row(2, MemberRole::Learner, MemberState::Joining);
         let rows = [voter(1), silent, voter(3), joining(4, &[2])];
         let spare = configuration(&[1, 2, 3], &[4]);
         assert_eq!(next_step(&rows, &spare, &known(&[1, 3, 4], &[4]), 1), NextStep::Change(vec![AddVoter(4), AddLearner(2)]));
-        assert_eq!(next_step(&rows, &spare, &known(&[1, 3], &[]), 1), NextStep::Nothing, "the spare is gone too");
+        assert_eq!(next_step(&rows, &spare, &known(&[1, 3], &[]), 1), NextStep::Nothing, "the spare is also unreachable");
         let done = configuration(&[1, 3, 4], &[2]);
         assert!(is_settled(&rows[1], &done) && is_settled(&rows[3], &done));
         assert_eq!(next_step(&rows, &done, &known(&[1, 3, 4], &[]), 1), NextStep::Nothing);
@@ -251,7 +252,7 @@ mod tests {
         let leaving = row(1, MemberRole::Voter, MemberState::Leaving);
         let rows = [leaving, voter(2), voter(3)];
         let three = configuration(&[1, 2, 3], &[]);
-        assert_eq!(next_step(&rows, &three, &known(&[1, 2], &[]), 1), NextStep::Nothing, "3 is silent");
+        assert_eq!(next_step(&rows, &three, &known(&[1, 2], &[]), 1), NextStep::Nothing, "node 3 is unreachable");
         assert_eq!(next_step(&rows, &three, &known(&[1, 2, 3], &[]), 1), NextStep::HandOver);
         assert_eq!(next_step(&rows, &three, &known(&[1, 2, 3], &[]), 2), NextStep::Change(vec![Remove(1)]));
         assert!(is_settled(&rows[0], &configuration(&[2, 3], &[])));
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_whose_place_another_took_is_removed_before_its_row_is_settled() {
+    fn a_replaced_learner_is_removed_before_its_replacement_is_settled() {
         let mut learner = row(44, MemberRole::Learner, MemberState::Joining);
         learner.replaces = vec![4];
         let rows = [voter(1), learner];

@@ -1,8 +1,11 @@
-//! What voters and learners do for observers: feed children, pass reports up and placements down; and
-//! what the leader does: make them members, and publish who hangs below whom.
+//! Serves observers from voters and learners. Observers form a tree, in which each observer (a child) receives the log from one
+//! other node (its parent).
 //!
-//! What always holds: a placement is published under the leader's term with a growing version; a node
-//! passes on only one that is newer than what it has. Nothing here is in the log but membership.
+//! Log entries are streamed down the tree, and status reports are forwarded up. The leader registers observers as members and
+//! publishes the placement, which assigns a parent to each observer.
+//!
+//! A placement carries the leader's term and an increasing version, and a node forwards it only if it is newer than the last one.
+//! Placements are not written to the log.
 
 pub(crate) mod observer;
 mod tail;
@@ -28,34 +31,35 @@ use crate::observers::tail::{FETCH_BIT, Source, Tail, TailEffect};
 use crate::observers::tree::{REPORT_US_MAX, Root, Seat, place};
 use crate::sessions::Sessions;
 
-/// Reports go to the leader, and a placement is published, at least this often.
+/// Maximum interval at which observers' status reports are forwarded to the leader, and at which the leader publishes each
+/// observer's assigned parent.
 const REPORT_US: Micros = 1_000_000;
-/// A placement that has changed is published at most this often.
+/// After a membership change, the leader publishes the observers' assigned parents at most this often.
 const PUBLISH_US: Micros = 100_000;
-/// An observer that was given another parent has gone there, and its report has climbed, after this.
+/// Time allowed for an observer to move to its new parent and for its report to reach the leader.
 const SETTLE_US: Micros = 4_000_000;
-/// A step of a registration that came to nothing is tried again after this pause.
+/// Delay before a registration step that had no effect is retried.
 const REGISTER_RETRY_US: Micros = 1_000_000;
 const REGISTER_TIMEOUT_US: Micros = 5_000_000;
-/// Observers that wait to be made members at a time.
+/// Maximum number of observers that can wait for registration.
 const REGISTERING_MAX: usize = 1_024;
-/// Tokens of the node's own proposals: no caller waits for them.
+/// Bit that marks the tokens of the node's internal proposals, which no caller waits for.
 pub(super) const OWN_TOKENS: Token = 1 << 63;
 
 struct Registering {
     ask: ObserverRegister,
-    /// The step that was taken, and when.
+    /// The last registration step that was proposed, and when.
     tried: Option<(&'static str, Micros)>,
 }
 
 #[derive(Default)]
 pub(super) struct Observers {
     tail: Tail,
-    /// Observers whose streams to this node are up.
+    /// Observers that are connected to this node.
     links: BTreeSet<u64>,
-    /// The newest placement: published by this node or heard.
+    /// The newest assignment of observers to parent nodes that this node has published or received.
     placement: Option<Placement>,
-    /// Observer → parent, and since when.
+    /// Each observer's parent, and when that parent was assigned.
     parents: BTreeMap<u64, (u64, Micros)>,
     version: u64,
     publish_at_us: Micros,
@@ -63,7 +67,7 @@ pub(super) struct Observers {
     next_report_us: Micros,
     registering: BTreeMap<u64, Registering>,
     next_token: u64,
-    /// Configuration inside the newest checkpoint.
+    /// The Raft configuration stored in the newest checkpoint.
     snapshot_configuration: ConfState,
 }
 
@@ -86,7 +90,8 @@ impl Observers {
         self.tail.snapshot_failed(now_us);
     }
 
-    /// Whether the snapshot went to an observer; Raft does not learn of it then.
+    /// Handles the end of a snapshot transfer. Returns true if the receiver was an observer, in which case Raft must not be
+    /// notified.
     pub(super) fn snapshot_sent(&mut self, to: u64, installed: bool, now_us: Micros) -> bool {
         self.tail.snapshot_sent(to, installed, now_us)
     }
@@ -103,29 +108,29 @@ impl Observers {
         self.changed = true;
     }
 
-    /// Children look for another parent before this node stops.
+    /// Ends all log subscriptions before this node stops, so that the observers that follow it find another node.
     pub(super) fn stop(&mut self) {
         self.tail.end_all(TailReason::Left);
     }
 
-    /// Highest machine version that each observer can apply, as it said lately.
+    /// Returns the highest state machine version that each observer supports, according to its recent reports.
     pub(super) fn machine_versions(&self) -> BTreeMap<u64, u32> {
         self.tail.machine_versions()
     }
 
-    /// When children want to be fed although nothing happens.
+    /// Returns when the observers that follow this node next need entries or a heartbeat, assuming that no event arrives.
     pub(super) fn due_us(&self) -> Option<Micros> {
         self.tail.due_us()
     }
 
-    /// Fills in what is known of an observer among the members' views.
+    /// Fills in an observer's member view from the parent assignment and status report that the leader last published.
     pub(super) fn show(&self, node: &Node, view: &mut MemberView, member: &Member) {
         let placed = self.placement.as_ref().and_then(|p| p.observers.iter().find(|o| o.raft_id == member.raft_id));
         show_observer(view, placed, member.drain, node.wall_us, |id| node.peers.node_id(id).map(str::to_owned));
     }
 }
 
-/// The observers with what feeding and registering them changes besides.
+/// Borrows the observer state and the other parts of the driver that serving and registering observers affects.
 pub(super) struct ObserversHandler<'d> {
     pub(super) node: &'d mut Node,
     pub(super) observers: &'d mut Observers,
@@ -135,9 +140,9 @@ pub(super) struct ObserversHandler<'d> {
 }
 
 impl ObserversHandler<'_> {
-    // ---- what happens ------------------------------------------------------------------------
+    // ---- inputs ------------------------------------------------------------------------------
 
-    /// A stream of an observer is up; false if the peer is none.
+    /// Handles a new connection from an observer. Returns false if the peer is not an observer.
     pub(super) fn up(&mut self, hello: &Hello) -> bool {
         if !hello.duplex {
             return false;
@@ -164,7 +169,7 @@ impl ObserversHandler<'_> {
             }
             PeerBody::Placement(placement) => self.placement_heard(placement),
             PeerBody::ObserverRegister(ask) => self.register_observer(ask),
-            // An observer feeds no voter.
+            // Observers never send entries to a voter, so other messages are ignored.
             _ => {}
         }
     }
@@ -174,7 +179,7 @@ impl ObserversHandler<'_> {
         self.observers.tail.fetched(fetch, entries, &source, self.node.now_us);
     }
 
-    // ---- what is done ------------------------------------------------------------------------
+    // ---- outputs -----------------------------------------------------------------------------
 
     fn tail_source(&self) -> Source {
         let leader = self.node.consensus.as_ref().map_or(0, Consensus::leader);
@@ -213,7 +218,8 @@ impl ObserversHandler<'_> {
         }
     }
 
-    /// Part of a tick.
+    /// Runs the periodic work for observers. The leader registers them and assigns their parents. Other nodes forward the
+    /// observers' status reports to the leader.
     pub(super) fn tick(&mut self) {
         if self.node.is_leader() {
             self.step_registrations();
@@ -245,7 +251,7 @@ impl ObserversHandler<'_> {
         self.observers.placement = Some(placement);
     }
 
-    // ---- the leader's --------------------------------------------------------------------------
+    // ---- leader only -------------------------------------------------------------------------
 
     fn publish(&mut self) {
         let Some(consensus) = &self.node.consensus else { return };
@@ -269,7 +275,7 @@ impl ObserversHandler<'_> {
             let report = report_of(m.raft_id);
             let actual = report.map_or(0, |r| r.parent);
             let (told, since) = self.observers.parents.get(&m.raft_id).copied().unwrap_or_default();
-            // What it reports is from before that, until its next reports have climbed the tree.
+            // Right after a move, the observer's reports still name its old parent, so prefer the assigned parent.
             let settled = self.node.now_us >= since + SETTLE_US;
             Seat { raft_id: m.raft_id, alive: report.is_some(), wanted: if settled { [actual, told] } else { [told, actual] } }
         };
@@ -320,7 +326,7 @@ impl ObserversHandler<'_> {
         })
     }
 
-    /// Takes note of an observer that wants to be a member; a follower passes it on.
+    /// Queues an observer's registration request on the leader. A follower forwards the request.
     fn register_observer(&mut self, ask: ObserverRegister) {
         if !self.node.is_leader() {
             if let Some(leader) = self.node.leader_peer() {
@@ -334,8 +340,9 @@ impl ObserversHandler<'_> {
         }
     }
 
-    /// The next step of each registration, by what the applied rows say: add, admit, settle; one whose
-    /// directory is new takes the place of its older self, once that has been silent.
+    /// Proposes the next step of each observer's registration, based on the stored member list. The steps are to add the member,
+    /// record its Raft id, and mark it as active. An observer with a new data directory replaces its old identity once that
+    /// identity has stopped reporting.
     fn step_registrations(&mut self) {
         for (raft_id, mut registering) in std::mem::take(&mut self.observers.registering) {
             let ask = &registering.ask;
@@ -350,7 +357,7 @@ impl ObserversHandler<'_> {
                     let (address, role) = (ask.address.clone(), MemberRole::Observer as i32);
                     ("add", Body::AddMember(AddMember { node_id, address, role, alive: Vec::new() }))
                 }
-                // The name is a voter's or learner's: nothing for it here.
+                // The name belongs to a voter or learner, so drop the request.
                 Some(m) if m.role != MemberRole::Observer => continue,
                 Some(m) if m.state == MemberState::Leaving => ("leave", settle(m)),
                 Some(m) if m.raft_id == 0 => ("admit", Body::AdmitMember(AdmitMember { node_id, raft_id, retires: 0 })),
@@ -373,7 +380,8 @@ impl ObserversHandler<'_> {
         }
     }
 
-    /// Proposes a command of this leader: leader-only ones under its term, others in its session.
+    /// Proposes a command that no caller is waiting for. A command that only the leader may propose is valid only in the current
+    /// term. Any other command is proposed like a caller's command, and is resent if it is lost.
     fn propose_own(&mut self, body: Body) {
         if body.leader_only() {
             self.leader.push(body);
@@ -385,12 +393,12 @@ impl ObserversHandler<'_> {
     }
 }
 
-/// An observer that has a place in the tree.
+/// Returns true if the member is an observer that needs to be assigned a parent node to follow.
 fn is_seated(member: &Member) -> bool {
     member.role == MemberRole::Observer && member.raft_id != 0 && member.state != MemberState::Leaving
 }
 
-/// Whether the fetch is the tail's and not Raft's.
+/// Returns true if the log read with this id was started to serve an observer, and not on behalf of Raft.
 pub(super) fn is_tail_fetch(fetch: u64) -> bool {
     fetch & FETCH_BIT != 0
 }

@@ -1,12 +1,12 @@
-//! [`Tail`]: the side of a parent, on voters and observers alike. It feeds children the committed log.
+//! [`Tail`] streams the committed log to the observers that follow this node (its children). Both voters and observers use it.
 //!
-//! What always holds:
-//! * a child gets every committed entry behind its position, in order and without a gap;
-//! * at most [`FLIGHT_BYTES_MAX`] are on their way to a child that has not said that it applied them;
-//! * at most [`CHILDREN_MAX`] children are there for good, and [`CATCH_UP_MAX`] more to catch up;
-//! * a child whose state differs from this node's at an equal index is told so and gets nothing;
-//! * the window in memory is bounded by count and bytes. What is older comes from the log where there
-//!   is one; behind that a voter sends a snapshot, and an observer says that it cannot help.
+//! Invariants:
+//! * A child receives every committed entry after its position, in order and without gaps.
+//! * At most [`FLIGHT_BYTES_MAX`] of unacknowledged entries are in flight to a child.
+//! * A parent has at most [`CHILDREN_MAX`] permanent children, plus [`CATCH_UP_MAX`] that are catching up.
+//! * A child whose state differs from this node's at the same index is notified and receives no entries.
+//! * The recent entries kept in memory are bounded by count and size. Older entries are read from the log. If the log lacks them
+//!   too, a voter sends a snapshot. An observer has no log and rejects such a child.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,37 +17,39 @@ use codec::tail::{ObserverReport, TailAck, TailBatch, TailEnd, TailEntry, TailRe
 use crate::event::Micros;
 use crate::observers::tree::CHILDREN_MAX;
 
-/// Children beside those that are there for good, until they have caught up.
+/// Maximum number of lagging observers that may follow this node temporarily to catch up, in addition to its regular children.
 pub const CATCH_UP_MAX: usize = 4;
-/// Committed entries kept in memory, and their bytes.
+/// Maximum number of committed entries kept in memory. `WINDOW_BYTES_MAX` limits their size.
 const WINDOW_ENTRIES_MAX: usize = 8_192;
 const WINDOW_BYTES_MAX: usize = 8 << 20;
-/// Entries on their way to one child.
+/// Maximum bytes of unacknowledged entries in flight to one child.
 pub const FLIGHT_BYTES_MAX: usize = 4 << 20;
-/// Entries of one batch.
+/// Maximum bytes of entries in one batch.
 const BATCH_BYTES_MAX: usize = 512 << 10;
-/// A child of a voter with nothing but a few entries to get waits this long after the batch before: what a batch costs its
-/// members is then shared by more commands.
+/// Minimum time between small batches from a voter to a child. Waiting spreads the fixed cost of a batch over more commands.
 const PACE_US: Micros = 28_000;
-/// A child of an observer waits only so long: what comes down the tree is paced already, and a wait at each level would add up.
+/// Minimum time between small batches that an observer relays to another observer. It is short because the voter has already
+/// delayed the entries to batch them, and further delays would add up with each relay.
 const RELAY_PACE_US: Micros = 1_000;
-/// Without entries a child hears from its parent this often: four times before it counts as silence.
+/// Interval between empty batches, which serve as heartbeats when there are no entries. An observer gives up on its parent node
+/// after missing four of them.
 const HEARTBEAT_US: Micros = 250_000;
-/// A child that says nothing for this long has gone.
+/// A child that sends nothing for this long is dropped.
 const CHILD_SILENT_US: Micros = 5_000_000;
-/// A snapshot that did not arrive is sent again after this pause.
+/// Delay before a failed snapshot transfer is retried.
 const SNAPSHOT_RETRY_US: Micros = 1_000_000;
-/// Fetches of the tail have numbers of their own, so that they are not taken for Raft's.
+/// Bit that marks the id of a log read made for an observer, to distinguish it from the log reads that Raft requests.
 pub const FETCH_BIT: u64 = 1 << 63;
-/// Observers below one node whose reports are kept: as many as a cluster takes.
+/// Maximum number of descendants whose reports are kept. It matches the maximum number of observers in a cluster.
 const REPORTS_MAX: usize = 1_024;
-/// What an entry costs beside its data.
+/// Estimated overhead of one entry, in addition to its data.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// What the parent knows and passes on to its children.
+/// The parent's status, which is sent to its children with every batch.
 #[derive(Clone, Debug, Default)]
 pub struct Source {
-    /// 0 while the node follows nobody: children then hear nothing that counts.
+    /// The leader's Raft id, or 0 while this node has no contact with the cluster. The observers that follow this node treat 0 as
+    /// a loss of contact too.
     pub leader: u64,
     pub term: u64,
     pub root: u64,
@@ -56,7 +58,7 @@ pub struct Source {
     pub commit_index: u64,
     pub applied_index: u64,
     pub hash: [u8; 16],
-    /// Base of the log; `None` on an observer, which has none.
+    /// The index up to which the log has been truncated, or `None` on an observer, which has no log.
     pub base_index: Option<u64>,
 }
 
@@ -67,16 +69,16 @@ pub enum TailEffect {
         lane: Lane,
         body: PeerBody,
     },
-    /// Load entries `[low, high)`; the answer is [`Tail::fetched`].
+    /// Loads the entries `[low, high)`. Pass the result to [`Tail::fetched`].
     Fetch {
         fetch: u64,
         low: u64,
         high: u64,
         bytes_max: u64,
     },
-    /// Make a checkpoint; the answer is [`Tail::snapshot_made`] or `snapshot_failed`.
+    /// Creates a checkpoint. Report the result with [`Tail::snapshot_made`] or `snapshot_failed`.
     MakeSnapshot,
-    /// Send the checkpoint at this index; the answer is [`Tail::snapshot_sent`].
+    /// Sends the checkpoint at this index. Report the result with [`Tail::snapshot_sent`].
     SendSnapshot {
         to: u64,
         index: u64,
@@ -87,7 +89,7 @@ pub enum TailEffect {
 #[derive(Debug, PartialEq)]
 enum Feeding {
     Entries,
-    /// Since when (0: at once) it may be sent; `None` while it is being sent.
+    /// The child needs a snapshot. `retry_us` is the earliest time to send it, or `None` while it is being sent.
     Snapshot {
         retry_us: Option<Micros>,
     },
@@ -104,7 +106,8 @@ struct Child {
     catch_up: bool,
     feeding: Feeding,
     fetch: Option<u64>,
-    /// The child's position, to be compared once this node has applied so much.
+    /// A log index and the following observer's state hash at that index. The hashes are compared once this node has applied the
+    /// index.
     check: Option<(u64, Vec<u8>)>,
 }
 
@@ -115,10 +118,10 @@ pub struct Tail {
     children: BTreeMap<u64, Child>,
     reports: BTreeMap<u64, (ObserverReport, Micros)>,
     next_fetch: u64,
-    /// (index, term) of the newest checkpoint, and whether one is being made.
+    /// The index and term of the newest checkpoint. `making` is true while a new checkpoint is being created.
     snapshot: Option<(u64, u64)>,
     making: bool,
-    /// The highest index that children can have from here, as of the last serve.
+    /// The highest index available to children, as of the last call to `serve`.
     last: u64,
     pace_us: Micros,
     effects: Vec<TailEffect>,
@@ -129,14 +132,14 @@ fn size(entry: &LogEntry) -> usize {
 }
 
 impl Default for Tail {
-    /// The tail of a voter: of a root of the tree.
+    /// Creates the log stream of a voter or learner, which sends entries from its own log to observers.
     fn default() -> Self {
         Self::paced(PACE_US)
     }
 }
 
 impl Tail {
-    /// The tail of an observer, which passes on what it is fed.
+    /// Creates the log stream of an observer, which relays the entries that it receives to other observers.
     pub fn of_observer() -> Self {
         Self::paced(RELAY_PACE_US)
     }
@@ -160,7 +163,8 @@ impl Tail {
         self.children.keys().copied()
     }
 
-    /// Entries were committed: they follow those of before, or a snapshot came between.
+    /// Adds committed entries to the in-memory buffer of recent entries. If a snapshot has left a gap before them, the buffer is
+    /// cleared first.
     pub fn committed(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         if self.window.back().is_some_and(|last| last.index + 1 != first.index) {
@@ -176,7 +180,8 @@ impl Tail {
         }
     }
 
-    /// A snapshot was installed: the entries kept are not those before the next ones.
+    /// Clears the in-memory buffer of recent entries. After a snapshot is installed, there is a gap between them and the next
+    /// entries.
     pub fn forget_window(&mut self) {
         self.window.clear();
         self.window_bytes = 0;
@@ -187,7 +192,7 @@ impl Tail {
         self.window.get(usize::try_from(index.checked_sub(first)?).ok()?).map(|e| e.term)
     }
 
-    // ---- what children say -----------------------------------------------------------------
+    // ---- messages from children --------------------------------------------------------------
 
     pub fn subscribe(&mut self, from: u64, asked: TailSubscribe, source: &Source, now_us: Micros) {
         if let Some(reason) = self.refusal(from, &asked, source) {
@@ -211,7 +216,7 @@ impl Tail {
         self.children.insert(from, child);
     }
 
-    /// Why a child is not taken, if it is not.
+    /// Returns the reason to reject a subscription, or `None` to accept it.
     fn refusal(&self, from: u64, asked: &TailSubscribe, source: &Source) -> Option<TailReason> {
         if source.leader == 0 || (source.base_index.is_none() && source.applied_index == 0) {
             return Some(TailReason::NotReady);
@@ -235,14 +240,14 @@ impl Tail {
         }
     }
 
-    /// The child has gone to another parent, or its streams are down.
+    /// Removes a child that has unsubscribed or disconnected.
     pub fn left(&mut self, from: u64, subscription: Option<u64>) {
         if self.children.get(&from).is_some_and(|c| subscription.is_none_or(|s| s == c.subscription)) {
             self.children.remove(&from);
         }
     }
 
-    /// Ends all subscriptions: the children look for another parent.
+    /// Ends all subscriptions, so that the children look for another parent.
     pub fn end_all(&mut self, reason: TailReason) {
         for (to, child) in std::mem::take(&mut self.children) {
             self.effects.push(end_of(to, child.subscription, reason));
@@ -262,22 +267,22 @@ impl Tail {
         }
     }
 
-    /// The newest report of each observer below this node, with its age now. Those older than
-    /// `age_us_max` are forgotten.
+    /// Returns the newest report of each observer below this node, with its current age. Deletes reports older than `age_us_max`.
     pub fn reports(&mut self, now_us: Micros, age_us_max: u64) -> Vec<ObserverReport> {
         self.reports.retain(|_, (_, made_us)| now_us < *made_us + age_us_max);
         let aged = |(report, made_us): &(ObserverReport, Micros)| ObserverReport { age_us: now_us - made_us, ..report.clone() };
         self.reports.values().map(aged).collect()
     }
 
-    /// Highest machine version that each observer below this node can apply.
+    /// Returns the highest machine version that each observer below this node supports.
     pub fn machine_versions(&self) -> BTreeMap<u64, u32> {
         self.reports.iter().map(|(raft_id, (report, _))| (*raft_id, report.machine_version_max)).collect()
     }
 
-    // ---- answers to effects ------------------------------------------------------------------
+    // ---- results of effects ------------------------------------------------------------------
 
-    /// The answer to a fetch; without entries the log was cut meanwhile, and a snapshot follows.
+    /// Handles the entries read from the log for a lagging observer. If the log was truncated in the meantime, the observer gets
+    /// a snapshot instead.
     pub fn fetched(&mut self, fetch: u64, entries: Vec<LogEntry>, source: &Source, now_us: Micros) {
         let Some((to, child)) = self.children.iter_mut().find(|(_, c)| c.fetch == Some(fetch)) else { return };
         child.fetch = None;
@@ -294,7 +299,7 @@ impl Tail {
         self.snapshot = Some((index, term)).max(self.snapshot);
     }
 
-    /// The checkpoint is gone: the next child that needs one has a new one made.
+    /// Records that a checkpoint was deleted. A new checkpoint is created when a child next needs one.
     pub fn checkpoint_dropped(&mut self, index: u64) {
         self.snapshot.take_if(|(at, _)| *at == index);
     }
@@ -308,12 +313,13 @@ impl Tail {
         }
     }
 
-    /// Whether the transfer was to a child. One that has it subscribes anew.
+    /// Handles the end of a snapshot transfer, and returns true if the receiver is a child. After installing it, the child
+    /// subscribes again.
     pub fn snapshot_sent(&mut self, to: u64, installed: bool, now_us: Micros) -> bool {
         let Some(child) = self.children.get_mut(&to) else { return false };
         if !installed && matches!(child.feeding, Feeding::Snapshot { .. }) {
             child.feeding = Feeding::Snapshot { retry_us: Some(now_us + SNAPSHOT_RETRY_US) };
-            // The checkpoint may be gone: the next one will do.
+            // The checkpoint may have been deleted, so use a new one for the retry.
             self.snapshot = None;
         }
         true
@@ -321,10 +327,11 @@ impl Tail {
 
     // ---- output ------------------------------------------------------------------------------
 
-    /// Feeds every child as far as its window and pace allow. `hash_at` is this node's state hash
-    /// after an index, where it is still known.
+    /// Sends entries to every child, as far as its flow control and pacing allow. `hash_at` returns this node's state hash after
+    /// an index, if it is still known.
     pub fn serve(&mut self, source: &Source, hash_at: impl Fn(u64) -> Option<[u8; 16]>, now_us: Micros) -> Vec<TailEffect> {
-        // What is applied is in the log, if there is one.
+        // Entries up to the applied index are available even if they are no longer in memory, because a voter or learner can read
+        // them from its log.
         self.last = self.window.back().map_or(0, |e| e.index).max(source.applied_index);
         let ids: Vec<u64> = self.children.keys().copied().collect();
         for to in ids {
@@ -337,7 +344,7 @@ impl Tail {
         std::mem::take(&mut self.effects)
     }
 
-    /// Why the child must go, if it must.
+    /// Serves one child. Returns a reason if its subscription must be ended.
     fn serve_one(
         &mut self,
         to: u64,
@@ -370,7 +377,7 @@ impl Tail {
         None
     }
 
-    /// Why the child must go, if it must.
+    /// Sends or fetches the next entries for one child. Returns a reason if its subscription must be ended.
     fn serve_entries(&mut self, to: u64, source: &Source, now_us: Micros) -> Option<TailReason> {
         let child = self.children.get_mut(&to)?;
         if child.fetch.is_some() || child.flight_bytes >= FLIGHT_BYTES_MAX {
@@ -412,7 +419,8 @@ impl Tail {
             return;
         }
         let Some(base) = source.base_index else { return };
-        // Behind the base nothing could follow it; at 0 there is no state to copy.
+        // Use a checkpoint only if the log still has all entries after it, so that the observer can continue from there. A
+        // checkpoint at index 0 holds no state and is not used either.
         match self.snapshot.filter(|(index, _)| *index >= base && *index > 0) {
             Some((index, term)) => {
                 if let Some(child) = self.children.get_mut(&to) {
@@ -428,7 +436,7 @@ impl Tail {
         }
     }
 
-    /// When [`Tail::serve`] has something to do although nothing happens; `None` without children.
+    /// Returns when [`Tail::serve`] next has work to do, assuming that no event arrives. Returns `None` if there are no children.
     pub fn due_us(&self) -> Option<Micros> {
         let due = |child: &Child| {
             let entries = child.feeding == Feeding::Entries && child.next <= self.last && child.fetch.is_none();
@@ -444,7 +452,7 @@ impl Child {
         let mut bytes = 0;
         let entries: Vec<TailEntry> = entries.inspect(|e| bytes += size(e)).map(TailEntry::from).collect();
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
-            assert_eq!(first.index, self.next, "a child is fed without a gap");
+            assert_eq!(first.index, self.next, "entries must be sent to a child without gaps");
             self.next = last.index + 1;
             self.flight.push_back((last.index, bytes));
             self.flight_bytes += bytes;

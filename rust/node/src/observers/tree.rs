@@ -1,35 +1,35 @@
-//! Who hangs below whom: the leader's placement of observers, and a child's choice of another parent.
+//! Builds the tree in which each observer receives the log from a parent node. The leader assigns the parents, and an observer
+//! chooses a fallback if its assigned parent fails.
 //!
-//! What always holds: no node has more than [`CHILDREN_MAX`] children; nobody hangs below itself; an
-//! observer that is well where it is stays there. Followers come before the leader, so that the
-//! leader's work hardly grows with the number of observers; the nearer to a voter, the better.
-//! Everything is a function of its inputs: two leaders that know the same place the same.
+//! No node has more than [`CHILDREN_MAX`] children, the tree has no cycles, and an observer keeps a parent that is still
+//! suitable. Parents closer to a voter are preferred. The leader is the last choice, so its work hardly grows with the number of
+//! observers. The assignment is deterministic, so two leaders with the same inputs build the same tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::tail::Placement;
 
-/// Children that one node feeds.
+/// Maximum number of observers that permanently receive the log directly from one node.
 pub const CHILDREN_MAX: usize = 16;
-/// Reports older than this do not count: the observer is taken for dead, and nobody is put below it.
+/// An observer whose last report is older than this counts as dead and is given no children.
 pub const REPORT_US_MAX: u64 = 3_000_000;
 
-/// A voter or learner, which has the log.
+/// A voter or learner. It stores the log and can be a root of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Root {
     pub raft_id: u64,
-    /// The leader hears it.
+    /// True if the leader has recently received a message from this node.
     pub alive: bool,
 }
 
-/// An observer as the leader knows it.
+/// The leader's knowledge of one observer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seat {
     pub raft_id: u64,
-    /// It reported lately.
+    /// True if the observer has reported recently.
     pub alive: bool,
-    /// Whom it should stay with, in this order, as long as they will do; 0 for nobody: whom it was told
-    /// to follow, and whom it said that it follows.
+    /// The parents that the observer should keep if they are still suitable, in order of preference: its assigned parent and its
+    /// reported parent. 0 means none.
     pub wanted: [u64; 2],
 }
 
@@ -40,18 +40,20 @@ struct Parent {
     is_leader: bool,
 }
 
-/// Places every observer: below a parent that it wants, where that will do; else below the parent with room that is nearest to a
-/// voter, then least loaded, then first by id. Without any living root nobody is placed.
+/// Returns the parent node that each observer should follow. The result is empty if no voter or learner is alive.
+///
+/// An observer keeps a preferred parent if it is suitable. Otherwise it gets a parent with room, chosen by the lowest depth in
+/// the tree, then the fewest children, then the lowest id.
 pub fn place(leader: u64, roots: &[Root], seats: &[Seat]) -> BTreeMap<u64, u64> {
     let mut parents: BTreeMap<u64, Parent> = BTreeMap::new();
     for root in roots.iter().filter(|r| r.alive) {
         parents.insert(root.raft_id, Parent { depth: 0, load: 0, is_leader: root.raft_id == leader });
     }
     let mut seats: Vec<Seat> = seats.to_vec();
-    // The dead come last: they take what the living leave.
+    // Place dead observers last, so that live observers get the best parents.
     seats.sort_unstable_by_key(|s| (!s.alive, s.raft_id));
     let mut placed = BTreeMap::new();
-    // Those that stay, from the roots down.
+    // First handle the observers that can keep their current parent, starting with those that follow a voter or learner directly.
     loop {
         let before = placed.len();
         for seat in seats.iter().filter(|s| s.alive) {
@@ -66,7 +68,7 @@ pub fn place(leader: u64, roots: &[Root], seats: &[Seat]) -> BTreeMap<u64, u64> 
             break;
         }
     }
-    // A living observer can take children as soon as it has a parent.
+    // Then assign parents to the remaining observers. A live observer can itself be a parent as soon as it has one.
     for seat in &seats {
         if !placed.contains_key(&seat.raft_id)
             && let Some(parent) = best(&parents)
@@ -92,8 +94,8 @@ fn best(parents: &BTreeMap<u64, Parent>) -> Option<u64> {
     room.min_by_key(|(id, p)| (p.is_leader, p.depth, p.load, **id)).map(|(id, _)| *id)
 }
 
-/// Whom `own` may follow, in the order to try: the parent it was given, the voters (the leader last,
-/// the others beginning at another one for each child), then observers that do not hang below it.
+/// Returns the parents that `own` should try, in order: its assigned parent, the followers, the leader, and then the observers
+/// that are not its descendants. Each child starts at a different follower to spread the load.
 pub fn candidates(own: u64, placement: Option<&Placement>, roots: &[u64]) -> Vec<u64> {
     let mut order: Vec<u64> = Vec::new();
     let (leader, seats) = placement.map_or((0, &[][..]), |p| (p.leader, p.observers.as_slice()));
@@ -114,7 +116,7 @@ pub fn candidates(own: u64, placement: Option<&Placement>, roots: &[u64]) -> Vec
     order
 }
 
-/// Observers below `own`, as published.
+/// Returns `own` and all observers that follow it, directly or indirectly, according to the leader's assignment of parents.
 fn descendants(own: u64, placement: Option<&Placement>) -> BTreeSet<u64> {
     let mut below = BTreeSet::from([own]);
     let Some(placement) = placement else { return below };
@@ -160,14 +162,15 @@ mod tests {
             .expect("no cycle")
     }
 
-    /// 96 observers, five voters: 64 below the four followers, 32 below those, none below the leader.
+    /// With five voters and 96 observers, 64 are children of the four followers and 32 are grandchildren. The leader has no
+    /// children.
     #[test]
-    fn ninety_six_hang_below_the_followers_two_deep() {
+    fn ninety_six_observers_form_two_levels_below_the_followers() {
         let placed = place(1, &roots(&[1, 2, 3, 4, 5]), &seats(100..196, &BTreeMap::new()));
         assert_eq!(placed.len(), 96);
         let loads = loads(&placed);
         assert!(loads.values().all(|load| *load <= CHILDREN_MAX));
-        assert_eq!(loads.get(&1), None, "the leader feeds nobody while followers have room");
+        assert_eq!(loads.get(&1), None, "the leader must have no children while other nodes have room");
         assert!((2..=5).all(|id| loads[&id] == CHILDREN_MAX));
         assert_eq!((100..196).map(|id| depth(&placed, id)).max(), Some(2));
     }
@@ -176,7 +179,7 @@ mod tests {
     fn only_the_children_of_a_dead_parent_move() {
         let all = roots(&[1, 2, 3, 4, 5]);
         let before = place(1, &all, &seats(100..196, &BTreeMap::new()));
-        assert_eq!(place(1, &all, &seats(100..196, &before)), before, "the same again");
+        assert_eq!(place(1, &all, &seats(100..196, &before)), before, "the placement must be stable");
         let parent = *before.values().find(|p| **p >= 100).expect("an observer with children");
         let mut now = seats(100..196, &before);
         now.iter_mut().filter(|s| s.raft_id == parent).for_each(|s| s.alive = false);
@@ -189,12 +192,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_gives_its_children_away() {
+    fn the_children_of_a_new_leader_are_moved() {
         let all = roots(&[1, 2, 3, 4, 5]);
         let before = place(1, &all, &seats(100..140, &BTreeMap::new()));
         let after = place(2, &all, &seats(100..140, &before));
         assert_eq!(loads(&after).get(&2), None);
-        assert!(before.iter().all(|(child, parent)| *parent == 2 || after[child] == *parent), "nobody else moves");
+        assert!(before.iter().all(|(child, parent)| *parent == 2 || after[child] == *parent), "no other observer may move");
     }
 
     #[test]
@@ -205,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_the_last_resort_and_nobody_is_placed_without_a_root() {
+    fn the_leader_is_the_last_resort_and_placement_needs_a_root() {
         let placed = place(1, &roots(&[1]), &seats(10..12, &BTreeMap::new()));
         assert!(placed.contains_key(&10) && placed.contains_key(&11));
         assert_eq!(placed[&10], 1);
@@ -213,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn candidates_begin_with_the_given_parent_and_leave_out_those_below() {
+    fn candidates_start_with_the_assigned_parent_and_exclude_descendants() {
         let seat = |raft_id, parent| PlacedObserver { raft_id, parent, report: None };
         let observers = vec![seat(10, 3), seat(11, 10), seat(12, 11), seat(13, 2)];
         let placement = Placement { leader: 1, observers, ..Placement::default() };
         let order = candidates(10, Some(&placement), &[1, 2, 3]);
         assert_eq!(order, [3, 2, 1, 13]);
-        assert_eq!(candidates(10, None, &[1, 2, 3]).len(), 3, "without a placement every voter will do");
+        assert_eq!(candidates(10, None, &[1, 2, 3]).len(), 3, "without a placement, every voter is a candidate");
     }
 }

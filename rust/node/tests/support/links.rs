@@ -1,4 +1,4 @@
-//! Who dials whom: links that come and go as nodes ask for them, start, stop and are refused.
+//! Simulates the connections between nodes, which open and close as nodes dial, start, stop or reject each other.
 #![allow(dead_code, reason = "not every test file grows and shrinks its cluster")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,19 +9,19 @@ use node::{Config, Event};
 
 use super::{Cluster, config};
 
-/// What a network of nodes that are dialed by name and address knows. A raft id is a directory.
+/// The state of a network in which nodes dial each other by name and address. Each Raft id identifies one data directory.
 #[derive(Default)]
 pub struct Links {
-    /// Names of the directories; a replaced node's has the name of the lost one.
+    /// Node name by Raft id. A replacement has the same name as the node that it replaces.
     pub names: BTreeMap<u64, String>,
-    /// What each was started with, for its next start.
+    /// Each node's configuration, kept for restarts.
     pub configs: BTreeMap<u64, Config>,
-    /// Whom each dials: name → address.
+    /// The peers that each node dials, as a map from name to address.
     pub dialed: BTreeMap<u64, BTreeMap<String, String>>,
     pub refused: BTreeMap<u64, BTreeSet<u64>>,
-    /// Raft ids that a directory says are gone.
+    /// The earlier Raft ids that each node reports as retired.
     pub retired: BTreeMap<u64, Vec<u64>>,
-    /// (from, to) → what `to` said of itself.
+    /// Open connections by `(from, to)`, each with the `Hello` that `to` sent.
     pub up: BTreeMap<(u64, u64), Hello>,
 }
 
@@ -41,7 +41,7 @@ impl Links {
 }
 
 impl Cluster {
-    /// `count` empty nodes that dial each other.
+    /// Creates `count` empty nodes that dial each other.
     pub fn dialing(count: u64) -> Self {
         let mut cluster = Self::new(count);
         let mut links = Links::default();
@@ -56,7 +56,7 @@ impl Cluster {
         cluster
     }
 
-    /// A new, empty directory `raft_id` of the node `name`, which dials the nodes that the cluster began with.
+    /// Starts the node `name` on an empty data directory with the given Raft id. It dials the `count` original nodes.
     pub fn add_directory(&mut self, raft_id: u64, name: &str, count: u64) {
         let mut config = config(raft_id, &(1..=count).collect::<Vec<_>>(), 5_000 + raft_id);
         config.node_id = name.into();
@@ -72,7 +72,7 @@ impl Cluster {
         self.start(raft_id, config, identity, None);
     }
 
-    /// The process ends: nothing of it answers any more.
+    /// Stops a node's process, so that it no longer responds.
     pub fn stop(&mut self, raft_id: u64) {
         self.down.insert(raft_id);
         self.connect();
@@ -83,14 +83,14 @@ impl Cluster {
         self.connect();
     }
 
-    /// A stopped process goes on where it stood: it remembers all, and knows nothing of the time between.
-    /// Its links are up, and only who is at their ends has been said over them.
+    /// Continues a paused process with its memory intact. Its connections reopen, but it has only received its peers' `Hello`
+    /// messages.
     pub fn wake(&mut self, raft_id: u64) {
         self.down.remove(&raft_id);
         self.connect();
     }
 
-    /// Brings links up and down as they are dialed, answered and refused.
+    /// Opens and closes connections to match which nodes are running, dialled and rejected.
     pub fn connect(&mut self) {
         let Some(links) = self.links.take() else { return };
         let ids: Vec<u64> = self.hosts.keys().copied().collect();

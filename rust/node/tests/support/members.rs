@@ -1,4 +1,4 @@
-//! Commands on members, and what a cluster makes of them.
+//! Test helpers that change the cluster's membership and inspect the result.
 #![allow(dead_code, reason = "not every test file changes members")]
 
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ pub fn replace(name: &str) -> Body {
     Body::ReplaceMember(ReplaceMember { node_id: name.into(), address: String::new(), alive: vec![] })
 }
 
-/// Proposes one command and gives what it came to.
+/// Proposes one command, waits until it is applied and returns its outcome.
 pub fn ask(cluster: &mut Cluster, at: u64, body: Body) -> Outcome {
     let token = 1_000_000 + cluster.now_us;
     cluster.propose(at, token, vec![body]);
@@ -72,7 +72,7 @@ pub fn joint(cluster: &Cluster, at: u64) -> bool {
     cluster.hosts[&at].apply.as_ref().is_some_and(|a| !a.machine().configuration().voters_outgoing.is_empty())
 }
 
-/// Everybody that runs has the same state, and the rows and the configuration agree.
+/// Waits until all running nodes have the same state, then checks that the member rows match the Raft configuration.
 pub fn converged(cluster: &mut Cluster) {
     let running = |c: &Cluster| -> Vec<u64> {
         c.hosts.values().filter(|h| !c.down.contains(&h.raft_id) && h.halted.is_none()).map(|h| h.raft_id).collect()
@@ -94,7 +94,7 @@ pub fn converged(cluster: &mut Cluster) {
     }
 }
 
-/// A cluster of `count` that has a leader and has written something.
+/// Returns a cluster of `count` nodes that has applied one write, and the id of its leader.
 pub fn begun(count: u64) -> (Cluster, u64) {
     let mut cluster = Cluster::dialing(count);
     let leader = cluster.elect();

@@ -1,4 +1,4 @@
-//! A cluster of real drivers in one thread: memory for a disk, a queue for a network.
+//! A single-threaded test cluster of real drivers, with in-memory disks and a queue as the network.
 #![allow(dead_code, reason = "each test file uses its part")]
 
 pub mod links;
@@ -36,7 +36,7 @@ impl StateRead for Rows {
     }
 }
 
-/// One node with what it told its callers.
+/// One node with its simulated disk and the results that it has returned to callers.
 pub struct Host {
     pub raft_id: u64,
     pub driver: NodeDriver,
@@ -46,7 +46,7 @@ pub struct Host {
     pub hard_state: HardState,
     pub base: LogBase,
     pub log: Vec<LogEntry>,
-    /// The newest checkpoint, and a received one that waits for its install.
+    /// The newest snapshot that this node has made. `received` holds a snapshot that is waiting to be installed.
     pub checkpoint: Option<Rows>,
     pub received: Option<Rows>,
     pub installs: u32,
@@ -54,9 +54,9 @@ pub struct Host {
     pub reads: BTreeMap<Token, bool>,
     pub beats: Vec<codec::peer::BeatAnswer>,
     pub halted: Option<String>,
-    /// The leader's name, as it was told last.
+    /// The leader's name from the most recent `LeaderChanged` effect.
     pub leader: Option<String>,
-    /// Why it fenced itself, each time, and why it retired.
+    /// The reason for each time that the node fenced itself.
     pub fences: Vec<String>,
     pub retired: Option<String>,
 }
@@ -64,18 +64,18 @@ pub struct Host {
 pub struct Cluster {
     pub hosts: BTreeMap<u64, Host>,
     pub down: BTreeSet<u64>,
-    /// Links that lose everything, (from, to).
+    /// Links, as `(from, to)`, that drop all messages.
     pub cut: BTreeSet<(u64, u64)>,
-    /// Hosts whose apply side stands still.
+    /// Nodes that do not apply entries until `catch_up` is called.
     pub applying_slowly: BTreeSet<u64>,
-    /// Where set, only links that were dialed carry messages; else everybody hears everybody.
+    /// If set, messages only travel on dialled connections. Otherwise every node can reach every other node.
     pub links: Option<links::Links>,
-    /// What waiting callers were told, by (node, token).
+    /// Results of operations such as leadership transfers and verifications, by node and token.
     pub told: BTreeMap<(u64, Token), (bool, String)>,
-    /// Inputs in their order; `None` is the installed state.
+    /// Inputs held back for the nodes in `applying_slowly`, in order. `None` stands for loading an installed snapshot.
     to_apply: Vec<(u64, Option<ApplyInput>)>,
     wire: VecDeque<(u64, u64, PeerBody)>,
-    /// What observers dial, and the streams of theirs that are up: (observer, to).
+    /// The nodes that each observer dials. `linked` holds the connections that are open, as `(observer, peer)`.
     dialed: BTreeMap<u64, BTreeSet<u64>>,
     linked: BTreeSet<(u64, u64)>,
     pub now_us: u64,
@@ -92,7 +92,7 @@ pub fn config(raft_id: u64, names: &[u64], incarnation: u64) -> Config {
 }
 
 impl Host {
-    /// A node that has stored, sent and told nothing yet.
+    /// Creates a host with an empty log and no recorded results.
     fn begun(identity: Identity, driver: NodeDriver, apply: Option<ApplyDriver>, rows: Rows) -> Self {
         Self {
             raft_id: identity.raft_id,
@@ -127,7 +127,7 @@ impl Host {
         self.driver.step(Event::Persisted { number });
     }
 
-    /// Enters a new cluster, with its first rows.
+    /// Writes the initial rows of a new cluster and loads the state machine.
     fn bootstrap(&mut self, identity: Identity) {
         let bootstrap = identity.bootstrap.clone().expect("a first configuration");
         for change in Machine::bootstrap_rows(&bootstrap) {
@@ -145,10 +145,14 @@ impl Host {
         self.driver.step(Event::SnapshotMade { index, term, configuration });
     }
 
-    /// Puts the received state in the place of this node's own.
+    /// Replaces this node's rows with the received snapshot.
     fn install_snapshot(&mut self, number: u64, base: LogBase, hard_state: HardState) {
         self.rows = self.received.take().expect("a received snapshot");
-        assert!(hard_state.term >= self.hard_state.term, "an install forgets term {}", self.hard_state.term);
+        assert!(
+            hard_state.term >= self.hard_state.term,
+            "installing the snapshot would lower the term from {}",
+            self.hard_state.term
+        );
         self.base = base;
         self.hard_state = hard_state;
         self.log.clear();
@@ -156,7 +160,7 @@ impl Host {
         self.driver.step(Event::Persisted { number });
     }
 
-    /// Takes the installed state into use.
+    /// Loads the state machine from the installed snapshot.
     fn load(&mut self) {
         let session = self.driver.session();
         let apply = ApplyDriver::load(&self.rows, session).expect("rows load");
@@ -165,9 +169,9 @@ impl Host {
         self.driver.step(Event::SnapshotInstalled(report));
     }
 
-    /// Applies an input, and what a check in it left for the next step; reads the rows where a check asks for it.
+    /// Applies an input, including any part that a hash check deferred. Hashes all rows if a verification was requested.
     fn apply(&mut self, input: ApplyInput) {
-        // Without a state there is nobody to apply it to: the driver is fenced.
+        // A node without a state is fenced, and has no state machine to apply entries to.
         let Some(apply) = self.apply.as_mut() else { return };
         let mut next = Some(input);
         while let Some(input) = next.take() {
@@ -192,7 +196,7 @@ impl Host {
 }
 
 impl Cluster {
-    /// `count` empty nodes, connected.
+    /// Creates `count` empty nodes that are all connected to each other.
     pub fn new(count: u64) -> Self {
         let mut cluster = Self {
             hosts: BTreeMap::new(),
@@ -218,7 +222,7 @@ impl Cluster {
 
     fn start(&mut self, raft_id: u64, config: Config, identity: Identity, before: Option<Host>) {
         let (rows, hard_state, base, log) = before.map_or_else(Default::default, |h| (h.rows, h.hard_state, h.base, h.log));
-        // A node of a cluster without rows has lost them.
+        // If a node belongs to a cluster but has no rows, it has lost its state and starts without a state machine.
         let apply = (identity.cluster_id != 0 && !rows.0.is_empty())
             .then(|| ApplyDriver::load(&rows, config.incarnation).expect("rows load"));
         let start = Start {
@@ -236,7 +240,7 @@ impl Cluster {
         self.hosts.insert(raft_id, host);
     }
 
-    /// Restarts a node whose log is sound and whose state is gone.
+    /// Restarts a node with its log intact but its state deleted.
     #[allow(dead_code, reason = "not every test file plants damage")]
     pub fn restart_without_state(&mut self, raft_id: u64) {
         if let Some(host) = self.hosts.get_mut(&raft_id) {
@@ -298,7 +302,7 @@ impl Cluster {
                 }
             }
             Effect::Apply(input) if self.applying_slowly.contains(&at) => self.to_apply.push((at, Some(input))),
-            // An observer without state yet.
+            // An observer has no state machine until it has installed its first snapshot.
             Effect::Apply(ApplyInput::Session { .. }) if host.apply.is_none() => {}
             Effect::Apply(input) => host.apply(input),
             Effect::CompleteProposal { token, end, outcomes } => {
@@ -351,7 +355,7 @@ impl Cluster {
         }
     }
 
-    /// Carries the sender's checkpoint over at once, or loses it.
+    /// Delivers the sender's snapshot immediately, or reports a failure if the receiver is unreachable.
     fn send_snapshot(&mut self, at: u64, to: u64, raft_message: Bytes) {
         let Some(host) = self.hosts.get_mut(&at) else { return };
         let rows = host.checkpoint.clone();
@@ -364,7 +368,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers what is on the wire until it is empty.
+    /// Delivers queued messages until none are left.
     pub fn settle(&mut self) {
         for _ in 0..100_000 {
             let Some((from, to, body)) = self.wire.pop_front() else { return };
@@ -389,7 +393,21 @@ impl Cluster {
         }
     }
 
-    /// Ticks until `done`, at most `seconds` of cluster time.
+    /// Advances the time by less than a tick. As in the Raft loop, only a driver whose timer is due gets a tick.
+    pub fn pass(&mut self, us: u64) {
+        self.now_us += us;
+        let (now_us, wall_us) = (self.now_us, WALL_US + self.now_us);
+        for id in self.hosts.keys().copied().collect::<Vec<_>>() {
+            let driver = &mut self.hosts.get_mut(&id).expect("a host").driver;
+            if now_us >= driver.next_wake_us() {
+                self.step(id, Event::Tick { now_us, wall_us });
+            } else {
+                driver.observe_time(now_us, wall_us);
+            }
+        }
+    }
+
+    /// Ticks until `done` returns true. Panics after `seconds` of simulated time.
     pub fn until(&mut self, seconds: u64, what: &str, mut done: impl FnMut(&Self) -> bool) {
         for _ in 0..seconds * 100 {
             if done(self) {
@@ -397,10 +415,10 @@ impl Cluster {
             }
             self.tick();
         }
-        panic!("{what}: not within {seconds} s\n{}", self.state());
+        panic!("timed out after {seconds} s waiting for: {what}\n{}", self.state());
     }
 
-    /// Where everybody stands, for a failed test.
+    /// Describes the state of every node, for the message of a failed test.
     fn state(&self) -> String {
         let mut out = String::new();
         for host in self.hosts.values() {
@@ -449,7 +467,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Lets the apply sides go on where they stood still.
+    /// Applies all inputs that were held back for the nodes in `applying_slowly`.
     pub fn catch_up(&mut self) {
         self.applying_slowly.clear();
         for (at, input) in std::mem::take(&mut self.to_apply) {

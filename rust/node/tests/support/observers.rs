@@ -1,4 +1,4 @@
-//! Observers in a [`Cluster`]: their streams, their deaths, and what the tests ask of them.
+//! Test helpers that add, connect, stop and inspect the observers of a [`Cluster`].
 
 use codec::log::Identity;
 use codec::peer::Hello;
@@ -12,14 +12,14 @@ impl Cluster {
         self.hosts.get(&id).is_some_and(|h| matches!(h.driver, NodeDriver::Observer(_)))
     }
 
-    /// Voters reach each other; an observer reaches whom it dialed, and is reached by those.
+    /// Returns whether `from` can send to `to`. Voters always can, but an observer needs an open connection.
     pub(super) fn reaches(&self, from: u64, to: u64) -> bool {
         !(self.is_observer(from) || self.is_observer(to))
             || self.linked.contains(&(from, to))
             || self.linked.contains(&(to, from))
     }
 
-    /// An empty observer that knows the voters as seeds.
+    /// Starts an empty observer that is configured with the addresses of the voters.
     pub fn add_observer(&mut self, raft_id: u64) {
         let identity = Identity { raft_id, node_id: format!("n{raft_id}"), ..Identity::default() };
         self.start_observer(raft_id, identity, None);
@@ -50,7 +50,7 @@ impl Cluster {
         Hello { duplex: self.is_observer(id), ..self.hello(id) }
     }
 
-    /// Makes and breaks streams as observers want them and as nodes live.
+    /// Opens and closes observers' connections to match which peers they dial and which nodes are running.
     pub(super) fn link_observers(&mut self) {
         let living = |c: &Self, (a, b): (u64, u64)| !c.down.contains(&a) && !c.down.contains(&b) && c.hosts.contains_key(&b);
         for pair in self.linked.clone() {
@@ -76,13 +76,13 @@ impl Cluster {
         self.settle();
     }
 
-    /// Its process ends: streams break at once.
+    /// Stops a node's process. Its connections close immediately.
     pub fn kill(&mut self, id: u64) {
         self.down.insert(id);
         self.link_observers();
     }
 
-    /// An observer comes back with the rows it had.
+    /// Restarts an observer with its existing rows.
     pub fn restart_observer(&mut self, raft_id: u64) {
         self.kill(raft_id);
         self.dialed.remove(&raft_id);
@@ -91,7 +91,7 @@ impl Cluster {
         self.start_observer(raft_id, before.identity.clone(), Some(before));
     }
 
-    /// Cuts every link of a node without anybody being told.
+    /// Silently drops all messages to and from a node.
     pub fn isolate(&mut self, id: u64) {
         for other in self.hosts.keys().copied().filter(|o| *o != id) {
             self.cut.extend([(id, other), (other, id)]);
@@ -109,14 +109,14 @@ impl Cluster {
         }
     }
 
-    /// Whether all living nodes stand at the same index with the same hash.
+    /// Returns whether all running nodes have the same applied index and state hash.
     pub fn all_equal(&self) -> bool {
         let mut living = self.hosts.keys().filter(|id| !self.down.contains(id)).map(|id| self.position(*id));
         let first = living.next();
         living.all(|p| Some(p) == first)
     }
 
-    /// Damages one row of a node's state, and the machine built from it, without anybody being told.
+    /// Silently corrupts the state hash in a node's stored rows.
     pub fn diverge(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).expect("a host");
         let rows = &mut host.rows.0;

@@ -1,8 +1,9 @@
-//! Makes a backup of a running node: a checkpoint, read as one stream.
+//! Creates a backup of a running node by taking a RocksDB checkpoint and streaming its files.
 //!
-//! What always holds: it is the state at one revision; its rows were added up before the first byte
-//! left; the copy goes when the stream ends, however it ends.
+//! A backup holds the state at exactly one revision. The rows are checked against the state hash before the first byte is sent.
+//! The checkpoint is deleted when the stream ends, even after an error.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -10,22 +11,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use codec::row::StateRead;
+use codec::row::{self, BlobRow, Cf, SharedKind, StateRead, key};
 use machine::Machine;
 use store::rocks::{RocksOptions, RocksState};
 use store::{StateStore, meta_of};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::format::{BackupError, BackupFile, END, Manifest, header, hex};
+use crate::query::BlobFile;
 use crate::snapshot::{TokenBucket, file_names};
 
-/// Backups of one node that may be under way: each holds a copy of the state on the disk.
+/// Maximum number of concurrent backups on one node. Each backup keeps a copy of the state on disk.
 pub(super) const BACKUPS_MAX: usize = 2;
-/// Checksums are worked out at most so fast, so that a backup leaves the disk to others.
+/// Rate limit for computing checksums, so that a backup does not saturate the disk.
 const HASH_BYTES_PER_S: u64 = 256 << 20;
 const READ_BYTES: usize = 1 << 20;
 
-/// Counts the copies; gives its place back.
+/// A guard that decrements the count of running backups when it is dropped.
 struct Place(Arc<AtomicUsize>);
 
 impl Drop for Place {
@@ -34,7 +36,7 @@ impl Drop for Place {
     }
 }
 
-/// The copy on the disk; deletes it.
+/// The on-disk copy of the state. Dropping this value deletes the copy.
 struct Copy {
     path: PathBuf,
     _place: Place,
@@ -43,33 +45,32 @@ struct Copy {
 impl Drop for Copy {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            // The next start deletes it.
+            // The node deletes leftover copies when it next starts.
             log::warn!("{}: {error}", self.path.display());
         }
     }
 }
 
-/// A backup, read once from its beginning to its end.
+/// A backup in progress, which is read once as a stream.
 pub struct Backup {
     manifest: Manifest,
     copy: Copy,
     digest: Xxh3,
-    /// Bytes made and not yet read.
+    /// Bytes that have been produced but not yet read.
     ready: Vec<u8>,
-    /// Position in the files of the one being read.
+    /// Index in the manifest of the file being read.
     file: usize,
     open: Option<(File, u64, u32)>,
-    /// Bytes of blobs that are still to be added.
+    /// Number of blob bytes that the caller still has to add.
     blob_bytes_left: u64,
     ended: bool,
 }
 
 impl Backup {
-    /// Copies the state and adds everything up: takes as long as reading all of it. For a thread of
-    /// its own.
+    /// Copies the state and computes its checksums. This reads the whole state, so call it on a dedicated thread.
     ///
     /// # Errors
-    /// Too many backups are under way; the disk fails; the rows do not add up.
+    /// Fails if too many backups are running, on a disk error, or if the rows do not match the state hash.
     pub(crate) fn make(
         state: &RocksState,
         folder: &Path,
@@ -79,7 +80,9 @@ impl Backup {
     ) -> Result<Self, BackupError> {
         let place = Place(places.clone());
         if places.fetch_add(1, Ordering::AcqRel) >= BACKUPS_MAX {
-            return Err(BackupError::Refused(format!("{BACKUPS_MAX} backups of this node are under way: wait for one to end")));
+            return Err(BackupError::Refused(format!(
+                "this node is already running {BACKUPS_MAX} backups. Wait for one to finish and try again"
+            )));
         }
         let number = getrandom::u64().map_err(|e| BackupError::Refused(e.to_string()))?;
         let copy = Copy { path: folder.join(format!("{number:016x}")), _place: place };
@@ -96,11 +99,12 @@ impl Backup {
         &self.manifest
     }
 
-    /// The next bytes, at most about 1 MiB; none where the blobs belong ([`Backup::add_blob_bytes`]), and at the end. For a thread
-    /// that may wait for the disk.
+    /// Returns the next chunk of the backup, at most about 1 MiB. Blocks on disk I/O.
+    ///
+    /// An empty chunk means that the blobs come next (see [`Backup::add_blob_bytes`]) or that the backup is complete.
     ///
     /// # Errors
-    /// A file cannot be read, or is not what it was: the backup cannot be finished.
+    /// Fails if a file is unreadable or has changed. The backup cannot be finished after that.
     pub fn read(&mut self) -> Result<Vec<u8>, BackupError> {
         if !self.ready.is_empty() || self.ended {
             return Ok(std::mem::take(&mut self.ready));
@@ -114,7 +118,7 @@ impl Backup {
             let Some((open, left, crc32c)) = &mut self.open else { continue };
             if *left == 0 {
                 if *crc32c != file.crc32c {
-                    return Err(BackupError::Damaged(format!("{} changed while it was read", path.display())));
+                    return Err(BackupError::Damaged(format!("{} changed while it was being read", path.display())));
                 }
                 self.open = None;
                 self.file += 1;
@@ -136,30 +140,43 @@ impl Backup {
         Ok(end)
     }
 
-    /// The caller sends these bytes next: the manifest's blobs in order, from wherever they are kept.
+    /// Adds blob bytes to the final checksum. The caller fetches the manifest's blobs in order and sends them itself.
     ///
     /// # Errors
-    /// The files have not been read, or the manifest has fewer bytes.
+    /// Fails if the files have not been read yet, or if the bytes exceed the total in the manifest.
     pub fn add_blob_bytes(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         let left = self.blob_bytes_left.checked_sub(bytes.len() as u64).filter(|_| self.file == self.manifest.files.len());
-        self.blob_bytes_left = left.ok_or_else(|| BackupError::Refused("no blob belongs here".to_owned()))?;
+        self.blob_bytes_left = left.ok_or_else(|| {
+            BackupError::Refused(
+                "internal error: blob bytes were added to the backup too early or exceed the size in the manifest. Please \
+             report this bug"
+                    .to_owned(),
+            )
+        })?;
         self.digest.update(bytes);
         Ok(())
     }
 }
 
 fn manifest(path: &Path, options: &RocksOptions, node_id: &str) -> Result<Manifest, BackupError> {
-    let refused = |e: String| BackupError::Refused(format!("the copy cannot be read: {e}"));
+    let refused = |e: String| {
+        BackupError::Refused(format!(
+            "cannot read the copy of the state made for the backup: {e}. Check this node's disk, or back up another node"
+        ))
+    };
     let state = RocksState::open_read_only(path, options).map_err(|e| refused(e.to_string()))?;
     let rows: &dyn StateRead = &state;
     let meta = meta_of(rows).map_err(|e| refused(e.to_string()))?;
-    let meta = meta.ok_or_else(|| BackupError::Refused("this node belongs to no cluster yet".to_owned()))?;
+    let meta = meta.ok_or_else(|| {
+        BackupError::Refused("this node has not joined a cluster yet. Wait until it has, or back up another node".to_owned())
+    })?;
     let found = Machine::hash_of_rows(rows).map_err(|e| refused(e.to_string()))?;
     if meta.hash != found {
-        let problem = "this node's rows do not add up to their state hash: they are damaged; back up another node";
+        let problem = "this node's rows are damaged: they do not match the state hash. Back up another node";
         return Err(BackupError::Refused(problem.to_owned()));
     }
     let blobs = crate::query::referenced_blobs(rows).map_err(|e| refused(e.to_string()))?;
+    let lost_blobs = lost_blobs(rows, &blobs).map_err(refused)?;
     drop(state);
     let mut files = Vec::new();
     let mut bucket = TokenBucket::new(HASH_BYTES_PER_S, Instant::now());
@@ -197,5 +214,26 @@ fn manifest(path: &Path, options: &RocksOptions, node_id: &str) -> Result<Manife
         bytes: files.iter().map(|f| f.bytes).chain(blobs.iter().map(|blob| blob.bytes)).sum(),
         files,
         blobs,
+        lost_blobs,
     })
+}
+
+/// Returns the blobs that stored values refer to and that are not among `included`.
+fn lost_blobs(rows: &dyn StateRead, included: &[BlobFile]) -> Result<Vec<BlobFile>, String> {
+    let included: BTreeSet<(&str, &str)> = included.iter().map(|blob| (blob.tenant.as_str(), blob.sha256.as_str())).collect();
+    let prefix = key::all_shared(SharedKind::Blob);
+    let mut lost = Vec::new();
+    rows.scan(Cf::Key, &prefix, &prefix, &mut |row_key, value| {
+        let (tenant, sha256) = key::scoped_name(&row_key[prefix.len()..]).unwrap_or_default();
+        match row::decode::<BlobRow>(value) {
+            Ok(row) if row.references == 0 || included.contains(&(tenant, sha256)) => {}
+            Ok(BlobRow { create_revision, bytes, .. }) => {
+                lost.push(Ok(BlobFile { tenant: tenant.into(), sha256: sha256.into(), create_revision, bytes }));
+            }
+            Err(error) => lost.push(Err(error.to_string())),
+        }
+        true
+    })
+    .map_err(|error| error.to_string())?;
+    lost.into_iter().collect()
 }

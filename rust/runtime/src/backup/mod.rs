@@ -1,4 +1,4 @@
-//! Backup of a running node, and restore into a new cluster.
+//! Backs up a running node and restores a backup into a new cluster.
 
 mod format;
 mod make;
@@ -7,4 +7,4 @@ mod restore;
 pub use format::{BackupError, BackupFile, Manifest, verify};
 pub use make::Backup;
 pub use restore::restore;
-pub(crate) use restore::{finish_seeding, make_seeded_state, seed_base, seed_of};
+pub(crate) use restore::{check_no_unfinished_restore, finish_seeding, make_seeded_state, seed_base, seed_of};

@@ -1,7 +1,8 @@
-//! The columns of a batch for the policy, and the dense numbers of classes and agents.
+//! The batches of changes that are sent to the scheduling policy, with one packed array (column) per field. Also assigns the
+//! consecutive numbers by which the columns refer to task classes, tenants, graphs and agents.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use codec::command::{Amount, Label, Requirements};
 use codec::row::{AgentRow, AgentStatus, TaskRow, encode};
@@ -10,32 +11,35 @@ use serde::Serialize;
 
 use super::Live;
 
-/// What happened to a task, from the policy's point of view. The numbers are those of `PolicyBatch.op`.
+/// A change to a task, as the policy sees it. The values match `PolicyBatch.op`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Op {
-    /// Entered the queue, or changed in it.
+    /// The task entered the queue, or changed while it was queued.
     Ready = 1,
-    /// Left the queue without an assignment.
+    /// The task left the queue without being assigned.
     Gone = 2,
-    /// The agent holds it now.
+    /// The task was assigned to the agent.
     Taken = 3,
-    /// The agent holds it no longer.
+    /// The agent no longer holds the task.
     Freed = 4,
 }
 
-/// The client allows that it is taken back for a more urgent task.
+/// The client allows the task to be preempted by a more urgent task.
 pub const PREEMPTIBLE: u8 = 1;
-/// An attempt saved a checkpoint: the next one begins there.
+/// An attempt saved a checkpoint, from which the next attempt resumes.
 pub const CHECKPOINTED: u8 = 2;
-/// Two attempts at once do no harm.
+/// Two attempts of the task can safely run at the same time.
 pub const IDEMPOTENT: u8 = 4;
-/// An agent has fetched it ahead; the column of agents names it.
+/// The task has been sent in advance to the agent in the `agent` column, which starts it when it has a free slot.
 pub const AHEAD: u8 = 8;
-/// With [`Op::Taken`]: the log handed it over in the command that made it possible, without a decision.
+/// Used with [`Op::Taken`]: the state machine assigned the task directly, without a decision by the policy.
 pub const DIRECT: u8 = 16;
 
-/// One little-endian buffer a column; all columns of a group have one length.
+/// Used with [`Op::Ready`]: the task resumes after a wait, and the `agent` column holds the agent that ran it last.
+pub const RESUMES: u8 = 32;
+
+/// The columns of a batch, each a little-endian buffer. All columns of one group have the same number of rows.
 #[derive(Clone, Debug, Default)]
 pub struct Columns {
     pub op: Vec<u8>,
@@ -52,42 +56,43 @@ pub struct Columns {
     pub ready_us: Vec<u8>,
     pub run_us: Vec<u8>,
     pub size_hint: Vec<u8>,
-    /// What the submitter expects an attempt to take; 0 for unknown.
+    /// The submitter's estimate of how long an attempt takes, or 0 if unknown.
     pub expected_us: Vec<u8>,
     pub success: Vec<u8>,
     pub limit: Vec<u8>,
     pub gang: Vec<u8>,
-    /// [`PREEMPTIBLE`], [`CHECKPOINTED`], [`IDEMPOTENT`], [`AHEAD`], [`DIRECT`].
+    /// Bit set of [`PREEMPTIBLE`], [`CHECKPOINTED`], [`IDEMPOTENT`], [`AHEAD`], [`DIRECT`] and [`RESUMES`].
     pub flags: Vec<u8>,
     pub quality_bp: Vec<u8>,
     pub load_agent: Vec<u8>,
     pub load_bp: Vec<u8>,
-    /// How old each load is; written when the batch is taken.
+    /// Age of each load report. Filled in when the policy takes the batch.
     pub load_age_ms: Vec<u8>,
-    /// What held attempts reported: task ids, basis points, and flags.
+    /// Progress reports of running attempts, in three columns: task id, progress in basis points, and flags.
     pub progress_task: Vec<u8>,
     pub progress_bp: Vec<u8>,
     pub progress_flags: Vec<u8>,
-    /// What each term of a score counts; empty when it did not change.
+    /// The weight of each component of an agent's score for a task. Empty if the weights did not change.
     pub weights: Vec<u8>,
     pub share_tenant: Vec<u8>,
     pub share_weight: Vec<u8>,
-    /// JSON objects of classes that were not told before.
+    /// JSON objects for the task classes that the scheduling policy has not received yet. A class is a task type together with
+    /// its requirements.
     pub classes: Vec<String>,
-    /// JSON objects of agents that changed.
+    /// JSON objects for the agents that changed.
     pub agents: Vec<String>,
-    /// JSON objects of limits and gangs that were not told before.
+    /// JSON objects for concurrency and rate limits that are new or whose available capacity changed.
     pub limits: Vec<String>,
     pub gangs: Vec<String>,
-    /// JSON objects of graphs that are new, or have grown.
+    /// JSON objects for the graphs that are new or have grown.
     pub graphs: Vec<String>,
-    /// Numbers of graphs whose parent has ended.
+    /// Numbers of the graphs whose parent task has finished.
     pub graphs_ended: Vec<u8>,
-    /// JSON items `[task id in hex, [agent_id…]]`.
+    /// Agents that each task must not run on, as JSON items `[task id in hex, [agent_id…]]`.
     pub excluded: Vec<String>,
 }
 
-/// A row of the columns; what an operation does not have is 0.
+/// The values of one row. Fields that do not apply to an operation are 0.
 #[derive(Default)]
 pub struct Row<'a> {
     pub task: Option<&'a TaskRow>,
@@ -97,6 +102,7 @@ pub struct Row<'a> {
     pub limit: u32,
     pub gang: u32,
     pub agent: u32,
+    pub resumes: bool,
     pub run_us: u64,
     pub size_hint: u64,
     pub success: bool,
@@ -104,13 +110,13 @@ pub struct Row<'a> {
 }
 
 impl Columns {
-    /// Operations in it.
+    /// Returns the number of operations in the batch.
     pub fn len(&self) -> usize {
         self.op.len()
     }
 
-    /// A column with NumPy's name of its type, one little-endian item a row: the only table of them. `_native.pyi` says what they
-    /// mean.
+    /// Returns the NumPy dtype and the bytes of the named column. This is the only list of the columns' types. `_native.pyi`
+    /// documents their meaning.
     pub fn column(&self, name: &str) -> Option<(&'static str, &[u8])> {
         Some(match name {
             "op" => ("<u1", &self.op),
@@ -147,7 +153,7 @@ impl Columns {
         })
     }
 
-    /// JSON objects about what the columns name by number.
+    /// Returns the named list of JSON objects. They describe the things that the columns refer to by number.
     pub fn objects(&self, name: &str) -> Option<&[String]> {
         Some(match name {
             "classes" => &self.classes,
@@ -160,14 +166,14 @@ impl Columns {
         })
     }
 
-    /// Nothing to decide: loads and progress alone change no decision that was not due anyway.
+    /// Returns true if the policy has nothing to decide. Load and progress reports alone do not trigger a decision.
     pub fn is_empty(&self) -> bool {
-        self.op.is_empty() && self.agents.is_empty()
+        self.op.is_empty() && self.agents.is_empty() && self.limits.is_empty()
     }
 
     pub fn push(&mut self, op: Op, id: TaskId, row: &Row<'_>) {
-        let none = TaskRow::default();
-        let task = row.task.unwrap_or(&none);
+        static NONE: LazyLock<TaskRow> = LazyLock::new(TaskRow::default);
+        let task = row.task.unwrap_or(&NONE);
         self.op.push(op as u8);
         self.task.extend_from_slice(&id.0);
         self.epoch.extend_from_slice(&task.epoch.to_le_bytes());
@@ -196,9 +202,10 @@ impl Columns {
             && task.quota.is_empty();
         let kept = flag(task.has_checkpoint, CHECKPOINTED) | flag(may_be_doubled, IDEMPOTENT);
         let ahead = flag(!task.ahead_agent_id.is_empty(), AHEAD);
-        // A decision has terms.
+        // An assignment without score components was made directly by the state machine, because the scheduling policy always
+        // records them.
         let direct = flag(op == Op::Taken && task.score_terms.is_empty(), DIRECT);
-        self.flags.push(flag(task.preemptible, PREEMPTIBLE) | kept | ahead | direct);
+        self.flags.push(flag(task.preemptible, PREEMPTIBLE) | kept | ahead | direct | flag(row.resumes, RESUMES));
         let quality_bp = row.quality_bp.map_or(-1, |bp| bp.min(10_000) as i16);
         self.quality_bp.extend_from_slice(&quality_bp.to_le_bytes());
         if op == Op::Ready && !task.excluded_agents.is_empty() {
@@ -207,7 +214,7 @@ impl Columns {
         }
     }
 
-    /// What an attempt has done so far, and whether it saved a checkpoint with it.
+    /// Adds an attempt's progress report, and whether the attempt saved a checkpoint with it.
     pub fn push_progress(&mut self, id: TaskId, progress_bp: u16, checkpoint: bool) {
         self.progress_task.extend_from_slice(&id.0);
         self.progress_bp.extend_from_slice(&progress_bp.to_le_bytes());
@@ -229,19 +236,30 @@ impl Columns {
     }
 }
 
-/// JSON of a value that always has one.
+/// Serializes a value whose JSON encoding cannot fail.
 pub fn json(value: &impl Serialize) -> Option<String> {
     serde_json::to_string(value).ok()
 }
 
-/// Requirement classes: equal (task type, requirements) share a number.
+/// Numbers the requirement classes. Tasks with the same type and requirements share a class number.
 #[derive(Default)]
 pub struct Classes {
-    numbers: HashMap<(String, Vec<u8>, String), u32>,
-    /// Some agent works for one tenant alone: tasks of different tenants are of different classes. While there is none, tenants
-    /// share their classes, which are fewer then.
+    /// Keyed by the task type and the tenant, each after its length, followed by the encoded requirements.
+    numbers: HashMap<Vec<u8>, u32>,
+    /// A buffer for the key, so that finding a known class allocates nothing.
+    key: Vec<u8>,
+    /// True if some agent is dedicated to one tenant. Equal tasks of different tenants then get different class numbers.
+    /// Otherwise they share a class, so that there are fewer classes.
     pub by_tenant: bool,
+    /// Estimated memory that the policy needs for all classes it has received.
+    pub policy_bytes: usize,
 }
+
+/// Approximate memory that the scheduling policy uses for one task class, excluding names.
+const CLASS_BYTES: usize = 2 << 10;
+const AGENT_BYTES: usize = 8 << 10;
+/// Approximate memory that the policy uses for each byte of JSON it decodes.
+const DECODED_BYTES: usize = 8;
 
 #[derive(Serialize)]
 struct ClassJson<'a> {
@@ -250,9 +268,12 @@ struct ClassJson<'a> {
     capabilities: Vec<(&'a str, u32, u32)>,
     resources: Vec<(&'a str, u64)>,
     labels: Vec<(&'a str, &'a str)>,
-    /// Whose agents may take it beside those that work for all; empty where all do.
+    /// The tenant whose dedicated agents may run this class, in addition to the shared agents. Empty if all agents are shared.
     #[serde(skip_serializing_if = "str::is_empty")]
     tenant: &'a str,
+    /// The tenant of the first task in this class. The scheduling policy limits how much of its tables each tenant may use, and
+    /// charges the class to this tenant.
+    owner: &'a str,
 }
 
 impl Classes {
@@ -260,19 +281,30 @@ impl Classes {
         self.numbers.len()
     }
 
-    /// The task's class; one that is new is told in `columns`.
+    /// Returns the task's class number. A new class is also added to `columns`.
     pub fn of(&mut self, task: &TaskRow, columns: &mut Columns) -> u32 {
-        let encoded = task.requirements.as_ref().map_or_else(Vec::new, Message::encode_to_vec);
-        let next = self.numbers.len() as u32;
         let tenant = if self.by_tenant { &*task.tenant } else { "" };
-        *self.numbers.entry((task.task_type.clone(), encoded, tenant.to_owned())).or_insert_with(|| {
-            columns.classes.extend(class_json(next, task, tenant));
-            next
-        })
+        self.key.clear();
+        for name in [&*task.task_type, tenant] {
+            self.key.extend_from_slice(&name.len().to_le_bytes());
+            self.key.extend_from_slice(name.as_bytes());
+        }
+        if let Some(requirements) = &task.requirements {
+            requirements.encode_raw(&mut self.key);
+        }
+        if let Some(number) = self.numbers.get(&self.key) {
+            return *number;
+        }
+        let number = self.numbers.len() as u32;
+        self.numbers.insert(self.key.clone(), number);
+        let told = class_json(number, task, tenant);
+        self.policy_bytes += CLASS_BYTES + DECODED_BYTES * told.as_ref().map_or(0, String::len);
+        columns.classes.extend(told);
+        number
     }
 }
 
-/// Dense tenant numbers, stable until the next reset.
+/// Assigns consecutive numbers to tenants. The numbers stay valid until the scheduling policy is next sent the whole state.
 #[derive(Default)]
 pub struct Tenants {
     numbers: HashMap<String, u32>,
@@ -283,7 +315,11 @@ impl Tenants {
         self.numbers.len()
     }
 
-    /// The number of a task's tenant; the weight of one that is new is told in `columns`.
+    pub fn names(&self) -> Vec<String> {
+        self.numbers.keys().cloned().collect()
+    }
+
+    /// Returns the number of the task's tenant. For a new tenant, also adds its weight to `columns`.
     pub fn of(&mut self, task: &TaskRow, live: &dyn Live, columns: &mut Columns) -> u32 {
         if let Some(number) = self.numbers.get(&task.tenant) {
             return *number;
@@ -294,7 +330,7 @@ impl Tenants {
         number
     }
 
-    /// Tells a weight that changed, if the policy knows the tenant.
+    /// Adds the tenant's changed weight to `columns`, if the policy knows the tenant.
     pub fn describe(&self, tenant: &str, live: &dyn Live, columns: &mut Columns) {
         if let Some(number) = self.numbers.get(tenant) {
             columns.push_share(*number, live.tenant_weight(tenant));
@@ -302,7 +338,8 @@ impl Tenants {
     }
 }
 
-/// Numbers of graphs from 1 on, never given twice until the next reset; 0 is a task without a graph.
+/// Assigns consecutive numbers to task graphs, starting at 1. Tasks outside a graph get 0. A number is not reused until the
+/// scheduling policy is next sent the whole state.
 #[derive(Default)]
 pub struct TaskGraphs {
     numbers: HashMap<TaskId, u32>,
@@ -312,22 +349,23 @@ pub struct TaskGraphs {
 #[derive(Serialize)]
 struct GraphJson {
     unit: u32,
-    /// (position, class) of what has not ended.
+    /// For each unfinished task, its position in the submitted graph and the number of its class (task type and requirements).
     tasks: Vec<(u32, u32)>,
-    /// (position of the dependency, position of the dependent).
+    /// Each edge as (position of the dependency, position of the dependent task).
     edges: Vec<(u32, u32)>,
-    /// (position, µs) of tasks whose submitter said how long they take.
+    /// The position and expected duration in µs of each task whose submitter gave an estimate.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     expected_us: Vec<(u32, u64)>,
 }
 
 impl TaskGraphs {
-    /// Numbers given.
+    /// Returns how many graph numbers have been allocated.
     pub fn given(&self) -> usize {
         self.given as usize
     }
 
-    /// The number of a task's graph; one that is new is told whole in `columns`, with its classes.
+    /// Returns the number of the task's graph. If the scheduling policy does not know the graph yet, its tasks, edges and task
+    /// classes are added to `columns`.
     pub fn of(&mut self, task: &TaskRow, live: &dyn Live, classes: &mut Classes, columns: &mut Columns) -> u32 {
         let Ok(parent) = <[u8; 16]>::try_from(&*task.parent_id).map(TaskId) else { return 0 };
         if task.call.is_some() {
@@ -343,7 +381,7 @@ impl TaskGraphs {
         unit
     }
 
-    /// A graph that the policy knows has more tasks: it is told anew, under its number.
+    /// Sends a known graph again, under the same number, after tasks were added to it.
     pub fn expanded(&self, parent: TaskId, live: &dyn Live, classes: &mut Classes, columns: &mut Columns) {
         if let Some(number) = self.numbers.get(&parent) {
             Self::describe(*number, parent, live, classes, columns);
@@ -364,7 +402,7 @@ impl TaskGraphs {
         columns.graphs.extend(json(&GraphJson { unit, tasks, edges, expected_us }));
     }
 
-    /// A task ended: if it is a graph's parent, the policy may forget the graph.
+    /// Handles a finished task. If it is the parent of a graph, notifies the policy that it can drop the graph.
     pub fn ended(&mut self, task: TaskId, columns: &mut Columns) {
         if let Some(number) = self.numbers.remove(&task) {
             columns.graphs_ended.extend_from_slice(&number.to_le_bytes());
@@ -382,6 +420,7 @@ fn class_json(klass: u32, task: &TaskRow, tenant: &str) -> Option<String> {
         resources: pairs(&needs.resources),
         labels: label_pairs(&needs.labels),
         tenant,
+        owner: &task.tenant,
     })
 }
 
@@ -393,15 +432,18 @@ fn label_pairs(labels: &[Label]) -> Vec<(&str, &str)> {
     labels.iter().map(|label| (&*label.key, &*label.value)).collect()
 }
 
-/// Dense agent numbers, stable until the next reset, and what was last told of each.
+/// Assigns consecutive numbers to agents, and tracks the data that was last sent to the scheduling policy for each. The numbers
+/// stay valid until the policy is next sent the whole state.
 #[derive(Default)]
 pub struct Agents {
     numbers: HashMap<Arc<str>, u32>,
     ids: Vec<Arc<str>>,
-    /// Encoded row and until when its node drains: an agent that did not change is not told again.
+    /// The encoded row and drain deadline last sent for each agent, so that an unchanged agent is not sent again.
     told: Vec<Option<(Vec<u8>, Option<u64>)>>,
-    /// One that was told works for one tenant alone.
+    /// True if an agent that was sent to the policy is dedicated to one tenant.
     pub any_of_tenant: bool,
+    /// Estimated memory that the policy needs for all agents it has received.
+    pub policy_bytes: usize,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it with a reference")]
@@ -417,17 +459,17 @@ struct AgentJson<'a> {
     node_id: &'a str,
     status: &'a str,
     placeable: bool,
-    /// Cluster time until which it gets no work, for it has lost too many leases.
+    /// Cluster time until which the agent gets no tasks, because it lost too many leases.
     #[serde(skip_serializing_if = "is_zero")]
     cordoned_until_us: u64,
-    /// Cluster time by which its node wants to be rid of it; null unless the node drains.
+    /// Cluster time by which the agent must hold no tasks because its node is draining. Null if the node is not draining.
     drain_until_us: Option<u64>,
     capabilities: Vec<(&'a str, u64)>,
     resources: Vec<(&'a str, u64)>,
     labels: Vec<(&'a str, &'a str)>,
     task_types: &'a [String],
     reset: u64,
-    /// Tasks that it can fetch ahead.
+    /// Number of tasks that the agent can prefetch.
     prefetch: u32,
 }
 
@@ -448,6 +490,7 @@ impl Agents {
         self.numbers.insert(id.clone(), number);
         self.ids.push(id);
         self.told.push(None);
+        self.policy_bytes += AGENT_BYTES;
         number
     }
 
@@ -455,7 +498,7 @@ impl Agents {
         self.numbers.get(agent_id).copied()
     }
 
-    /// Tells an agent in `columns` unless the policy knows it as it is.
+    /// Adds an agent to `columns`, unless the policy already has its current data.
     pub fn describe(&mut self, agent_id: &str, row: &AgentRow, drain_until_us: Option<u64>, columns: &mut Columns) {
         let number = self.number(agent_id);
         let now = Some((encode(row), drain_until_us));
@@ -472,7 +515,7 @@ impl Agents {
             status: if row.isolates.is_empty() {
                 crate::query::agent_status_name(row.status())
             } else {
-                "kept for one task alone"
+                "reserved for a single task"
             },
             placeable: row.status() == AgentStatus::Up && drain_until_us.is_none() && row.isolates.is_empty(),
             cordoned_until_us: row.cordoned_until_cluster_us,
@@ -484,5 +527,6 @@ impl Agents {
             reset: row.reset_revision,
             prefetch: row.prefetch,
         }));
+        self.policy_bytes += DECODED_BYTES * columns.agents.last().map_or(0, String::len);
     }
 }

@@ -1,30 +1,37 @@
-//! What the feed reads of the machine, so that it can be tested without one.
+//! The read-only view of the state machine from which the scheduling policy's input is built. It is a trait so that tests can run
+//! without a state machine.
 
 use codec::TaskId;
 use codec::row::{AgentRow, DrainState, HeldBack, Status, TaskRow};
-use machine::{Machine, RowRef};
+use machine::{KeyPlaces, KeyUser, Machine, RowRef};
 
-/// Live state at the moment after a batch was applied.
+/// The in-memory state immediately after a batch was applied.
 pub trait Live {
-    /// A task that has not ended.
+    /// Returns the task if it is unfinished.
     fn task(&self, id: TaskId) -> Option<RowRef<'_>>;
-    /// Tasks of a graph that have not ended.
+    /// Returns the unfinished tasks of a graph.
     fn graph(&self, parent: TaskId) -> Vec<(TaskId, TaskRow)>;
-    /// Tasks that are ready or held by an agent.
+    /// Visits every task that is ready or held by an agent.
     fn each_placeable(&self, visit: &mut dyn FnMut(TaskId, &TaskRow));
     fn agent(&self, agent_id: &str) -> Option<AgentRow>;
     fn each_agent(&self, visit: &mut dyn FnMut(&str, &AgentRow));
-    /// By when (cluster time) a node that drains, or has, wants its agents to hold nothing; `None` for one that does not.
+    /// Returns true as soon as `is_match` returns true for an agent.
+    fn any_agent(&self, is_match: &mut dyn FnMut(&AgentRow) -> bool) -> bool;
+    /// Returns the cluster time by which the agents of a draining or drained node must hold no tasks, or `None` for other nodes.
     fn drain_until(&self, node_id: &str) -> Option<u64>;
-    /// A pause, or something that it shares with others, keeps the ready task from being assigned.
+    /// Returns true if a pause or a shared resource prevents the ready task from being assigned.
     fn is_held_back(&self, task: &TaskRow) -> bool;
-    /// Some task waits for an agent: whatever changes may be what it waits for.
+    /// Returns how the slots of a concurrency key are used, or `None` if none of them is kept by a suspended task.
+    fn key_places(&self, key: &[u8]) -> Option<KeyPlaces>;
+    /// Returns the related tasks, such as suspended ancestors, whose concurrency slot this task may reuse.
+    fn key_user(&self, id: TaskId) -> KeyUser;
+    /// Returns true if any task is waiting for an agent. In that case any change may allow a task to start.
     fn any_waits(&self) -> bool;
-    /// What each term of a score counts, in basis points.
+    /// Returns the weight of each component of an agent's score for a task, in basis points.
     fn weights(&self) -> [u16; 6];
-    /// A tenant's share against the others'.
+    /// Returns the weight of a tenant's share relative to other tenants.
     fn tenant_weight(&self, tenant: &str) -> u32;
-    /// Cluster and wall time of the newest applied entry, in µs.
+    /// Returns the cluster time and wall time of the newest applied entry, in µs.
     fn times(&self) -> (u64, u64);
 }
 
@@ -51,6 +58,10 @@ impl Live for Machine {
         self.agents().for_each(|(agent_id, agent)| visit(agent_id, agent.row()));
     }
 
+    fn any_agent(&self, is_match: &mut dyn FnMut(&AgentRow) -> bool) -> bool {
+        self.agents().any(|(_, agent)| is_match(agent.row()))
+    }
+
     fn drain_until(&self, node_id: &str) -> Option<u64> {
         let (_, row) = self.members().find(|(member, row)| *member == node_id && row.drain() != DrainState::None)?;
         Some(row.drain_until_cluster_us)
@@ -58,6 +69,14 @@ impl Live for Machine {
 
     fn is_held_back(&self, task: &TaskRow) -> bool {
         task.held_back != HeldBack::Not as i32 || self.documents().pause_of(task).is_some()
+    }
+
+    fn key_places(&self, key: &[u8]) -> Option<KeyPlaces> {
+        Machine::key_places(self, key)
+    }
+
+    fn key_user(&self, id: TaskId) -> KeyUser {
+        Machine::key_user(self, id)
     }
 
     fn any_waits(&self) -> bool {

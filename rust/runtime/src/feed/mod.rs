@@ -1,24 +1,25 @@
-//! What the policy is told: deltas of queue, agents and loads, gathered on the leader.
+//! Collects changes to the queue, the agents and their loads on the leader, and delivers them to the scheduling policy.
 //!
-//! What always holds:
-//! * the apply thread alone adds, so the order of operations is the order of the log;
-//! * a batch after `reset` holds the whole state; later batches only what changed since;
-//! * what is pending is bounded: a policy that does not read gets a reset instead of a backlog;
-//! * a task that is paused or held back is not in the policy's queue;
-//! * while no task waits, or agents take what waits by themselves, nothing is to be decided: what happens is told in portions,
-//!   [`LINGER`] after the first of it;
-//! * on a node that does not lead, a batch costs one atomic load.
+//! Invariants:
+//! * Only the apply thread adds changes, so they are in log order.
+//! * A batch with `reset` set holds the whole state. Later batches hold only the changes.
+//! * The number of pending changes is bounded. A policy that stops reading is sent the whole state again instead of a backlog.
+//! * A task that is paused or waiting for a shared resource is not in the policy's queue.
+//! * The policy has nothing to decide while no task is waiting, while the state machine assigns the waiting tasks by itself, or
+//!   if no agent can run the new tasks. Changes are then collected and delivered [`LINGER`] after the first one.
+//! * On a node that is not the leader, an applied batch costs one atomic load.
 
 mod columns;
 mod live;
 mod start;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use codec::TaskId;
-use codec::row::{Status, TaskRow};
+use codec::row::{AgentStatus, Status, TaskRow};
+use codec::{Message, TaskId};
 use machine::Signal;
 use parking_lot::{Condvar, Mutex};
 
@@ -27,29 +28,35 @@ pub use columns::{Columns, Op};
 pub use live::Live;
 use start::{Gangs, Limits};
 
-/// Operations that wait for the policy; beyond it everything is told anew.
+/// Maximum number of operations waiting for the policy. Beyond it, the feed resets and sends the whole state.
 pub const PENDING_MAX: usize = 4_000_000;
-/// Classes, tenants, graphs and agents numbered since the last reset; beyond it the numbers start over.
+/// Margin for the number of classes, agents and other objects that the scheduling policy knows. The policy keeps them even after
+/// they are gone from the state. To free that memory, it is sent a fresh copy of the state when their count exceeds twice the
+/// count in the last copy plus this margin.
 pub const NUMBERED_MAX: usize = 1_000_000;
+pub const POLICY_BYTES_MAX: usize = 256 << 20;
 
-/// How long the policy may not know of what changes no decision: it costs the leader a fixed time for each batch.
+/// How long changes that need no decision may be delayed. Batching them helps because each batch has a fixed cost on the leader.
 const LINGER: Duration = Duration::from_millis(20);
-/// Least time between two batches while tasks wait: under load one decision then places several of them.
+/// Minimum time between two batches while tasks are waiting, so that under load one decision places several tasks.
 const PACE: Duration = Duration::from_millis(1);
-/// So many times as long as the policy took for a batch it leaves the processor to others, [`LINGER`] at most.
+/// After a batch, the scheduling policy rests for this many times as long as it worked on that batch, but at most for [`LINGER`].
 const REST: u32 = 3;
+/// Limits the work of looking for agents that can run the new tasks of one applied batch, in comparisons of names. Beyond it, the
+/// question is left to the policy.
+const COMPARISONS_MAX: usize = 10_000;
 
-/// One answer to [`Feed::wait`].
+/// The changes returned by one call to [`Feed::wait`].
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// Forget everything first; the columns then hold the whole state.
+    /// If true, the policy must discard its state first. The columns then hold the whole state.
     pub reset: bool,
-    /// False once after leadership was lost: decide nothing more.
+    /// False in the one batch that follows a loss of leadership. The policy must then stop deciding.
     pub leader: bool,
     pub term: u64,
     pub cluster_us: u64,
     pub wall_us: u64,
-    /// How often agents beat: a load older than a few of these says nothing.
+    /// The agents' heartbeat interval. A load report that is older than a few intervals is stale.
     pub heartbeat_ms: u64,
     pub columns: Columns,
 }
@@ -58,33 +65,40 @@ pub struct Batch {
 struct Inside {
     leader: bool,
     term: u64,
-    /// The next [`Feed::applied`] tells everything.
+    /// If true, the next [`Feed::applied`] sends the whole state.
     rebuild: bool,
+    /// Tenants whose ready tasks are not sent to the scheduling policy. See [`Feed::restart`].
+    left_out: BTreeSet<String>,
+    /// The values of [`Inside::numbered`] and [`Inside::policy_bytes`] after the last reset.
+    after_reset: (usize, usize),
     reset: bool,
-    /// Leadership changed and was not told yet.
+    /// True if leadership changed and the policy has not been notified yet.
     news: bool,
     stopped: bool,
-    /// The wait of now, or the next one, ends without news.
+    /// If true, the current or next wait returns even if nothing has changed.
     woken: bool,
-    /// The columns hold something that may let a task start.
+    /// True if the columns hold a change that may allow a task to start.
     urgent: bool,
-    /// A task has become ready, or something else has changed that a decision may depend on.
+    /// True if a task that some agent may be able to run became ready, or another input of a scheduling decision changed.
     may_start: bool,
-    /// Attempts that ended, and those that the log began without a decision: what they took is free for nobody.
+    /// Work done for the current applied batch. See [`COMPARISONS_MAX`].
+    comparisons: usize,
+    /// Number of attempts that finished since the last batch. It is compared with `handed_over`, the number of tasks that the
+    /// state machine assigned by itself, to see whether any freed capacity is left for the scheduling policy.
     freed: u64,
     handed_over: u64,
-    /// Since when they hold something.
+    /// When the oldest pending change was added to the columns.
     since: Option<Instant>,
     /// When the last batch was taken.
     taken_at: Option<Instant>,
-    /// The policy has not come back from it.
+    /// True while the policy is processing the last batch.
     deciding: bool,
-    /// When the next one may be taken at the earliest.
+    /// Earliest time at which the next batch may be taken.
     next_at: Option<Instant>,
     cluster_us: u64,
     wall_us: u64,
     columns: Columns,
-    /// When each load of the columns came.
+    /// Arrival time of each load report in the columns.
     load_at: Vec<Instant>,
     classes: Classes,
     tenants: Tenants,
@@ -94,7 +108,7 @@ struct Inside {
     agents: Agents,
 }
 
-/// Shared by the apply thread, which adds, and the policy thread, which waits.
+/// The queue of changes between the apply thread, which adds them, and the policy thread, which waits for them.
 #[derive(Default)]
 pub struct Feed {
     heartbeat_ms: u64,
@@ -108,7 +122,7 @@ impl Feed {
         Self { heartbeat_ms, ..Self::default() }
     }
 
-    /// Leadership as the raft side established it; called by the apply thread in log order.
+    /// Records a change of leadership. The apply thread calls this in log order.
     pub fn role(&self, leader: bool, term: u64, live: &dyn Live) {
         let mut inside = self.inside.lock();
         if inside.leader == leader && inside.term == term {
@@ -126,20 +140,23 @@ impl Feed {
         self.changed.notify_all();
     }
 
-    /// Adds what a batch changed. `live` is the state after the whole batch.
+    /// Adds the changes of an applied batch. `live` is the state after the whole batch.
     pub fn applied(&self, signals: &[Signal], live: &dyn Live) {
         if !self.leads.load(Ordering::Acquire) {
             return;
         }
         let mut inside = self.inside.lock();
+        let had_news = inside.has_news();
+        inside.comparisons = 0;
         let full = inside.columns.len() + signals.len() > PENDING_MAX;
-        if inside.rebuild || full || inside.numbered() > NUMBERED_MAX {
+        if inside.rebuild || full || inside.has_outgrown_reset() {
             inside.rebuild_from(live);
         } else {
             (inside.cluster_us, inside.wall_us) = live.times();
             for signal in signals {
                 inside.signal(signal, live);
             }
+            inside.update_limits(live);
             if inside.agents.any_of_tenant && !inside.classes.by_tenant {
                 inside.rebuild_from(live);
             }
@@ -151,24 +168,44 @@ impl Feed {
             first = inside.since.is_none();
             inside.since.get_or_insert_with(Instant::now);
         }
-        if first || inside.has_news() {
+        // A policy that is resting before an urgent batch has already set its timer.
+        if first || inside.reset || (inside.has_news() && !had_news) {
             self.changed.notify_all();
         }
     }
 
-    /// The state was replaced (an installed snapshot): the next batch tells everything.
+    /// Records that an installed snapshot replaced the state, so that the next batch holds the whole state.
     pub fn replaced(&self) {
         self.inside.lock().rebuild = true;
     }
 
-    /// Loads that agents reported to this leader, in basis points.
+    /// Restarts the feed for a policy that has lost its state. Once the next entry is applied, the whole state is sent, except
+    /// for the ready tasks of the tenants in `left_out`.
+    pub fn restart(&self, left_out: BTreeSet<String>) {
+        let mut inside = self.inside.lock();
+        inside.forget();
+        (inside.rebuild, inside.left_out) = (true, left_out);
+    }
+
+    /// Returns the tenants whose tasks were sent to the policy since the last reset.
+    pub fn tenants(&self) -> Vec<String> {
+        self.inside.lock().tenants.names()
+    }
+
+    /// Returns the current term if this node is the leader.
+    pub fn leading_term(&self) -> Option<u64> {
+        let inside = self.inside.lock();
+        inside.leader.then_some(inside.term)
+    }
+
+    /// Adds the loads that agents reported to this leader, in basis points.
     pub fn loads(&self, loads: &[(String, [u16; 3])]) {
         if !self.leads.load(Ordering::Acquire) {
             return;
         }
         let mut inside = self.inside.lock();
         for (agent_id, load_bp) in loads {
-            // An agent that the policy was not told of is told with its registration first.
+            // Skip unknown agents. The policy must receive an agent's registration before its load.
             if let Some(number) = inside.agents.known(agent_id)
                 && inside.columns.load_agent.len() < PENDING_MAX
             {
@@ -176,10 +213,10 @@ impl Feed {
                 inside.load_at.push(Instant::now());
             }
         }
-        // A load alone decides nothing: it rides with the next operation, or ends a wait that runs out.
+        // Load reports do not wake the policy. They are delivered with the next operation or when the wait times out.
     }
 
-    /// Waits until there is something to decide; `None` when the time ran out, and after [`Feed::wake`] or [`Feed::stop`].
+    /// Waits until there is something to decide. Returns `None` on timeout and after [`Feed::wake`] or [`Feed::stop`].
     pub fn wait(&self, timeout: Duration) -> Option<Batch> {
         let began = Instant::now();
         let until = began + timeout;
@@ -201,19 +238,19 @@ impl Feed {
         if inside.stopped || !news { None } else { Some(Batch { heartbeat_ms: self.heartbeat_ms, ..inside.take() }) }
     }
 
-    /// Ends the wait of now, or else the next one: somebody has a question to the policy.
+    /// Interrupts the scheduling policy's current or next call to [`Feed::wait`], so that its thread can handle a query.
     pub fn wake(&self) {
         self.inside.lock().woken = true;
         self.changed.notify_all();
     }
 
-    /// Ends every wait, now and later.
+    /// Interrupts the current wait and makes all later waits return immediately.
     pub fn stop(&self) {
         self.inside.lock().stopped = true;
         self.changed.notify_all();
     }
 
-    /// The ids behind agent numbers of this leadership; an unknown number is `None`.
+    /// Maps the numbers by which the scheduling policy refers to agents back to agent ids. An unknown number maps to `None`.
     pub fn agent_ids(&self, numbers: &[u32]) -> Vec<Option<Arc<str>>> {
         let inside = self.inside.lock();
         numbers.iter().map(|number| inside.agents.id(*number).cloned()).collect()
@@ -225,7 +262,7 @@ impl Inside {
         self.news || self.reset || self.urgent
     }
 
-    /// When what is inside is to be told; `None` for nothing, or only what rides along.
+    /// Returns when the pending changes must be delivered, or `None` if there are none apart from load and progress reports.
     fn due(&self, now: Instant) -> Option<Instant> {
         if self.news || self.reset {
             return Some(now);
@@ -234,7 +271,7 @@ impl Inside {
         Some(if self.urgent { self.next_at.unwrap_or(since) } else { since + LINGER })
     }
 
-    /// What waits for company: loads and progress for an operation, operations for more of them.
+    /// Returns true if any non-urgent data is pending: operations, load reports or progress reports.
     fn has_riders(&self) -> bool {
         !self.columns.is_empty() || !self.columns.load_agent.is_empty() || !self.columns.progress_task.is_empty()
     }
@@ -258,10 +295,19 @@ impl Inside {
         }
     }
 
-    /// The longest list of numbers.
+    /// Returns the highest count among the classes, tenants, graphs, agents, limits and gangs that have been given numbers.
     fn numbered(&self) -> usize {
         let starts = self.limits.len().max(self.gangs.len());
         self.classes.len().max(self.tenants.len()).max(self.task_graphs.given()).max(self.agents.len()).max(starts)
+    }
+
+    fn policy_bytes(&self) -> usize {
+        self.classes.policy_bytes + self.agents.policy_bytes
+    }
+
+    fn has_outgrown_reset(&self) -> bool {
+        let (numbered, policy_bytes) = self.after_reset;
+        self.numbered() > 2 * numbered + NUMBERED_MAX || self.policy_bytes() > 2 * policy_bytes + POLICY_BYTES_MAX
     }
 
     fn forget(&mut self) {
@@ -284,24 +330,30 @@ impl Inside {
             status if status.held() => self.taken(id, task, &task.assigned_agent_id, live),
             _ => {}
         });
+        self.update_limits(live);
+        self.after_reset = (self.numbered(), self.policy_bytes());
+    }
+
+    fn update_limits(&mut self, live: &dyn Live) {
+        self.may_start |= self.limits.update(live, &mut self.columns);
     }
 
     fn signal(&mut self, signal: &Signal, live: &dyn Live) {
         match signal {
-            // A task that has an agent or has ended since needs no place in the queue: its `Taken` or `Gone` follows.
+            // Do not queue a task that has since been assigned or has finished. Its `Taken` or `Gone` signal follows.
             Signal::Ready { task } => {
                 if let Some(row) = live.task(*task).filter(|row| !row.status().held()) {
                     self.ready(*task, &row, live);
                 }
             }
-            // A place may have been kept for it.
+            // The policy may have reserved capacity for this task, which other tasks can now use.
             Signal::Gone { task } => {
                 self.columns.push(Op::Gone, *task, &Row::default());
                 self.may_start = true;
             }
             Signal::Taken { task, agent, .. } => match live.task(*task) {
                 Some(row) => self.taken(*task, &row, agent, live),
-                // It has ended in the same batch: all that counts is that it left the queue.
+                // The task finished in the same batch, so the policy only needs to know that it left the queue.
                 None => self.columns.push(Op::Gone, *task, &Row::default()),
             },
             Signal::Freed { task, agent, run_us, success, size_hint, quality_bp, .. } => {
@@ -320,7 +372,11 @@ impl Inside {
                 self.columns.push_progress(*task, *progress_bp, *checkpoint);
             }
             Signal::Expanded { task } => self.task_graphs.expanded(*task, live, &mut self.classes, &mut self.columns),
-            Signal::Status { task, status } if status.ended() => self.task_graphs.ended(*task, &mut self.columns),
+            Signal::Status { task, status } if status.ended() => {
+                self.task_graphs.ended(*task, &mut self.columns);
+                self.limits.ended(*task, &mut self.columns);
+            }
+            Signal::KeyPlaces { key } => self.limits.places_changed(key),
             Signal::Stale { task, agent } => self.stale(*task, agent, live),
             Signal::AgentChanged { agent } => self.agent(agent, live),
             Signal::Members => {
@@ -338,36 +394,51 @@ impl Inside {
         }
     }
 
-    /// The task waits for an agent; if it is held back, out of the policy's sight.
+    /// Adds a ready task to the policy's queue, or removes it from the queue if it is held back.
     fn ready(&mut self, id: TaskId, task: &TaskRow, live: &dyn Live) {
-        if live.is_held_back(task) {
+        if live.is_held_back(task) || self.left_out.contains(&task.tenant) {
             self.columns.push(Op::Gone, id, &Row::default());
             return;
         }
-        let agent = if task.ahead_agent_id.is_empty() { 0 } else { self.agents.number(&task.ahead_agent_id) };
-        let row = Row { agent, ..self.row(task, live) };
+        let ahead = (!task.ahead_agent_id.is_empty()).then(|| self.agents.number(&task.ahead_agent_id));
+        let last =
+            task.holding.as_ref().and_then(|holding| self.agents.known(&holding.last_agent_id)).filter(|_| ahead.is_none());
+        let row = Row { agent: ahead.or(last).unwrap_or(0), resumes: last.is_some(), ..self.row(id, task, live) };
         self.columns.push(Op::Ready, id, &row);
-        self.may_start = true;
+        self.may_start = self.may_start || self.may_have_agent(task, live);
+    }
+
+    /// Returns false if no agent could run the task, even if it were idle. The task then needs no decision until an agent
+    /// changes, and every change of an agent is urgent while a task is waiting.
+    fn may_have_agent(&mut self, task: &TaskRow, live: &dyn Live) -> bool {
+        let needs_bytes = task.requirements.as_ref().map_or(0, Message::encoded_len);
+        live.any_agent(&mut |agent| {
+            let offers = agent.capabilities.len() + agent.resources.len() + agent.labels.len();
+            self.comparisons += 1 + agent.task_types.len() + (1 + needs_bytes) * (1 + offers);
+            self.comparisons > COMPARISONS_MAX || (agent.status() == AgentStatus::Up && machine::tasks_at_once(agent, task) > 0)
+        })
     }
 
     fn taken(&mut self, id: TaskId, task: &TaskRow, agent_id: &str, live: &dyn Live) {
         let agent = self.agents.number(agent_id);
-        let row = Row { agent, ..self.row(task, live) };
+        let row = Row { agent, ..self.row(id, task, live) };
         self.columns.push(Op::Taken, id, &row);
-        // A decision has terms.
+        // Count the assignments that the state machine made directly. They have no score components, which only the scheduling
+        // policy records.
         self.handed_over += u64::from(task.score_terms.is_empty());
     }
 
-    /// A task with the numbers of its class, tenant and graph; those that are new are told.
-    fn row<'t>(&mut self, task: &'t TaskRow, live: &dyn Live) -> Row<'t> {
+    /// Builds a task's row with the numbers of its class, tenant and graph. Any that are new are added to the columns.
+    fn row<'t>(&mut self, id: TaskId, task: &'t TaskRow, live: &dyn Live) -> Row<'t> {
         let class = self.classes.of(task, &mut self.columns);
         let tenant = self.tenants.of(task, live, &mut self.columns);
         let unit = self.task_graphs.of(task, live, &mut self.classes, &mut self.columns);
-        let (limit, gang) = (self.limits.of(task, &mut self.columns), self.gangs.of(task, &mut self.columns));
+        let (limit, gang) = (self.limits.of(id, task, live, &mut self.columns), self.gangs.of(task, &mut self.columns));
         Row { task: Some(task), class, tenant, unit, limit, gang, ..Row::default() }
     }
 
-    /// A refused assignment: the policy takes back what it had reserved, and sees the task as it is.
+    /// Handles an assignment that the state machine rejected. The scheduling policy is sent the task's current state and releases
+    /// the capacity that it had reserved on the agent.
     fn stale(&mut self, id: TaskId, agent_id: &str, live: &dyn Live) {
         self.agent(agent_id, live);
         self.may_start = true;

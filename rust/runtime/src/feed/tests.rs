@@ -1,8 +1,8 @@
-//! The feed against a small state in maps.
+//! Tests the feed against a small in-memory state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use codec::command::{Concurrency, Gang, Label, StartRules};
+use codec::command::{Amount, Concurrency, Gang, Label, StartRules};
 use codec::document::Pause;
 use codec::row::{AgentRow, AgentStatus, TENANT_LABEL};
 use machine::RowRef;
@@ -35,11 +35,20 @@ impl Live for State {
     fn each_agent(&self, visit: &mut dyn FnMut(&str, &AgentRow)) {
         self.agents.iter().for_each(|(id, row)| visit(id, row));
     }
+    fn any_agent(&self, is_match: &mut dyn FnMut(&AgentRow) -> bool) -> bool {
+        self.agents.values().any(is_match)
+    }
     fn drain_until(&self, node_id: &str) -> Option<u64> {
         self.draining.contains(node_id).then_some(7)
     }
     fn is_held_back(&self, task: &TaskRow) -> bool {
         self.pauses.iter().any(|pause| pause.holds(task))
+    }
+    fn key_places(&self, _: &[u8]) -> Option<machine::KeyPlaces> {
+        None
+    }
+    fn key_user(&self, _: TaskId) -> machine::KeyUser {
+        machine::KeyUser::default()
     }
     fn any_waits(&self) -> bool {
         self.tasks.values().any(|row| row.status() == Status::Ready)
@@ -84,12 +93,12 @@ fn objects(items: &[String]) -> Vec<Value> {
     items.iter().map(|item| serde_json::from_str(item).expect("JSON")).collect()
 }
 
-/// Scenario: leadership → one batch with the whole queue, what runs, and all agents.
+/// A new leader gets one batch with the whole queue, the running tasks and all agents.
 #[test]
-fn leadership_tells_everything_once() {
+fn a_new_leader_sends_the_whole_state_once() {
     let (feed, state) = (Feed::default(), state());
     feed.applied(&[Signal::Ready { task: id(1) }], &state);
-    assert!(now(&feed).is_none(), "a follower gathers nothing");
+    assert!(now(&feed).is_none(), "a follower must not collect changes");
     feed.role(true, 5, &state);
     let batch = now(&feed).expect("a batch");
     assert_eq!((batch.reset, batch.leader, batch.term, batch.cluster_us, batch.wall_us), (true, true, 5, 11, 22));
@@ -101,13 +110,13 @@ fn leadership_tells_everything_once() {
     assert!(now(&feed).is_none());
 }
 
-/// Scenario: leadership is lost → one batch says so; regained → everything anew.
+/// One batch reports the loss of leadership. When leadership is regained, the whole state is sent again.
 #[test]
-fn lost_leadership_is_told_and_forgets() {
+fn losing_leadership_notifies_the_policy_and_clears_the_feed() {
     let (feed, state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     feed.role(false, 6, &state);
-    let batch = now(&feed).expect("the news");
+    let batch = now(&feed).expect("a batch that reports the lost leadership");
     assert!(!batch.leader && !batch.reset && batch.columns.is_empty());
     feed.applied(&[Signal::Ready { task: id(1) }], &state);
     assert!(now(&feed).is_none());
@@ -115,9 +124,9 @@ fn lost_leadership_is_told_and_forgets() {
     assert!(now(&feed).expect("a batch").reset);
 }
 
-/// A new leader's policy learns which agent has what at hand.
+/// A new leader's policy must know which agent has prefetched which task.
 #[test]
-fn what_was_fetched_ahead_is_told_with_its_agent() {
+fn a_prefetched_task_is_sent_with_its_agent() {
     let (feed, mut state) = (Feed::default(), state());
     state.agents.insert("b".into(), AgentRow { prefetch: 1, ..AgentRow::default() });
     state.tasks.insert(id(1), TaskRow { ahead_agent_id: "b".into(), ..task(Status::Ready, "") });
@@ -129,7 +138,7 @@ fn what_was_fetched_ahead_is_told_with_its_agent() {
 }
 
 #[test]
-fn deltas_follow_the_log() {
+fn changes_are_sent_in_log_order() {
     let (feed, mut state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     now(&feed);
@@ -141,7 +150,7 @@ fn deltas_follow_the_log() {
         started: true,
         run_us: 70,
         success: Some(true),
-        task_type: "t".into(),
+        kind: Default::default(),
         size_hint: 8,
         quality_bp: Some(9_000),
     };
@@ -154,9 +163,9 @@ fn deltas_follow_the_log() {
     feed.applied(&signals, &state);
     let batch = now(&feed).expect("a batch");
     assert!(!batch.reset);
-    assert_eq!(ops(&batch), [(3, 1), (4, 2), (1, 4)], "an ended task is not told ready");
+    assert_eq!(ops(&batch), [(3, 1), (4, 2), (1, 4)], "a finished task must not be sent as ready");
     assert_eq!(batch.columns.run_us.chunks(8).map(|c| c[0]).collect::<Vec<_>>(), [0, 70, 0]);
-    assert_eq!(batch.columns.flags, [columns::DIRECT, 0, 0], "without terms nobody has decided it");
+    assert_eq!(batch.columns.flags, [columns::DIRECT, 0, 0], "an assignment without score terms is direct");
     assert_eq!((&batch.columns.success[..], &batch.columns.size_hint[8..16]), (&[0, 1, 0][..], &[8, 0, 0, 0, 0, 0, 0, 0][..]));
     assert_eq!(
         batch.columns.quality_bp.as_chunks::<2>().0.iter().map(|c| i16::from_le_bytes(*c)).collect::<Vec<_>>(),
@@ -166,9 +175,10 @@ fn deltas_follow_the_log() {
     assert!(batch.columns.classes.is_empty(), "the class is known");
 }
 
-/// Scenario: graph 9 of 5 → 6, and a lone task of another tenant → the graph is told once and whole, its tasks carry its number.
+/// In graph 9, task 6 depends on task 5. Task 7 belongs to another tenant and to no graph. The graph is sent once, in full, and
+/// its tasks carry its number.
 #[test]
-fn a_graph_is_told_whole_with_its_first_task() {
+fn a_graph_is_sent_in_full_with_its_first_task() {
     let (feed, mut state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     now(&feed);
@@ -186,7 +196,7 @@ fn a_graph_is_told_whole_with_its_first_task() {
     let batch = now(&feed).expect("a batch");
     assert!(batch.columns.graphs.is_empty(), "the graph is known");
     assert_eq!(batch.columns.unit, [1, 0, 0, 0]);
-    // Its parent ends, and a retry brings it back: it is told anew, under another number.
+    // The parent finishes and is then retried. The graph is sent again under a new number.
     let ended = |number| Signal::Status { task: id(number), status: Status::Failed };
     feed.applied(&[ended(9), ended(6), Signal::Ready { task: id(6) }], &state);
     let batch = now(&feed).expect("a batch");
@@ -194,29 +204,29 @@ fn a_graph_is_told_whole_with_its_first_task() {
     assert_eq!((batch.columns.graphs.len(), &batch.columns.unit[..]), (1, &[2, 0, 0, 0][..]));
 }
 
-/// Scenario: 1 and 4 are ready → a pause of 4's type takes it out of the queue, its end brings it back; 1 hears of nothing.
+/// Tasks 1 and 4 are ready. Pausing the type of task 4 must not affect task 1.
 #[test]
-fn a_pause_takes_tasks_out_of_the_queue_and_its_end_brings_them_back() {
+fn a_pause_removes_tasks_from_the_queue_until_it_is_lifted() {
     let (feed, mut state) = (Feed::default(), state());
     state.tasks.insert(id(4), TaskRow { task_type: "other".into(), ..task(Status::Ready, "") });
     feed.role(true, 5, &state);
     now(&feed);
     let pause = Pause { task_type: Some("other".into()), ..Pause::default() };
     state.pauses.push(pause.clone());
-    feed.applied(&[Signal::Pause { before: Pause::default(), after: pause.clone() }], &state);
+    feed.applied(&[Signal::Pause { before: Box::default(), after: pause.clone().into() }], &state);
     assert_eq!(ops(&now(&feed).expect("a batch")), [(2, 4)]);
     feed.applied(&[Signal::Ready { task: id(4) }, Signal::Stale { task: id(4), agent: "a".into() }], &state);
-    assert_eq!(ops(&now(&feed).expect("a batch")), [(2, 4), (4, 4), (2, 4)], "it stays out");
+    assert_eq!(ops(&now(&feed).expect("a batch")), [(2, 4), (4, 4), (2, 4)], "the paused task must stay out of the queue");
     feed.replaced();
     feed.applied(&[], &state);
-    assert_eq!(ops(&now(&feed).expect("a batch")), [(1, 1), (3, 2)], "after a reset, too");
+    assert_eq!(ops(&now(&feed).expect("a batch")), [(1, 1), (3, 2)], "the paused task must stay out of the queue after a reset");
     state.pauses.clear();
-    feed.applied(&[Signal::Pause { before: pause, after: Pause::default() }], &state);
+    feed.applied(&[Signal::Pause { before: pause.into(), after: Box::default() }], &state);
     assert_eq!(ops(&now(&feed).expect("a batch")), [(1, 4)]);
 }
 
 #[test]
-fn weights_are_told_with_a_reset_and_when_they_change() {
+fn weights_are_sent_on_reset_and_when_they_change() {
     let (feed, mut state) = (Feed::default(), state());
     state.weight = 3;
     feed.role(true, 5, &state);
@@ -231,9 +241,9 @@ fn weights_are_told_with_a_reset_and_when_they_change() {
     assert_eq!(columns.weights.len(), 12);
 }
 
-/// Scenario: graph 9 is known with 5, then its parent adds 6 → it is told whole again, under its number.
+/// The parent of graph 9 adds task 6. The whole graph is sent again under the same number.
 #[test]
-fn a_graph_that_has_grown_is_told_again() {
+fn a_graph_that_has_grown_is_sent_again() {
     let (feed, mut state) = (Feed::default(), state());
     let child = |position| TaskRow { parent_id: vec![9; 16], submit_position: position, ..task(Status::Ready, "") };
     state.tasks.insert(id(5), child(1));
@@ -246,12 +256,12 @@ fn a_graph_that_has_grown_is_told_again() {
     assert_eq!(objects(&batch.columns.graphs), [told]);
     assert_eq!(batch.columns.unit, [1, 0, 0, 0]);
     feed.applied(&[Signal::Expanded { task: id(8) }], &state);
-    assert!(now(&feed).is_none(), "a graph of which no task was told yet is told with the first");
+    assert!(now(&feed).is_none(), "an unknown graph must not be sent before its first task");
 }
 
-/// Scenario: the policy proposed 1 on `a`, and apply refused it → the reservation is undone and the task is back.
+/// The state machine rejects the assignment of task 1 to agent `a`. The reservation is released and the task is queued again.
 #[test]
-fn a_refused_assignment_is_undone() {
+fn a_rejected_assignment_is_undone() {
     let (feed, mut state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     now(&feed);
@@ -259,11 +269,11 @@ fn a_refused_assignment_is_undone() {
     assert_eq!(ops(&now(&feed).expect("a batch")), [(4, 1), (1, 1)]);
     state.tasks.insert(id(1), task(Status::Running, "a"));
     feed.applied(&[Signal::Stale { task: id(1), agent: "a".into() }], &state);
-    assert_eq!(ops(&now(&feed).expect("a batch")), [(2, 1)], "what it holds is not freed");
+    assert_eq!(ops(&now(&feed).expect("a batch")), [(2, 1)], "a task that the agent holds must not be freed");
 }
 
 #[test]
-fn an_agent_is_told_when_it_or_its_node_changes() {
+fn an_agent_is_sent_again_when_it_or_its_node_changes() {
     let (feed, mut state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     now(&feed);
@@ -278,9 +288,8 @@ fn an_agent_is_told_when_it_or_its_node_changes() {
     assert_eq!(feed.agent_ids(&[0, 1]), [Some("a".into()), None]);
 }
 
-/// Scenario: a load and a progress → they come with the next operation, and without one when the wait runs out.
 #[test]
-fn loads_and_progress_ride_along() {
+fn loads_and_progress_are_sent_with_the_next_operation_or_on_timeout() {
     let (feed, state) = (Feed::new(500), state());
     feed.role(true, 5, &state);
     now(&feed);
@@ -293,12 +302,13 @@ fn loads_and_progress_ride_along() {
     assert_eq!((columns.progress_task, columns.progress_bp, columns.progress_flags), (vec![2; 16], vec![2, 1], vec![2]));
     assert!(now(&feed).is_none());
     feed.loads(&[("a".into(), [4, 5, 6])]);
-    assert_eq!(now(&feed).expect("what rode along").columns.load_bp, [4, 0, 5, 0, 6, 0]);
+    assert_eq!(now(&feed).expect("a batch with the load report").columns.load_bp, [4, 0, 5, 0, 6, 0]);
 }
 
-/// Scenario: two tasks share a concurrency key with another maximum, a third is of a gang → keys and gangs are told once.
+/// Two tasks share a concurrency key but have different maximums, and a third task is in a gang. Each limit and gang is sent
+/// once.
 #[test]
-fn limits_and_gangs_are_told_with_their_first_task() {
+fn limits_and_gangs_are_sent_with_their_first_task() {
     let (feed, mut state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     now(&feed);
@@ -320,9 +330,9 @@ fn limits_and_gangs_are_told_with_their_first_task() {
     assert_eq!(objects(&columns.gangs), [json!({"gang": 1, "size": 3})]);
 }
 
-/// Scenario: two tenants share a class until an agent comes that works for one of them alone.
+/// Equal tasks of two tenants share a class number until an agent registers that is dedicated to one of the tenants.
 #[test]
-fn classes_have_a_tenant_as_soon_as_an_agent_has() {
+fn classes_are_split_by_tenant_once_an_agent_is_dedicated() {
     let (feed, mut state) = (Feed::default(), state());
     for (number, tenant) in [(1, "red"), (2, "blue")] {
         state.tasks.insert(id(number), TaskRow { tenant: tenant.into(), ..task(Status::Ready, "") });
@@ -338,13 +348,13 @@ fn classes_have_a_tenant_as_soon_as_an_agent_has() {
     let tenants: Vec<_> = objects(&batch.columns.classes).iter().map(|class| class["tenant"].clone()).collect();
     assert_eq!(tenants, ["red", "blue"]);
     feed.applied(&[Signal::AgentChanged { agent: "b".into() }, Signal::Ready { task: id(1) }], &state);
-    assert!(!now(&feed).expect("a batch").reset, "once is enough");
+    assert!(!now(&feed).expect("a batch").reset, "the feed must reset only once");
 }
 
-/// Scenario: an attempt ends while 1 waits → at once. In the same batch the agent takes the next task by itself, or nobody waits →
-/// with what follows.
+/// While a task is waiting, the end of an attempt is sent to the scheduling policy without delay. It is delayed if no task is
+/// waiting, or if the state machine gave the agent its next task in the same batch.
 #[test]
-fn what_changes_no_decision_waits_for_company() {
+fn changes_that_need_no_decision_are_delayed() {
     let (feed, mut state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     let freed = Signal::Freed {
@@ -353,7 +363,7 @@ fn what_changes_no_decision_waits_for_company() {
         started: true,
         run_us: 70,
         success: Some(true),
-        task_type: "t".into(),
+        kind: Default::default(),
         size_hint: 0,
         quality_bp: None,
     };
@@ -369,13 +379,48 @@ fn what_changes_no_decision_waits_for_company() {
     state.tasks.insert(id(4), task(Status::Assigned, "a"));
     assert!(!is_urgent(&[freed.clone(), taken.clone()], &state));
     state.tasks.insert(id(4), TaskRow { score_terms: vec![1; 6], ..task(Status::Assigned, "a") });
-    assert!(is_urgent(&[freed.clone(), taken], &state), "that was decided before");
+    assert!(is_urgent(&[freed.clone(), taken], &state), "an assignment by the policy does not use up the freed slot");
     state.tasks.remove(&id(1));
     assert!(!is_urgent(&[freed], &state));
 }
 
+fn agent_for(task_type: &str) -> AgentRow {
+    let resources = vec![Amount { name: "slots".into(), amount: 1 }];
+    AgentRow { status: AgentStatus::Up as i32, task_types: vec![task_type.into()], resources, ..AgentRow::default() }
+}
+
 #[test]
-fn a_replaced_state_is_told_anew() {
+fn a_task_that_no_agent_can_run_is_delayed_until_a_suitable_agent_appears() {
+    let (feed, mut state) = (Feed::default(), State::default());
+    state.agents.insert("other".into(), agent_for("other"));
+    state.agents.insert("lost".into(), AgentRow { status: AgentStatus::Lost as i32, ..agent_for("t") });
+    feed.role(true, 5, &state);
+    now(&feed);
+    state.tasks.insert(id(1), task(Status::Ready, ""));
+    feed.applied(&[Signal::Ready { task: id(1) }], &state);
+    assert!(!feed.inside.lock().urgent);
+    state.agents.insert("new".into(), agent_for("t"));
+    feed.applied(&[Signal::AgentChanged { agent: "new".into() }], &state);
+    assert!(feed.inside.lock().urgent);
+    assert_eq!(ops(&now(&feed).expect("a batch")), [(1, 1)]);
+    state.tasks.insert(id(2), task(Status::Ready, ""));
+    feed.applied(&[Signal::Ready { task: id(2) }], &state);
+    assert!(feed.inside.lock().urgent);
+}
+
+#[test]
+fn the_search_for_an_agent_is_left_to_the_policy_in_a_large_fleet() {
+    let (feed, mut state) = (Feed::default(), State::default());
+    state.agents.extend((0..COMPARISONS_MAX).map(|number| (number.to_string(), agent_for("other"))));
+    feed.role(true, 5, &state);
+    now(&feed);
+    state.tasks.insert(id(1), task(Status::Ready, ""));
+    feed.applied(&[Signal::Ready { task: id(1) }], &state);
+    assert!(feed.inside.lock().urgent);
+}
+
+#[test]
+fn a_replaced_state_causes_a_reset() {
     let (feed, state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     now(&feed);
@@ -385,7 +430,7 @@ fn a_replaced_state_is_told_anew() {
 }
 
 #[test]
-fn stop_ends_a_wait() {
+fn stop_interrupts_a_wait() {
     let feed = Feed::default();
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| feed.wait(Duration::from_secs(60)));
@@ -396,7 +441,7 @@ fn stop_ends_a_wait() {
 }
 
 #[test]
-fn a_wake_ends_one_wait_and_hides_no_news() {
+fn wake_interrupts_one_wait_and_loses_no_changes() {
     let (feed, state) = (Feed::default(), state());
     feed.wake();
     assert!(feed.wait(Duration::from_secs(60)).is_none());
@@ -406,9 +451,9 @@ fn a_wake_ends_one_wait_and_hides_no_news() {
     assert!(now(&feed).is_none());
 }
 
-/// A batch took the policy 4 ms → the next one comes 12 ms later at the earliest, though a task waits.
+/// After the policy spends 4 ms on a batch, the next batch comes at least 12 ms later, even though a task is waiting.
 #[test]
-fn the_policy_rests_longer_than_it_works() {
+fn the_policy_idles_longer_than_it_works() {
     let (feed, worked) = (Feed::new(500), Duration::from_millis(4));
     let taken_at = Instant::now() - worked;
     {
@@ -420,4 +465,36 @@ fn the_policy_rests_longer_than_it_works() {
     (inside.urgent, inside.since) = (true, Some(Instant::now()));
     let due = inside.due(Instant::now()).expect("a task waits");
     assert!(due >= taken_at + worked * (1 + REST) && due <= Instant::now() + LINGER);
+}
+
+fn ready_task(tenant: &str, task_type: String) -> TaskRow {
+    TaskRow { tenant: tenant.into(), task_type, status: Status::Ready as i32, ..TaskRow::default() }
+}
+
+#[test]
+fn a_restart_sends_everything_except_the_excluded_tenants() {
+    let (feed, mut state) = (Feed::new(1), State::default());
+    state.tasks.insert(TaskId([1; 16]), ready_task("a", "t".into()));
+    state.tasks.insert(TaskId([2; 16]), ready_task("b", "t".into()));
+    feed.role(true, 1, &state);
+    feed.restart(BTreeSet::from(["a".to_owned()]));
+    assert!(feed.wait(Duration::ZERO).is_none());
+    feed.applied(&[], &state);
+    let batch = feed.wait(Duration::ZERO).expect("a reset");
+    assert_eq!((batch.reset, batch.columns.op), (true, vec![Op::Gone as u8, Op::Ready as u8]));
+    assert_eq!(feed.tenants(), ["b"]);
+}
+
+#[test]
+fn a_reset_drops_the_classes_of_deleted_tasks() {
+    let (feed, mut state, task) = (Feed::new(1), State::default(), TaskId([1; 16]));
+    feed.role(true, 1, &state);
+    feed.wait(Duration::ZERO).expect("the first reset");
+    let long = "t".repeat(POLICY_BYTES_MAX / 8 / 100);
+    let resets = (0..150).filter(|number| {
+        state.tasks.insert(task, ready_task("a", format!("{number}{long}")));
+        feed.applied(&[Signal::Ready { task }], &state);
+        feed.wait(Duration::ZERO).is_some_and(|batch| batch.reset)
+    });
+    assert_eq!(resets.count(), 1);
 }

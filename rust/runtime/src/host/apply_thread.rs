@@ -1,4 +1,5 @@
-//! The thread that owns the machine: [`loops::ApplyLoop`] between its channels, and who waits for what was applied.
+//! The thread that owns the state machine. It connects [`loops::ApplyLoop`] to its channels and notifies the components that wait
+//! for applied entries.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,32 +21,38 @@ use super::completion_queue::{CompletionQueue, Hints};
 use super::raft_thread::ToRaft;
 use super::state_cell::StateCell;
 use super::subscriptions::{ANY_AGENT, Subscriptions};
+use super::threads::receive;
 use super::verifier::{VerifyJob, verify_now};
 use crate::backup::make_seeded_state;
 use crate::feed::Feed;
 use crate::telemetry::{Attempts, Metrics, Trace};
 
-/// Counting the slots walks over all agents.
+/// How often the agents' total and occupied task slots are counted for the metrics. Counting iterates over all agents, so it is
+/// not done for every batch.
 const SLOTS_INTERVAL: Duration = Duration::from_secs(1);
-/// How often an idle node looks whether the last reader has let go of a replaced state: dropping an `Arc` signals nothing.
+/// How often an idle node checks whether the last reader has released a replaced state. Dropping an `Arc` sends no notification.
 const RETIRED_INTERVAL: Duration = Duration::from_millis(50);
+/// How often today's usage totals are saved while entries are being applied.
+const USAGE_SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct ApplyThread {
     pub apply: ApplyLoop,
     pub requests: Receiver<ApplyRequest>,
-    /// From the log writer, once for each install: the log names the directory.
+    /// Receives one message from the log writer for each snapshot install, once the log refers to the new state directory.
     pub logged: Receiver<()>,
     pub host: Host,
 }
 
-/// The state in use, and who hears of what was applied. A thread that has ended listens no longer.
+/// The current state store and the recipients of applied changes. Send errors are ignored: they mean that the receiver has
+/// exited.
 pub(super) struct Host {
-    /// The one in `cell`, which this thread alone replaces.
+    /// The same store as in `cell`. Only this thread replaces it.
     pub state: Arc<RocksState>,
     pub cell: Arc<StateCell>,
     pub directory: Arc<DataDirectory>,
     pub raft: Sender<ToRaft>,
-    /// To the raft thread: the first rows are there, or wait in the directory that is named.
+    /// Notifies the raft thread that the first rows were written. For a restored cluster, the message names the directory with
+    /// the rows.
     pub bootstrapped: Sender<Option<String>>,
     pub completions: Arc<CompletionQueue>,
     pub subscriptions: Arc<Subscriptions>,
@@ -53,31 +60,47 @@ pub(super) struct Host {
     pub metrics: Arc<Metrics>,
     pub trace: Arc<Trace>,
     pub node_id: String,
-    /// Replaced stores that a reader may still use; their directories go when the last one lets go.
+    /// Replaced stores that a reader may still be using. Each directory is deleted when its last reader releases the store.
     pub retired: Vec<(Arc<RocksState>, String)>,
     pub clock: Clock,
-    /// When the slots were counted last.
+    /// When the agents' task slots were last counted for the metrics.
     pub slots_at: Option<Instant>,
     pub attempts: Attempts,
+    /// The latest term that this process has led, or 0.
+    pub led_term: u64,
+    /// True until the data that is derived from signals has been updated for a state that was loaded as a whole.
+    pub is_newly_loaded: bool,
+    pub usage_saved_at: Instant,
     pub verifier: Sender<VerifyJob>,
-    /// The input in hand: when it was taken, and its first entry.
+    /// When processing of the current input started, and the index of its first entry.
     pub began: (Instant, Option<u64>),
 }
 
 impl ApplyThread {
-    /// Runs until all senders are gone, or the state cannot be read or written.
+    /// Runs until all senders are dropped, or until the state cannot be read or written.
     pub(super) fn run(mut self) {
+        self.host.metrics.usage.restore(self.host.directory.path());
+        self.serve();
+        if self.apply.machine().is_some() {
+            self.host.save_usage();
+        }
+    }
+
+    fn serve(&mut self) {
         let mut first = None;
         loop {
+            if let Some(machine) = self.apply.machine().filter(|_| self.host.is_newly_loaded) {
+                self.host.is_newly_loaded = false;
+                self.host.metrics.usage.loaded(machine.revision(), machine.wall_us());
+                self.host.metrics.askers.load(machine);
+                self.host.metrics.budget_questions.load(machine);
+            }
             if let Err(error) = self.host.remove_retired() {
                 let _ = self.host.raft.send(ToRaft::Halt(error.to_string()));
                 return;
             }
             let Some(request) = self.apply.take(|| first.take().or_else(|| self.requests.try_recv().ok())) else {
-                let received = match self.host.retired.is_empty() {
-                    true => self.requests.recv().map_err(RecvTimeoutError::from),
-                    false => self.requests.recv_timeout(RETIRED_INTERVAL),
-                };
+                let received = receive(&self.requests, (!self.host.retired.is_empty()).then_some(RETIRED_INTERVAL));
                 if matches!(received, Err(RecvTimeoutError::Disconnected)) {
                     return;
                 }
@@ -89,7 +112,7 @@ impl ApplyThread {
                     self.host.metrics.apply_batch_entries.record(entries.len() as u64);
                     self.host.metrics.entries_applied.fetch_add(entries.len() as u64, Ordering::Relaxed);
                 }
-                // Without an answer the log writer has failed, and has said so.
+                // A closed channel means that the log writer has failed and has already reported the error.
                 ApplyRequest::Install { .. } if self.logged.recv().is_err() => continue,
                 _ => {}
             }
@@ -157,6 +180,7 @@ impl ApplyHost for Host {
         if let Some(first) = self.began.1 {
             self.trace.record("apply", &self.node_id, first, batch.report.index);
         }
+        self.led_term = established.unwrap_or(self.led_term);
         self.measure(batch, machine);
         self.completions.hint(&mut self.hints(batch));
         match established {
@@ -176,12 +200,14 @@ impl ApplyHost for Host {
     }
 
     fn bootstrapped(&mut self, seeded: Option<String>) {
+        self.metrics.usage.reset();
         let _ = self.bootstrapped.send(seeded);
     }
 
     fn installed(&mut self, report: InstalledReport) {
+        self.is_newly_loaded = true;
         self.feed.replaced();
-        // No signals led here.
+        // Installing a snapshot does not report which rows changed, so every watcher has to read its data again.
         self.completions.hint(&mut Hints::of_all(self.subscriptions.agents()));
         self.completions.all_blobs(false);
         self.notify(Event::SnapshotInstalled(report));
@@ -199,6 +225,15 @@ impl Host {
         }
         self.metrics.propagation_us.record(self.clock.wall_us().saturating_sub(machine.wall_us()));
         self.attempts.observe(&batch.signals, &self.metrics);
+        self.metrics.askers.observe(&batch.signals, machine);
+        self.metrics.budget_questions.observe(&batch.signals, machine);
+        self.metrics.usage.observe(&batch.signals, machine.revision(), self.led_term);
+        if self.usage_saved_at.elapsed() >= USAGE_SAVE_INTERVAL {
+            self.save_usage();
+        }
+        // Ignore read errors here. The only consequence is that one attempt is missing from the failure statistics.
+        let tenant_of = |task| crate::query::tenant_unless_cancelled(self.state.as_ref(), task).ok().flatten();
+        self.metrics.failures.observe(&batch.signals, machine.cluster_us(), tenant_of);
         if self.slots_at.is_none_or(|at| at.elapsed() >= SLOTS_INTERVAL) {
             self.slots_at = Some(Instant::now());
             let (total, taken) = slots(machine);
@@ -207,6 +242,12 @@ impl Host {
             let ready = machine.meta().tasks_by_status.get(Status::Ready as usize).copied().unwrap_or_default();
             self.metrics.slots_waited_for.store(ready, Ordering::Relaxed);
         }
+    }
+
+    fn save_usage(&mut self) {
+        self.usage_saved_at = Instant::now();
+        // If this fails, for example on a full disk, the totals are at worst reported as incomplete after a restart.
+        let _ = self.metrics.usage.save(self.directory.path());
     }
 
     fn hints(&self, batch: &AppliedBatch) -> Hints {
@@ -231,15 +272,16 @@ impl Host {
                 _ => {}
             }
         }
-        // Not only entries with events: whoever follows the log waits for this, too.
+        // Send the event notification even if the batch produced no events, because clients that stream the Raft log wait for the
+        // same notification.
         if self.subscriptions.in_events() && !batch.changes.is_empty() {
             hints.events = Some(batch.report.revision);
         }
         hints
     }
 
-    /// Deletes replaced directories once nobody reads them; the next start deletes what is left. Only those: the next
-    /// snapshot may be arriving in a directory that nothing names yet.
+    /// Deletes the directories of replaced stores that no longer have readers. Any leftovers are deleted at the next startup.
+    /// Other unreferenced directories are left alone, because a snapshot may be arriving in one.
     fn remove_retired(&mut self) -> Result<(), StoreError> {
         while let Some(at) = self.retired.iter().position(|(state, _)| Arc::strong_count(state) == 1) {
             let (state, name) = self.retired.swap_remove(at);
@@ -251,19 +293,22 @@ impl Host {
     }
 }
 
-/// Keeps the command that would have broken an invariant. That it cannot be kept changes nothing.
+/// Saves a command that would have broken an invariant to the `quarantine` folder. A failure to save it is only logged.
 pub(super) fn keep_quarantined(data_dir: &Path, revision: u64, reason: &str, command: &[u8]) {
-    log::error!("command {revision} was refused, because it would have broken an invariant: {reason}");
+    log::error!(
+        "the command at revision {revision} was rejected because it would have broken an invariant: {reason}. This is a \
+         bug. Please report it and include the file quarantine/{revision} from the data directory"
+    );
     let directory = data_dir.join("quarantine");
     let mut bytes = Vec::new();
     Frame::encode(FrameKind::Quarantine, command, &mut bytes);
     let kept = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(directory.join(revision.to_string()), bytes));
     if let Err(error) = kept {
-        log::error!("the bytes of command {revision} could not be kept: {error}");
+        log::error!("cannot save the rejected command at revision {revision} to the quarantine folder: {error}. Check the disk");
     }
 }
 
-/// Slots of the agents that are up, and those taken.
+/// Returns the total and the occupied number of slots of all agents that are up.
 fn slots(machine: &Machine) -> (u64, u64) {
     let up = machine.agents().filter(|(_, agent)| agent.status() == AgentStatus::Up);
     up.fold((0, 0), |(total, taken), (_, agent)| {

@@ -1,4 +1,4 @@
-//! A node put together but not running: everything that its threads own, and the channels between.
+//! Assembles a node without starting it: the data that each thread will own, and the channels between the threads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,11 +47,11 @@ pub(super) struct Parts {
     pub net: Net,
     pub raft: RaftThread,
     pub verifier: Verifier,
-    /// To the raft thread.
+    /// Channel to the raft thread.
     pub inner: Sender<ToRaft>,
 }
 
-/// What was found in the directory.
+/// The data loaded from the data directory at startup.
 struct Ready {
     log: Box<dyn LogStore>,
     driver: Option<ApplyDriver>,
@@ -61,13 +61,14 @@ struct Ready {
     identity: Identity,
     hard_state: HardState,
     base: LogBase,
-    /// The state was damaged, and waits for one from the others.
+    /// Set to the reason if the state was damaged and the node must wait for a snapshot from another node.
     without_state: Option<String>,
 }
 
 impl Parts {
     pub(super) fn open(mut config: Config) -> Result<Self, OpenError> {
         config.validate()?;
+        crate::backup::check_no_unfinished_restore(&config.data_dir).map_err(other)?;
         let incarnation = getrandom::u64().map_err(other)?.max(1);
         if config.role == NodeRole::Observer {
             return Self::open_observer(config, incarnation);
@@ -80,7 +81,7 @@ impl Parts {
         Self::build(config, incarnation, ready, state, state_dir, directory)
     }
 
-    /// Opens the directory and rebuilds the machine; a state that opens and cannot be loaded is damaged as well.
+    /// Opens the data directory and rebuilds the state machine. A state that opens but cannot be loaded is treated as damaged.
     fn open_sound(config: &Config, session: u64) -> Result<(Ready, Arc<RocksState>, String, DataDirectory), OpenError> {
         let (mut ready, state, state_dir, directory) = Self::open_directory(config)?;
         if ready.identity.cluster_id == 0 || ready.without_state.is_some() {
@@ -103,7 +104,7 @@ impl Parts {
         let raft_id = getrandom::u64().map_err(other)?.max(1);
         let opened = DataDirectory::open_repairing(&config.data_dir, &config.node_id, &config.rocks(), raft_id)?;
         if let Some((from, to)) = opened.report.raised_commit {
-            log::warn!("the commit index was saved as {from} and is at least {to}: raised");
+            log::warn!("raised the saved commit index from {from} to {to}, because entries up to {to} are known to be committed");
         }
         for what in &opened.report.repaired {
             log::warn!("damage was found: {what}");
@@ -121,7 +122,7 @@ impl Parts {
         Ok((ready, state, state_dir, directory))
     }
 
-    /// An observer has a record in place of a log, and no state before its first snapshot.
+    /// Opens an observer. It keeps a small record instead of a log, and has no state until it receives its first snapshot.
     fn open_observer(config: Config, incarnation: u64) -> Result<Self, OpenError> {
         let opened = DataDirectory::open_observer(&config.data_dir, &config.node_id, &config.rocks())?;
         let OpenedObserver { record, state, directory } = opened;
@@ -228,7 +229,7 @@ impl Parts {
     }
 }
 
-/// The other nodes as the settings name them; an observer's driver says whom it dials.
+/// Returns the configured peers. An observer starts with none, because its driver chooses the nodes to connect to.
 fn peers(config: &Config) -> Vec<PeerAddress> {
     if config.role == NodeRole::Observer {
         return Vec::new();
@@ -252,12 +253,17 @@ impl Ready {
         })
     }
 
-    /// Rebuilds the machine of a node that belongs to a cluster.
+    /// Rebuilds the state machine of a node that belongs to a cluster.
     fn load(&mut self, state: &dyn StateStore, session: u64) -> Result<(), OpenError> {
         if meta_of(state).map_err(other)?.is_none() {
-            // Stopped between saving who it is and writing the first rows.
+            // The node stopped after saving its identity but before writing the first rows.
             let bootstrap = self.identity.bootstrap.as_ref();
-            let bootstrap = bootstrap.ok_or_else(|| other("the state is empty, but the directory belongs to a cluster"))?;
+            let bootstrap = bootstrap.ok_or_else(|| {
+                other(
+                    "the data directory belongs to a cluster, but its state is empty. Start the node with an empty data \
+                 directory and run `taskquorum cluster replace NODE`",
+                )
+            })?;
             loops::write_first_rows(state, bootstrap)?;
         }
         let loaded = ApplyDriver::load(state, session);

@@ -1,7 +1,7 @@
-//! Parts of blobs' files between nodes: any thread asks a peer for one, and one thread answers the peers.
+//! Transfers chunks of blob files between nodes. Any thread can request a chunk from a peer, and one thread serves the peers.
 //!
-//! What always holds: nothing is pushed, so a node receives no more than it has asked for; every read ends, with all its bytes
-//! or with a reason; the bytes are checked by who puts the file together.
+//! Chunks are only pulled, so a node never receives more than it requested. Every read returns either all requested bytes or an
+//! error. The caller that assembles the file verifies its contents.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,39 +15,42 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use transport::NetHandle;
 
-/// Bytes of one read: several fit into the lane's queue, beside a snapshot's chunks.
+/// Maximum size of one blob read. Several chunks of this size fit into a peer's send queue alongside snapshot chunks.
 pub const BLOB_CHUNK_BYTES_MAX: u32 = 1 << 20;
-/// A peer that stays connected and does not answer is given up after this time.
+/// Timeout for a peer that stays connected but does not respond.
 const ANSWER: Duration = Duration::from_secs(5);
-/// So long a peer that reads slowly holds up the answers to the others.
+/// How long the blob server waits for room in a peer's send queue. This limits how long a slow peer can delay the responses to
+/// other peers.
 const ROOM: Duration = Duration::from_millis(250);
 
-/// This node's reads that wait for their answers, by peer and request.
+/// This node's reads that are waiting for a response, keyed by peer and request id.
 #[derive(Default)]
 pub(super) struct BlobReads(Mutex<BTreeMap<(u64, u64), Sender<BlobChunk>>>);
 
 impl BlobReads {
-    /// Waits for the bytes.
+    /// Requests a chunk from a peer and blocks until it arrives.
     pub(super) fn read(&self, net: &NetHandle, peer: u64, id: BlobId, offset: u64, bytes: u32) -> Result<BlobChunk, String> {
-        // An answer to a process before this one must not fit.
+        // A random id ensures that a response meant for an earlier process of this node does not match.
         let request = getrandom::u64().map_err(|error| error.to_string())?;
         let (answers, answer) = bounded(1);
         self.0.lock().insert((peer, request), answers);
         let sent = net.send(peer, Lane::Control, PeerBody::BlobRead(BlobRead { request, id: Some(id), offset, bytes }));
         let chunk = sent
             .map_err(|error| error.to_string())
-            .and_then(|()| answer.recv_timeout(ANSWER).map_err(|_| "the peer did not answer".to_owned()));
+            .and_then(|()| answer.recv_timeout(ANSWER).map_err(|_| "the peer did not respond in time".to_owned()));
         self.0.lock().remove(&(peer, request));
         match chunk? {
             chunk if !chunk.error.is_empty() => Err(chunk.error),
-            chunk if chunk.data.len() != bytes as usize => Err(format!("{} bytes came instead of {bytes}", chunk.data.len())),
+            chunk if chunk.data.len() != bytes as usize => {
+                Err(format!("the peer sent {} bytes, expected {bytes}", chunk.data.len()))
+            }
             chunk => Ok(chunk),
         }
     }
 
     pub(super) fn answered(&self, peer: u64, chunk: BlobChunk) {
         if let Some(answers) = self.0.lock().remove(&(peer, chunk.request)) {
-            // Its reader may have given up.
+            // The reader may have timed out already.
             let _ = answers.send(chunk);
         }
     }
@@ -57,7 +60,7 @@ impl BlobReads {
     }
 }
 
-/// Answers reads from the files in a folder.
+/// Serves the peers' reads from the blob files in a folder.
 pub(super) struct BlobServer {
     pub folder: PathBuf,
     pub net: NetHandle,
@@ -65,7 +68,7 @@ pub(super) struct BlobServer {
 }
 
 impl BlobServer {
-    /// Until the net thread has ended.
+    /// Serves reads until the network thread exits.
     pub(super) fn run(self) {
         for (peer, read) in &self.reads {
             let answer =
@@ -75,7 +78,7 @@ impl BlobServer {
                 sent.map_err(|error| error.to_string())
             });
             if let Err(error) = sent {
-                // Without this answer the peer's wait runs out.
+                // If the error response cannot be sent either, the peer times out.
                 let _ = self.net.send(peer, Lane::Control, answer(Vec::new(), error));
             }
         }
@@ -83,9 +86,9 @@ impl BlobServer {
 
     fn read(&self, read: &BlobRead) -> Result<Vec<u8>, String> {
         let name = read.id.as_ref().and_then(BlobId::file_name).filter(|_| read.bytes <= BLOB_CHUNK_BYTES_MAX);
-        let name = name.ok_or("no blob has such a part")?;
+        let name = name.ok_or("the read request has an invalid blob id or asks for more than one chunk")?;
         let mut data = vec![0; read.bytes as usize];
         let filled = File::open(self.folder.join(name)).and_then(|file| file.read_exact_at(&mut data, read.offset));
-        filled.map(|()| data).map_err(|error| format!("the peer cannot read its file: {error}"))
+        filled.map(|()| data).map_err(|error| format!("the peer cannot read its copy of the blob: {error}"))
     }
 }

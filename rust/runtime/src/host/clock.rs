@@ -1,11 +1,11 @@
-//! The only place that reads clocks for the driver.
+//! The single source of clock readings for the driver.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Monotonic time since this was made, and wall time; both in µs.
+/// Provides monotonic time since the clock was created, and wall time, both in µs.
 ///
-/// The monotonic time goes on while the machine sleeps: a leader that wakes after an hour must not take its lease, nor those of
-/// agents, for as fresh as they were.
+/// Monotonic time keeps running while the machine is suspended. A leader that wakes after an hour must not treat its own lease or
+/// the agents' leases as still valid.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Duration,
@@ -16,7 +16,7 @@ impl Clock {
         Self { start: since_boot() }
     }
 
-    /// Never 0, so that 0 can mean "never".
+    /// Returns the monotonic time. The result is never 0, so that callers can use 0 to mean "never".
     pub fn now_us(&self) -> u64 {
         since_boot().saturating_sub(self.start).as_micros() as u64 + 1
     }
@@ -26,17 +26,17 @@ impl Clock {
     }
 }
 
-/// Time since the machine was started, its sleep included; `Instant` leaves that out on Linux.
+/// Returns the time since boot, including time spent suspended. On Linux, `Instant` does not count suspended time.
 fn since_boot() -> Duration {
     #[cfg(target_os = "linux")]
     let id = libc::CLOCK_BOOTTIME;
-    // On macOS this one counts sleep.
+    // On macOS, `CLOCK_MONOTONIC` includes time spent suspended.
     #[cfg(not(target_os = "linux"))]
     let id = libc::CLOCK_MONOTONIC;
     let mut read = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `read` is a valid place for the answer.
+    // SAFETY: `read` is a valid, writable `timespec`.
     let answer = unsafe { libc::clock_gettime(id, &raw mut read) };
-    assert_eq!(answer, 0, "every kernel that runs this has the clock");
+    assert_eq!(answer, 0, "clock_gettime failed for a clock that every supported kernel provides");
     Duration::new(read.tv_sec as u64, read.tv_nsec as u32)
 }
 
@@ -44,12 +44,12 @@ fn since_boot() -> Duration {
 mod tests {
     use super::*;
 
-    /// `/proc/uptime` counts sleep: (hundredths of a second, rounded down).
+    /// `/proc/uptime` includes suspended time. It is rounded down to hundredths of a second.
     #[test]
     #[cfg(target_os = "linux")]
-    fn the_clock_counts_the_machines_sleep() {
+    fn the_clock_includes_time_spent_suspended() {
         let uptime = || -> f64 {
-            let text = std::fs::read_to_string("/proc/uptime").expect("Linux has it");
+            let text = std::fs::read_to_string("/proc/uptime").expect("/proc/uptime exists on Linux");
             text.split(' ').next().and_then(|seconds| seconds.parse().ok()).expect("seconds")
         };
         let (before, read, after) = (uptime(), since_boot().as_secs_f64(), uptime());

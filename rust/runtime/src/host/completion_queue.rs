@@ -1,11 +1,12 @@
-//! Completions and hints on their way to the edge, and the descriptor that wakes it up.
+//! The queue that carries notifications to the Python event loop, and the file descriptor that wakes the loop. A completion is
+//! the result of a request. A hint reports that something watched has changed, such as a task.
 //!
-//! What always holds:
-//! * a slot is reserved when work is proposed ([`CompletionQueue::reserve`]), so a completion always fits
-//!   (invariants.md: reserve-before-propose);
-//! * hints (a watched task changed, …) are kept once each, so the sets of [`crate::host::subscriptions`] bound them;
-//! * the descriptor is readable exactly while something is inside, and written only when the queue
-//!   turns from empty to not: a thousand completions cost one wake-up.
+//! Invariants:
+//! * A slot is reserved when work is proposed ([`CompletionQueue::reserve`]), so its completion always fits
+//!   (invariants.md: reserve-before-propose).
+//! * Hints are deduplicated, so there is at most one for each watched item in [`crate::host::subscriptions`].
+//! * The descriptor is readable exactly while the queue is not empty. It is written only when the queue stops being empty, so a
+//!   thousand completions cost one wake-up.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -18,20 +19,20 @@ use codec::{Outcome, TaskId};
 use node::{ProposalEnd, Token};
 use parking_lot::Mutex;
 
-use super::agent_news::AgentNews;
 use super::event_fd::EventFd;
+use loops::AgentNews;
 
-/// What [`CompletionQueue::drain`] returns.
+/// An item returned by [`CompletionQueue::drain`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    /// A group of proposals ended; `revision` is the node's own when it did.
+    /// A group of proposals finished. `revision` is this node's revision at that moment.
     Proposed {
         token: Token,
         end: ProposalEnd,
         revision: u64,
         outcomes: Vec<Outcome>,
     },
-    /// Local state is as new as the read index (or the round failed).
+    /// The local state has caught up with the read index, or the read index request failed.
     Readable {
         token: Token,
         readable: bool,
@@ -43,7 +44,7 @@ pub enum Notice {
         stale: bool,
         unknown: bool,
     },
-    /// The end of a leadership transfer or a snapshot.
+    /// An administrative operation finished, such as a leadership transfer or a snapshot.
     Done {
         token: Token,
         done: bool,
@@ -57,7 +58,7 @@ pub enum Notice {
         agent_id: Arc<str>,
         news: AgentNews,
     },
-    /// A wait for a lock is over: with the lock under `token`, or without it (0).
+    /// A wait for a lock finished. `token` is the fencing token, or 0 if the lock was not acquired.
     Lock {
         asked: u64,
         token: u64,
@@ -66,11 +67,11 @@ pub enum Notice {
     Events {
         revision: u64,
     },
-    /// A schedule changed or fired: the next due time may be another.
+    /// A schedule changed or fired, so the next due time may have changed.
     Schedules,
-    /// A blob has other copies than before, or was deleted.
+    /// The set of nodes that store a blob changed, or the blob was deleted.
     Blob(BlobId),
-    /// Any blob may have changed; with `verify`, an operator asks for all files to be read.
+    /// Any blob may have changed. If `verify` is true, an operator has requested a check of all blob files.
     Blobs {
         verify: bool,
     },
@@ -79,15 +80,15 @@ pub enum Notice {
         term: u64,
         is_self: bool,
     },
-    /// The node cannot go on.
+    /// The node has stopped and cannot continue.
     Stopped {
         detail: String,
     },
 }
 
-/// Every slot is taken: push back.
+/// All slots of the completion queue are reserved. The caller should apply backpressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the completion ring is full")]
+#[error("the completion queue is full. Retry after a short delay")]
 pub struct QueueFull;
 
 #[derive(Default)]
@@ -103,7 +104,7 @@ struct Inside {
     all_blobs: Option<bool>,
     leader: Option<Notice>,
     stopped: Option<Notice>,
-    /// The descriptor has been written and not read since.
+    /// True if the descriptor has been written and not read since.
     awake: bool,
 }
 
@@ -120,7 +121,8 @@ impl Inside {
             && self.stopped.is_none()
     }
 
-    /// The rare and urgent first, then completions, then hints.
+    /// Removes the next notice. A stop or a leader change comes first, then the results of requests, then notifications about
+    /// watched items.
     fn pop(&mut self) -> Option<Notice> {
         if let Some(notice) = self.stopped.take().or_else(|| self.leader.take()) {
             return Some(notice);
@@ -151,7 +153,7 @@ impl Inside {
     }
 }
 
-/// Shared by all threads that complete something and the one that drains.
+/// A queue that many threads add notices to and one thread drains.
 pub struct CompletionQueue {
     capacity: usize,
     inside: Mutex<Inside>,
@@ -159,23 +161,24 @@ pub struct CompletionQueue {
 }
 
 impl CompletionQueue {
-    /// A queue for at most `capacity` completions that are reserved or waiting to be drained.
+    /// Creates a queue with room for `capacity` completions, counting both reserved and undrained completions.
     ///
     /// # Errors
-    /// The process has no file descriptor left.
+    /// Fails if the process has run out of file descriptors.
     pub fn new(capacity: usize) -> io::Result<Self> {
         Ok(Self { capacity, inside: Mutex::new(Inside::default()), wake: EventFd::new()? })
     }
 
-    /// Readable while [`CompletionQueue::drain`] has something to return. It lives as long as the queue.
+    /// Returns a descriptor that is readable while [`CompletionQueue::drain`] has notices to return. It lives as long as the
+    /// queue.
     pub fn notify_fd(&self) -> RawFd {
         self.wake.fd()
     }
 
-    /// Reserves `slots` completions; each is given back when it is drained or by [`CompletionQueue::release`].
+    /// Reserves room for `slots` completions. A slot is freed when its completion is drained, or by [`CompletionQueue::release`].
     ///
     /// # Errors
-    /// [`QueueFull`], with nothing reserved.
+    /// Returns [`QueueFull`] and reserves nothing if there is not enough room.
     pub fn reserve(&self, slots: usize) -> Result<(), QueueFull> {
         let mut inside = self.inside.lock();
         if inside.reserved.saturating_add(slots) > self.capacity {
@@ -185,25 +188,26 @@ impl CompletionQueue {
         Ok(())
     }
 
-    /// Gives slots back whose work was never proposed.
+    /// Frees reserved slots whose work was never proposed.
     pub fn release(&self, slots: usize) {
         let mut inside = self.inside.lock();
-        assert!(slots <= inside.reserved - inside.completions.len(), "only unused slots are released");
+        assert!(slots <= inside.reserved - inside.completions.len(), "tried to release more slots than are reserved and unused");
         inside.reserved -= slots;
     }
 
-    /// Completes reserved work, in order.
+    /// Adds completions for reserved slots, in order.
     ///
     /// # Panics
-    /// When more is completed than was reserved: a bug that would fill the queue without bound.
+    /// Panics if there are more completions than reserved slots. Such a bug would make the queue grow without bound.
     pub fn complete(&self, notices: impl IntoIterator<Item = Notice>) {
         self.put(|inside| {
             inside.completions.extend(notices);
-            assert!(inside.completions.len() <= inside.reserved, "a completion without a reserved slot");
+            assert!(inside.completions.len() <= inside.reserved, "a completion was added without a reserved slot");
         });
     }
 
-    /// Tells hints; the caller has asked [`crate::host::subscriptions::Subscriptions`] for each.
+    /// Adds notifications that watched items have changed. The caller must include only items that are watched according to
+    /// [`crate::host::subscriptions::Subscriptions`].
     pub fn hint(&self, hints: &mut Hints) {
         if hints.is_empty() {
             return;
@@ -220,17 +224,17 @@ impl CompletionQueue {
         });
     }
 
-    /// See [`Notice::Blobs`].
+    /// Adds a [`Notice::Blobs`] notice.
     pub fn all_blobs(&self, verify: bool) {
         self.put(|inside| inside.all_blobs = inside.all_blobs.max(Some(verify)));
     }
 
-    /// Replaces what was last told of the leader.
+    /// Adds a leader notice, replacing any leader notice that has not been drained.
     pub fn leader(&self, node_id: Option<String>, term: u64, is_self: bool) {
         self.put(|inside| inside.leader = Some(Notice::Leader { node_id, term, is_self }));
     }
 
-    /// The first reason is the one that counts.
+    /// Reports that the node has stopped. Only the first reason is kept.
     pub fn stopped(&self, detail: String) {
         self.put(|inside| {
             inside.stopped.get_or_insert(Notice::Stopped { detail });
@@ -253,7 +257,8 @@ impl CompletionQueue {
         taken
     }
 
-    /// The descriptor moves under the lock, so that it and `awake` cannot differ.
+    /// Applies `change` and signals the descriptor if needed. Both happen under the lock, so `awake` always matches the
+    /// descriptor.
     fn put(&self, change: impl FnOnce(&mut Inside)) {
         let mut inside = self.inside.lock();
         change(&mut inside);
@@ -264,7 +269,8 @@ impl CompletionQueue {
     }
 }
 
-/// Hints of one batch, gathered by the apply thread and told at once.
+/// Notifications that watched tasks, agents, locks and other items have changed. The apply thread collects them for one batch of
+/// log entries and then delivers them together.
 #[derive(Default)]
 pub struct Hints {
     pub tasks: BTreeMap<TaskId, Status>,
@@ -276,12 +282,12 @@ pub struct Hints {
 }
 
 impl Hints {
-    /// Each of these agents is to look at everything.
+    /// Creates notifications that make the stream of each given agent read all its data again.
     pub fn of_all(agents: Vec<Arc<str>>) -> Self {
         Self { agents: agents.into_iter().map(|agent| (agent, AgentNews::all())).collect(), ..Self::default() }
     }
 
-    /// News of a task, or without one of the agent itself.
+    /// Records a change to one of the agent's tasks, or to the agent itself if `task` is `None`.
     pub fn of_agent(&mut self, agent: &Arc<str>, task: Option<TaskId>) {
         self.agents.entry(agent.clone()).or_default().add(task);
     }
@@ -298,7 +304,7 @@ mod tests {
 
     fn readable(queue: &CompletionQueue) -> bool {
         let mut poll = libc::pollfd { fd: queue.notify_fd(), events: libc::POLLIN, revents: 0 };
-        // SAFETY: one valid `pollfd`.
+        // SAFETY: the pointer refers to one valid `pollfd`.
         unsafe { libc::poll(&mut poll, 1, 0) == 1 }
     }
 
@@ -306,9 +312,9 @@ mod tests {
         Notice::Readable { token, readable: true }
     }
 
-    /// Scenario: three completions in two steps → the descriptor is readable until the last is drained.
+    /// Three completions are added in two calls. The descriptor stays readable until the last completion is drained.
     #[test]
-    fn the_descriptor_is_readable_exactly_while_something_is_inside() {
+    fn the_descriptor_is_readable_exactly_while_the_queue_is_not_empty() {
         let queue = CompletionQueue::new(8).expect("queue");
         assert!(!readable(&queue));
         queue.reserve(3).expect("room");
@@ -325,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_takes_nothing_until_it_is_drained() {
+    fn a_full_queue_rejects_reservations_until_it_is_drained() {
         let queue = CompletionQueue::new(2).expect("queue");
         queue.reserve(2).expect("room");
         assert_eq!(queue.reserve(1), Err(QueueFull));
@@ -339,13 +345,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "without a reserved slot")]
-    fn nothing_completes_without_a_slot() {
+    fn a_completion_without_a_reserved_slot_panics() {
         CompletionQueue::new(2).expect("queue").complete([read_completion(1)]);
     }
 
-    /// Scenario: a task changes twice and events move on twice before the edge looks → one hint each.
+    /// A task changes twice and the event revision advances twice before the queue is drained. The task and the events each
+    /// produce only one notification.
     #[test]
-    fn hints_are_kept_once_with_the_newest_value() {
+    fn hints_are_deduplicated_and_keep_the_newest_value() {
         let queue = CompletionQueue::new(1).expect("queue");
         let task = TaskId([7; 16]);
         for (status, revision) in [(Status::Assigned, 4), (Status::Running, 5)] {
@@ -364,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_lose_nothing() {
+    fn concurrent_producers_lose_no_completions() {
         let queue = CompletionQueue::new(4_000).expect("queue");
         std::thread::scope(|scope| {
             for thread in 0..4 {

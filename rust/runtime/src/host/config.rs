@@ -1,4 +1,4 @@
-//! Settings of one node, as JSON and checked against each other once.
+//! The settings of one node, parsed from JSON and validated once.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -12,11 +12,11 @@ use thiserror::Error;
 #[serde(deny_unknown_fields)]
 pub struct ClusterNode {
     pub node_id: String,
-    /// `host:port`
+    /// The node's Raft address, as `host:port`.
     pub address: String,
 }
 
-/// PEM files: the authority of the cluster's certificates, and this node's, which names its `node_id`, with the key.
+/// Paths of three PEM files: the cluster's CA certificate, this node's certificate (issued for its `node_id`), and its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
@@ -28,13 +28,15 @@ pub struct TlsFiles {
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 impl TlsFiles {
+    /// Reads the files and builds the TLS configuration.
+    ///
     /// # Errors
-    /// A file that cannot be read, or is not what it should be.
+    /// Fails if a file is unreadable or its contents are invalid.
     pub fn load(&self) -> Result<transport::Tls, ConfigError> {
         let fail = |problem: String| ConfigError { field: "tls".to_owned(), problem };
         let read = |path: &PathBuf| {
             let mut text = std::fs::read(path).map_err(|error| fail(format!("{}: {error}", path.display())))?;
-            // Some editors put it before the text, and PEM has to begin its line.
+            // Some editors add a byte order mark, but the PEM header must be at the start of a line.
             if text.starts_with(BYTE_ORDER_MARK) {
                 text.drain(..BYTE_ORDER_MARK.len());
             }
@@ -45,39 +47,40 @@ impl TlsFiles {
     }
 }
 
-/// What a node is to its cluster.
+/// The role of a node in its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeRole {
-    /// It has the log: a voter, or a learner on its way to be one.
+    /// The node stores the log. It is a voter, or a learner that will become a voter.
     #[default]
     Voter,
-    /// It tails the committed log through other nodes. `cluster` names some of the cluster's nodes to
-    /// ask, and not itself.
+    /// The node follows the committed log through other nodes. `cluster` lists some nodes to connect to and must not include the
+    /// observer itself.
     Observer,
 }
 
-/// What [`crate::Service::open`] takes. Fields that JSON leaves out have the values of [`Config::default`].
+/// The settings for [`crate::Service::open`]. Fields missing from the JSON get their values from [`Config::default`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The node's label, unique in its cluster.
+    /// The node's name, which must be unique in its cluster.
     pub node_id: String,
     pub data_dir: PathBuf,
     pub role: NodeRole,
-    /// `host:port` on which other nodes are accepted; port 0 takes a free one.
+    /// The `host:port` to listen on for other nodes. Port 0 selects a free port.
     pub raft_listen: String,
-    /// `host:port` that others dial; empty: the bound address.
+    /// The `host:port` that other nodes connect to. If empty, the bound address is used.
     pub raft_advertise: String,
-    /// Told to the other nodes, for clients.
+    /// The HTTP address that this node advertises to the other nodes, which pass it on to clients.
     pub http_address: String,
-    /// The nodes of a new cluster, this one among them, the same list on each. Empty: a cluster of one.
+    /// The nodes of a new cluster, including this node. Every node needs the same list. An empty list creates a single-node
+    /// cluster.
     pub cluster: Vec<ClusterNode>,
-    /// Mutual TLS between the nodes; without it they talk in clear.
+    /// Files for mutual TLS between the nodes. Without them, traffic between nodes is not encrypted.
     pub tls: Option<TlsFiles>,
-    /// For measuring: a file that gets a line for each batch committed or applied; empty: none.
+    /// A file for benchmarks that gets one line for each committed or applied batch. An empty path disables the trace.
     pub apply_trace: PathBuf,
-    /// The restored state that it begins with; found in the data directory.
+    /// The restored state that the node starts from. It is read from the data directory.
     #[serde(skip)]
     pub seed: Option<codec::log::Seed>,
 
@@ -85,57 +88,59 @@ pub struct Config {
     pub election_ticks_min: usize,
     pub election_ticks_max: usize,
     pub heartbeat_ticks: usize,
-    /// Lease of an agent at the leader.
+    /// Duration of an agent's lease on the leader.
     pub lease_ms: u64,
-    /// An agent stops its tasks this long after it sent the last answered beat; three quarters of the lease unless set.
+    /// An agent stops its tasks this long after sending its last acknowledged heartbeat. Defaults to three quarters of the lease.
     pub self_fence_ms: Option<u64>,
-    /// Beat interval told to agents.
+    /// The heartbeat interval that agents are instructed to use.
     pub heartbeat_ms: u64,
-    /// A quorum must have answered this recently for a lease to be extended.
+    /// The leader extends a lease only if a quorum has responded within this time.
     pub quorum_fresh_ms: u64,
 
-    /// Commands of local callers that wait or are under way; more are pushed back.
+    /// Maximum number of local commands that are queued or in flight. Further commands are rejected as busy.
     pub proposals_max: usize,
-    /// Their encoded bytes.
+    /// Maximum total encoded size of the local commands that are queued or in flight.
     pub proposal_bytes_max: usize,
-    /// Completions that are reserved or not drained; more work is pushed back.
+    /// Maximum number of requests that are in progress or whose results Python has not collected yet. Further requests are
+    /// rejected as busy.
     pub completions_max: usize,
-    /// Events that wait for the raft thread; more push back to callers and peers.
+    /// Maximum number of events queued for the raft thread. A full inbox applies backpressure to callers and peers.
     pub inbox_max: usize,
-    /// Bytes of entries synced together.
+    /// Maximum bytes of log entries written with one sync.
     pub log_batch_bytes_max: usize,
-    /// Bytes of entries applied and written together.
+    /// Maximum bytes of log entries applied and written as one batch.
     pub apply_batch_bytes_max: usize,
 
-    /// Flush the state store after this many bytes of log, or when dirty for `flush_dirty_ms`.
+    /// The state store is flushed after this many bytes of log, or after it has had unflushed changes for `flush_dirty_ms`.
     pub flush_log_bytes: u64,
     pub flush_dirty_ms: u64,
-    /// Entries kept behind the flushed index for followers that are a little behind.
+    /// Number of log entries to keep for followers that lag slightly, even though their changes have been flushed to the state
+    /// store.
     pub keep_entries: u64,
-    /// Bytes of log kept for the same, whichever is reached first; four times as many while a snapshot
-    /// is on its way. A start reads them into memory.
+    /// Bytes of log to keep for lagging followers, unless `keep_entries` is reached first. Four times as much is kept during a
+    /// snapshot transfer. The kept entries are read into memory at startup.
     pub keep_bytes: u64,
-    /// Snapshots leave this node at so many MiB a second.
+    /// Rate limit for sending snapshots, in MiB per second.
     pub snapshot_rate_mib: u64,
-    /// A voter that is silent for this long gives its place to a learner that is caught up; 0: never.
+    /// A voter that is unreachable for this long is replaced by a learner that has caught up. 0 disables replacement.
     pub replace_dead_ms: u64,
     pub log_write_buffer_bytes: usize,
     pub state_write_buffers_bytes: usize,
     pub cache_bytes: usize,
-    /// Tables that each database keeps open.
+    /// Maximum number of table files that each database keeps open.
     pub open_files_max: u32,
-    /// Connections of HTTP clients; the process may allow fewer.
+    /// Maximum number of HTTP client connections. The process's file limit may allow fewer.
     pub connections_max: usize,
-    /// Those of one address. Behind a proxy all clients have the proxy's.
+    /// Maximum number of HTTP connections from one address. Behind a proxy, all clients share the proxy's address.
     pub connections_per_address_max: usize,
-    /// One of them that has nothing to do is closed after so many seconds. Longer than a load balancer keeps its own, or it sends
-    /// requests into connections that close.
+    /// Seconds after which an idle HTTP connection is closed. This must be longer than a load balancer's idle timeout, or the
+    /// balancer will send requests on connections that are closing.
     pub idle_connection_s: usize,
-    /// Bytes of rows read in a second by a verification, at most.
+    /// Rate limit for reading rows during a state verification, in bytes per second.
     pub verify_bytes_per_s: u64,
 }
 
-/// A setting that cannot be used.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {problem}")]
 pub struct ConfigError {
@@ -191,10 +196,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads and checks settings.
+    /// Parses and validates settings.
     ///
     /// # Errors
-    /// Text that is no such object, or a field that [`Config::validate`] refuses.
+    /// Fails if the JSON does not match [`Config`], or if [`Config::validate`] rejects a field.
     pub fn from_json(json: &[u8]) -> Result<Self, ConfigError> {
         let config: Self = serde_json::from_slice(json)
             .map_err(|error| ConfigError { field: "config".to_owned(), problem: error.to_string() })?;
@@ -202,8 +207,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Checks each value against its neighbours; those of the driver (invariants.md: fence-before-reassign) by
-    /// [`node::Config::validate`].
+    /// Checks each setting and the constraints between settings. [`node::Config::validate`] checks the driver's settings
+    /// (invariants.md: fence-before-reassign).
     pub fn validate(&self) -> Result<(), ConfigError> {
         let fail = |field: &str, problem: String| Err(ConfigError { field: field.to_owned(), problem });
         if self.data_dir.as_os_str().is_empty() {
@@ -214,24 +219,30 @@ impl Config {
         for (field, address) in addresses.chain(self.cluster.iter().map(|n| ("cluster", &n.address))) {
             let port = address.rsplit_once(':').and_then(|(host, port)| (!host.is_empty()).then(|| port.parse::<u16>().ok())?);
             if port.is_none_or(|p| p == 0) {
-                return fail(field, format!("{address:?} is not host:port"));
+                return fail(field, format!("must be an address of the form host:port with a non-zero port, got {address:?}"));
             }
         }
         for (at, node) in self.cluster.iter().enumerate() {
             if node.node_id.is_empty() || self.cluster[..at].iter().any(|n| n.node_id == node.node_id) {
-                return fail("cluster", format!("node id {:?} is empty or listed twice", node.node_id));
+                return fail(
+                    "cluster",
+                    format!("node id {:?} is empty or listed twice. Give every node its own name", node.node_id),
+                );
             }
         }
         if !(1..=1_000).contains(&self.tick_ms) {
-            return fail("tick_ms", "must be between 1 and 1,000".to_owned());
+            return fail("tick_ms", format!("must be between 1 and 1,000, got {}", self.tick_ms));
         }
         for (field, value, low, high) in self.bounds() {
             if !(low..=high).contains(&value) {
-                return fail(field, format!("{value} is outside [{low}, {high}]"));
+                return fail(field, format!("must be between {low} and {high}, got {value}"));
             }
         }
         if self.completions_max < self.proposals_max {
-            return fail("completions_max", format!("must be at least proposals_max ({})", self.proposals_max));
+            return fail(
+                "completions_max",
+                format!("must be at least proposals_max ({}), got {}", self.proposals_max, self.completions_max),
+            );
         }
         self.driver(1, String::new()).validate().map_err(|e| ConfigError { field: e.field.to_owned(), problem: e.problem })?;
         self.rocks().validate().map_err(|e| ConfigError { field: "stores".to_owned(), problem: e.to_string() })
@@ -243,7 +254,8 @@ impl Config {
             ("connections_per_address_max", self.connections_per_address_max, 16, 1 << 20),
             ("idle_connection_s", self.idle_connection_s, 5, 86_400),
             ("proposals_max", self.proposals_max, 1, 1 << 22),
-            // A batch body of 8 MiB must fit, and all that waits into one frame of 64 MiB.
+            // The lower bound leaves room for an 8 MiB batch request. The upper bound ensures that all queued commands fit into
+            // one 64 MiB network frame.
             ("proposal_bytes_max", self.proposal_bytes_max, 16 << 20, 56 << 20),
             ("completions_max", self.completions_max, 1, 1 << 24),
             ("inbox_max", self.inbox_max, 64, 1 << 20),
@@ -253,15 +265,19 @@ impl Config {
         ]
     }
 
-    /// The address to listen on.
+    /// Resolves the address to listen on for other nodes.
     pub fn listen(&self) -> Result<SocketAddr, ConfigError> {
         let problem = |text: String| ConfigError { field: "raft_listen".to_owned(), problem: text };
-        let mut found =
-            self.raft_listen.to_socket_addrs().map_err(|e| problem(format!("{:?} cannot be used: {e}", self.raft_listen)))?;
-        found.next().ok_or_else(|| problem(format!("{:?} has no address", self.raft_listen)))
+        let mut found = self
+            .raft_listen
+            .to_socket_addrs()
+            .map_err(|e| problem(format!("cannot resolve {:?}: {e}. Use host:port, such as 127.0.0.1:5000", self.raft_listen)))?;
+        found
+            .next()
+            .ok_or_else(|| problem(format!("{:?} does not resolve to an IP address. Check the host name", self.raft_listen)))
     }
 
-    /// The driver's part. `address` is the one that others dial.
+    /// Builds the driver's settings. `address` is the address that other nodes connect to.
     pub fn driver(&self, incarnation: u64, address: String) -> node::Config {
         let mut config = node::Config::new(self.node_id.clone(), incarnation);
         config.expected_nodes = match self.cluster.is_empty() {
@@ -324,7 +340,7 @@ mod tests {
             (r#""heartbeat_ticks":30"#, "consensus"),
             (r#""completions_max":5"#, "completions_max"),
             (r#""proposal_bytes_max":5"#, "proposal_bytes_max"),
-            // Another agent would have the task before this one stops.
+            // With this value, a task could be reassigned before its first agent stops running it.
             (r#""self_fence_ms":4000"#, "self_fence_ms"),
             (r#""cache_bytes":1"#, "stores"),
             (r#""snapshot_rate_mib":0"#, "snapshot_rate_mib"),

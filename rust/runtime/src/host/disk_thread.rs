@@ -1,4 +1,5 @@
-//! The threads for slow disk work beside the log: [`loops::work_on_disk`] and [`loops::read_entries`] between their channels.
+//! The threads that do slow disk work other than log writes. They connect [`loops::work_on_disk`] and [`loops::read_entries`] to
+//! their channels.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub(super) struct DiskThread {
     pub host: Host,
 }
 
-/// The state in use, and the directories beside it.
+/// Gives the disk thread access to the current state store and the data directory.
 pub(super) struct Host {
     pub state: Arc<StateCell>,
     pub directory: Arc<DataDirectory>,
@@ -32,7 +33,7 @@ pub(super) struct Host {
 }
 
 impl DiskThread {
-    /// Runs until all senders are gone.
+    /// Runs until all senders are dropped.
     pub(super) fn run(mut self) {
         while let Ok(request) = self.requests.recv() {
             let flushed = request == DiskRequest::Flush;
@@ -96,22 +97,21 @@ impl DiskHost for Host {
 
     fn remove(&mut self, state_dir: &str) {
         if let Err(error) = self.directory.remove_state_dir(state_dir) {
-            // The next start deletes it: nothing names it.
+            // Nothing refers to the directory, so the node deletes it at the next startup.
             log::warn!("{error}");
         }
         self.state.forget(state_dir);
     }
 }
 
-/// After a flush, which is answered by then. Without it nothing is wrong but the number of files.
+/// Merges small table files after a flush has been acknowledged. A failure is harmless and only leaves more files.
 pub(super) fn merge_small_tables(state: &RocksState) {
     if let Err(error) = state.merge_small_tables() {
         log::warn!("{error}");
     }
 }
 
-/// Reads entries for followers that are behind, and looks at the machine's load once a second; until
-/// all senders are gone.
+/// Reads log entries for lagging followers and samples the host's load once a second. Runs until all senders are dropped.
 pub(super) fn read_entries(reader: Arc<dyn LogReader>, requests: Receiver<Fetch>, raft: Sender<ToRaft>) {
     let mut sampler = LoadSampler::default();
     loop {

@@ -1,6 +1,7 @@
 //! The descriptor that wakes the event loop: an eventfd on Linux, a pipe elsewhere.
 //!
-//! The completion queue signals only what is not signalled and clears only what is, so neither call blocks.
+//! The completion queue signals the descriptor only when it is clear and clears it only when it is signalled, so neither call
+//! blocks.
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) use by_pipe::EventFd;
@@ -17,7 +18,7 @@ mod eventfd {
 
     impl EventFd {
         /// # Errors
-        /// The process has no file descriptor left.
+        /// Fails if the process has run out of file descriptors.
         pub(crate) fn new() -> io::Result<Self> {
             // SAFETY: `eventfd` has no memory arguments.
             let fd = unsafe { libc::eventfd(0, libc::EFD_NONBLOCK | libc::EFD_CLOEXEC) };
@@ -34,21 +35,21 @@ mod eventfd {
 
         pub(crate) fn signal(&self) {
             let one = 1u64.to_ne_bytes();
-            // SAFETY: `one` is 8 bytes long, what an eventfd takes; the descriptor is open.
+            // SAFETY: `one` has the 8 bytes that an eventfd expects, and the descriptor is open.
             let written = unsafe { libc::write(self.fd(), one.as_ptr().cast(), one.len()) };
-            assert_eq!(written, 8, "an eventfd at zero takes a write");
+            assert_eq!(written, 8, "writing to a cleared eventfd must succeed");
         }
 
         pub(crate) fn clear(&self) {
             let mut value = [0u8; 8];
-            // SAFETY: `value` is 8 bytes long, what an eventfd gives; the descriptor is open.
+            // SAFETY: `value` has room for the 8 bytes that an eventfd returns, and the descriptor is open.
             let read = unsafe { libc::read(self.fd(), value.as_mut_ptr().cast(), value.len()) };
-            assert_eq!(read, 8, "an eventfd that was written gives its count");
+            assert_eq!(read, 8, "reading a signalled eventfd must succeed");
         }
     }
 }
 
-/// Compiled for the tests of every platform, so that it does not rot.
+/// The pipe implementation. It is also compiled for tests on Linux, so that it stays tested.
 #[cfg(any(test, not(target_os = "linux")))]
 mod by_pipe {
     use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -62,7 +63,7 @@ mod by_pipe {
 
     impl EventFd {
         /// # Errors
-        /// The process has no file descriptor left.
+        /// Fails if the process has run out of file descriptors.
         pub(super) fn new() -> io::Result<Self> {
             let (reader, writer) = io::pipe()?;
             Ok(Self { reader, writer })
@@ -73,11 +74,11 @@ mod by_pipe {
         }
 
         pub(super) fn signal(&self) {
-            (&self.writer).write_all(&[1]).expect("an empty pipe takes a byte");
+            (&self.writer).write_all(&[1]).expect("writing to an empty pipe must succeed");
         }
 
         pub(super) fn clear(&self) {
-            (&self.reader).read_exact(&mut [0]).expect("a pipe that was written gives its byte");
+            (&self.reader).read_exact(&mut [0]).expect("reading a signalled pipe must succeed");
         }
     }
 }
@@ -88,7 +89,7 @@ mod tests {
 
     fn readable(fd: RawFd) -> bool {
         let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-        // SAFETY: one `pollfd` is given, and it outlives the call.
+        // SAFETY: the pointer refers to one `pollfd` that outlives the call.
         unsafe { libc::poll(&mut poll, 1, 0) == 1 }
     }
 

@@ -1,4 +1,4 @@
-//! What other threads call: cheap to clone, never waits for consensus.
+//! The interface through which other threads use the node. It is cheap to clone and never blocks on consensus.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,13 +26,12 @@ use crate::feed::Feed;
 use crate::snapshot::{Checkpoints, Transfers};
 use crate::telemetry::{Counters, Metrics, NetTraffic, QueueDepths};
 
-/// A bound was reached, or the node is stopping: nothing was taken; try again after a pause.
+/// The node reached a limit or is stopping. The request was not accepted and can be retried after a delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
 pub struct Busy(pub &'static str);
 
-/// One beat of an agent: its id, its registration, and its load (cpu, memory, network) in basis
-/// points if it reported one.
+/// One agent heartbeat: the agent id, its registration epoch, and optionally its CPU, memory and network load in basis points.
 pub type AgentBeat = (String, u64, Option<[u32; 3]>);
 
 pub(super) struct Inside {
@@ -51,7 +50,7 @@ pub(super) struct Inside {
     pub blob_reads: Arc<BlobReads>,
     pub backups_path: PathBuf,
     pub rocks: RocksOptions,
-    /// Backups that are under way.
+    /// Number of running backups.
     pub backups: Arc<AtomicUsize>,
     pub net: NetHandle,
     pub next_token: AtomicU64,
@@ -70,7 +69,7 @@ impl Handle {
         &self.inside.node_id
     }
 
-    /// Where completions and hints come out.
+    /// Returns the queue that delivers the results of requests and the notifications about watched items.
     pub fn completions(&self) -> &CompletionQueue {
         &self.inside.completions
     }
@@ -83,86 +82,111 @@ impl Handle {
         &self.inside.feed
     }
 
-    /// The state store in use; let go of it soon, because an installed snapshot replaces it.
+    /// Returns the totals for Prometheus or, given a tenant, that tenant's totals of the day, as JSON.
+    ///
+    /// # Errors
+    /// Returns any error from the JSON encoder.
+    pub fn usage(&self, tenant: Option<&str>) -> serde_json::Result<Vec<u8>> {
+        self.inside.metrics.usage.json(tenant)
+    }
+
+    /// Returns up to `limit` of a tenant's tasks that may have a question for a person, as (creation time, id), oldest first.
+    pub fn askers(&self, tenant: &str, from: (u64, codec::TaskId), limit: usize) -> Vec<(u64, codec::TaskId)> {
+        self.inside.metrics.askers.page(tenant, from, limit)
+    }
+
+    /// Returns the task types whose most recent attempts have all failed.
+    pub fn failing_types(&self) -> Vec<crate::FailingType> {
+        self.inside.metrics.failures.list()
+    }
+
+    /// Returns the number of budgets that are waiting for an answer, and the questions that no earlier call has returned, as
+    /// (tenant, budget, unit, missing amount).
+    pub fn budget_questions(&self) -> (usize, Vec<(String, String, String, u64)>) {
+        self.inside.metrics.budget_questions.read()
+    }
+
+    /// Returns the current state store. Do not hold it for long, because installing a snapshot replaces it.
     pub fn state(&self) -> Arc<RocksState> {
         self.inside.state.get()
     }
 
-    /// Reads entries of the log beside its writer.
+    /// Returns a reader that can read log entries concurrently with the log writer.
     pub fn log_reader(&self) -> &dyn LogReader {
         self.inside.reader.as_ref()
     }
 
-    /// Index of the last entry that is no longer in the log.
+    /// Returns the index of the last entry that was truncated from the log.
     pub fn log_base_index(&self) -> u64 {
         self.inside.base_index.load(Ordering::Acquire)
     }
 
-    /// This node's view of the cluster, at most 50 ms old.
+    /// Returns this node's view of the cluster, which is at most 50 ms old.
     pub fn view(&self) -> NodeView {
         let mut view = self.inside.shared.view.lock().clone();
         view.alerts.extend(Some(self.inside.net.twin()).filter(|text| !text.is_empty()));
         view
     }
 
-    /// New connections between nodes prove this node by the files as they are now. For one that has had some since its start.
+    /// Reloads the TLS files for new connections between nodes. The node must have been started with TLS.
     ///
     /// # Errors
-    /// As [`TlsFiles::load`]; those of before go on being used.
+    /// Fails like [`TlsFiles::load`]. The previous certificates then stay in use.
     pub fn reload_tls(&self, files: &TlsFiles) -> Result<(), ConfigError> {
         self.inside.net.set_tls(files.load()?);
         Ok(())
     }
 
-    /// Copies the state as it is now into a backup, to be read as one stream. Waits for the disk.
+    /// Starts a backup of the current state, which the caller reads as a stream. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Too many backups are under way; the disk fails; the rows do not add up.
+    /// Fails if too many backups are running, on a disk error, or if the rows do not match the state hash.
     pub fn backup(&self) -> Result<Backup, BackupError> {
         let inside = &self.inside;
         Backup::make(&inside.state.get(), &inside.backups_path, &inside.rocks, &inside.node_id, &inside.backups)
     }
 
-    /// A part of a blob's file from a peer. Waits for the network.
+    /// Reads a chunk of a blob file from a peer. Blocks on the network.
     ///
     /// # Errors
-    /// Why the bytes did not come.
+    /// Returns the reason why the chunk could not be fetched.
     pub fn read_blob(&self, peer: u64, id: BlobId, offset: u64, bytes: u32) -> Result<BlobChunk, String> {
         self.inside.blob_reads.read(&self.inside.net, peer, id, offset, bytes)
     }
 
-    /// Snapshots on their way from and to this node.
+    /// Returns the snapshot transfers to and from this node that are in progress.
     pub fn transfers(&self) -> &Transfers {
         &self.inside.transfers
     }
 
-    /// Proposes commands as one group: `Notice::Proposed` with the token follows, by the deadline at
-    /// the latest.
+    /// Proposes commands as one group. A `Notice::Proposed` with the returned token arrives no later than the timeout.
     ///
     /// # Errors
-    /// [`Busy`], with nothing taken.
+    /// Returns [`Busy`] if the node cannot accept the group. None of the commands is proposed in that case.
     ///
     /// # Panics
-    /// Without a command.
+    /// Panics if `bodies` is empty.
     pub fn propose(&self, mut bodies: Vec<Body>, timeout: Duration) -> Result<Token, Busy> {
-        assert!(!bodies.is_empty(), "a group of proposals holds at least one command");
+        assert!(!bodies.is_empty(), "a group of proposals must contain at least one command");
         let machine_version = self.inside.shared.view.lock().machine_version;
         bodies.iter_mut().for_each(|body| body.adapt_to(machine_version));
         let (commands, bytes) = (bodies.len(), bodies.iter().map(|b| b.encoded_len()).sum());
         let needed = bodies.iter().map(Body::machine_version).max().unwrap_or_default();
-        // 0 before anything was applied.
+        // Skip this check while the cluster's state machine version is 0, which means that no entry has been applied yet.
         if needed > 1 && (1..needed).contains(&machine_version) {
-            return self.busy("members of an earlier release do not know this command: it can be given once all are upgraded");
+            return self
+                .busy("some nodes run an earlier release that does not support this command. Upgrade all nodes, then try again");
         }
         let shared = &self.inside.shared;
         if shared.pending.fetch_add(commands, Ordering::Relaxed) + commands > self.inside.proposals_max {
             shared.pending.fetch_sub(commands, Ordering::Relaxed);
-            return self.busy("too many commands are under way");
+            return self.busy("the node has too many commands in flight (proposals_max). Retry after a short delay");
         }
         if shared.pending_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.inside.proposal_bytes_max {
             shared.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
             shared.pending.fetch_sub(commands, Ordering::Relaxed);
-            return self.busy("too many bytes are under way");
+            return self
+                .busy("the node has too many bytes of commands in flight (proposal_bytes_max). Retry after a short delay");
         }
         let taken = self.ask(1, |token, deadline_us| Event::Propose { token, bodies, deadline_us }, timeout);
         if taken.is_err() {
@@ -172,14 +196,14 @@ impl Handle {
         taken
     }
 
-    /// `Notice::Readable` follows once local state is at least as new as everything that was
-    /// acknowledged anywhere before this call.
+    /// Starts a linearizable read. `Notice::Readable` arrives once the local state includes every write that any node
+    /// acknowledged before this call.
     pub fn read_index(&self, timeout: Duration) -> Result<Token, Busy> {
         self.ask(1, |token, deadline_us| Event::ReadIndex { token, deadline_us }, timeout)
     }
 
-    /// Relays agents' beats to the leader; `Notice::Beaten` follows for each: beat i has the returned
-    /// token plus i.
+    /// Relays agent heartbeats to the leader. One `Notice::Beaten` arrives for each heartbeat. Heartbeat `i` has the returned
+    /// token plus `i`.
     pub fn beat(&self, beats: Vec<AgentBeat>, timeout: Duration) -> Result<Token, Busy> {
         let count = beats.len();
         let event = |first: Token, deadline_us| {
@@ -194,7 +218,7 @@ impl Handle {
         self.ask(count, event, timeout)
     }
 
-    /// Tells the leader of agents that are connected to this node, and of their loads as they were told last. Nothing follows.
+    /// Reports to the leader which agents are connected to this node, with their latest loads. No notice is sent in response.
     pub fn vouch(&self, agents: Vec<AgentBeat>) -> Result<(), Busy> {
         let beat = |(agent_id, agent_epoch, load): AgentBeat| Beat {
             token: 0,
@@ -205,68 +229,71 @@ impl Handle {
         self.put(Event::Beats { beats: agents.into_iter().map(beat).collect(), deadline_us: 0 })
     }
 
-    /// `Notice::Done` follows. `to` names a node; none: the one that is most caught up.
+    /// Transfers leadership to the node `to`, or to the most up-to-date node if `to` is `None`. `Notice::Done` reports the
+    /// result.
     pub fn transfer_leader(&self, to: Option<String>, timeout: Duration) -> Result<Token, Busy> {
         self.ask(1, |token, deadline_us| Event::TransferLeader { token, to, deadline_us }, timeout)
     }
 
-    /// `Notice::Done` follows once the member's row is settled or gone; at the deadline with how far it
-    /// has come.
+    /// Waits for a membership change. `Notice::Done` arrives when the member has reached its final role or was removed. On
+    /// timeout, the notice describes the progress so far.
     pub fn await_member(&self, node_id: String, timeout: Duration) -> Result<Token, Busy> {
         self.ask(1, |token, deadline_us| Event::AwaitMember { token, node_id, deadline_us }, timeout)
     }
 
-    /// Copies the state into the data directory; `Notice::Done` follows.
+    /// Writes a snapshot of the state into the data directory. `Notice::Done` reports the result.
     pub fn snapshot(&self) -> Result<Token, Busy> {
         self.ask(1, |token, _| Event::TakeSnapshot { token }, Duration::ZERO)
     }
 
-    /// Has every member recompute its state hash over all rows; `Notice::Done` follows, and [`Handle::view`] then
-    /// shows what came out.
+    /// Asks every member to recompute its state hash from all rows. After `Notice::Done` arrives, [`Handle::view`] shows the
+    /// results.
     pub fn verify(&self, timeout: Duration) -> Result<Token, Busy> {
         self.ask(1, |token, deadline_us| Event::Verify { token, deadline_us }, timeout)
     }
 
-    /// Whether the node has fenced itself: then nothing of its state may be served.
+    /// Returns true if the node has fenced itself, meaning that it found its own state damaged and must not serve any of it.
     pub fn is_fenced(&self) -> bool {
         self.inside.shared.fenced.load(Ordering::Acquire)
     }
 
-    /// A read met bytes that cannot be what was written. With a full inbox it is told by the next one.
+    /// Reports that a read found corrupt data in the state. If the inbox is full, the report is dropped and the next failing read
+    /// reports it again.
     pub fn state_damaged(&self, reason: String) {
         let _ = self.put(Event::StateDamaged { reason });
     }
 
-    /// As [`Handle::state_damaged`], of the log: the node stops, and its next start looks at the whole log.
+    /// Reports corrupt data in the log, like [`Handle::state_damaged`]. The node stops and checks the whole log at its next
+    /// startup.
     pub fn log_damaged(&self, reason: String) {
         let _ = self.put(Event::LogDamaged { reason });
     }
 
-    /// The policy's decision in the term that it decided in. Nothing follows: what came of it shows in
-    /// the feed.
+    /// Proposes the assignments that the scheduling policy decided in `term`. No notice is sent. The policy learns the outcome
+    /// from its next batches of changes.
     pub fn assign(&self, term: u64, items: Vec<Assignment>, direct: Vec<DirectType>) -> Result<(), Busy> {
         self.put(Event::Decided { term, body: Body::Assign(Assign { items, direct }) })
     }
 
-    /// As [`Handle::assign`], for attempts that the policy takes back.
+    /// Proposes the revocation of attempts. Works like [`Handle::assign`].
     pub fn revoke(&self, term: u64, items: Vec<Revocation>) -> Result<(), Busy> {
         self.put(Event::Decided { term, body: Body::Revoke(Revoke { items }) })
     }
 
-    /// As [`Handle::assign`], for tasks that will miss their deadlines as it looks now.
+    /// Proposes the list of tasks that are predicted to miss their deadlines. Works like [`Handle::assign`].
     pub fn forecast(&self, term: u64, tasks: Vec<LateTask>) -> Result<(), Busy> {
         self.put(Event::Decided { term, body: Body::Forecast(Forecast { tasks }) })
     }
 
-    /// Hands leadership over; then the threads end. [`crate::Service::stop`] waits for them.
+    /// Starts a shutdown: the node transfers leadership, and then its threads exit. [`crate::Service::stop`] waits for them.
     pub(super) fn begin_stop(&self) -> bool {
-        // Not dropped when the inbox is full: stopping waits for its turn.
+        // Use a blocking send, so that the stop event is not dropped when the inbox is full.
         self.inside.inbox.send(Event::Stop).is_ok()
     }
 
     fn ask(&self, slots: usize, event: impl FnOnce(Token, u64) -> Event, timeout: Duration) -> Result<Token, Busy> {
         if self.inside.completions.reserve(slots).is_err() {
-            return self.busy("too many completions are waiting to be taken");
+            return self.busy("the node has too many requests in progress (completions_max). Retry after a short delay");
         }
         let token = self.inside.next_token.fetch_add(slots.max(1) as u64, Ordering::Relaxed);
         let deadline_us = self.inside.clock.now_us().saturating_add(timeout.as_micros() as u64);
@@ -280,12 +307,14 @@ impl Handle {
 
     fn put(&self, event: Event) -> Result<(), Busy> {
         if self.inside.shared.stopped.load(Ordering::Acquire) {
-            return self.busy("the node is stopping");
+            return self.busy("the node is stopping. Send the request to another node");
         }
         match self.inside.inbox.try_send(event) {
             Ok(()) => Ok(()),
-            Err(TrySendError::Full(_)) => self.busy("the raft thread's inbox is full"),
-            Err(TrySendError::Disconnected(_)) => self.busy("the node is stopping"),
+            Err(TrySendError::Full(_)) => {
+                self.busy("the node is overloaded: the queue of its Raft thread is full (inbox_max). Retry after a short delay")
+            }
+            Err(TrySendError::Disconnected(_)) => self.busy("the node is stopping. Send the request to another node"),
         }
     }
 

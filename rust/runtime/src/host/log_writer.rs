@@ -1,4 +1,4 @@
-//! The one thread that writes the log: [`loops::LogWriter`] between its channels.
+//! The only thread that writes the log. It connects [`loops::LogWriter`] to its channels.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,9 +10,11 @@ use node::Event;
 use store::{LogStore, StoreError};
 
 use super::raft_thread::ToRaft;
+use super::threads::receive;
 use crate::telemetry::Metrics;
 
-/// The witness file may lag behind the log by this much.
+/// Maximum delay before the witness file is updated after a log write. That file records how far the log reached, so that lost
+/// entries can be detected at startup.
 const WITNESS_LAG: Duration = Duration::from_millis(100);
 
 pub(super) struct LogThread {
@@ -20,28 +22,28 @@ pub(super) struct LogThread {
     pub log: Box<dyn LogStore>,
     pub requests: Receiver<LogRequest>,
     pub answers: Answers,
-    /// Base of the log, for readers.
+    /// The index up to which the log has been truncated, shared with the threads that read the log.
     pub base_index: Arc<AtomicU64>,
 }
 
-/// To the threads that wait. One that has ended listens no longer.
+/// Channels to the threads that wait for log writes. Send errors are ignored: they mean that the receiver has exited.
 pub(super) struct Answers {
     pub raft: Sender<ToRaft>,
-    /// To the raft thread: the identity is saved.
+    /// Notifies the raft thread that the identity was saved.
     pub saved: Sender<()>,
-    /// To the apply thread, once for each install.
+    /// Notifies the apply thread once for each snapshot install.
     pub installed: Sender<()>,
     pub metrics: Arc<Metrics>,
-    /// When the request in hand was taken.
+    /// When processing of the current request started.
     pub taken_at: Instant,
 }
 
 impl LogThread {
-    /// Runs until all senders are gone, or a write fails: then the node must stop, because what the
-    /// disk holds is unknown.
+    /// Runs until all senders are dropped or a write fails. After a failed write the node must stop, because the contents of the
+    /// disk are unknown.
     pub(super) fn run(mut self) {
         if let Err(error) = self.serve() {
-            let _ = self.answers.raft.send(ToRaft::Halt(format!("the log cannot be written: {error}")));
+            let _ = self.answers.raft.send(ToRaft::Halt(format!("the log cannot be written: {error}. Then restart the node")));
         }
     }
 
@@ -62,15 +64,12 @@ impl LogThread {
     }
 
     fn receive(&mut self) -> Result<Option<LogRequest>, StoreError> {
-        if !self.log.witness_behind() {
-            return Ok(self.requests.recv().ok());
-        }
-        match self.requests.recv_timeout(WITNESS_LAG) {
+        match receive(&self.requests, self.log.witness_behind().then_some(WITNESS_LAG)) {
             Ok(request) => Ok(Some(request)),
             Err(RecvTimeoutError::Disconnected) => Ok(None),
             Err(RecvTimeoutError::Timeout) => {
                 self.log.tick_witness()?;
-                Ok(self.requests.recv().ok())
+                Ok(receive(&self.requests, None).ok())
             }
         }
     }
@@ -117,9 +116,9 @@ mod tests {
         (requests_in, heard, LogThread { writer, log: Box::new(log), requests, answers, base_index })
     }
 
-    /// Three requests wait → one sync, and one answer that stands for all.
+    /// Three queued requests produce one sync and one acknowledgement that covers all three.
     #[test]
-    fn what_waits_is_synced_together() {
+    fn queued_requests_share_one_sync() {
         let (requests, heard, thread) = thread(MemoryLog::new("state-1"));
         let metrics = thread.answers.metrics.clone();
         (1..4).for_each(|number| requests.send(persist(number)).unwrap());
@@ -130,7 +129,7 @@ mod tests {
         assert_eq!(metrics.fsync_us.view().count, 1);
     }
 
-    /// A write fails → the node is told to stop, nothing is acknowledged, and nothing is tried again.
+    /// After a failed write the node is halted. Nothing is acknowledged or retried.
     #[test]
     fn a_failed_sync_stops_the_node() {
         let mut log = MemoryLog::new("state-1");

@@ -1,7 +1,7 @@
-//! A running node: the loops in their threads, the channels between them, and what callers hold of it.
+//! Runs a node: its threads, the channels between them, and the handle that callers use.
 
-mod agent_news;
 mod apply_thread;
+pub(crate) mod askers;
 mod assembly;
 mod blob_transfer;
 mod clock;
@@ -21,11 +21,11 @@ mod threads;
 mod verifier;
 mod wiring;
 
-pub use agent_news::AgentNews;
 pub use blob_transfer::BLOB_CHUNK_BYTES_MAX;
 pub use completion_queue::Notice;
 pub use config::{ClusterNode, Config, ConfigError, NodeRole, TlsFiles};
 pub use handle::{Busy, Handle};
+pub use loops::AgentNews;
 pub use many_observers::{HostConfig, ObserverHost};
 pub(crate) use raft_thread::ToRaft;
 pub use service::{OpenError, Service};

@@ -1,4 +1,4 @@
-//! Where messages from peers go, and who hears that a peer came or went.
+//! Routes peer messages and connection events to the threads that handle them.
 
 use std::sync::Arc;
 
@@ -11,23 +11,23 @@ use transport::{NetEvent, Sink};
 use super::blob_transfer::BlobReads;
 use super::raft_thread::ToRaft;
 
-/// Sorts what the net thread hears. Files of snapshots and blobs never pass through the raft thread.
+/// Dispatches the network thread's events. Snapshot and blob data never pass through the raft thread.
 pub(super) struct Router {
-    /// Bounded: a full one blocks the net thread, and so pushes back to the peers. The raft thread
-    /// never waits for the net thread.
+    /// A bounded channel. When it is full, the network thread blocks, which applies backpressure to the peers. This cannot
+    /// deadlock, because the raft thread never waits for the network thread.
     pub raft: Sender<Event>,
-    /// Never full.
+    /// An unbounded channel to the raft thread, for connection events.
     pub raft_inner: Sender<ToRaft>,
     pub snapshots_in: Sender<(u64, PeerBody)>,
     pub snapshots_out: Sender<SnapshotNews>,
-    /// Bounded: what finds no room is dropped, and the peer asks again.
+    /// A bounded channel. When it is full, the request is dropped and the peer retries.
     pub blob_server: Sender<(u64, BlobRead)>,
     pub blob_reads: Arc<BlobReads>,
 }
 
 impl Sink for Router {
     fn deliver(&mut self, event: NetEvent) -> Option<NetEvent> {
-        // A receiver that has ended listens no longer: then the node is stopping.
+        // Send errors are ignored. A receiver exits only when the node is stopping.
         match event {
             NetEvent::PeerUp { hello } => drop(self.raft_inner.send(ToRaft::event(Event::PeerUp { hello }))),
             NetEvent::PeerDown { raft_id } => {
@@ -37,12 +37,12 @@ impl Sink for Router {
             }
             NetEvent::SnapshotLaneDown { raft_id } => drop(self.snapshots_out.send(SnapshotNews::Broken { to: raft_id })),
             NetEvent::Failed { node_id, address, reason } => {
-                log::warn!("node {node_id} at {address}: {reason}");
+                log::warn!("the connection to node {node_id} at {address} failed: {reason}");
             }
             NetEvent::RunsAlready { node_id, at } => drop(self.raft_inner.send(ToRaft::Halt(format!(
-                "this node runs already as another process, which connects from {at} ({node_id} says so). Two with copies of one \
-                 data directory could vote twice, so the one that was started later stops. If this machine is to be a node of its \
-                 own, give it an empty data directory and another --node-id"
+                "this node is already running in another process, which connects from {at} (reported by {node_id}). Two \
+                 copies of one data directory could vote twice, so the process that started later is stopping. To run a \
+                 separate node on this machine, give it an empty data directory and a different --node-id"
             )))),
             NetEvent::Received { from, lane, body } => match body {
                 PeerBody::SnapshotOffer(_) | PeerBody::SnapshotChunk(_) => match self.snapshots_in.try_send((from, body)) {

@@ -1,6 +1,7 @@
-//! The thread that owns the driver: [`loops::RaftLoop`] between its channels.
+//! The thread that owns the driver. It connects [`loops::RaftLoop`] to its channels.
 //!
-//! When it takes a turn, and what other threads see of it; where the effects go is in `effects`.
+//! This file decides when the thread processes a batch of events, and publishes its state to other threads. The `effects` module
+//! dispatches the effects.
 
 mod effects;
 
@@ -22,21 +23,24 @@ use super::state_cell::StateCell;
 use crate::feed::Feed;
 use crate::telemetry::{Metrics, Trace};
 
-/// The view is published with the first turn after this time: with the tick, it is at most 15 ms old.
+/// Minimum time between updates of the cluster view that other threads read. The raft thread runs at least once per tick, so the
+/// view is at most 15 ms old.
 const VIEW_INTERVAL: Duration = Duration::from_millis(5);
-/// The same with more members than this: a view of a hundred costs a twentieth of a millisecond.
+/// Minimum time between updates of the published cluster view when there are more than `MEMBERS_MANY` members. It is longer
+/// because building a view of 100 members takes about 50 µs.
 const VIEW_INTERVAL_MANY: Duration = Duration::from_millis(35);
 const MEMBERS_MANY: usize = 16;
-/// Entries whose append time is remembered for the commit latency.
+/// Maximum number of append times that are kept to measure commit latency.
 const APPENDS_MAX: usize = 65_536;
 
-/// What other threads of this node tell the raft thread. Answers only, so it needs no bound.
+/// A message from another thread of this node to the raft thread. These are responses to earlier requests, so the channel needs
+/// no bound.
 #[derive(Debug)]
 pub(crate) enum ToRaft {
     Event(Box<Event>),
-    /// This machine's load in basis points: cpu, memory, network.
+    /// The host's CPU, memory and network load, in basis points.
     Load([u32; 3]),
-    /// The node cannot go on.
+    /// The node must stop for the given reason.
     Halt(String),
 }
 
@@ -66,24 +70,24 @@ impl From<Input> for ToRaft {
     }
 }
 
-/// Numbers that other threads read.
+/// State that the raft thread publishes to other threads.
 #[derive(Default)]
 pub(super) struct Shared {
-    /// Commands and bytes of local callers that are not complete.
+    /// Number of unfinished commands from local callers. `pending_bytes` is their total size.
     pub pending: AtomicUsize,
     pub pending_bytes: AtomicUsize,
-    /// Requests that wait for the log writer and the apply thread.
+    /// Number of requests queued for the log writer. `apply_depth` counts those queued for the apply thread.
     pub log_depth: AtomicUsize,
     pub apply_depth: AtomicUsize,
     pub revision: AtomicU64,
     pub view: Mutex<NodeView>,
-    /// The node has fenced itself: nothing is served.
+    /// True if the node has found its state damaged and must not serve any data.
     pub fenced: AtomicBool,
-    /// The node takes no new work.
+    /// True once the node no longer accepts new work.
     pub stopped: AtomicBool,
 }
 
-/// A group under way.
+/// A group of proposals that is in flight.
 struct Waiting {
     since: Instant,
     commands: usize,
@@ -93,20 +97,21 @@ struct Waiting {
 pub(super) struct RaftThread {
     pub raft: RaftLoop,
     pub clock: Clock,
-    /// From callers and peers: bounded.
+    /// The bounded queue of events from callers and peers.
     pub inbox: Receiver<Event>,
     pub host: Host,
 }
 
-/// Where effects go, and what is measured and shown of them.
+/// The channels that effects are sent to, and the metrics and shared state that they update.
 pub(super) struct Host {
-    /// What the other threads answer.
+    /// Responses from the node's other threads.
     pub inner: Receiver<ToRaft>,
     pub log: Sender<LogRequest>,
-    /// From the log writer: the identity is saved.
+    /// Receives a message from the log writer when the identity has been saved.
     pub saved: Receiver<()>,
     pub apply: Sender<ApplyRequest>,
-    /// From the apply thread: the first rows are there, or wait in the directory that is named.
+    /// Receives a message from the apply thread when the first rows were written. For a restored cluster, the message names the
+    /// directory with the rows.
     pub bootstrapped: Receiver<Option<String>>,
     pub disk: Sender<DiskRequest>,
     pub reader: Sender<Fetch>,
@@ -123,30 +128,31 @@ pub(super) struct Host {
     pub work: Work,
 }
 
-/// What the raft thread remembers between turns.
+/// State that the raft thread keeps between iterations of its loop.
 #[derive(Default)]
 pub(super) struct Work {
     groups: HashMap<Token, Waiting>,
     reads: HashMap<Token, Instant>,
-    /// Leader: when entries were appended.
+    /// The index and append time of uncommitted entries. Used only on the leader.
     appends: VecDeque<(u64, Instant)>,
     notices: Vec<Notice>,
     viewed: Option<Instant>,
     view_due: bool,
-    /// Members in the last view: what it costs to make one.
+    /// Number of members in the last published cluster view. With many members the view is costly to build, so it is updated less
+    /// often.
     members: usize,
     leads: bool,
     /// The cluster has removed this node.
     removed: bool,
-    /// Since when no leader is known.
+    /// When this node last lost its leader, or `None` if a leader is known.
     leaderless: Option<Instant>,
-    /// The same on a leader that has not applied an entry of its own term yet.
+    /// On a new leader that has not yet applied an entry of its own term: when the previous leader was lost.
     taking_over: Option<Instant>,
 }
 
 impl RaftThread {
-    /// Runs until the driver is ready to stop or cannot go on. When it returns, its senders are gone,
-    /// so that the threads behind it finish what they have and end.
+    /// Runs until the driver has shut down or fails. Returning drops this thread's senders, so the downstream threads finish
+    /// their queued work and exit.
     pub(super) fn run(mut self) {
         let end = loop {
             match self.turn() {
@@ -172,11 +178,11 @@ impl RaftThread {
         select_biased! {
             recv(self.host.inner) -> message => match message {
                 Ok(message) => first = Some(message.into()),
-                Err(_) => return Next::Halt("the threads behind the raft thread have ended".to_owned()),
+                Err(_) => return Next::Halt("the worker threads exited unexpectedly. Restart the node".to_owned()),
             },
             recv(self.inbox) -> message => match message {
                 Ok(event) => first = Some(Input::Event(event)),
-                Err(_) => return Next::Halt("nobody can reach the raft thread any more".to_owned()),
+                Err(_) => return Next::Halt("the Raft thread's inbox closed unexpectedly. Restart the node".to_owned()),
             },
             default(wait) => {}
         }
@@ -234,7 +240,7 @@ impl RaftThread {
         work.view_due = false;
     }
 
-    /// Whoever still waits when the node stops hears that the outcome is unknown here.
+    /// Completes every request that is still waiting at shutdown. Proposals in flight are reported as having an unknown outcome.
     fn finish_waiting(&mut self) {
         let Host { shared, work, completions, .. } = &mut self.host;
         let revision = shared.revision.load(Relaxed);
@@ -248,7 +254,11 @@ impl RaftThread {
                 Event::Propose { token, .. } => notices.push(ended(token, ProposalEnd::NoLeader)),
                 Event::ReadIndex { token, .. } => notices.push(Notice::Readable { token, readable: false }),
                 Event::TransferLeader { token, .. } | Event::TakeSnapshot { token } | Event::AwaitMember { token, .. } => {
-                    notices.push(Notice::Done { token, done: false, detail: "the node is stopping".to_owned() });
+                    notices.push(Notice::Done {
+                        token,
+                        done: false,
+                        detail: "the node is stopping. Send the request to another node".to_owned(),
+                    });
                 }
                 Event::Beats { beats, .. } => notices.extend(beats.iter().filter(|beat| beat.token != 0).map(|beat| {
                     Notice::Beaten { token: beat.token, lease_ms: 0, heartbeat_ms: 0, stale: false, unknown: false }

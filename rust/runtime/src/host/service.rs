@@ -1,4 +1,4 @@
-//! One node: opens its directory, starts its threads, and stops them in order.
+//! The lifecycle of one node: opens its data directory, starts its threads, and stops them in order.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,17 +20,17 @@ use super::raft_thread::ToRaft;
 use super::state_cell::StateCell;
 use super::threads::spawn_vital;
 
-/// Why a node cannot open or start; the text says what to do.
+/// An error from opening or starting a node.
 #[derive(Debug, Error)]
 pub enum OpenError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The rows contradict each other, or cannot be decoded.
+    /// The stored rows are inconsistent or cannot be decoded.
     #[error("{0}")]
     State(String),
-    #[error("cannot listen on {address}: {error}")]
+    #[error("cannot listen on {address}: {error}. Choose another address or port with --raft")]
     Listen { address: String, error: io::Error },
     #[error("{0}")]
     Other(String),
@@ -49,15 +49,15 @@ enum Phase {
 struct Running {
     raft: JoinHandle<()>,
     net: JoinHandle<()>,
-    /// Those that end when the raft thread has ended.
+    /// The worker threads, such as the log writer and the apply thread. They exit after the raft thread does.
     behind: Vec<JoinHandle<()>>,
-    /// Closed when the raft thread ends; nothing is ever sent.
+    /// Disconnects when the raft thread exits. No message is ever sent on it.
     ended: Receiver<()>,
-    /// The same for all of `behind`.
+    /// Disconnects when all threads in `behind` have exited.
     behind_ended: Receiver<()>,
 }
 
-/// One node. Dropping it without [`Service::stop`] leaves its threads running until the process ends.
+/// One node. If it is dropped without calling [`Service::stop`], its threads keep running until the process exits.
 pub struct Service {
     handle: Handle,
     net: NetHandle,
@@ -67,12 +67,11 @@ pub struct Service {
 }
 
 impl Service {
-    /// Opens the data directory, checks it, rebuilds the machine, and takes the Raft port. Nothing
-    /// runs yet.
+    /// Opens and checks the data directory, rebuilds the state machine, and binds the Raft port. Starts no threads.
     ///
     /// # Errors
-    /// Settings; a port that is taken; a directory in use, damaged, foreign or of a newer release:
-    /// nothing was deleted.
+    /// Fails if the settings are invalid or the port is in use. Also fails, without deleting anything, if the directory is
+    /// locked, is damaged, belongs to another node, or was written by a newer release.
     pub fn open(config: Config) -> Result<Self, OpenError> {
         failpoint::setup();
         let parts = Parts::open(config)?;
@@ -86,7 +85,7 @@ impl Service {
         })
     }
 
-    /// Before [`Service::start`] it reads, and takes work that waits for the start.
+    /// Returns a handle to the node. Before [`Service::start`], reads work and submitted work is queued.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
@@ -95,33 +94,33 @@ impl Service {
         self.handle.node_id()
     }
 
-    /// The bound address, with the real port; `None` before [`Service::start`].
+    /// Returns the bound address with the actual port, or `None` before [`Service::start`].
     pub fn raft_address(&self) -> Option<SocketAddr> {
         (!matches!(*self.phase.lock(), Phase::Opened(_))).then_some(self.address)
     }
 
-    /// Starts the threads.
+    /// Starts the node's threads.
     ///
     /// # Errors
-    /// The node was started before, or the process is out of threads.
+    /// Fails if the node was already started or a thread cannot be created.
     pub fn start(&self) -> Result<Handle, OpenError> {
         let mut phase = self.phase.lock();
         let parts = match std::mem::replace(&mut *phase, Phase::Stopped) {
             Phase::Opened(parts) => *parts,
             before => {
                 *phase = before;
-                return Err(other("the node was started before"));
+                return Err(other("the node has already been started. To start it again, open a new node"));
             }
         };
         *phase = Phase::Running(spawn(parts).map_err(other)?);
         Ok(self.handle())
     }
 
-    /// Hands leadership over, finishes what is under way, flushes, and joins the threads. False when
-    /// the time ran out: the threads go on stopping.
+    /// Transfers leadership, finishes work in progress, flushes the state, and joins the threads. Returns false on timeout, in
+    /// which case the threads continue to shut down.
     ///
     /// # Errors
-    /// The last flush failed: the next start applies from the log.
+    /// Fails if the final flush fails. The node then replays the log at its next startup.
     pub fn stop(&self, timeout: Duration) -> Result<bool, StoreError> {
         let until = Instant::now() + timeout;
         let mut phase = self.phase.lock();
@@ -135,16 +134,16 @@ impl Service {
             return Ok(false);
         }
         self.net.stop();
-        // RocksDB may wait for ever to close a state that it could not flush.
+        // Use a timeout, because RocksDB may block forever when closing a store that it could not flush.
         if running.behind_ended.recv_deadline(until) == Err(RecvTimeoutError::Timeout) {
             *phase = Phase::Running(running);
             return Ok(false);
         }
         for thread in [running.raft, running.net].into_iter().chain(running.behind) {
-            // A panic aborts the process, so a thread that can be joined ended well.
+            // A panic aborts the process, so `join` cannot return an error.
             let _ = thread.join();
         }
-        // A fenced node's state is not to be used again.
+        // A node that has found its state damaged never uses that state again, so there is no need to flush it.
         if !self.handle.is_fenced() {
             failpoint::point!("runtime::service::stop_unflushed");
             self.state.get().flush()?;
@@ -171,8 +170,8 @@ fn spawn(parts: Parts) -> io::Result<Running> {
     ];
     let net = spawn_vital("net", move || {
         if let Err(error) = net.run(router) {
-            // A raft thread that has ended listens no longer.
-            let _ = net_halt.send(ToRaft::Halt(format!("the network cannot be polled: {error}")));
+            // Sending fails only if the raft thread has already exited.
+            let _ = net_halt.send(ToRaft::Halt(format!("cannot poll the network sockets: {error}. Restart the node")));
         }
     })?;
     let (ended_in, ended) = bounded(0);
@@ -180,7 +179,7 @@ fn spawn(parts: Parts) -> io::Result<Running> {
     Ok(Running { raft, net, behind, ended, behind_ended })
 }
 
-/// A thread that holds a sender until it has ended.
+/// Starts a thread that holds a clone of `told` until it exits, so that the receiver can detect the exit.
 fn spawn_told(name: &'static str, told: &Sender<()>, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     let told = told.clone();
     spawn_vital(name, move || {

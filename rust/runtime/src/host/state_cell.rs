@@ -1,4 +1,4 @@
-//! The state store in use: readers take it, the apply thread replaces it after an install.
+//! Holds the current state store. Readers clone it, and the apply thread replaces it after installing a snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use store::rocks::RocksState;
 
-/// Shared by the apply thread, which alone replaces, and everybody who reads.
+/// The current state store, shared with all readers. Only the apply thread replaces it.
 pub struct StateCell {
     current: RwLock<(Arc<RocksState>, String)>,
-    /// Directories that a snapshot is received into, or that wait to be used.
+    /// Directories that are receiving a snapshot or are waiting to be installed.
     coming: Mutex<BTreeSet<String>>,
-    /// Directories with damaged files.
+    /// Names of the directories with damaged files that were set aside.
     kept_aside: Mutex<Vec<String>>,
 }
 
 impl StateCell {
-    /// `name` is that of the store's directory.
+    /// Creates the cell. `name` is the name of the store's directory.
     pub fn new(state: Arc<RocksState>, name: String) -> Self {
         Self { current: RwLock::new((state, name)), coming: Mutex::default(), kept_aside: Mutex::default() }
     }
@@ -25,7 +25,7 @@ impl StateCell {
         self.current.read().0.clone()
     }
 
-    /// Name of the directory in use.
+    /// Returns the name of the current store's directory.
     pub fn name(&self) -> String {
         self.current.read().1.clone()
     }
@@ -38,24 +38,24 @@ impl StateCell {
         *self.kept_aside.lock() = names;
     }
 
-    /// A directory that must not be deleted, although nothing names it yet.
+    /// Protects a directory from deletion before the log refers to it.
     pub fn expect(&self, name: String) {
         self.coming.lock().insert(name);
     }
 
-    /// Ends [`StateCell::expect`].
+    /// Removes the protection added by [`StateCell::expect`].
     pub fn forget(&self, name: &str) {
         self.coming.lock().remove(name);
     }
 
-    /// The directories to keep.
+    /// Returns the names of the directories that must not be deleted.
     pub fn names(&self) -> Vec<String> {
         let mut names: Vec<String> = self.coming.lock().iter().cloned().collect();
         names.push(self.current.read().1.clone());
         names
     }
 
-    /// Returns the store that was in use, and its name: it is open until its last reader lets go.
+    /// Replaces the store. Returns the previous store and its name. That store stays open until its last reader drops it.
     pub fn replace(&self, state: Arc<RocksState>, name: String) -> (Arc<RocksState>, String) {
         self.coming.lock().remove(&name);
         std::mem::replace(&mut *self.current.write(), (state, name))

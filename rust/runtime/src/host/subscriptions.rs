@@ -1,7 +1,8 @@
-//! What the edge waits for: counted sets of tasks, agents and waits for locks, and the event stream.
+//! Tracks the tasks, agents, lock waits and events that the Python server is watching, with reference counts.
 //!
-//! The apply thread asks for every signal, so asking costs one atomic load while nobody listens.
-//! The sets also bound the hints in the completion queue: none is told that nobody watches.
+//! The apply thread checks every state change against these sets, so the check must be cheap. It costs one atomic load while a
+//! set is empty. Only watched items produce change notifications, so the sets also bound the number of such notifications in the
+//! completion queue.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -11,15 +12,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use codec::TaskId;
 use parking_lot::Mutex;
 
-/// Things watched at once, of each kind; a node has fewer waiting callers than that.
+/// Maximum number of watched items of each kind. It is higher than the number of callers that can wait on one node.
 pub const WATCHED_MAX: usize = 1 << 20;
 
-/// Watched like an agent, it is told of every change of an agent's registration or status. No agent has this id.
+/// A wildcard agent id. Its watchers are notified when any agent's registration or status changes. No real agent has this id.
 pub const ANY_AGENT: &str = "";
 
-/// Values with the number of their watchers.
+/// A set of values with a watcher count for each.
 struct Counted<T> {
-    /// Distinct values, readable without the lock.
+    /// Number of distinct values, readable without taking the lock.
     size: AtomicUsize,
     counts: Mutex<HashMap<T, usize>>,
 }
@@ -42,8 +43,8 @@ impl<T: Eq + Hash> Counted<T> {
                 counts.remove(&value);
             }
         }
-        // Sequentially consistent with the apply thread's load: a watcher that has returned from
-        // here and then reads the state misses no later change.
+        // This store and the apply thread's load of `size` are both `SeqCst`. A watcher that subscribes and then reads the state
+        // therefore either sees a change in that read or is notified of it.
         self.size.store(counts.len(), Ordering::SeqCst);
         true
     }
@@ -56,11 +57,11 @@ impl<T: Eq + Hash> Counted<T> {
     }
 }
 
-/// Shared by the edge, which watches, and the apply thread, which asks.
+/// The watched items. The Python server adds and removes them, and the apply thread looks them up.
 pub struct Subscriptions {
     tasks: Counted<TaskId>,
     agents: Counted<Arc<str>>,
-    /// Waits for locks, by the revision that asked.
+    /// Watched lock waits, keyed by the revision of the acquire command.
     locks: Counted<u64>,
     events: AtomicUsize,
 }
@@ -72,7 +73,7 @@ impl Default for Subscriptions {
 }
 
 impl Subscriptions {
-    /// As many `false` as `true` end it. False when too many tasks are watched already.
+    /// Adds (`true`) or removes (`false`) one watcher of a task. Returns false if too many tasks are already watched.
     pub fn watch_task(&self, task: TaskId, watch: bool) -> bool {
         self.tasks.watch(task, watch)
     }
@@ -81,7 +82,7 @@ impl Subscriptions {
         self.agents.watch(agent_id.into(), watch)
     }
 
-    /// False when too many waits are watched already.
+    /// Adds or removes one watcher of a lock wait. Returns false if too many waits are already watched.
     pub fn watch_lock(&self, asked: u64, watch: bool) -> bool {
         self.locks.watch(asked, watch)
     }
@@ -90,7 +91,7 @@ impl Subscriptions {
         if watch {
             self.events.fetch_add(1, Ordering::SeqCst);
         } else {
-            // One `false` too many is the caller's bug; it must not turn into 2⁶⁴ watchers.
+            // An unbalanced unsubscribe is a bug in the caller, but it must not wrap the counter around.
             let _ = self.events.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
         }
     }
@@ -99,7 +100,7 @@ impl Subscriptions {
         self.tasks.has(&task)
     }
 
-    /// Everybody who is watched, for news that concern all.
+    /// Returns all watched agents, for changes that affect every agent.
     pub fn agents(&self) -> Vec<Arc<str>> {
         self.agents.counts.lock().keys().cloned().collect()
     }
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn one_false_too_many_does_not_underflow() {
+    fn an_extra_unsubscribe_does_not_underflow() {
         let subscriptions = Subscriptions::default();
         subscriptions.watch_events(false);
         assert!(!subscriptions.in_events());

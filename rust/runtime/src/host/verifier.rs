@@ -1,7 +1,7 @@
-//! Reads all rows of the state in the background and adds up their hash, at a bounded rate.
+//! Recomputes the state hash from all rows in the background, at a limited rate.
 //!
-//! What always holds: the rows are those of one moment, that of the check that asked: the apply thread waits until
-//! the view is taken, and no longer.
+//! The rows are read from a consistent view taken at the log entry that requested the check. The apply thread blocks only until
+//! that view has been taken.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,20 +15,20 @@ use store::{StateStore, meta_of, state_hash_paced};
 
 use super::raft_thread::ToRaft;
 
-/// Time a view may take; a verifier that is busy with an older one is not waited for.
+/// Maximum time that the apply thread waits for the verifier thread to take a point-in-time view of the state.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
-/// The rate is kept over pieces of this many bytes.
+/// The rate limit is checked each time this many bytes have been read.
 const PACE_BYTES: u64 = 1 << 20;
 
-/// Rows to read as of now.
+/// A request to verify the rows as they are now.
 pub(super) struct VerifyJob {
     pub state: Arc<RocksState>,
     pub checks: Vec<CheckApplied>,
     pub taken: Sender<()>,
 }
 
-/// Asks the verifier to read the rows as they are; returns once it has its view. A busy verifier reads nothing:
-/// whoever asked hears from the other nodes only, and asks again.
+/// Asks the verifier thread to hash the current rows, and returns once it has taken a point-in-time view of them. If that thread
+/// is busy, the request is dropped. Whoever started the verification then gets no result from this node and has to retry.
 pub(super) fn verify_now(verifier: &Sender<VerifyJob>, state: Arc<RocksState>, checks: Vec<CheckApplied>) {
     let (taken, viewed) = bounded(1);
     if verifier.try_send(VerifyJob { state, checks, taken }).is_ok() {
@@ -43,7 +43,7 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// Runs until all senders are gone.
+    /// Runs until all senders are dropped.
     pub(super) fn run(self) {
         while let Ok(VerifyJob { state, checks, taken }) = self.jobs.recv() {
             let read = self.read(&state, &taken);
@@ -52,8 +52,9 @@ impl Verifier {
                 Ok(result) => result,
                 Err(error) if error.is_damage() => VerifyResult { error: error.to_string(), ..VerifyResult::default() },
                 Err(error) => {
-                    // Nothing is known of the rows: whoever asked hears from the other nodes, and asks again.
-                    log::error!("the rows were not verified: {error}");
+                    // An I/O error does not show whether the rows are damaged, so send no result. Whoever started the
+                    // verification gets the other nodes' results and can retry.
+                    log::error!("cannot verify the state on this node: {error}. Check the disk and run the verification again");
                     continue;
                 }
             };
@@ -68,7 +69,8 @@ impl Verifier {
 
     fn read(&self, state: &RocksState, taken: &Sender<()>) -> Result<VerifyResult, ReadError> {
         let view = state.view();
-        // The apply thread waits for this, unless it has given up.
+        // The point-in-time view has been taken, so the apply thread may continue. Sending fails if it has already stopped
+        // waiting.
         let _ = taken.send(());
         let mut pace = Pace::new(self.bytes_per_s);
         let kept = meta_of(&*view).map(|meta| meta.map(|m| m.hash).unwrap_or_default());
@@ -84,7 +86,7 @@ impl Verifier {
     }
 }
 
-/// Keeps reading below a rate.
+/// Limits the read rate by sleeping.
 struct Pace {
     bytes_per_s: u64,
     begun: Instant,

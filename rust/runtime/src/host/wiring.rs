@@ -1,4 +1,4 @@
-//! What the threads of a node share, and the channels between them.
+//! The data that a node's threads share, and the channels between them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -29,17 +29,16 @@ use crate::feed::Feed;
 use crate::snapshot::{Checkpoints, SnapshotReceiver, SnapshotSender, Transfers};
 use crate::telemetry::{Attempts, Metrics, Trace};
 
-/// Requests that wait for the log writer or the apply thread; beyond it the raft thread waits.
+/// Maximum number of requests queued for the log writer or the apply thread. The raft thread blocks when a queue is full.
 const REQUESTS_MAX: usize = 4_096;
-/// Messages of a snapshot that wait for the disk; beyond it their stream is not read.
+/// Maximum number of snapshot messages queued for the disk. While the queue is full, the snapshot stream is not read.
 const SNAPSHOT_MESSAGES_MAX: usize = 8;
-/// Reads of blobs that wait for the disk: more than all members together ask at once.
+/// Maximum number of queued blob reads. It exceeds the number that all members together request at once.
 const BLOB_READS_MAX: usize = 256;
 
 type Wire<T> = (Sender<T>, Receiver<T>);
 
-/// The channels between threads. Each end lives as long as the thread that holds it: this is dropped
-/// once the threads' parts are made.
+/// The channels between threads. This struct is dropped after assembly, so each channel end lives only as long as its thread.
 pub(super) struct Wires {
     pub inbox: Wire<Event>,
     pub inner: Wire<ToRaft>,
@@ -62,14 +61,14 @@ impl Wires {
             inbox: bounded(config.inbox_max),
             inner: unbounded(),
             log: bounded(REQUESTS_MAX),
-            // One answer for each request that is waited for.
+            // These channels need no bound: each carries one response per request, and the requester waits for it.
             saved: unbounded(),
             installed: unbounded(),
             bootstrapped: unbounded(),
             apply: bounded(REQUESTS_MAX),
-            // The driver asks for one flush, checkpoint or fetch at a time, and a peer for one snapshot.
+            // No bound is needed. The driver requests one flush, checkpoint or fetch at a time, and one snapshot per peer.
             disk: unbounded(),
-            // One verification at a time, and none that waits.
+            // Only one verification runs at a time, and none is queued.
             verify: bounded(0),
             fetch: unbounded(),
             snapshots_out: unbounded(),
@@ -79,7 +78,7 @@ impl Wires {
     }
 }
 
-/// What several threads share.
+/// The data that several threads share.
 pub(super) struct Common {
     pub clock: Clock,
     pub state: Arc<StateCell>,
@@ -136,6 +135,9 @@ impl Common {
                 clock: self.clock,
                 slots_at: None,
                 attempts: Attempts::default(),
+                led_term: 0,
+                is_newly_loaded: true,
+                usage_saved_at: Instant::now(),
                 verifier: self.wires.verify.0.clone(),
                 began: (Instant::now(), None),
             },

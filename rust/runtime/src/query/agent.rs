@@ -1,26 +1,33 @@
-//! Agents: what they declared, what they hold, how they did.
+//! Reads agents: their declared capabilities, their current tasks, and their statistics.
 
 use codec::TaskId;
 use codec::row::{AgentRow, AgentStatus, Cf, StateRead, index};
 use serde::Deserialize;
 
 use super::json::{self, Object};
-use super::list::{Page, after_cursor, cursor_at};
+use super::list::{Page, after_cursor, foreign_cursor, hex};
 use super::task::{amounts, labels, levels};
 use super::{QueryError, Result, agent_row, indexed, limits, task_row};
 
-/// What `GET /agents` asks for.
+/// Suffix that marks a pagination cursor as belonging to the agent list. Other lists recognize their cursors by a key prefix, but
+/// agent keys have none.
+const CURSOR_END: &[u8] = b"\0agents";
+
+/// The parameters of `GET /agents`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentQuery {
-    /// `up`, `cordoned`, `draining`, `lost` or `left`; without it, all but those that left.
+    /// Status filter: `up`, `cordoned`, `draining`, `lost` or `left`. By default, all agents except those that left are listed.
     #[serde(default)]
     pub status: Option<String>,
     #[serde(default)]
     pub node_id: Option<String>,
-    /// Key and value.
+    /// Label filter, as a key and a value.
     #[serde(default)]
     pub label: Option<(String, String)>,
+    /// If set, lists only the agents that may work for this tenant, and shows only their task types.
+    #[serde(default)]
+    pub types_for: Option<String>,
     pub limit: usize,
     #[serde(default)]
     pub cursor: Option<String>,
@@ -28,7 +35,7 @@ pub struct AgentQuery {
     pub count: bool,
 }
 
-/// The name of an agent's status in the API.
+/// Returns the API name of an agent status.
 pub fn status_name(status: AgentStatus) -> &'static str {
     match status {
         AgentStatus::Up => "up",
@@ -38,7 +45,8 @@ pub fn status_name(status: AgentStatus) -> &'static str {
     }
 }
 
-/// As [`status_name`], and `cordoned` for one that gets no work because it has lost too many leases. `now_us` is cluster time.
+/// Like [`status_name`], but returns `cordoned` for an agent that gets no tasks because it lost too many leases. `now_us` is
+/// cluster time.
 fn shown_status(agent: &AgentRow, now_us: u64) -> &'static str {
     match agent.status() {
         AgentStatus::Up if agent.cordoned_until_cluster_us > now_us => "cordoned",
@@ -46,7 +54,7 @@ fn shown_status(agent: &AgentRow, now_us: u64) -> &'static str {
     }
 }
 
-/// One agent as a JSON object; `None` if it is unknown.
+/// Returns an agent as a JSON object, or `None` if it is unknown.
 pub fn agent(rows: &dyn StateRead, agent_id: &str) -> Result<Option<Vec<u8>>> {
     let Some(agent) = agent_row(rows, agent_id)? else { return Ok(None) };
     let mut out = Vec::new();
@@ -54,45 +62,67 @@ pub fn agent(rows: &dyn StateRead, agent_id: &str) -> Result<Option<Vec<u8>>> {
     Ok(Some(out))
 }
 
-/// (agent_epoch, status) of an agent; `None` if it is unknown.
+/// Returns an agent's epoch and status, or `None` if it is unknown.
 pub fn agent_epoch(rows: &dyn StateRead, agent_id: &str) -> Result<Option<(u64, AgentStatus)>> {
     Ok(agent_row(rows, agent_id)?.map(|agent| (agent.agent_epoch, agent.status())))
 }
 
-/// One page of agents in the order of their ids.
+/// Returns one page of agents, ordered by id.
 ///
 /// # Errors
-/// [`QueryError::Query`] for an unknown status or a cursor of another list.
+/// Returns [`QueryError::Query`] for an unknown status or a cursor from a different list.
 pub fn agents(rows: &dyn StateRead, query: &AgentQuery) -> Result<Page> {
     let known = ["up", "cordoned", "draining", "lost", "left"];
     if let Some(name) = query.status.as_deref().filter(|name| !known.contains(name)) {
-        return Err(QueryError::Query(format!("unknown status {name:?}")));
+        return Err(QueryError::Query(format!("status must be up, cordoned, draining, lost or left, got {name:?}")));
     }
     let now_us = super::meta(rows)?.cluster_us;
     let limit = query.limit.clamp(1, limits::PAGE_ITEMS_MAX);
-    let start = query.cursor.as_deref().map(|cursor| after_cursor(cursor, b"")).transpose()?.unwrap_or_default();
-    let (mut found, mut scanned, mut broken) = (Vec::new(), 0, Ok(()));
+    let bytes_max = if query.types_for.is_some() { limits::INLINE_BYTES_MAX } else { limits::PAGE_BYTES_MAX };
+    let start = query.cursor.as_deref().map(|cursor| after_agent(rows, cursor)).transpose()?.unwrap_or_default();
+    let (mut items, mut taken, mut scanned) = (vec![b'['], 0, 0);
+    let (mut last, mut more, mut written) = (Vec::new(), false, Ok(()));
     rows.scan(Cf::Agent, b"", &start, &mut |key, value| {
-        scanned += 1;
-        match codec::row::decode::<AgentRow>(value) {
-            Ok(agent) if matches(query, &agent, now_us) => found.push((key.to_vec(), agent)),
-            Ok(_) => {}
-            Err(error) => broken = Err(error),
+        written = codec::row::decode::<AgentRow>(value).map_err(QueryError::from).and_then(|agent| {
+            let is_listed = matches(query, &agent, now_us);
+            more = scanned == limits::PAGE_SCAN_MAX || (is_listed && (taken == limit || items.len() >= bytes_max));
+            if more || !is_listed {
+                return Ok(());
+            }
+            items.extend((taken > 0).then_some(b','));
+            taken += 1;
+            match query.types_for {
+                Some(_) => {
+                    let mut object = Object::new(&mut items);
+                    object.texts("task_types", agent.task_types.iter().map(String::as_str));
+                    object.end();
+                    Ok(())
+                }
+                None => write(&mut items, rows, &String::from_utf8_lossy(key), &agent),
+            }
+        });
+        if !more {
+            scanned += 1;
+            key.clone_into(&mut last);
         }
-        broken.is_ok() && found.len() <= limit && scanned < limits::PAGE_SCAN_MAX
+        written.is_ok() && !more
     })?;
-    broken?;
-    let more = found.len() > limit;
-    found.truncate(limit);
-    let mut items = Vec::new();
-    let mut written = Ok(());
-    json::array(&mut items, &found, |out, (key, agent)| {
-        let result = write(out, rows, &String::from_utf8_lossy(key), agent);
-        written = std::mem::replace(&mut written, Ok(())).and(result);
-    });
     written?;
-    let next_cursor = found.last().filter(|_| more).map(|(key, _)| cursor_at(key));
+    items.push(b']');
+    let next_cursor = more.then(|| hex(&[&last, CURSOR_END].concat()));
     Ok(Page { items, next_cursor, count: if query.count { Some(count(rows, query, now_us)?) } else { None } })
+}
+
+/// Returns the first key after a cursor. Also accepts cursors of earlier releases, which lack [`CURSOR_END`].
+fn after_agent(rows: &dyn StateRead, cursor: &str) -> Result<Vec<u8>> {
+    let start = after_cursor(cursor, b"")?;
+    let key = &start[..start.len() - 1];
+    if key.ends_with(CURSOR_END) || rows.get(Cf::Agent, key)?.is_some() { Ok(start) } else { Err(foreign_cursor()) }
+}
+
+/// Whether the agent may run tasks of the tenant: it belongs to that tenant or is shared by all.
+pub(super) fn works_for(agent: &AgentRow, tenant: &str) -> bool {
+    agent.only_tenant().is_none_or(|only| only == tenant)
 }
 
 fn matches(query: &AgentQuery, agent: &AgentRow, now_us: u64) -> bool {
@@ -101,10 +131,13 @@ fn matches(query: &AgentQuery, agent: &AgentRow, now_us: u64) -> bool {
         None => agent.status() != AgentStatus::Left,
     };
     let label = |wanted: &(String, String)| agent.labels.iter().any(|l| l.key == wanted.0 && l.value == wanted.1);
-    status && query.node_id.as_ref().is_none_or(|node| agent.node_id == *node) && query.label.as_ref().is_none_or(label)
+    status
+        && query.types_for.as_ref().is_none_or(|tenant| works_for(agent, tenant))
+        && query.node_id.as_ref().is_none_or(|node| agent.node_id == *node)
+        && query.label.as_ref().is_none_or(label)
 }
 
-/// The machine bounds agents at 100,000, so all of them are looked at.
+/// Counts the matching agents. A full scan is acceptable because the state machine allows at most 100,000 agents.
 fn count(rows: &dyn StateRead, query: &AgentQuery, now_us: u64) -> Result<u64> {
     let (mut count, mut broken) = (0, Ok(()));
     rows.scan(Cf::Agent, b"", b"", &mut |_, value| {
@@ -151,7 +184,7 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, agent_id: &str, agent: &AgentR
     written
 }
 
-/// What the agent works on, at most one page of it, and what it has fetched ahead.
+/// Writes the tasks that the agent holds and the tasks that it was sent in advance, at most `PAGE_ITEMS_MAX` in total.
 fn held(object: &mut Object<'_>, rows: &dyn StateRead, agent_id: &str) -> Result<()> {
     let mut held: Vec<(TaskId, codec::row::TaskRow)> = Vec::new();
     for id in indexed(rows, &index::by_agent_prefix(agent_id), limits::PAGE_ITEMS_MAX)? {
@@ -168,12 +201,6 @@ fn held(object: &mut Object<'_>, rows: &dyn StateRead, agent_id: &str) -> Result
         });
     }
     Ok(())
-}
-
-/// Whether the node whose failure domain the agent shares is draining.
-pub(super) fn node_drains(rows: &dyn StateRead, node_id: &str) -> Result<bool> {
-    let member: Option<codec::row::MemberRow> = super::get(rows, Cf::Member, node_id.as_bytes())?;
-    Ok(member.is_some_and(|member| member.drain() != codec::row::DrainState::None))
 }
 
 #[cfg(test)]
@@ -202,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_shows_what_it_holds() {
+    fn an_agent_lists_its_held_and_prefetched_tasks() {
         let mut rows = fleet();
         let mut task = rows.plain_task(1, Status::Running);
         (task.assigned_agent_id, task.epoch) = ("a".to_owned(), 3);
@@ -232,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_gets_no_work_for_a_while_is_cordoned() {
+    fn an_agent_is_shown_as_cordoned_until_its_cordon_expires() {
         let mut rows = fleet();
         rows.put_agent(
             "d",

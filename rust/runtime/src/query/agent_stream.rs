@@ -1,225 +1,189 @@
-//! An agent's stream: what one connection has told, and the lines that it has not.
+//! Encodes the messages for an agent as JSON: one per line for a stream, or in arrays for a poll.
 //!
-//! What always holds:
-//! * only rows that news name are read, so the cost grows with news and not with what the agent holds;
-//! * an assignment is written once, and so is a command or call about it;
-//! * what the agent itself has ended is not revoked: the answer to its report says what came of it.
+//! `loops::agent_stream` decides which messages to send.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::HashSet;
 
 use codec::TaskId;
-use codec::row::{AgentStatus, StateRead, Status, TaskRow, index};
+use codec::document::Currency;
+use codec::row::StateRead;
+pub use loops::agent_stream::Over;
+use loops::agent_stream::{self, Held, Message, StreamError};
 
-use super::assignments::{Held, about, assignment, drain_reason, ended_by, is_for, write_command};
+use super::assignments::{command_json, write_assignment};
 use super::json::Object;
-use super::{Result, agent_row, budget::overdrawn, indexed, limits, negotiation, task_row};
+use super::{QueryError, Result, cost, limits, negotiation};
 use crate::host::AgentNews;
 
-/// Attempts remembered beyond those that the agent holds.
-const ENDED_KEPT_MAX: usize = 256;
+/// One read of an agent's stream examines at most this many tasks, so that other requests are served in between.
+const STEPS_MAX: usize = 256;
 
-/// Why a stream has nothing more to tell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Over {
-    /// No such agent, or one that was lost or has left: it must register.
-    Unknown,
-    /// It has registered again.
-    Stale,
-}
-
-/// What [`AgentStream::read`] found.
+/// The result of [`AgentStream::read`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// One JSON object a line.
+    /// One JSON object on each line.
     pub lines: Vec<u8>,
-    /// There is more to read at once.
+    /// True if more messages can be read immediately.
     pub more: bool,
-    /// Tasks of other tenants than the only one that the agent works for: they are to go back.
+    /// Tasks of tenants that the agent does not work for. They must be requeued.
     pub foreign: Vec<TaskId>,
     pub over: Option<Over>,
 }
 
+/// The result of [`AgentStream::poll`]. The first three fields are JSON arrays.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Polled {
+    pub assignments: Vec<u8>,
+    pub commands: Vec<u8>,
+    pub calls: Vec<u8>,
+    pub foreign: Vec<TaskId>,
+}
+
+/// One connection of an agent.
 pub struct AgentStream {
-    agent_id: String,
-    agent_epoch: u64,
-    /// The only one that the agent works for, "" for all.
-    tenant: String,
-    /// Attempts that the agent knows of.
-    held: HashMap<TaskId, u32>,
-    /// Commands about `held`, each once.
-    commands: HashSet<(TaskId, u32, &'static str)>,
-    /// Calls for bids by task and round.
+    messages: agent_stream::AgentStream,
+    /// The invitations to bid that have been sent to the agent, each identified by its task and bidding round.
     calls: HashSet<(TaskId, u32)>,
-    drain: Option<&'static str>,
-    /// Tasks to look at, and what else.
-    due: VecDeque<TaskId>,
-    due_agent: bool,
-    due_all: bool,
-    /// With so many in `held`, those that have ended are looked for.
-    sweep_at: usize,
+}
+
+/// The buffers and settings that all steps of one read share.
+#[derive(Default)]
+struct Scratch {
+    messages: Vec<Message>,
+    json: Vec<u8>,
+    /// The cluster's currency, once an assignment has needed it.
+    currency: Option<Currency>,
 }
 
 impl AgentStream {
-    /// For an agent that already has `held`.
+    /// Opens a stream for an agent that already has the attempts in `held`. An empty `tenant` stands for all tenants.
     pub fn new(agent_id: String, agent_epoch: u64, tenant: String, held: Held) -> Self {
-        let sweep_at = 2 * held.len() + ENDED_KEPT_MAX;
-        Self {
-            agent_id,
-            agent_epoch,
-            tenant,
-            held: held.into_iter().collect(),
-            commands: HashSet::new(),
-            calls: HashSet::new(),
-            drain: None,
-            due: VecDeque::new(),
-            due_agent: true,
-            due_all: true,
-            sweep_at,
-        }
+        Self { messages: agent_stream::AgentStream::new(agent_id, agent_epoch, tenant, held), calls: HashSet::new() }
     }
 
-    /// Remembers what to look at with the next read.
+    /// Records changes for the next read to pick up.
     pub fn note(&mut self, news: AgentNews) {
-        self.due_agent |= news.agent;
-        self.due_all |= news.all || self.due.len() > limits::HELD_MAX;
-        if self.due_all {
-            self.due.clear();
-        } else {
-            self.due.extend(news.tasks);
-        }
+        self.messages.note(news);
     }
 
-    /// The lines that are due, within `bytes_max` but always at least one.
+    /// Reads the pending lines, and stops after the line that reaches `bytes_max`.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn read(&mut self, rows: &dyn StateRead, bytes_max: usize) -> Result<Told> {
-        let mut told = Told::default();
-        if std::mem::take(&mut self.due_agent) {
-            told.over = self.look_at_agent(rows, &mut told.lines)?;
-            if told.over.is_some() {
-                return Ok(told);
+        let (mut told, mut scratch) = (Told::default(), Scratch::default());
+        for _ in 0..STEPS_MAX {
+            if !self.messages.has_more() || told.lines.len() >= bytes_max || told.over.is_some() {
+                break;
             }
+            told.over =
+                self.step(rows, true, &mut scratch, &mut told.foreign, |kind, json| line(&mut told.lines, kind.name(), json))?;
         }
-        if std::mem::take(&mut self.due_all) {
-            let known = indexed(rows, &index::by_agent_prefix(&self.agent_id), limits::HELD_MAX)?;
-            let given: HashSet<TaskId> = known.iter().copied().collect();
-            self.due.extend(known);
-            self.due.extend(self.held.keys().filter(|id| !given.contains(*id)));
-        }
-        while told.lines.len() < bytes_max
-            && let Some(id) = self.due.pop_front()
-        {
-            self.look_at_task(rows, id, &mut told)?;
-        }
-        told.more = !self.due.is_empty();
-        if self.held.len() > self.sweep_at {
-            self.sweep(rows)?;
-        }
+        told.more = told.over.is_none() && self.messages.has_more();
         Ok(told)
     }
 
-    fn look_at_agent(&mut self, rows: &dyn StateRead, out: &mut Vec<u8>) -> Result<Option<Over>> {
-        let Some(agent) = agent_row(rows, &self.agent_id)? else { return Ok(Some(Over::Unknown)) };
-        if agent.agent_epoch != self.agent_epoch {
-            return Ok(Some(Over::Stale));
+    /// Reads all messages of a new stream, for a poll or a heartbeat. Stops adding assignments at `assignments_max` assignments
+    /// or [`limits::PAGE_BYTES_MAX`] bytes.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn poll(&mut self, rows: &dyn StateRead, assignments_max: usize, with_calls: bool) -> Result<Polled> {
+        if self.messages.agent_id().len() > 255 {
+            return Err(QueryError::Query("agent_id must be at most 255 bytes long".to_owned()));
         }
-        if matches!(agent.status(), AgentStatus::Lost | AgentStatus::Left) {
-            return Ok(Some(Over::Unknown));
-        }
-        let drain = drain_reason(rows, &agent)?;
-        if drain != self.drain {
-            self.drain = drain;
-            if let Some(reason) = drain {
-                line(out, "command", |out| write_command(out, "drain", None, reason));
+        self.messages.make_poll(assignments_max);
+        let (mut arrays, mut foreign) = ([vec![b'['], vec![b'['], vec![b'[']], Vec::new());
+        let mut scratch = Scratch::default();
+        while self.messages.has_more() {
+            self.step(rows, with_calls, &mut scratch, &mut foreign, |kind, json| {
+                let array = &mut arrays[kind as usize];
+                if array.len() > 1 {
+                    array.push(b',');
+                }
+                array.extend_from_slice(json);
+            })?;
+            if arrays[Kind::Assign as usize].len() >= limits::PAGE_BYTES_MAX {
+                self.messages.stop_assigning();
             }
         }
-        let mut calls = HashSet::new();
-        for (call, json) in negotiation::open_calls(rows, &self.agent_id, &self.tenant)? {
-            if !self.calls.contains(&call) {
-                line(out, "call", |out| out.extend_from_slice(&json));
+        arrays.iter_mut().for_each(|array| array.push(b']'));
+        let [assignments, commands, calls] = arrays;
+        Ok(Polled { assignments, commands, calls, foreign })
+    }
+
+    /// Examines the next pending change to the agent or one of its tasks, and passes the JSON of each resulting message to
+    /// `write`.
+    fn step(
+        &mut self,
+        rows: &dyn StateRead,
+        with_calls: bool,
+        Scratch { messages, json, currency }: &mut Scratch,
+        foreign: &mut Vec<TaskId>,
+        mut write: impl FnMut(Kind, &[u8]),
+    ) -> Result<Option<Over>> {
+        self.messages.step(rows, messages)?;
+        for message in messages.drain(..) {
+            match message {
+                Message::Assign { id, epoch, task, after } => {
+                    let currency = match currency {
+                        Some(currency) => currency,
+                        None => currency.insert(cost::currency(rows)?),
+                    };
+                    json.clear();
+                    write_assignment(json, rows, (id, epoch), &task, after.as_deref(), currency)?;
+                    write(Kind::Assign, json);
+                }
+                Message::Command { id, epoch, kind, reason } => {
+                    write(Kind::Command, &command_json(kind.name(), Some((id, epoch)), &reason));
+                }
+                Message::Drain(reason) => write(Kind::Command, &command_json("drain", None, reason)),
+                Message::CallsChanged if with_calls => {
+                    let open = negotiation::open_calls(rows, self.messages.agent_id(), self.messages.tenant())?;
+                    open.iter().filter(|(call, _)| !self.calls.contains(call)).for_each(|(_, json)| write(Kind::Call, json));
+                    self.calls = open.into_iter().map(|(call, _)| call).collect();
+                }
+                Message::CallsChanged => {}
+                Message::Foreign(id) => foreign.push(id),
+                Message::Over(over) => return Ok(Some(over)),
             }
-            calls.insert(call);
         }
-        self.calls = calls;
         Ok(None)
-    }
-
-    fn look_at_task(&mut self, rows: &dyn StateRead, id: TaskId, told: &mut Told) -> Result<()> {
-        let Some(task) = task_row(rows, id)? else {
-            self.forget(id);
-            return Ok(());
-        };
-        if let Some(epoch) = is_for(&self.agent_id, &task) {
-            if !self.tenant.is_empty() && task.tenant != self.tenant {
-                told.foreign.push(id);
-                return Ok(());
-            }
-            if self.held.get(&id) != Some(&epoch) {
-                let ahead = task.status() == Status::Ready;
-                let known =
-                    if ahead { indexed(rows, &index::by_agent_prefix(&self.agent_id), limits::HELD_MAX)? } else { vec![] };
-                self.forget(id);
-                self.held.insert(id, epoch);
-                let mut written = Ok(());
-                line(&mut told.lines, "assign", |out| written = assignment(out, rows, id, &task, &known));
-                return written;
-            }
-        }
-        let Some(&epoch) = self.held.get(&id) else { return Ok(()) };
-        self.command(rows, id, epoch, &task, &mut told.lines)
-    }
-
-    /// What the agent must be told about an attempt that it holds, unless it was.
-    fn command(&mut self, rows: &dyn StateRead, id: TaskId, epoch: u32, task: &TaskRow, out: &mut Vec<u8>) -> Result<()> {
-        if ended_by(&self.agent_id, epoch, task) {
-            self.forget(id);
-            return Ok(());
-        }
-        let found = match about(&self.agent_id, epoch, Some(task)) {
-            None if task.epoch == epoch => overdrawn(rows, task)?.map(|reason| ("budget", reason)),
-            found => found,
-        };
-        if let Some((kind, reason)) = found
-            && self.commands.insert((id, epoch, kind))
-        {
-            line(out, "command", |out| write_command(out, kind, Some((id, epoch)), &reason));
-            if kind == "revoke" {
-                self.forget(id);
-            }
-        }
-        Ok(())
-    }
-
-    fn forget(&mut self, id: TaskId) {
-        if let Some(epoch) = self.held.remove(&id) {
-            ["cancel", "budget", "revoke"].iter().for_each(|kind| {
-                self.commands.remove(&(id, epoch, *kind));
-            });
-        }
-    }
-
-    /// Forgets attempts that have ended, which no news tells.
-    fn sweep(&mut self, rows: &dyn StateRead) -> Result<()> {
-        for (id, epoch) in self.held.clone() {
-            // What this node has not seen handed over yet stands, too.
-            let ended = |task: TaskRow| about(&self.agent_id, epoch, Some(&task)).is_some_and(|(kind, _)| kind == "revoke");
-            if task_row(rows, id)?.is_none_or(ended) {
-                self.forget(id);
-            }
-        }
-        self.sweep_at = 2 * self.held.len() + ENDED_KEPT_MAX;
-        Ok(())
     }
 }
 
-/// A member with a value on a line of its own. Users' JSON may be laid out over lines: outside of its strings a space says the same.
-fn line(out: &mut Vec<u8>, name: &str, value: impl FnOnce(&mut Vec<u8>)) {
-    let start = out.len();
+/// The kinds of JSON values that an agent receives, in the order of the arrays of [`Polled`].
+#[derive(Clone, Copy)]
+enum Kind {
+    Assign,
+    Command,
+    Call,
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Assign => "assign",
+            Self::Command => "command",
+            Self::Call => "call",
+        }
+    }
+}
+
+impl From<StreamError> for QueryError {
+    fn from(error: StreamError) -> Self {
+        match error {
+            StreamError::Read(error) => Self::Read(error),
+            StreamError::Row(error) => Self::Row(error),
+        }
+    }
+}
+
+/// Writes `{name: json}` as one line. A user's JSON can contain line breaks only outside strings, where a space is equivalent.
+fn line(out: &mut Vec<u8>, name: &str, json: &[u8]) {
     let mut object = Object::new(out);
-    value(object.value(name));
+    object.value(name).extend(json.iter().map(|&byte| if byte == b'\n' { b' ' } else { byte }));
     object.end();
-    out[start..].iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b' ');
     out.push(b'\n');
 }
 
@@ -227,7 +191,7 @@ fn line(out: &mut Vec<u8>, name: &str, value: impl FnOnce(&mut Vec<u8>)) {
 mod tests {
     use super::super::testing::{Rows, parsed, task_id};
     use super::*;
-    use codec::row::{AgentRow, ValueKind};
+    use codec::row::{AgentRow, AgentStatus, Status, TaskRow, ValueKind};
     use serde_json::Value;
 
     const EVERYTHING: usize = 1 << 20;
@@ -248,13 +212,13 @@ mod tests {
         AgentStream::new("a".into(), 3, String::new(), held.iter().map(|&(n, epoch)| (task_id(n), epoch)).collect())
     }
 
-    /// What is written, each line as (its name, number of its task, what it says).
+    /// Reads the stream and returns each line as (message name, task number, epoch or command kind).
     fn read(stream: &mut AgentStream, rows: &Rows) -> Vec<(String, String, Value)> {
         let told = stream.read(rows, EVERYTHING).expect("read");
         assert!(!told.more && told.over.is_none());
         let lines = told.lines.split_inclusive(|byte| *byte == b'\n').map(parsed);
         let shown = lines.map(|line| {
-            let (name, value) = line.as_object().expect("object").iter().next().expect("a member");
+            let (name, value) = line.as_object().expect("object").iter().next().expect("a field");
             let what = if name == "assign" { value["epoch"].clone() } else { value["kind"].clone() };
             (name.clone(), value["task_id"].as_str().unwrap_or_default().trim_start_matches(['0', '-']).to_owned(), what)
         });
@@ -271,10 +235,10 @@ mod tests {
         (name.to_owned(), task.to_owned(), what.into())
     }
 
-    /// Scenario: the agent has 1 and lists 9, which it lost; 2 waits for it → 2 is assigned, 9 revoked. Told of both again: silence.
-    /// Then 3 comes, and 2 comes back as another attempt.
+    /// The agent holds task 1 and still lists task 9, which it has lost. Task 2 is assigned to it. The stream sends task 2 and
+    /// revokes task 9, and repeats neither. Later it sends the new task 3 and a new attempt of task 2.
     #[test]
-    fn a_connection_tells_everything_once() {
+    fn a_stream_sends_each_message_once() {
         let mut rows = with_agent();
         put(&mut rows, 1, Status::Running, 1);
         put(&mut rows, 2, Status::Assigned, 4);
@@ -292,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_named_rows_are_read() {
+    fn only_changed_tasks_are_read() {
         let mut rows = with_agent();
         let mut stream = stream(&[]);
         assert_eq!(read(&mut stream, &rows), []);
@@ -303,9 +267,9 @@ mod tests {
         assert_eq!(read(&mut stream, &rows), [said("assign", "1", 1), said("assign", "3", 1)]);
     }
 
-    /// Scenario: a cancel is asked for twice, and the agent ends the attempt → one command. Its own result is not revoked.
+    /// A cancellation that is requested twice produces one command. An attempt that the agent finished itself is not revoked.
     #[test]
-    fn a_cancel_is_told_once_and_an_own_result_never() {
+    fn a_cancel_is_sent_once_and_a_finished_attempt_is_not_revoked() {
         let mut rows = with_agent();
         put(&mut rows, 1, Status::Cancelling, 1);
         put(&mut rows, 2, Status::Running, 1);
@@ -318,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_piece_leaves_the_rest_for_the_next() {
+    fn a_read_stops_at_the_byte_limit_and_the_next_read_continues() {
         let mut rows = with_agent();
         (1..=3).for_each(|n| put(&mut rows, n, Status::Assigned, 1));
         let mut stream = stream(&[]);
@@ -326,9 +290,10 @@ mod tests {
         assert_eq!(pieces, [true, true, false]);
     }
 
-    /// An agent that works for one tenant gets nothing of others: what was handed over all the same is named, to be taken back.
+    /// An agent that is dedicated to one tenant never receives another tenant's task. Such a task is returned so that it can be
+    /// requeued.
     #[test]
-    fn tasks_of_other_tenants_are_kept_from_it() {
+    fn tasks_of_other_tenants_are_not_sent() {
         let mut rows = with_agent();
         put(&mut rows, 1, Status::Assigned, 1);
         let mut stream = AgentStream::new("a".into(), 3, "other".into(), Held::new());
@@ -337,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_is_told_when_it_begins() {
+    fn a_drain_command_is_sent_once_when_the_drain_starts() {
         let mut rows = with_agent();
         let mut stream = stream(&[]);
         let mut drains = |status: AgentStatus| {
@@ -352,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_over_with_its_registration() {
+    fn a_stream_closes_when_its_registration_is_no_longer_valid() {
         let mut rows = Rows::default();
         let over = |rows: &Rows| stream(&[]).read(rows, EVERYTHING).expect("read").over;
         assert_eq!(over(&rows), Some(Over::Unknown));
@@ -362,24 +327,52 @@ mod tests {
         assert_eq!(over(&rows), Some(Over::Unknown));
     }
 
-    /// Scenario: 600 tasks pass through an agent that reports to another node → those that have ended are forgotten.
-    #[test]
-    fn ended_attempts_are_forgotten() {
-        let mut rows = with_agent();
-        let mut stream = stream(&[]);
-        for round in 1..=600 {
-            let id = TaskId([[0; 12].as_slice(), &(round + 1_000_u32).to_be_bytes()].concat().try_into().expect("16 bytes"));
-            let task = TaskRow { assigned_agent_id: "a".into(), epoch: 1, ..rows.plain_task(7, Status::Assigned) };
-            rows.put_task(id, &task);
+    /// Sends `count` tasks one after the other. Each leaves the state before the next one, without a notification to the stream.
+    fn run_and_finish(stream: &mut AgentStream, other_rows: fn() -> Rows, count: u128) {
+        for round in 0..count {
+            let (mut rows, id) = (other_rows(), TaskId((round + 1_000).to_be_bytes()));
+            rows.put_task(id, &TaskRow { assigned_agent_id: "a".into(), epoch: 1, ..rows.plain_task(7, Status::Assigned) });
             let mut news = AgentNews::default();
             news.add(Some(id));
             stream.note(news);
-            stream.read(&rows, EVERYTHING).expect("read");
-            rows.put_task(
-                id,
-                &TaskRow { epoch: 1, finished_by: "a".into(), finished_epoch: 1, ..rows.plain_task(7, Status::Completed) },
-            );
+            assert_eq!(read(stream, &rows).len(), 1);
         }
-        assert!(stream.held.len() <= ENDED_KEPT_MAX + 1, "{}", stream.held.len());
+    }
+
+    /// The agent runs 600 tasks and reports their results through another node, so this stream is never notified. The stream must
+    /// still stop tracking the finished attempts, to bound its memory.
+    #[test]
+    fn finished_attempts_are_dropped() {
+        let mut stream = stream(&[]);
+        run_and_finish(&mut stream, with_agent, 600);
+        assert!(stream.messages.held_count() < 300, "{}", stream.messages.held_count());
+    }
+
+    /// The agent lists a second attempt of task 1 that this node has not applied, and runs task 2. A cleanup must keep both, so
+    /// that neither is sent again and the cancellation of task 2 arrives.
+    #[test]
+    fn a_cleanup_keeps_running_attempts_and_those_that_are_not_applied_yet() {
+        let lagging = || {
+            let mut rows = with_agent();
+            rows.put_task(task_id(1), &TaskRow { epoch: 1, ..rows.plain_task(1, Status::Ready) });
+            put(&mut rows, 2, Status::Running, 1);
+            rows
+        };
+        let (mut rows, mut stream) = (lagging(), stream(&[(1, 2)]));
+        assert_eq!(read(&mut stream, &rows), [said("assign", "2", 1)]);
+        run_and_finish(&mut stream, lagging, 300);
+        assert!(stream.messages.held_count() < 100, "{}", stream.messages.held_count());
+        put(&mut rows, 1, Status::Assigned, 2);
+        put(&mut rows, 2, Status::Cancelling, 1);
+        stream.note(news(&[1, 2]));
+        assert_eq!(read(&mut stream, &rows), [said("command", "2", "cancel")]);
+    }
+
+    #[test]
+    fn a_long_list_of_held_tasks_is_read_in_several_calls() {
+        let held = (0..1_000_u128).map(|number| (TaskId(number.to_be_bytes()), 1)).collect();
+        let (rows, mut stream) = (with_agent(), AgentStream::new("a".into(), 3, String::new(), held));
+        let pieces: Vec<bool> = (0..4).map(|_| stream.read(&rows, EVERYTHING).expect("read").more).collect();
+        assert_eq!(pieces, [true, true, true, false]);
     }
 }

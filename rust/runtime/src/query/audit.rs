@@ -1,4 +1,4 @@
-//! Records of what operators did, newest first.
+//! Reads the audit records of operators' actions, newest first.
 
 use codec::row::{AuditRow, Cf, SharedKind, StateRead, decode, key};
 use serde::Deserialize;
@@ -7,28 +7,28 @@ use super::json::Object;
 use super::list::{after_cursor, cursor_at};
 use super::{Page, QueryError, Result, limits};
 
-/// What `GET /audit` asks for.
+/// The parameters of `GET /audit`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditQuery {
-    /// Those of a tenant, or of a token; without, all.
+    /// If set, lists only this tenant's audit records.
     #[serde(default)]
     pub tenant: Option<String>,
     #[serde(default)]
     pub by: Option<String>,
-    /// Items of a page, cut to [`limits::PAGE_ITEMS_MAX`].
+    /// Page size, capped at [`limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
     #[serde(default)]
     pub cursor: Option<String>,
-    /// Whether to count all that match, up to [`limits::COUNT_SCAN_MAX`] rows.
+    /// Whether to count all matching records. Counting scans at most [`limits::COUNT_SCAN_MAX`] rows.
     #[serde(default)]
     pub count: bool,
 }
 
-/// One page of records.
+/// Returns one page of audit records.
 ///
 /// # Errors
-/// [`QueryError::Query`] for a cursor of another query; [`QueryError::Row`] for a row that is none.
+/// Returns [`QueryError::Query`] for a cursor from a different query, and [`QueryError::Row`] if a row cannot be decoded.
 pub fn audits(rows: &dyn StateRead, query: &AuditQuery) -> Result<Page> {
     let prefix = key::all_shared(SharedKind::Audit);
     let start = query.cursor.as_ref().map_or(Ok(prefix.clone()), |cursor| after_cursor(cursor, &prefix))?;
@@ -94,9 +94,9 @@ mod tests {
     use super::*;
     use codec::row::encode;
 
-    /// Three records of two tokens, read page by page and by token.
+    /// Reads three records from two tokens, first in pages and then filtered by token.
     #[test]
-    fn the_newest_come_first() {
+    fn the_newest_records_come_first() {
         let mut rows = Rows::default();
         for (revision, by) in [(3, "a"), (4, "b"), (9, "a")] {
             let row = AuditRow { by: by.into(), action: "PUT /settings".into(), revision, ..AuditRow::default() };

@@ -1,4 +1,4 @@
-//! Blobs: one, a page of them, and what a backup must hold.
+//! Reads blob metadata: a single blob, a page of blobs, and the blobs that a backup must include.
 
 use codec::command::{BeginBlob, BlobId, ReportBlob};
 use codec::row::{self, BlobRow, BlobUsageRow, Cf, MemberRow, MemberState, SharedKind, StateRead, key};
@@ -9,7 +9,7 @@ use super::list::Page;
 use super::named::{NameQuery, by_key};
 use super::{Result, get};
 
-/// Node id and raft id of the members whose files count.
+/// The node id and Raft id of each member whose blob files count as copies.
 type Members = Vec<(String, u64)>;
 
 /// A blob in a backup's manifest.
@@ -37,7 +37,7 @@ pub fn blob(rows: &dyn StateRead, tenant: &str, sha256: &str) -> Result<Option<V
     Ok(Some(out))
 }
 
-/// Of a tenant, or for "" of all.
+/// Returns one page of a tenant's blobs, or of all tenants' blobs if the tenant is empty.
 pub fn blobs(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     query.check_tenant()?;
     let (all, members) = (key::all_shared(SharedKind::Blob), members(rows)?);
@@ -49,14 +49,14 @@ pub fn blobs(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     })
 }
 
-/// How many blobs all tenants have, and their bytes.
+/// Returns the number and total size of the blobs of all tenants.
 pub fn blob_usage(rows: &dyn StateRead) -> Result<(u64, u64)> {
     let prefix = key::all_shared(SharedKind::BlobUsage);
     let tenants = decoded::<BlobUsageRow>(rows, Cf::Key, &prefix)?;
     Ok(tenants.iter().fold((0, 0), |(blobs, bytes), (_, used)| (blobs + used.blobs, bytes + used.bytes)))
 }
 
-/// The blobs that something refers to, but for those that are lost.
+/// Returns the blobs that stored values refer to, excluding lost blobs.
 pub fn referenced_blobs(rows: &dyn StateRead) -> Result<Vec<BlobFile>> {
     let members = members(rows)?;
     let mut blobs = decoded::<BlobRow>(rows, Cf::Key, &key::all_shared(SharedKind::Blob))?;
@@ -68,7 +68,7 @@ pub fn referenced_blobs(rows: &dyn StateRead) -> Result<Vec<BlobFile>> {
     Ok(blobs.into_iter().map(file).collect())
 }
 
-/// The rows below a prefix, by the rest of their keys.
+/// Decodes all rows under a key prefix. Each row is returned with the remainder of its key.
 fn decoded<M: codec::Message + Default>(rows: &dyn StateRead, cf: Cf, prefix: &[u8]) -> Result<Vec<(Vec<u8>, M)>> {
     let mut found = Vec::new();
     rows.scan(cf, prefix, prefix, &mut |row_key, value| {

@@ -1,7 +1,7 @@
-//! Budgets and quotas, and what they mean for a task.
+//! Reads budgets and quotas, and explains why one of them prevents a task from starting.
 
-use codec::row::{self, BudgetRow, Cf, HeldBack, QuotaRow, SharedKind, StateRead, TaskRow};
-use codec::{Message, TaskId};
+use codec::TaskId;
+use codec::row::{self, BudgetId, BudgetRow, Cf, HeldBack, QuotaRow, SharedKind, StateRead, TaskRow};
 
 use super::json::Object;
 use super::key::KeyAnswer;
@@ -13,18 +13,34 @@ fn kind_of(name: &str) -> Result<SharedKind> {
     match name {
         "budget" => Ok(SharedKind::Budget),
         "quota" => Ok(SharedKind::Quota),
-        _ => Err(QueryError::Query(format!("unknown kind {name:?}"))),
+        _ => Err(QueryError::Query(format!("kind must be budget or quota, got {name:?}"))),
     }
 }
 
-fn find<M: Message + Default>(rows: &dyn StateRead, kind: SharedKind, tenant: &str, id: &str) -> Result<Option<M>> {
-    get(rows, Cf::Key, &row::key::shared(kind, &row::key::tenant_scoped(tenant, id)))
+/// Returns a named budget or a task's cost limit. If it has been deleted, returns an empty budget that limits nothing.
+pub(super) fn find_budget(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<BudgetRow> {
+    let (cf, key) = BudgetId(id).place(tenant);
+    Ok(get::<BudgetRow>(rows, cf, &key)?.filter(|budget| budget.applies_to(tenant)).unwrap_or_default())
 }
 
-/// A budget or a quota with the revision that `If-Match` compares; `None` if there is none of that name.
+/// Writes a budget's limit and usage for each unit that it limits, such as tokens or money.
+pub(super) fn units(out: &mut Vec<u8>, budget: &BudgetRow) {
+    let mut units = Object::new(out);
+    for unit in &budget.units {
+        let mut out = Object::new(units.value(&unit.name));
+        out.number("limit", unit.limit);
+        out.number("reserved", unit.reserved);
+        out.number("spent", unit.spent);
+        out.value("left").extend_from_slice(unit.left().to_string().as_bytes());
+        out.end();
+    }
+    units.end();
+}
+
+/// Returns a budget or quota with its revision for `If-Match`, or `None` if it does not exist.
 ///
 /// # Errors
-/// [`QueryError::Query`] for an unknown kind.
+/// Returns [`QueryError::Query`] for an unknown kind.
 pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str) -> Result<Option<KeyAnswer>> {
     let kind = kind_of(kind)?;
     if tenant.len() > 255 {
@@ -37,10 +53,10 @@ pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str)
     Ok(Some(KeyAnswer { json, revision }))
 }
 
-/// One page of a kind, by name.
+/// Returns one page of budgets or quotas, ordered by name.
 ///
 /// # Errors
-/// [`QueryError::Query`] for an unknown kind or a cursor of another query.
+/// Returns [`QueryError::Query`] for an unknown kind or a cursor from a different query.
 pub fn budgets_or_quotas(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     let kind = kind_of(&query.kind)?;
     query.check_tenant()?;
@@ -48,7 +64,7 @@ pub fn budgets_or_quotas(rows: &dyn StateRead, query: &NameQuery) -> Result<Page
     by_name(rows, query, &prefix, |out, id, value| write(out, rows, kind, (&query.tenant, id), value).map(|_| ()))
 }
 
-/// Writes one as an object, and gives its revision.
+/// Writes a budget or quota as a JSON object and returns its revision.
 fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id): (&str, &str), value: &[u8]) -> Result<u64> {
     let mut object = Object::new(out);
     object.text("id", id);
@@ -56,16 +72,10 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
     let (version, revision) = if kind == SharedKind::Budget {
         let row: BudgetRow = row::decode(value)?;
         object.text_or_null("parent", &row.parent);
-        let mut units = Object::new(object.value("units"));
-        for unit in &row.units {
-            let mut out = Object::new(units.value(&unit.name));
-            out.number("limit", unit.limit);
-            out.number("reserved", unit.reserved);
-            out.number("spent", unit.spent);
-            out.value("left").extend_from_slice(unit.left().to_string().as_bytes());
-            out.end();
+        units(object.value("units"), &row);
+        if row.units.iter().any(|unit| unit.name == row::MONEY) {
+            object.text("currency", &super::cost::currency(rows)?.0);
         }
-        units.end();
         object.text("when_exhausted", if row.asks { "ask" } else { "fail" });
         if let Some(question) = &row.question {
             let mut out = Object::new(object.value("question"));
@@ -96,30 +106,20 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
     Ok(revision)
 }
 
-/// The wall time of a cluster time that is to come; 0 for one that has passed.
+/// Converts a future cluster time to wall time. Returns 0 if the time has passed.
 pub(super) fn wall_us(rows: &dyn StateRead, cluster_us: u64) -> Result<u64> {
     let now = meta(rows)?;
     Ok(cluster_us.checked_sub(now.cluster_us).filter(|left_us| *left_us > 0).map_or(0, |left_us| now.wall_us + left_us))
 }
 
-/// Why a running attempt should come to an end: more was spent or reserved of its budget than there is.
-pub(super) fn overdrawn(rows: &dyn StateRead, task: &TaskRow) -> Result<Option<String>> {
-    for id in task.reservation.iter().flat_map(|reservation| &reservation.budgets) {
-        let budget: BudgetRow = find(rows, SharedKind::Budget, &task.tenant, id)?.unwrap_or_default();
-        if let Some(unit) = budget.units.iter().find(|unit| unit.left() < 0) {
-            return Ok(Some(format!("the budget {id} has no {} left", unit.name)));
-        }
-    }
-    Ok(None)
-}
-
-/// A task's tenant and the budget that it spends from, and so what it adds; "" for none, and where the task is unknown.
+/// Returns a task's tenant and the budget that it and its new children spend from. The budget is empty if there is none, and both
+/// are empty if the task is unknown.
 pub fn task_budget(rows: &dyn StateRead, id: TaskId) -> Result<(String, String)> {
     let task = task_row(rows, id)?.unwrap_or_default();
     Ok((task.tenant, task.sharing.unwrap_or_default().budget))
 }
 
-/// Writes what keeps a ready task out of the queue, or `null`.
+/// Writes the constraint that keeps a ready task out of the queue, or `null` if there is none.
 pub(super) fn held_back(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow) -> Result<()> {
     let why = HeldBack::try_from(task.held_back).unwrap_or(HeldBack::Not);
     if why == HeldBack::Not {
@@ -128,15 +128,18 @@ pub(super) fn held_back(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow)
     }
     let mut object = Object::new(out);
     object.text("constraint", why.name());
-    object.text("name", &task.held_back_by.replace('\n', ", "));
+    object.text("name", &BudgetId(&task.held_back_by).name().replace('\n', ", "));
     if why == HeldBack::Budget {
-        let budget: BudgetRow = find(rows, SharedKind::Budget, &task.tenant, &task.held_back_by)?.unwrap_or_default();
+        let budget = find_budget(rows, &task.tenant, &task.held_back_by)?;
         let to_reserve = task.to_reserve();
         let needs = |name: &str| to_reserve.iter().find(|amount| amount.name == name).map_or(0, |amount| amount.amount);
         if let Some(unit) = budget.units.iter().find(|unit| i128::from(needs(&unit.name)) > unit.left()) {
             object.text("unit", &unit.name);
             object.number("needs", needs(&unit.name));
             object.value("has").extend_from_slice(unit.left().to_string().as_bytes());
+            if unit.name == row::MONEY {
+                object.text("currency", &super::cost::currency(rows)?.0);
+            }
         }
     }
     object.end();
@@ -181,9 +184,9 @@ mod tests {
         assert!(budget_or_quota(&rows, "nothing", "default", "q").is_err());
     }
 
-    /// Scenario: 400 tokens are left, the task needs 2,000 → it says so; an attempt hears once more is promised than there is.
+    /// The budget has 400 tokens left and the task needs 2,000. The explanation must show both numbers.
     #[test]
-    fn a_task_knows_what_its_budget_lacks() {
+    fn a_held_back_task_shows_what_its_budget_lacks() {
         let mut rows = Rows::default();
         put(&mut rows, SharedKind::Budget, "b1", budget(1_000, 600, 0));
         let task = TaskRow {
@@ -196,9 +199,6 @@ mod tests {
         let mut out = Vec::new();
         held_back(&mut out, &rows, &task).expect("read");
         assert_eq!(parsed(&out), json!({"constraint": "budget", "name": "b1", "unit": "tokens", "needs": 2000, "has": 400}));
-        assert_eq!(overdrawn(&rows, &task).expect("read"), None);
-        put(&mut rows, SharedKind::Budget, "b1", budget(1_000, 600, 500));
-        assert_eq!(overdrawn(&rows, &task).expect("read").as_deref(), Some("the budget b1 has no tokens left"));
         assert_eq!(task_budget(&rows, task_id(1)).expect("read"), (String::new(), String::new()));
     }
 }

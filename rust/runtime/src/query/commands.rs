@@ -1,4 +1,4 @@
-//! Commands as JSON, for `/cluster/raft-log`: the fields of `codec::command`, users' JSON verbatim.
+//! Renders commands as JSON for `/cluster/raft-log`. The fields follow `codec::command`, and user JSON is copied verbatim.
 
 use codec::command::{self, Body, ExpireReason, KeyCondition, LockOrder, LockPolicy, TaskSpec};
 use codec::document::DocumentKind;
@@ -18,7 +18,7 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::Submit(c) => submit(&mut object, c),
         Body::Cancel(c) => cancel(&mut object, c),
         Body::Reschedule(c) => reschedule(&mut object, c),
-        Body::Retry(c) => object.id("task_id", &c.task_id),
+        Body::Retry(c) => super::step::retry(&mut object, c),
         Body::RegisterAgent(c) => register(&mut object, c),
         Body::LeaveAgent(c) => object.text("agent_id", &c.agent_id),
         Body::ResetAgent(c) => object.text("agent_id", &c.agent_id),
@@ -36,10 +36,10 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::Expire(c) => expire(&mut object, c),
         Body::Revoke(c) => revoke(&mut object, c),
         Body::Forecast(c) => forecast(&mut object, c),
-        Body::Audit(c) => audit(&mut object, c),
         Body::Retention(c) => retention(&mut object, c),
         Body::HashCheck(c) => hash_check(&mut object, c),
-        Body::ClockAdvance(_) => {}
+        // Hide audit records here: they are for administrators only, but reading the log needs just the `read` scope.
+        Body::Audit(_) | Body::ClockAdvance(_) => {}
         Body::AddMember(c) => add_member(&mut object, c),
         Body::RemoveMember(c) => object.text("node_id", &c.node_id),
         Body::ReplaceMember(c) => member(&mut object, &c.node_id, &c.address),
@@ -78,6 +78,9 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::SkipTime(c) => object.number("skip_ms", c.skip_ms),
         Body::BeginBlob(c) => super::blob::begin_blob(&mut object, c),
         Body::ReportBlob(c) => super::blob::report_blob(&mut object, c),
+        Body::SignalTask(c) => super::people::signal_task(&mut object, c),
+        Body::Fork(c) => super::step::fork(&mut object, c),
+        Body::DeleteBlob(c) => named(&mut object, &c.tenant, &c.sha256),
         Body::RaiseVersion(c) => object.number("machine_version", c.machine_version.into()),
     }
     object.end();
@@ -128,14 +131,6 @@ fn forecast(object: &mut Object<'_>, c: &command::Forecast) {
         object.number("graph_ends_in_ms", task.graph_ends_in_ms);
         object.end();
     });
-}
-
-fn audit(object: &mut Object<'_>, c: &command::Audit) {
-    object.text("tenant", &c.tenant);
-    object.text("by", &c.by);
-    object.text("action", &c.action);
-    object.text("subject", &c.subject);
-    object.text("detail", &c.detail);
 }
 
 fn hash_check(object: &mut Object<'_>, c: &command::HashCheck) {
@@ -273,7 +268,7 @@ fn held_lock(object: &mut Object<'_>, tenant: &str, name: &str, token: u64) {
     object.number("token", token);
 }
 
-/// Bids are sealed: who bids for what, not how much.
+/// Writes which agent bid for which tasks. The amounts are omitted, because bidders must not see each other's bids.
 fn bids(object: &mut Object<'_>, c: &command::PlaceBids) {
     object.text("agent_id", &c.agent_id);
     object.number("agent_epoch", c.agent_epoch);
@@ -293,7 +288,10 @@ fn named(object: &mut Object<'_>, tenant: &str, id: &str) {
 
 fn document(object: &mut Object<'_>, kind: DocumentKind, tenant: &str, name: &str, condition: Option<&KeyCondition>) {
     object.text("kind", kind.name());
-    key(object, tenant, name, condition);
+    // Hide token names, because only administrators may list tokens.
+    if kind != DocumentKind::Token {
+        key(object, tenant, name, condition);
+    }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -341,6 +339,9 @@ pub(super) fn task(out: &mut Vec<u8>, spec: &TaskSpec) {
     labels(object.value("labels"), &spec.labels);
     start_rules(&mut object, spec.start.as_deref());
     spending(&mut object, spec.sharing.as_deref(), &spec.cost_estimate);
+    if let Some(sharing) = spec.sharing.as_ref().filter(|sharing| !sharing.max_cost.is_empty()) {
+        amounts(object.value("max_cost"), &sharing.max_cost);
+    }
     sharing(&mut object, spec.sharing.as_deref());
     if let Some(terms) = spec.sharing.as_deref().and_then(|sharing| sharing.negotiate.as_ref()) {
         negotiate(&mut object, terms);

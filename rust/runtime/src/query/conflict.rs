@@ -1,4 +1,4 @@
-//! Records of conflicts: one by its id, or a list, newest first.
+//! Reads conflict records, either by id or as a list with the newest first.
 
 use codec::TaskId;
 use codec::row::{self, Cf, ConflictKind, ConflictRow, SharedKind, StateRead, index, key};
@@ -9,29 +9,29 @@ use super::json::{self, Object};
 use super::list::{after_cursor, cursor_at};
 use super::{Page, QueryError, Result, get, limits};
 
-/// What `GET /conflicts` asks for.
+/// The parameters of `GET /conflicts`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConflictQuery {
     pub tenant: String,
-    /// A name of [`ConflictKind`].
+    /// Lists only conflicts of the [`ConflictKind`] with this name.
     #[serde(default)]
     pub kind: Option<String>,
-    /// UUID text: those in which it took part.
+    /// Lists only conflicts that involve the task with this UUID.
     #[serde(default)]
     pub task: Option<String>,
     #[serde(default)]
     pub open: Option<bool>,
-    /// Items of a page, cut to [`limits::PAGE_ITEMS_MAX`].
+    /// Page size, capped at [`limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
     #[serde(default)]
     pub cursor: Option<String>,
-    /// Whether to count all that match.
+    /// Whether to count all matching conflicts.
     #[serde(default)]
     pub count: bool,
 }
 
-/// Revision and position in an id such as `17-0`.
+/// Parses a conflict id such as `17-0` into its revision and position.
 fn parts(id: &str) -> Option<(u64, u32)> {
     let (revision, position) = id.split_once('-')?;
     Some((revision.parse().ok()?, position.parse().ok()?))
@@ -41,7 +41,7 @@ fn record(rows: &dyn StateRead, tenant: &str, revision: u64, position: u32) -> R
     get(rows, Cf::Key, &key::shared(SharedKind::Conflict, &key::conflict(tenant, revision, position)))
 }
 
-/// A conflict as a JSON object; `None` if there is no such record.
+/// Returns a conflict as a JSON object, or `None` if it does not exist.
 pub fn conflict(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<Vec<u8>>> {
     let Some((revision, position)) = parts(id).filter(|_| tenant.len() <= 255) else { return Ok(None) };
     let found = record(rows, tenant, revision, position)?;
@@ -52,22 +52,25 @@ pub fn conflict(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<V
     }))
 }
 
-/// One page of conflicts, newest first.
+/// Returns one page of conflicts, newest first.
 ///
 /// # Errors
-/// [`QueryError::Query`] for an unknown kind, a bad id, or a cursor of another query.
+/// Returns [`QueryError::Query`] for an unknown kind, an invalid task id, or a cursor from a different query.
 pub fn conflicts(rows: &dyn StateRead, query: &ConflictQuery) -> Result<Page> {
     let wrong = |what: &str| QueryError::Query(what.to_owned());
     if query.tenant.len() > 255 {
-        return Err(wrong("tenant is longer than 255 bytes"));
+        return Err(wrong("tenant must be at most 255 bytes long"));
     }
     let kind = match &query.kind {
         None => None,
-        Some(name) => Some(ConflictKind::ALL.into_iter().find(|k| k.name() == name).ok_or_else(|| wrong("unknown kind"))?),
+        Some(name) => {
+            let unknown = || wrong(&format!("kind must be resource, dependency, timing or state, got {name:?}"));
+            Some(ConflictKind::ALL.into_iter().find(|k| k.name() == name).ok_or_else(unknown)?)
+        }
     };
     let task = match &query.task {
         None => None,
-        Some(id) => Some(TaskId::parse(id).ok_or_else(|| wrong("task is not a task id"))?),
+        Some(id) => Some(TaskId::parse(id).ok_or_else(|| wrong(&format!("task must be a task id (a UUID), got {id:?}")))?),
     };
     let (cf, prefix) = match task {
         Some(task) => (Cf::Index, index::by_conflict_prefix(task)),
@@ -107,7 +110,7 @@ pub fn conflicts(rows: &dyn StateRead, query: &ConflictQuery) -> Result<Page> {
     Ok(Page { items, next_cursor, count })
 }
 
-/// Those that `find` finds; `None` beyond [`limits::COUNT_SCAN_MAX`].
+/// Counts the keys for which `find` returns a value. Returns `None` for more than [`limits::COUNT_SCAN_MAX`] keys.
 fn count<T>(keys: &[Vec<u8>], find: impl Fn(&[u8]) -> Result<Option<T>>) -> Result<Option<u64>> {
     if keys.len() > limits::COUNT_SCAN_MAX {
         return Ok(None);
@@ -158,27 +161,32 @@ fn write(out: &mut Vec<u8>, row: &ConflictRow, position: u32) {
     object.end();
 }
 
-/// What a ready task waits for that another task has, for `explain`: that task, and what it does with the resource.
+/// Explains why a ready task is blocked by another task that has claimed the same resource. The explanation names that task and
+/// states whether it reads or writes the resource.
 pub(super) fn waits_for(rows: &dyn StateRead, task: &row::TaskRow) -> Result<Option<Vec<u8>>> {
     if task.held_back() != row::HeldBack::Claim {
         return Ok(None);
     }
     let holder = TaskId::parse(&task.held_back_by);
     let other = holder.map(|id| super::task_row(rows, id)).transpose()?.flatten().unwrap_or_default();
-    let (does, resource) = clash(task, &other).unwrap_or(("uses the same", ""));
+    let (does, resource) = clash(task, &other).unwrap_or(("uses the same resource", ""));
     let mut out = Vec::new();
     let mut object = Object::new(&mut out);
     object.text("constraint", "claim");
     object.text("name", resource);
-    let waits = if other.held_back().name().is_empty() { "" } else { ", and waits itself" };
-    object.text("detail", format!("waits for task {}, which {does} {resource}", task.held_back_by).trim_end());
+    let waits = if other.held_back().name().is_empty() { "" } else { ", and is itself waiting" };
+    let is_suspended = !other.admitted && other.holding.as_ref().is_some_and(|holding| holding.claims);
+    let detail = format!("waits for task {}, which {does} {resource}", task.held_back_by);
+    let keeps = if is_suspended { " and keeps its claims while it is suspended" } else { "" };
+    object.text("detail", &format!("{}{keeps}", detail.trim_end()));
     object.text("task_id", &task.held_back_by);
     object.text("status", &format!("{}{waits}", other.status().name()));
     object.end();
     Ok(Some(out))
 }
 
-/// The first resource over which two tasks clash, as the other one names it.
+/// Finds the first resource on which two tasks conflict. Returns whether `other` "reads" or "writes" it, and the resource pattern
+/// that `other` declared.
 fn clash<'o>(task: &row::TaskRow, other: &'o row::TaskRow) -> Option<(&'static str, &'o str)> {
     let (own, its) = (task.sharing.as_ref()?, other.sharing.as_ref()?);
     let meets = |one: &str, patterns: &[String]| patterns.iter().any(|pattern| codec::pattern::meet(pattern, one));
@@ -241,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_waits_is_told_who_has_what() {
+    fn a_waiting_task_shows_which_task_holds_the_resource() {
         let mut rows = Rows::default();
         let sharing = |writes: &str| Some(Sharing { writes: vec![writes.into()], ..Sharing::default() });
         rows.put_task(task_id(1), &TaskRow { sharing: sharing("doc:42").map(Box::new), ..rows.plain_task(1, Status::Running) });

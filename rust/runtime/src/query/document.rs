@@ -1,4 +1,7 @@
-//! The operator's documents, and what follows from them: which schedules are due, which pause holds a task.
+//! Reads the configuration objects that operators store, such as settings, schedules and pauses. Also finds the schedules that
+//! are due and the pause that blocks a task.
+
+use std::collections::BTreeMap;
 
 use codec::TaskId;
 use codec::document::{DocumentKind, Pause, Settings};
@@ -10,19 +13,23 @@ use super::list::Page;
 use super::named::{NameQuery, by_name};
 use super::{QueryError, Result, get, task_row};
 
-/// Schedules whose time has come, and when the next one's does.
+/// A schedule larger than this is listed without its definition, so that the list of due schedules fits in memory.
+const LISTED_SCHEDULE_BYTES_MAX: usize = 1 << 10;
+
+/// The schedules that are due, and the next due time.
 #[derive(Debug)]
 pub struct Due {
-    /// A JSON array of `{tenant, name, revision, due_us, schedule}`, earliest first.
+    /// A JSON array of `{tenant, name, revision, due_us, schedule}`. A large `schedule` is omitted. Each tenant's earliest
+    /// schedule comes first, then each tenant's second, so that one tenant's backlog does not delay the others.
     pub schedules: Vec<u8>,
-    /// Wall time of the first due time that is not among them; 0 for none.
+    /// Earliest due time (wall clock) of any schedule that is not listed, or 0 if there is none.
     pub next_wall_us: u64,
 }
 
-/// A document with the revision that `If-Match` compares. There are always settings: the defaults have revision 0.
+/// Returns a document with its revision for `If-Match`. The settings document always exists, and its defaults have revision 0.
 ///
 /// # Errors
-/// [`QueryError::Query`] for an unknown kind.
+/// Returns [`QueryError::Query`] for an unknown kind.
 pub fn document(rows: &dyn StateRead, kind: &str, tenant: &str, name: &str) -> Result<Option<KeyAnswer>> {
     let kind = kind_of(kind)?;
     if tenant.len() > 255 {
@@ -40,14 +47,15 @@ pub fn document(rows: &dyn StateRead, kind: &str, tenant: &str, name: &str) -> R
 }
 
 fn kind_of(name: &str) -> Result<DocumentKind> {
-    DocumentKind::from_name(name).ok_or_else(|| QueryError::Query(format!("unknown kind of document {name:?}")))
+    DocumentKind::from_name(name)
+        .ok_or_else(|| QueryError::Query(format!("internal error: unknown document kind {name:?}. Please report this bug")))
 }
 
 fn write(out: &mut Vec<u8>, kind: DocumentKind, tenant: &str, name: &str, row: &DocumentRow) -> Result<()> {
     let mut object = Object::new(out);
     match kind {
         DocumentKind::Settings => {
-            // What was left out is shown with its default.
+            // Settings that were never set are shown with their defaults.
             let settings = if row.value.is_empty() { Ok(Settings::default()) } else { serde_json::from_slice(&row.value) };
             let shown = settings.and_then(|settings| serde_json::to_vec(&settings));
             object.members(&shown.map_err(|error| QueryError::Query(error.to_string()))?);
@@ -73,10 +81,10 @@ fn write(out: &mut Vec<u8>, kind: DocumentKind, tenant: &str, name: &str, row: &
     Ok(())
 }
 
-/// One page of a kind's documents, by name.
+/// Returns one page of documents of one kind, ordered by name.
 ///
 /// # Errors
-/// [`QueryError::Query`] for an unknown kind or a cursor of another query.
+/// Returns [`QueryError::Query`] for an unknown kind or a cursor from a different query.
 pub fn documents(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     let kind = kind_of(&query.kind)?;
     query.check_tenant()?;
@@ -84,22 +92,30 @@ pub fn documents(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     by_name(rows, query, &prefix, |out, name, value| write(out, kind, &query.tenant, name, &row::decode::<DocumentRow>(value)?))
 }
 
-/// Schedules that are due at a wall time, at most `limit`.
+/// Returns at most `limit` schedules that are due at `wall_us`.
 pub fn due_schedules(rows: &dyn StateRead, wall_us: u64, limit: usize) -> Result<Due> {
-    let mut found: Vec<(u64, Vec<u8>)> = Vec::new();
+    // Each item holds a schedule's rank within its tenant, its due time and its key.
+    let mut found: Vec<(usize, u64, Vec<u8>)> = Vec::new();
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut next_wall_us = 0;
     let all = [row::index::BY_DUE];
     rows.scan(Cf::Index, &all, &all, &mut |key, _| {
         let Some((due_us, document)) = row::index::time_and_rest(key) else { return false };
-        if due_us > wall_us || found.len() == limit {
+        if due_us > wall_us {
             next_wall_us = due_us;
             return false;
         }
-        found.push((due_us, document.to_vec()));
+        let count = counts.entry(row::key::document_name(document).unwrap_or_default().0.to_owned()).or_default();
+        *count += 1;
+        if *count <= limit.saturating_add(1) {
+            found.push((*count, due_us, document.to_vec()));
+        }
         true
     })?;
+    found.sort_unstable();
+    let next_wall_us = found.drain(limit.min(found.len())..).map(|(_, due_us, _)| due_us).min().unwrap_or(next_wall_us);
     let mut schedules = vec![b'['];
-    for (due_us, key) in &found {
+    for (_, due_us, key) in &found {
         let (Some(row), Some((tenant, name))) = (get::<DocumentRow>(rows, Cf::Key, key)?, row::key::document_name(key)) else {
             continue;
         };
@@ -111,14 +127,16 @@ pub fn due_schedules(rows: &dyn StateRead, wall_us: u64, limit: usize) -> Result
         object.text("name", name);
         object.number("revision", row.revision);
         object.number("due_us", *due_us);
-        object.raw("schedule", &row.value);
+        if row.value.len() <= LISTED_SCHEDULE_BYTES_MAX {
+            object.raw("schedule", &row.value);
+        }
         object.end();
     }
     schedules.push(b']');
     Ok(Due { schedules, next_wall_us })
 }
 
-/// The pause that keeps a task which is ready from being assigned, as `/pauses` shows it.
+/// Returns the pause that prevents a ready task from being assigned, in the format of `/pauses`.
 pub fn pause_of(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)?.filter(|task| task.status() == Status::Ready) else { return Ok(None) };
     let prefix = row::key::document(DocumentKind::Pause, "", "");
@@ -162,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_always_there_and_whole() {
+    fn settings_always_exist_and_include_defaults() {
         let mut rows = Rows::default();
         assert_eq!(shown(&rows, "settings", "")["retention"]["tasks_max"], json!(10_000_000));
         put(&mut rows, DocumentKind::Settings, "", "", r#"{"retention":{"tasks_max":5}}"#, 0);
@@ -173,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_listed_by_name_in_pages_of_their_kind_and_tenant() {
+    fn documents_are_paged_by_name_within_their_kind_and_tenant() {
         let mut rows = Rows::default();
         for name in ["b", "a", "c"] {
             put(&mut rows, DocumentKind::Template, "default", name, r#"{"graph":{}}"#, 0);
@@ -199,6 +217,17 @@ mod tests {
         assert_eq!(parsed(&due.schedules), json!([item("first", 10), item("second", 20)]));
         assert_eq!(due.next_wall_us, 30);
         assert_eq!(due_schedules(&rows, 20, 1).expect("read").next_wall_us, 20);
+    }
+
+    #[test]
+    fn tenants_take_turns_and_a_long_schedule_is_listed_without_its_text() {
+        let mut rows = Rows::default();
+        (1..=5).for_each(|at| put(&mut rows, DocumentKind::Schedule, "busy", &format!("s{at}"), "{}", at));
+        put(&mut rows, DocumentKind::Schedule, "quiet", "long", &format!(r#"{{"task":"{}"}}"#, "x".repeat(2_000)), 9);
+        let due = due_schedules(&rows, 10, 2).expect("read");
+        let busy = json!({"tenant": "busy", "name": "s1", "revision": 7, "due_us": 1, "schedule": {}});
+        assert_eq!(parsed(&due.schedules), json!([busy, {"tenant": "quiet", "name": "long", "revision": 7, "due_us": 9}]));
+        assert_eq!(due.next_wall_us, 2);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Events of the watch stream, read by revision.
+//! Reads the events of the watch stream by revision.
 
 use codec::row::{AgentStatus, Cf, Event, EventKind, EventRow, StateRead, key};
 
@@ -7,35 +7,33 @@ use super::lock::hold_fields;
 use super::task::labels;
 use super::{Result, limits, meta};
 
-/// A piece of the stream.
+/// A batch of events from the watch stream.
 #[derive(Debug)]
 pub struct Events {
-    /// Newest applied revision of this view: nothing up to it is missing once `rows` was read.
+    /// The newest revision that was applied when the events were read. All events up to it are available.
     pub newest: u64,
     /// Oldest revision that can still be read.
     pub oldest: u64,
-    /// Revisions that have events, ascending, each with a JSON array of `{kind, type, id, object}`.
+    /// The revisions that have events, in ascending order, each with a JSON array of `{kind, type, id, object}`.
     pub rows: Vec<(u64, Vec<u8>)>,
 }
 
-/// Events from `from_revision` (included) on, of at most `limit` revisions and
-/// [`limits::EVENTS_BYTES_MAX`] bytes. A caller that gets any reads on after the last one.
+/// Returns the events starting at `from_revision` (inclusive), limited to `limit` revisions and [`limits::EVENTS_BYTES_MAX`]
+/// bytes. If any are returned, the caller should continue after the last one.
 pub fn events(rows: &dyn StateRead, from_revision: u64, limit: usize) -> Result<Events> {
     let meta = meta(rows)?;
     let (mut found, mut bytes, mut broken) = (Vec::new(), 0, Ok(()));
     let limit = limit.clamp(1, limits::PAGE_ITEMS_MAX);
     rows.scan(Cf::Event, b"", &key::event(from_revision), &mut |key, value| {
-        let revision = <[u8; 8]>::try_from(key).map_or(0, u64::from_be_bytes);
-        match codec::row::decode::<EventRow>(value) {
-            Ok(row) => {
-                let mut out = Vec::new();
-                json::array(&mut out, &row.events, |out, event| write(out, event, revision, row.wall_us));
-                bytes += out.len();
-                found.push((revision, out));
-            }
-            Err(error) => broken = Err(error),
-        }
-        broken.is_ok() && found.len() < limit && bytes < limits::EVENTS_BYTES_MAX
+        let last = <[u8; 8]>::try_from(key).map_or(0, u64::from_be_bytes);
+        let Ok(row) = codec::row::decode::<EventRow>(value).map_err(|error| broken = Err(error)) else { return false };
+        row.by_revision(last).filter(|(revision, _)| *revision >= from_revision).all(|(revision, events)| {
+            let mut out = Vec::new();
+            json::array(&mut out, events, |out, event| write(out, event, revision, row.wall_us));
+            bytes += out.len();
+            found.push((revision, out));
+            found.len() < limit && bytes < limits::EVENTS_BYTES_MAX
+        })
     })?;
     broken?;
     Ok(Events { newest: meta.revision, oldest: meta.events_first_revision, rows: found })
@@ -43,7 +41,7 @@ pub fn events(rows: &dyn StateRead, from_revision: u64, limit: usize) -> Result<
 
 fn write(out: &mut Vec<u8>, event: &Event, revision: u64, wall_us: u64) {
     let Ok(kind) = EventKind::try_from(event.kind) else {
-        // Of a newer release: it has a place in the stream, and nothing else is known of it.
+        // A newer release wrote this kind of event. Emit a placeholder so that it keeps its position in the stream.
         let mut object = Object::new(out);
         object.text("kind", "unknown");
         return object.end();
@@ -81,7 +79,7 @@ fn write(out: &mut Vec<u8>, event: &Event, revision: u64, wall_us: u64) {
             }
         }
         "kv" => key_fields(&mut object, kind, event, &name),
-        // Conflicts, budgets and quotas are read by their id.
+        // Events for conflicts, budgets and quotas carry only the id, which clients use to fetch the object.
         _ => {
             object.text("id", &name);
             object.text("tenant", &event.tenant);
@@ -141,7 +139,7 @@ mod tests {
     use codec::row::{MetaRow, Status, encode};
     use serde_json::json;
 
-    /// Scenario: revisions 3, 5 and 9 have events; reading from 4 with a limit of one gives 5.
+    /// Revisions 3, 5 and 9 have events. Reading from revision 4 with a limit of one returns revision 5.
     #[test]
     fn the_stream_is_read_by_revision() {
         let mut rows = Rows::default();
@@ -160,7 +158,11 @@ mod tests {
             ..Default::default()
         };
         for (revision, event) in [(3, &kv), (5, &task), (9, &kv)] {
-            rows.put(Cf::Event, key::event(revision), encode(&EventRow { events: vec![event.clone()], wall_us: 1 }));
+            rows.put(
+                Cf::Event,
+                key::event(revision),
+                encode(&EventRow { events: vec![event.clone()], wall_us: 1, ..EventRow::default() }),
+            );
         }
         let piece = events(&rows, 4, 1).expect("read");
         assert_eq!((piece.newest, piece.oldest, piece.rows.len(), piece.rows[0].0), (12, 3, 1, 5));
@@ -173,5 +175,20 @@ mod tests {
         let rest = events(&rows, 6, 10).expect("read");
         assert_eq!(rest.rows.len(), 1);
         assert_eq!(parsed(&rest.rows[0].1)[0]["object"]["value"], json!([1]));
+    }
+
+    /// One row holds the events of revisions 4, 6 and 7.
+    #[test]
+    fn a_read_can_begin_and_end_inside_a_row() {
+        let mut rows = Rows::default();
+        let all = (1..=4).map(|key_version| Event { kind: EventKind::KeyDeleted as i32, key_version, ..Default::default() });
+        rows.put(Cf::Event, key::event(7), encode(&EventRow { events: all.collect(), wall_us: 1, counts: vec![1, 0, 2, 1] }));
+        let read = |from, limit| {
+            let found = events(&rows, from, limit).expect("read").rows;
+            found.iter().map(|(revision, json)| (*revision, parsed(json)[0]["object"]["version"].clone())).collect::<Vec<_>>()
+        };
+        assert_eq!(read(0, 10), [(4, json!(1)), (6, json!(2)), (7, json!(4))]);
+        assert_eq!(read(5, 1), [(6, json!(2))]);
+        assert_eq!(read(8, 10), []);
     }
 }

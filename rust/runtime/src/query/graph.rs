@@ -1,43 +1,95 @@
-//! A task among those it depends on, as nodes and edges.
+//! Renders a task and its dependency graph as nodes and edges.
 
 use std::collections::BTreeSet;
 
 use codec::TaskId;
 use codec::row::{StateRead, TaskRow};
 
-use super::json::{self, Object};
-use super::{Result, children, task_row};
+use super::children::each_child;
+use super::json::Object;
+use super::{Result, limits, task_row};
 
-/// `{"root", "nodes": [{id, name, task_type, status, …}], "edges": [{from, to}]}`: all of the DAG the task
-/// is in (as parent, else as child), or the task and its dependencies. `None` if the task is unknown.
-pub fn task_graph(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
+/// Returns a task's graph as `{"root", "nodes": [{id, name, task_type, status, …}], "edges": [{from, to}]}`, or `None` if the
+/// task is unknown.
+///
+/// The graph is the DAG of which the task is the parent, or otherwise the DAG that contains it. For a task in no DAG, it is the
+/// task and its dependencies.
+///
+/// A graph larger than [`limits::FAMILY_BYTES_MAX`] also has `next_cursor`, to be passed as `cursor` for the next page. A
+/// dependency outside the DAG appears on every page that has an edge from it.
+pub fn task_graph(rows: &dyn StateRead, id: TaskId, cursor: Option<&str>) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
-    // A task with children of its own shows those, whatever it is a child of.
+    // If the task is the parent of a graph, show that graph, even if the task is also a child in another graph.
     let root = if task.join.is_some() { id } else { TaskId::from_slice(&task.parent_id).unwrap_or(id) };
-    let mut nodes = children(rows, root)?;
-    if !nodes.iter().any(|(node, _)| *node == id) {
-        nodes.push((id, task));
+    let mut drawing = Drawing::default();
+    let next_cursor = each_child(rows, root, cursor, |child, row| {
+        drawing.add(child, &row);
+        Ok(drawing.bytes() < limits::FAMILY_BYTES_MAX)
+    })?;
+    if root == id && cursor.is_none() {
+        drawing.add(id, &task);
     }
-    let known: BTreeSet<TaskId> = nodes.iter().map(|(node, _)| *node).collect();
-    let edges: Vec<(TaskId, TaskId)> =
-        nodes.iter().flat_map(|(to, task)| dependencies(task).map(move |from| (from, *to))).collect();
-    // Dependencies outside of the DAG are shown too, but not followed.
-    let outside: BTreeSet<TaskId> = edges.iter().map(|(from, _)| *from).filter(|from| !known.contains(from)).collect();
-    for other in outside {
-        nodes.extend(task_row(rows, other)?.map(|task| (other, task)));
+    // Include dependencies outside the DAG, but not their own dependencies.
+    for other in std::mem::take(&mut drawing.undrawn) {
+        if let Some(task) = task_row(rows, other)?.filter(|task| task.parent_id != root.0) {
+            node(next_item(&mut drawing.nodes), other, &task);
+        }
     }
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(drawing.bytes() + 256);
     let mut object = Object::new(&mut out);
     object.id("root", &root.0);
-    json::array(object.value("nodes"), &nodes, |out, (id, task)| node(out, *id, task));
-    json::array(object.value("edges"), &edges, |out, (from, to)| {
-        let mut edge = Object::new(out);
-        edge.id("from", &from.0);
-        edge.id("to", &to.0);
-        edge.end();
-    });
+    for (name, items) in [("nodes", &drawing.nodes), ("edges", &drawing.edges)] {
+        let array = object.value(name);
+        array.push(b'[');
+        array.extend_from_slice(items);
+        array.push(b']');
+    }
+    if let Some(cursor) = next_cursor {
+        object.text("next_cursor", &cursor);
+    }
     object.end();
     Ok(Some(out))
+}
+
+/// Estimated JSON size of a graph node whose task has not been read yet.
+const NODE_BYTES: usize = 512;
+
+/// The comma-separated JSON items of the `nodes` and `edges` arrays written so far.
+#[derive(Default)]
+struct Drawing {
+    nodes: Vec<u8>,
+    edges: Vec<u8>,
+    drawn: BTreeSet<TaskId>,
+    /// Tasks that a written edge refers to but that are not in the `nodes` array yet.
+    undrawn: BTreeSet<TaskId>,
+}
+
+impl Drawing {
+    fn add(&mut self, id: TaskId, task: &TaskRow) {
+        node(next_item(&mut self.nodes), id, task);
+        self.drawn.insert(id);
+        self.undrawn.remove(&id);
+        for from in dependencies(task) {
+            let mut edge = Object::new(next_item(&mut self.edges));
+            edge.id("from", &from.0);
+            edge.id("to", &id.0);
+            edge.end();
+            if !self.drawn.contains(&from) {
+                self.undrawn.insert(from);
+            }
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.nodes.len() + self.edges.len() + self.undrawn.len() * NODE_BYTES
+    }
+}
+
+fn next_item(items: &mut Vec<u8>) -> &mut Vec<u8> {
+    if !items.is_empty() {
+        items.push(b',');
+    }
+    items
 }
 
 fn dependencies(task: &TaskRow) -> impl Iterator<Item = TaskId> + '_ {
@@ -64,8 +116,8 @@ mod tests {
     use codec::row::Status;
     use serde_json::json;
 
-    /// Scenario: 2 → 3 inside a DAG, 3 also depends on 9 outside → asked through the parent or a
-    /// child, the answer has 2, 3, 9 and both edges (and the parent when it was asked for).
+    /// In the DAG, task 3 depends on task 2 and on the outside task 9. Querying the parent or a child returns tasks 2, 3 and 9
+    /// and both edges. The parent is included only when it is the queried task.
     #[test]
     fn parent_and_child_show_the_same_dag() {
         let mut rows = Rows::default();
@@ -73,7 +125,7 @@ mod tests {
         rows.put_task(task_id(9), &rows.plain_task(9, Status::Completed));
         rows.child(1, 2, "a", Status::Completed, &[]);
         rows.child(1, 3, "b", Status::Running, &[2, 9]);
-        let of = |number| parsed(&task_graph(&rows, task_id(number)).expect("read").expect("known"));
+        let of = |number| parsed(&task_graph(&rows, task_id(number), None).expect("read").expect("known"));
         let edges = json!([{"from": task_id(2).to_string(), "to": task_id(3).to_string()},
             {"from": task_id(9).to_string(), "to": task_id(3).to_string()}]);
         for (asked, nodes) in [(1, 4), (3, 3)] {
@@ -82,6 +134,6 @@ mod tests {
             assert_eq!(graph["root"], json!(task_id(1).to_string()));
             assert_eq!(graph["nodes"].as_array().map(Vec::len), Some(nodes), "asked for {asked}");
         }
-        assert_eq!(task_graph(&rows, task_id(7)).expect("read"), None);
+        assert_eq!(task_graph(&rows, task_id(7), None).expect("read"), None);
     }
 }

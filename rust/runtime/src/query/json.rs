@@ -1,11 +1,8 @@
-//! Writing JSON text: numbers and names are formatted here, stored JSON goes in byte for byte.
+//! A minimal JSON writer. It formats numbers and strings, and copies stored JSON unchanged.
 //!
-//! The objects of the API are written field by field from rows, so no tree of values is built.
+//! API objects are written field by field from rows, without building a tree of values.
 
-use std::fmt;
-use std::io::Write;
-
-/// Appends one JSON object to a buffer; [`Object::end`] closes it.
+/// Appends one JSON object to a buffer. Call [`Object::end`] to close it.
 pub struct Object<'a> {
     out: &'a mut Vec<u8>,
     first: bool,
@@ -21,7 +18,7 @@ impl<'a> Object<'a> {
         self.out.push(b'}');
     }
 
-    /// Writes the key; the caller appends exactly one value to the returned buffer.
+    /// Writes the key and returns the buffer, to which the caller must append exactly one value.
     pub fn value(&mut self, key: &str) -> &mut Vec<u8> {
         if !std::mem::take(&mut self.first) {
             self.out.push(b',');
@@ -35,7 +32,7 @@ impl<'a> Object<'a> {
         text(self.value(key), value);
     }
 
-    /// `null` for the empty text.
+    /// Writes a string, or `null` if it is empty.
     pub fn text_or_null(&mut self, key: &str, value: &str) {
         if value.is_empty() { self.null(key) } else { self.text(key, value) }
     }
@@ -56,12 +53,12 @@ impl<'a> Object<'a> {
         self.value(key).extend_from_slice(b"null");
     }
 
-    /// JSON text that is stored as it came.
+    /// Writes stored JSON unchanged.
     pub fn raw(&mut self, key: &str, json: &[u8]) {
         raw(self.value(key), json);
     }
 
-    /// The members of a stored object as they came.
+    /// Copies the fields of a stored JSON object into this object unchanged.
     pub fn members(&mut self, json: &[u8]) {
         let inside = json.trim_ascii().strip_prefix(b"{").and_then(|rest| rest.strip_suffix(b"}"));
         let inside = inside.unwrap_or_default().trim_ascii();
@@ -74,22 +71,22 @@ impl<'a> Object<'a> {
         self.out.extend_from_slice(inside);
     }
 
-    /// `raw`, or `null` where nothing is stored.
+    /// Writes stored JSON unchanged, or `null` if there is none.
     pub fn raw_or_null(&mut self, key: &str, json: Option<&[u8]>) {
         raw(self.value(key), json.unwrap_or(b"null"));
     }
 
-    /// A UUID of 16 bytes; `null` for no bytes.
+    /// Writes 16 bytes as a UUID string, or `null` if `bytes` is empty.
     pub fn id(&mut self, key: &str, bytes: &[u8]) {
         id(self.value(key), bytes);
     }
 
-    /// RFC 3339 in UTC with microseconds; `null` for 0.
+    /// Writes a time as RFC 3339 in UTC with microseconds, or `null` for 0.
     pub fn time(&mut self, key: &str, wall_us: u64) {
         time(self.value(key), wall_us);
     }
 
-    /// `value` / 10^`digits` as a JSON number.
+    /// Writes `value` / 10^`digits` as a JSON number.
     pub fn decimal(&mut self, key: &str, value: u64, digits: u32) {
         decimal(self.value(key), value, digits);
     }
@@ -103,7 +100,7 @@ impl<'a> Object<'a> {
     }
 }
 
-/// Writes an array, `item` writing each of its values.
+/// Writes an array, calling `item` to write each value.
 pub fn array<T>(out: &mut Vec<u8>, values: impl IntoIterator<Item = T>, mut item: impl FnMut(&mut Vec<u8>, T)) {
     out.push(b'[');
     for (position, value) in values.into_iter().enumerate() {
@@ -138,25 +135,36 @@ pub fn text(out: &mut Vec<u8>, value: &str) {
     out.push(b'"');
 }
 
-/// Writes stored JSON; empty bytes, which no client can store, are `null`.
+/// Writes stored JSON unchanged. Empty bytes, which no client can store, are written as `null`.
 pub fn raw(out: &mut Vec<u8>, json: &[u8]) {
     out.extend_from_slice(if json.is_empty() { b"null" } else { json });
 }
 
 pub fn integer(out: &mut Vec<u8>, value: u64) {
-    append(out, format_args!("{value}"));
-}
-
-pub fn id(out: &mut Vec<u8>, bytes: &[u8]) {
-    match codec::TaskId::from_slice(bytes) {
-        Ok(id) => append(out, format_args!("\"{id}\"")),
-        Err(_) => out.extend_from_slice(b"null"),
+    let (mut digits, mut left) = ([0; 20], value);
+    let mut first = digits.len();
+    loop {
+        first -= 1;
+        digits[first] = b'0' + (left % 10) as u8;
+        left /= 10;
+        if left == 0 {
+            return out.extend_from_slice(&digits[first..]);
+        }
     }
 }
 
-/// Without a text of its own between.
-fn append(out: &mut Vec<u8>, value: fmt::Arguments<'_>) {
-    out.write_fmt(value).expect("a buffer takes all");
+pub fn id(out: &mut Vec<u8>, bytes: &[u8]) {
+    const HEX: &[u8; 16] = b"0123456789abcdef";
+    /// The position in `quoted` of each byte's first digit.
+    const PLACES: [usize; 16] = [1, 3, 5, 7, 10, 12, 15, 17, 20, 22, 25, 27, 29, 31, 33, 35];
+    if bytes.len() != PLACES.len() {
+        return out.extend_from_slice(b"null");
+    }
+    let mut quoted = *b"\"00000000-0000-0000-0000-000000000000\"";
+    for (byte, at) in bytes.iter().zip(PLACES) {
+        (quoted[at], quoted[at + 1]) = (HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]);
+    }
+    out.extend_from_slice(&quoted);
 }
 
 /// Writes `value` / 10^`digits` with at least one and at most `digits` decimals.
@@ -174,7 +182,7 @@ pub fn time(out: &mut Vec<u8>, wall_us: u64) {
     }
 }
 
-/// `None` for 0 and for times past the year 9999, which RFC 3339 cannot write.
+/// Formats a wall time as RFC 3339. Returns `None` for 0 and for times after the year 9999, which the format cannot represent.
 pub fn rfc3339(wall_us: u64) -> Option<String> {
     const LAST_US: u64 = 253_402_300_799_999_999;
     if wall_us == 0 || wall_us > LAST_US {
@@ -187,8 +195,8 @@ pub fn rfc3339(wall_us: u64) -> Option<String> {
     Some(format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z"))
 }
 
-/// Days since 1970-01-01 → (year, month, day). Howard Hinnant, "chrono-Compatible Low-Level Date
-/// Algorithms", `civil_from_days`, for days that are not negative.
+/// Converts days since 1970-01-01 to (year, month, day). This is `civil_from_days` from Howard Hinnant's "chrono-Compatible
+/// Low-Level Date Algorithms", restricted to non-negative days.
 fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let (era, of_era) = (shifted / 146_097, shifted % 146_097);
@@ -227,6 +235,16 @@ mod tests {
     }
 
     #[test]
+    fn integers_and_ids_are_written_as_they_are_displayed() {
+        for value in [0, 9, 10, 1_234_567_890, u64::MAX] {
+            assert_eq!(written(|out| integer(out, value)), value.to_string());
+        }
+        let task = codec::TaskId(0x0192_f3a4_b5c6_7d8e_9fa0_b1c2_d3e4_f506_u128.to_be_bytes());
+        assert_eq!(written(|out| id(out, &task.0)), format!("\"{task}\""));
+        assert_eq!(written(|out| id(out, b"")), "null");
+    }
+
+    #[test]
     fn decimals_are_exact_and_short() {
         for (value, digits, expected) in
             [(7_000, 4, "0.7"), (10_000, 4, "1.0"), (1, 4, "0.0001"), (2_000, 3, "2.0"), (0, 4, "0.0")]
@@ -236,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_survives_a_json_parser() {
+    fn any_string_round_trips_through_a_json_parser() {
         for value in ["", "plain", "a\"b\\c\n\r\t\u{1}\u{1f}", "ünï\u{10ffff}"] {
             let json = written(|out| text(out, value));
             assert_eq!(serde_json::from_str::<String>(&json).expect("JSON"), value);

@@ -1,4 +1,4 @@
-//! Replicated keys, alone and in ranges, now and at a past revision; and the leases that they go with.
+//! Reads replicated keys and key ranges, at the current or a past revision, and the leases that keys are attached to.
 
 use codec::row::{self, Cf, KeyRow, LeaseRow, SharedKind, StateRead};
 use machine::KeyRange;
@@ -8,32 +8,32 @@ use super::json::Object;
 use super::named::count;
 use super::{QueryError, Result, get, json, limits, meta};
 
-/// Keys that a lease shows.
+/// Maximum number of keys listed for a lease.
 const LEASE_KEYS_SHOWN: usize = 1_000;
 
-/// A key's object and the revision that `If-Match` compares.
+/// A JSON object and its revision for `If-Match`.
 #[derive(Debug)]
 pub struct KeyAnswer {
     pub json: Vec<u8>,
     pub revision: u64,
 }
 
-/// What a range asks for.
+/// The parameters of a key range query.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyQuery {
     pub tenant: String,
     #[serde(default)]
     pub prefix: String,
-    /// Items of a page, cut to [`limits::PAGE_ITEMS_MAX`].
+    /// Page size, capped at [`limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
-    /// The last key of the page before.
+    /// The last key of the previous page.
     #[serde(default)]
     pub after: Option<String>,
-    /// As the keys were then.
+    /// If set, reads the keys as they were at this revision.
     #[serde(default)]
     pub revision: Option<u64>,
-    /// Whether to count all that there are now; those of the past are not counted.
+    /// Whether to count all matching keys. Ignored when reading a past revision.
     #[serde(default)]
     pub count: bool,
 }
@@ -41,16 +41,16 @@ pub struct KeyQuery {
 /// A page of keys in order.
 #[derive(Debug)]
 pub struct KeyPage {
-    /// Oldest revision that can be read; where an older one was asked for, there are no items.
+    /// The oldest revision that can be read. If the query asked for an older revision, `items` is empty.
     pub oldest: u64,
-    /// A JSON array.
+    /// The keys, as a JSON array.
     pub items: Vec<u8>,
-    /// There are more behind this key.
+    /// If more keys follow, the value to pass as `after` for the next page.
     pub next_after: Option<String>,
     pub count: Option<u64>,
 }
 
-/// `None` if the key does not exist.
+/// Returns a key, or `None` if it does not exist.
 pub fn key(rows: &dyn StateRead, tenant: &str, name: &str) -> Result<Option<KeyAnswer>> {
     if tenant.len() > 255 {
         return Ok(None);
@@ -59,7 +59,7 @@ pub fn key(rows: &dyn StateRead, tenant: &str, name: &str) -> Result<Option<KeyA
     Ok(row.map(|row| answer(name, &row)))
 }
 
-/// The key after the command of `revision`, and the oldest revision that can be read: below it, nothing is found.
+/// Returns the oldest readable revision and the key as it was at `revision`. The key is `None` if `revision` is too old.
 pub fn key_at(rows: &dyn StateRead, tenant: &str, name: &str, revision: u64) -> Result<(u64, Option<KeyAnswer>)> {
     let oldest = machine::oldest_key_revision(&meta(rows)?);
     if tenant.len() > 255 || revision < oldest {
@@ -69,13 +69,13 @@ pub fn key_at(rows: &dyn StateRead, tenant: &str, name: &str, revision: u64) -> 
     Ok((oldest, row.map(|row| answer(name, &row))))
 }
 
-/// A page of the keys that begin with a prefix.
+/// Returns one page of the keys that start with a prefix.
 ///
 /// # Errors
-/// [`QueryError::Query`] for a tenant that no key can have.
+/// Returns [`QueryError::Query`] if the tenant is empty or too long.
 pub fn keys(rows: &dyn StateRead, query: &KeyQuery) -> Result<KeyPage> {
     if query.tenant.is_empty() || query.tenant.len() > 255 {
-        return Err(QueryError::Query("a tenant has 1 to 255 bytes".to_owned()));
+        return Err(QueryError::Query("tenant must be 1 to 255 bytes long".to_owned()));
     }
     let oldest = machine::oldest_key_revision(&meta(rows)?);
     if query.revision.is_some_and(|revision| revision < oldest) {
@@ -100,7 +100,7 @@ pub fn keys(rows: &dyn StateRead, query: &KeyQuery) -> Result<KeyPage> {
     Ok(KeyPage { oldest, items, next_after: piece.reached, count })
 }
 
-/// A lease with what is left of its time, and the first of its keys; `None` once it has ended.
+/// Returns a lease with its remaining time and its first keys, or `None` if it has expired or was revoked.
 pub fn lease(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<Vec<u8>>> {
     if tenant.len() > 255 || id.len() > 255 {
         return Ok(None);
@@ -163,9 +163,9 @@ mod tests {
         }
     }
 
-    /// Three keys, the second of which was another at revision 5.
+    /// There are three keys. The second key had a different value at revision 5.
     #[test]
-    fn ranges_are_read_in_pages_and_in_the_past() {
+    fn ranges_can_be_paged_and_read_at_past_revisions() {
         let mut rows = Rows::default();
         rows.put(
             Cf::Meta,
@@ -188,8 +188,8 @@ mod tests {
         assert_eq!(page(2, None, None), ("a/1=2 a/2=2".into(), Some("a/2".into())));
         assert_eq!(page(2, Some("a/2"), None), ("a/3=2".into(), None));
         assert_eq!(page(3, None, Some(7)), ("a/1=2 a/2=1 a/3=2".into(), None));
-        assert_eq!(page(3, None, Some(3)), ("a/1=2 a/3=2".into(), None), "before there was a second key");
-        assert_eq!(page(3, None, Some(2)), (String::new(), None), "it is too old to be read");
+        assert_eq!(page(3, None, Some(3)), ("a/1=2 a/3=2".into(), None), "the second key did not exist yet");
+        assert_eq!(page(3, None, Some(2)), (String::new(), None), "the revision is too old to be read");
         assert_eq!(key_at(&rows, "default", "a/2", 2).expect("read").0, 3);
     }
 }

@@ -1,20 +1,23 @@
-//! Locks: who has them, who waits, and what a command came to.
+//! Reads locks with their holders and waiters, and renders the outcome of lock commands.
 
-use codec::LockOutcome;
-use codec::command::LockOwner;
-use codec::row::{self, Cf, LockHold, LockRow, LockWait, SharedKind, StateRead};
+use codec::command::{LockKeep, LockOwner};
+use codec::row::{self, Cf, LockHold, LockRow, LockWait, SharedKind, StateRead, TaskRow};
+use codec::{LockOutcome, TaskId};
 
 use super::json::{self, Object};
 use super::list::Page;
 use super::named::{NameQuery, by_name};
 use super::{Result, get, meta};
 
-/// How a wait for a lock stands.
+/// Maximum number of locks that `explain` scans to find the lock that a running task is waiting for.
+const EXPLAIN_LOCKS_MAX: usize = 10_000;
+
+/// The status of a wait for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockWaitStatus {
     Waits,
     Granted(u64),
-    /// It ended without the lock, or the lock was given back since.
+    /// The wait finished without the lock, or the lock has since been released.
     Over,
 }
 
@@ -26,17 +29,17 @@ fn lock_row(rows: &dyn StateRead, tenant: &str, name: &str) -> Result<LockRow> {
     Ok(get(rows, Cf::Key, &key)?.unwrap_or_default())
 }
 
-/// A lock with its holders and its queue: both are empty for one that nobody has.
+/// Returns a lock with its holders and its queue. Both lists are empty for a lock that is not held.
 pub fn lock(rows: &dyn StateRead, tenant: &str, name: &str) -> Result<Vec<u8>> {
     let mut json = Vec::new();
     write(&mut json, tenant, name, &lock_row(rows, tenant, name)?, meta(rows)?.cluster_us);
     Ok(json)
 }
 
-/// One page of the locks that somebody has, by name.
+/// Returns one page of the held locks, ordered by name.
 ///
 /// # Errors
-/// [`QueryError::Query`] for a cursor of another query.
+/// Returns [`QueryError::Query`] for a cursor from a different query.
 pub fn locks(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     query.check_tenant()?;
     let cluster_us = meta(rows)?.cluster_us;
@@ -47,7 +50,7 @@ pub fn locks(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     })
 }
 
-/// How the wait stands that was asked for at a revision.
+/// Returns the status of the wait that was requested at revision `asked`.
 pub fn lock_turn(rows: &dyn StateRead, tenant: &str, name: &str, asked: u64) -> Result<LockWaitStatus> {
     let row = lock_row(rows, tenant, name)?;
     if let Some(hold) = row.holders.iter().find(|hold| hold.asked == asked) {
@@ -56,7 +59,47 @@ pub fn lock_turn(rows: &dyn StateRead, tenant: &str, name: &str, asked: u64) -> 
     Ok(if row.waiting.iter().any(|wait| wait.asked == asked) { LockWaitStatus::Waits } else { LockWaitStatus::Over })
 }
 
-/// What a command came to, for the edge: `{token, expires_in_ms, asked, holder, circle}`.
+/// Explains which lock a task is waiting for and which task holds it. Returns `None` unless the task is waiting for a lock that
+/// another task holds.
+pub(super) fn waits_for_lock(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Option<Vec<u8>>> {
+    let found = match task.held_back() {
+        row::HeldBack::Lock => Some((task.held_back_by.clone(), lock_row(rows, &task.tenant, &task.held_back_by)?)),
+        _ if task.status().held() => lock_with_waiter(rows, id, &task.tenant)?,
+        _ => None,
+    };
+    let Some((name, lock)) = found else { return Ok(None) };
+    let task_of = |hold: &LockHold| TaskId::from_slice(&hold.owner.as_ref()?.task_id).ok().filter(|holder| *holder != id);
+    // When a task shares its ancestor's lock, both are listed as holders and the ancestor comes first. Search from the end to
+    // find the descendant.
+    let Some((holder, kept)) = lock.holders.iter().rev().find_map(|hold| Some((task_of(hold)?, hold.kept))) else {
+        return Ok(None);
+    };
+    let has = if kept { "is suspended and keeps" } else { "holds" };
+    let mut out = Vec::new();
+    let mut object = Object::new(&mut out);
+    object.text("constraint", "lock");
+    object.text("name", &name);
+    object.text("detail", &format!("waits for task {holder}, which {has} the lock {name}"));
+    object.id("task_id", &holder.0);
+    object.text("status", super::task_row(rows, holder)?.unwrap_or_default().status().name());
+    object.end();
+    Ok(Some(out))
+}
+
+fn lock_with_waiter(rows: &dyn StateRead, id: TaskId, tenant: &str) -> Result<Option<(String, LockRow)>> {
+    let prefix = row::key::shared(SharedKind::Lock, &row::key::tenant_scoped(tenant, ""));
+    let (mut found, mut read) = (None, 0);
+    rows.scan(Cf::Key, &prefix, &prefix, &mut |key, value| {
+        let is_waiter = |wait: &LockWait| wait.owner.as_ref().is_some_and(|owner| owner.task_id == id.0);
+        let lock = row::decode::<LockRow>(value).ok().filter(|lock| lock.waiting.iter().any(is_waiter));
+        found = lock.map(|lock| (String::from_utf8_lossy(&key[prefix.len()..]).into_owned(), lock));
+        read += 1;
+        found.is_none() && read < EXPLAIN_LOCKS_MAX
+    })?;
+    Ok(found)
+}
+
+/// Renders the outcome of a lock command for the Python server, as `{token, expires_in_ms, asked, holder, circle}`.
 pub fn lock_outcome(outcome: &LockOutcome) -> Vec<u8> {
     let mut json = Vec::new();
     let mut object = Object::new(&mut json);
@@ -87,7 +130,7 @@ fn write(out: &mut Vec<u8>, tenant: &str, name: &str, row: &LockRow, cluster_us:
     object.end();
 }
 
-/// `owner`, or `task_id` and `epoch`.
+/// Writes `owner` for a named owner, or `task_id` and `epoch` if the owner is an attempt.
 pub(super) fn owner(object: &mut Object<'_>, owner: Option<&LockOwner>) {
     let Some(owner) = owner else { return object.null("owner") };
     if owner.task_id.is_empty() {
@@ -102,7 +145,8 @@ pub(super) fn mode(shared: bool) -> &'static str {
     if shared { "shared" } else { "exclusive" }
 }
 
-/// With the cluster's time the hold shows how long it lasts: null for as long as the attempt.
+/// Writes a lock holder. If `cluster_us` is given, adds `expires_in_ms`, which is null for a lock that lasts as long as the
+/// attempt.
 fn hold(out: &mut Vec<u8>, hold: &LockHold, cluster_us: Option<u64>) {
     let mut object = Object::new(out);
     hold_fields(&mut object, hold);
@@ -121,6 +165,15 @@ pub(super) fn hold_fields(object: &mut Object<'_>, hold: &LockHold) {
     object.number("token", hold.token);
     object.text("mode", mode(hold.shared));
     object.time("granted_at", hold.granted_wall_us);
+    let keep = match hold.keep() {
+        LockKeep::Attempt => return,
+        LockKeep::Waits => "waits",
+        LockKeep::Retries => "retries",
+        LockKeep::Declined => "attempt",
+    };
+    object.text("keep", keep);
+    object.boolean("kept", hold.carried);
+    object.boolean("suspended", hold.kept);
 }
 
 fn wait(out: &mut Vec<u8>, wait: &LockWait, cluster_us: u64) {
@@ -172,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_are_listed_in_pages_of_their_tenant() {
+    fn locks_are_paged_within_their_tenant() {
         let rows = stored();
         let query = NameQuery { tenant: "default".into(), limit: 1, ..NameQuery::default() };
         let first = locks(&rows, &query).expect("page");
@@ -184,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_is_found_by_the_revision_that_asked() {
+    fn a_wait_is_found_by_the_revision_of_its_request() {
         let rows = stored();
         let turn = |asked| lock_turn(&rows, "default", "door", asked).expect("read");
         assert_eq!((turn(6), turn(9), turn(8)), (LockWaitStatus::Granted(7), LockWaitStatus::Waits, LockWaitStatus::Over));

@@ -1,9 +1,9 @@
-//! Reads: JSON of the API rendered from stored rows.
+//! Serves reads by rendering stored rows as the JSON of the API.
 //!
-//! What always holds:
-//! * a read sees one moment: the caller passes a view of the state store;
-//! * nothing of a user's JSON is parsed: payloads, results, checkpoints and values are copied;
-//! * every answer is bounded in items, scanned rows and bytes ([`limits`]).
+//! Invariants:
+//! * A read is consistent, because the caller passes a point-in-time view of the state store.
+//! * User JSON is never parsed. Payloads, results, checkpoints and values are copied as bytes.
+//! * Every response is bounded in items, scanned rows and bytes (see [`limits`]).
 
 mod agent;
 mod agent_stream;
@@ -11,15 +11,20 @@ mod assignments;
 mod audit;
 mod blob;
 mod budget;
+mod capacity;
+mod children;
 mod commands;
 mod conflict;
+mod cost;
 mod document;
 mod event;
+mod failures;
 mod graph;
 mod json;
 mod key;
 mod list;
 mod lock;
+mod metered;
 mod named;
 mod negotiation;
 mod outlook;
@@ -27,11 +32,14 @@ mod people;
 mod placement;
 mod raft_log;
 mod result;
+mod search;
 mod status;
 mod step;
 mod task;
+mod task_filter;
 #[cfg(test)]
 mod testing;
+mod troubles;
 mod txn;
 
 use codec::frame::DecodeError;
@@ -40,76 +48,91 @@ use codec::{Message, TaskId};
 use store::StoreError;
 
 pub use agent::{AgentQuery, agent, agent_epoch, agents, status_name as agent_status_name};
-pub use agent_stream::{AgentStream, Over, Told};
-pub use assignments::{Assignments, Held, assignments, held};
+pub use agent_stream::{AgentStream, Over, Polled, Told};
+pub use assignments::{Held, held};
 pub use audit::{AuditQuery, audits};
 pub use blob::{BlobFile, blob, blob_usage, blobs, referenced_blobs};
 pub use budget::{budget_or_quota, budgets_or_quotas, task_budget};
+pub use capacity::Kind;
 pub use conflict::{ConflictQuery, conflict, conflicts};
+pub use cost::task_cost;
 pub use document::{Due, document, documents, due_schedules, pause_of};
 pub use event::{Events, events};
+pub use failures::tally;
 pub use graph::task_graph;
 pub use json::rfc3339;
 pub use key::{KeyAnswer, KeyPage, KeyQuery, key, key_at, keys, lease};
-pub use list::{Page, TaskQuery, tasks};
+pub use list::{Page, tasks};
 pub use lock::{LockWaitStatus, lock, lock_outcome, lock_turn, locks};
+pub use metered::Metered;
 pub use named::NameQuery;
-pub use negotiation::{calls, negotiation};
-pub use outlook::{Kind, outlook};
-pub use people::task_question;
+pub use negotiation::negotiation;
+pub use outlook::outlook;
+pub use people::{task_question, task_questions};
 pub use placement::placement;
 pub use raft_log::{LogRows, log_rows};
 pub use result::{TaskResult, completed, task_result, unsettled};
+pub use search::{TaskQuery, searched_until_us};
 pub use status::status;
-pub use step::task_steps;
-pub use task::{task, task_events, task_logs, task_status};
+pub use step::{has_journal, task_steps};
+pub use task::{Include, task, task_events, task_logs, task_status};
+pub use troubles::{tenant_unless_cancelled, troubles};
 
-/// Bounds of one read.
+/// Limits that apply to a single read.
 pub mod limits {
-    /// Items of one page.
+    /// Maximum number of items in one page.
     pub const PAGE_ITEMS_MAX: usize = 1_000;
-    /// A page ends early once it holds this many bytes.
+    /// A page is cut short once it reaches this many bytes.
     pub const PAGE_BYTES_MAX: usize = 8 << 20;
-    /// Rows one page looks at; it may then hold less than it could and still name a next cursor.
+    /// Maximum number of rows scanned for one page. A page that reaches this limit can be short and still have a next cursor.
+    /// A search for tasks continues beyond this limit until its `scan_ms` have passed.
     pub const PAGE_SCAN_MAX: usize = 20_000;
-    /// Rows that `count` looks at before it gives up.
+    /// Maximum number of rows scanned for `count`. Beyond it, no count is returned.
     pub const COUNT_SCAN_MAX: usize = 200_000;
-    /// Results sent inside one answer (inputs of a task, leaves of a DAG), in bytes together;
-    /// what is beyond is named by an address instead.
+    /// Maximum total size of the task results embedded in one response, such as a task's inputs or the results of a graph's final
+    /// tasks. Further results are replaced by links.
     pub const INLINE_BYTES_MAX: usize = 1 << 20;
-    /// Children of one task: a DAG's limit.
-    pub const CHILDREN_MAX: usize = 10_000;
-    /// Attempts of a task whose children one answer has room for.
-    pub const CHILD_ATTEMPTS_MAX: usize = 10;
-    /// Tasks of an agent that one poll looks at.
-    pub const HELD_MAX: usize = 10_000;
-    /// Bytes of events in one answer; the first revision always fits.
+    /// Size at which a task's list of children or its graph is cut off and continued with a cursor.
+    pub const FAMILY_BYTES_MAX: usize = 20 << 20;
+    /// Maximum number of rows read to collect the results of the graphs that one task depends on. Further results are replaced by
+    /// links.
+    pub const INPUT_ROWS_MAX: usize = 4_000;
+    /// Maximum number of tasks whose cost is added up for one response.
+    pub const COST_TASKS_MAX: u64 = 20_000;
+    /// Maximum number of distinct cost units, such as tokens or money, in the total cost of a task and its descendants.
+    pub const COST_UNITS_MAX: usize = 256;
+    /// Maximum number of an agent's tasks that one poll examines.
+    pub const HELD_MAX: usize = loops::agent_stream::HELD_MAX;
+    /// Maximum size of the events in one response. The first revision is always included, even if it is larger.
     pub const EVENTS_BYTES_MAX: usize = 4 << 20;
 }
 
-/// Why a read has no answer.
+/// The reason why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// A stored row cannot be decoded: the store is damaged or of a newer release.
-    #[error("a stored row cannot be read: {0}")]
+    /// A stored row cannot be decoded, because the store is damaged or was written by a newer release.
+    #[error(
+        "a stored row cannot be decoded: {0}. This node's data is damaged or was written by a newer release. Upgrade the \
+         node, or check it with `taskquorum cluster verify`"
+    )]
     Row(#[from] DecodeError),
     #[error(transparent)]
     Log(StoreError),
-    /// The query or its cursor is none of ours.
+    /// The query or its cursor is invalid.
     #[error("{0}")]
     Query(String),
 }
 
 pub type Result<T> = std::result::Result<T, QueryError>;
 
-/// Applied commands in this view, 0 before the first rows.
+/// Returns the view's revision, which is the number of applied commands. Returns 0 for an empty state.
 pub fn revision(rows: &dyn StateRead) -> Result<u64> {
     Ok(meta(rows)?.revision)
 }
 
-/// Raft index of the newest applied entry in this view.
+/// Returns the Raft index of the newest applied entry in this view.
 pub fn applied_index(rows: &dyn StateRead) -> Result<u64> {
     Ok(meta(rows)?.applied_index)
 }
@@ -130,16 +153,26 @@ fn agent_row(rows: &dyn StateRead, agent_id: &str) -> Result<Option<AgentRow>> {
     get(rows, Cf::Agent, agent_id.as_bytes())
 }
 
-/// Where a task's payload and checkpoint lie: a clone's with the task whose work it does.
+/// Returns the id under which a task's payload and checkpoint are stored. For a clone, which is a duplicate started while the
+/// original is still running, this is the id of the original task.
 fn source(id: TaskId, task: &TaskRow) -> TaskId {
     TaskId::from_slice(&task.clone_of).unwrap_or(id)
 }
 
-fn task_value(rows: &dyn StateRead, id: TaskId, kind: ValueKind) -> Result<Option<Vec<u8>>> {
-    Ok(rows.get(Cf::Value, &row::key::value(id, kind, 0))?)
+/// Returns the payload of a task or, for a clone, of its original.
+fn task_payload(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Option<Vec<u8>>> {
+    match source(id, task) {
+        original if original != id => task_value(rows, original, ValueKind::Payload),
+        _ => Ok(task.value(rows, id, ValueKind::Payload)?),
+    }
 }
 
-/// Ids at the end of the index keys under `prefix`, at most `limit`.
+/// Returns one of a task's values. If the task's row is at hand, [`TaskRow::value`] saves reading it again.
+fn task_value(rows: &dyn StateRead, id: TaskId, kind: ValueKind) -> Result<Option<Vec<u8>>> {
+    Ok(row::task_value(rows, id, kind)?)
+}
+
+/// Returns the task ids at the end of the first `limit` index keys under `prefix`.
 fn indexed(rows: &dyn StateRead, prefix: &[u8], limit: usize) -> Result<Vec<TaskId>> {
     let mut ids = Vec::new();
     rows.scan(Cf::Index, prefix, prefix, &mut |key, _| {
@@ -147,17 +180,4 @@ fn indexed(rows: &dyn StateRead, prefix: &[u8], limit: usize) -> Result<Vec<Task
         ids.len() < limit
     })?;
     Ok(ids)
-}
-
-/// The rows of a task's children in the order they were submitted, those of all its attempts.
-fn children(rows: &dyn StateRead, parent: TaskId) -> Result<Vec<(TaskId, TaskRow)>> {
-    let attempts = task_row(rows, parent)?.map_or(1, |task| task.attempts.max(1));
-    // A task that awaits children has an attempt for each round.
-    let most = limits::CHILDREN_MAX * (attempts as usize).min(limits::CHILD_ATTEMPTS_MAX);
-    let ids = indexed(rows, &row::index::by_parent_prefix(parent), most)?;
-    let mut found = Vec::with_capacity(ids.len());
-    for id in ids {
-        found.extend(task_row(rows, id)?.map(|task| (id, task)));
-    }
-    Ok(found)
 }

@@ -1,4 +1,4 @@
-//! Lists by name: one page for locks, budgets, quotas and the operator's documents alike.
+//! Pagination by name, shared by the lists of locks, budgets, quotas and operator documents.
 
 use codec::row::{Cf, StateRead};
 use serde::Deserialize;
@@ -6,21 +6,21 @@ use serde::Deserialize;
 use super::list::{Page, after_cursor, cursor_at};
 use super::{QueryError, Result, limits};
 
-/// What such a list asks for.
+/// The parameters of a list that is ordered by name.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NameQuery {
-    /// Where there are several: a kind of document, `budget` or `quota`.
+    /// The type of object to list, for queries that serve several types. It is a document kind, `budget` or `quota`.
     #[serde(default)]
     pub kind: String,
-    /// "" for what belongs to no tenant.
+    /// The tenant to list. Empty for objects that belong to no tenant.
     #[serde(default)]
     pub tenant: String,
-    /// Items of a page, cut to [`limits::PAGE_ITEMS_MAX`].
+    /// Page size, capped at [`limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
     #[serde(default)]
     pub cursor: Option<String>,
-    /// Whether to count all.
+    /// Whether to count all items.
     #[serde(default)]
     pub count: bool,
 }
@@ -28,16 +28,16 @@ pub struct NameQuery {
 impl NameQuery {
     pub(super) fn check_tenant(&self) -> Result<()> {
         if self.tenant.len() > 255 {
-            return Err(QueryError::Query("tenant is longer than 255 bytes".to_owned()));
+            return Err(QueryError::Query("tenant must be at most 255 bytes long".to_owned()));
         }
         Ok(())
     }
 }
 
-/// One page of the rows whose keys are `prefix` and a name; `write` gets the name and the row.
+/// Returns one page of the rows whose keys consist of `prefix` and a name. Calls `write` with each name and row.
 ///
 /// # Errors
-/// [`QueryError::Query`] for a cursor of another query.
+/// Returns [`QueryError::Query`] for a cursor from a different query.
 pub(super) fn by_name(
     rows: &dyn StateRead,
     query: &NameQuery,
@@ -47,7 +47,7 @@ pub(super) fn by_name(
     by_key(rows, query, prefix, |out, key, value| write(out, &String::from_utf8_lossy(&key[prefix.len()..]), value))
 }
 
-/// As [`by_name`]; `write` gets the whole key.
+/// Like [`by_name`], but passes the whole key to `write`.
 pub(super) fn by_key(
     rows: &dyn StateRead,
     query: &NameQuery,
@@ -66,18 +66,23 @@ pub(super) fn by_key(
         !more
     })?;
     let mut items = vec![b'['];
-    for (position, (key, value)) in found.iter().enumerate() {
-        if position > 0 {
-            items.push(b',');
+    let mut taken = 0;
+    for (key, value) in &found {
+        // Check the size again, because a JSON item can be several times larger than its row.
+        if items.len() >= limits::PAGE_BYTES_MAX {
+            more = true;
+            break;
         }
+        items.extend((taken > 0).then_some(b','));
         write(&mut items, key, value)?;
+        taken += 1;
     }
     items.push(b']');
-    let next_cursor = found.last().filter(|_| more).map(|(key, _)| cursor_at(key));
+    let next_cursor = found[..taken].last().filter(|_| more).map(|(key, _)| cursor_at(key));
     Ok(Page { items, next_cursor, count: if query.count { count(rows, Cf::Key, prefix)? } else { None } })
 }
 
-/// Rows whose keys begin with the prefix; `None` beyond [`limits::COUNT_SCAN_MAX`].
+/// Counts the rows whose keys start with the prefix. Returns `None` for more than [`limits::COUNT_SCAN_MAX`] rows.
 pub(super) fn count(rows: &dyn StateRead, cf: Cf, prefix: &[u8]) -> Result<Option<u64>> {
     let mut found = 0;
     rows.scan(cf, prefix, prefix, &mut |_, _| {

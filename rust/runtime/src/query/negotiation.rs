@@ -1,6 +1,6 @@
-//! Negotiations: the record for everybody, and what an agent is asked to bid for.
+//! Reads negotiations, in which agents bid for a task: the record of one negotiation, and an agent's open invitations to bid.
 //!
-//! Bids are sealed: while a round goes on its bids are counted, not shown.
+//! Bids stay secret while a bidding round is open. Until it closes, only the number of its bids is shown.
 
 use codec::TaskId;
 use codec::row::{self, BidRow, Cf, NegotiationRow, SharedKind, StateRead, TaskRow, ValueKind, index, key};
@@ -9,9 +9,9 @@ use super::json::{self, Object};
 use super::task::requirements;
 use super::{Result, get, indexed, limits, task_row, task_value};
 
-/// Calls of one answer; the others follow when these are answered.
+/// Maximum number of invitations to bid in one response. Further invitations are sent after the agent has responded to these.
 const CALLS_MAX: usize = 100;
-/// A larger payload is not shown to bidders: they see how large it is.
+/// Maximum size of a payload that is shown to bidders. For a larger payload they see only its size.
 const PAYLOAD_BYTES_MAX: u64 = 64 << 10;
 
 fn negotiation_row(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Option<NegotiationRow>> {
@@ -22,7 +22,7 @@ fn negotiation_row(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<O
     Ok(task_value(rows, id, ValueKind::Negotiation)?.map(|value| row::decode(&value)).transpose()?)
 }
 
-/// The newest negotiation over a task, with its calls, bids and award; `None` if there was none.
+/// Returns a task's latest negotiation with the invited agents, their bids and the winner, or `None` if it had none.
 pub fn negotiation(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let Some(row) = negotiation_row(rows, id, &task)? else { return Ok(None) };
@@ -75,23 +75,10 @@ fn write_bid(out: &mut Vec<u8>, bid: &BidRow) {
     object.end();
 }
 
-/// A JSON array of tasks that the agent is asked to bid for and has not answered. It says the same until that changes.
-pub fn calls(rows: &dyn StateRead, agent_id: &str) -> Result<Vec<u8>> {
-    let mut out = vec![b'['];
-    for (position, (_, call)) in open_calls(rows, agent_id, "")?.into_iter().enumerate() {
-        if position > 0 {
-            out.push(b',');
-        }
-        out.extend(call);
-    }
-    out.push(b']');
-    Ok(out)
-}
-
-/// A call for bids as JSON, under its task and round.
+/// An invitation to bid as JSON, together with its task and bidding round.
 type OpenCall = ((TaskId, u32), Vec<u8>);
 
-/// What the agent is asked to bid for; only of `tenant` unless that is "".
+/// Returns the agent's open invitations to bid on a task. If `tenant` is not empty, returns only those for that tenant's tasks.
 pub(super) fn open_calls(rows: &dyn StateRead, agent_id: &str, tenant: &str) -> Result<Vec<OpenCall>> {
     let (mut calls, mut bytes) = (Vec::new(), 0);
     if agent_id.len() > 255 {
@@ -113,7 +100,7 @@ pub(super) fn open_calls(rows: &dyn StateRead, agent_id: &str, tenant: &str) -> 
 
 fn write_call(out: &mut Vec<u8>, rows: &dyn StateRead, id: TaskId, task: &TaskRow, row: &NegotiationRow) -> Result<()> {
     let small = task.payload_bytes <= PAYLOAD_BYTES_MAX;
-    let payload = if small { task_value(rows, id, ValueKind::Payload)? } else { None };
+    let payload = if small { task.value(rows, id, ValueKind::Payload)? } else { None };
     let mut object = Object::new(out);
     object.id("task_id", &id.0);
     object.number("round", row.round.into());
@@ -149,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn bids_are_sealed_while_their_round_goes_on() {
+    fn bids_are_sealed_while_their_round_is_open() {
         let mut rows = Rows::default();
         let bid = |round| BidRow { agent_id: "a".into(), round, cost: 4, trust_bp: 10_000, ..BidRow::default() };
         let open = NegotiationRow { round: 2, bids: vec![bid(1), bid(2)], called: vec!["a".into()], ..NegotiationRow::default() };
@@ -167,9 +154,10 @@ mod tests {
     fn an_agent_finds_its_calls() {
         let mut rows = Rows::default();
         put(&mut rows, &NegotiationRow { round: 1, ..NegotiationRow::default() });
-        assert_eq!(parsed(&calls(&rows, "a").expect("read")), json!([]));
+        assert_eq!(open_calls(&rows, "a", "").expect("read"), []);
         rows.put(Cf::Index, index::by_call("a", task_id(1)), Vec::new());
-        let calls = parsed(&calls(&rows, "a").expect("read"));
-        assert_eq!((&calls[0]["round"], &calls[0]["task_data"]), (&json!(1), &json!({})));
+        assert_eq!(open_calls(&rows, "a", "other").expect("read"), []);
+        let call = parsed(&open_calls(&rows, "a", "").expect("read")[0].1);
+        assert_eq!((&call["round"], &call["task_data"]), (&json!(1), &json!({})));
     }
 }

@@ -1,127 +1,144 @@
-//! What this node's state says of tasks that are not there yet: who could do them, and how long the last
-//! ones of their type took. Any node can tell, whoever leads.
+//! Estimates, for tasks that have not been submitted yet, which agents could run them and how long recent tasks of their type
+//! took. Any node can compute this from its own state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use codec::command::Requirements;
-use codec::row::{AgentRow, AgentStatus, Cf, EventKind, StateRead, Status, TaskRow, index};
+use codec::TaskId;
+use codec::row::{EventKind, StateRead, Status, index};
 
+use super::capacity::{Kind, capacities};
 use super::json::{self, Object};
-use super::{Result, task_row};
+use super::search::{Search, TaskQuery};
+use super::{Metered, Result, meta, task_row};
 
-/// Finished tasks of one type that are told at most.
+/// Maximum number of past runs reported for one task type.
 const RUNS_MAX: usize = 64;
-/// Completed tasks of any type that are looked through, newest first.
+/// To find past runs of the requested task types, this many of the most recently created completed tasks are scanned first.
 const COMPLETED_SEEN_MAX: usize = 1_024;
-/// Tasks of a type that is not among those, newest first.
+/// If most recent tasks are still waiting, past runs are taken from the tasks that ended within the shortest of these periods
+/// that has enough of them.
+const ENDED_WINDOWS_US: [u64; 3] = [10_000_000, 600_000_000, 86_400_000_000];
+/// Maximum number of recent tasks of one type that are scanned if no past run of that type was found among the latest completed
+/// tasks.
 const TYPE_SEEN_MAX: usize = 256;
+/// Maximum number of rows read in one call to find past runs. Task types that are not reached within this limit are shown without
+/// past runs.
+const HISTORY_ROWS_MAX: usize = 4_096;
 
-/// A task type with what its tasks need.
-pub type Kind = (String, Requirements);
-
+/// The most recent completed attempts of one task type.
 #[derive(Default)]
-struct Seen {
-    agents: u64,
-    at_once: u64,
-    /// (µs of the last attempt, size hint), newest first.
+struct History {
+    /// The duration in µs of each task's last attempt and its size hint, newest first.
     runs: Vec<(u64, u64)>,
-    /// µs from the assignment of each to its start.
+    /// Time in µs from each task's assignment to its start.
     transfers: Vec<u64>,
-    /// What those cost, by unit.
+    /// For each cost unit, such as tokens, the amounts that the recent tasks of this type reported.
     costs: BTreeMap<String, Vec<u64>>,
 }
 
-/// Costs of a unit that say something about the next one.
+/// A task type's cost in a unit, such as tokens, is predicted only if at least this many past tasks reported that unit.
 const COSTS_MIN: usize = 3;
 
-/// What nine of ten cost at most.
+/// Returns the 90th percentile of the costs.
 fn high(costs: &[u64]) -> u64 {
     let mut costs = costs.to_vec();
     costs.sort_unstable();
     costs[(costs.len() * 9).div_ceil(10) - 1]
 }
 
-/// For each kind, in order: `{"agents", "at_once", "runs": [[µs, size hint]…], "transfer_us", "cost": {unit: p90}}`. `agents` are up and could do such
-/// a task when they are free, `at_once` so many of them together; `runs` are attempts that completed, newest first, and
-/// `transfer_us` is what the way of such a task and its inputs to the agent took (the median of them, 0 without any).
+/// Returns a JSON array with one object for each item of `kinds` (a task type and its requirements), in order. Each object has
+/// these fields:
+///
+/// * `agents`: the number of agents that are up and could run such a task when idle.
+/// * `at_once`: the number of such tasks that these agents could run at the same time.
+/// * `runs`: completed attempts as `[µs, size hint]`, newest first.
+/// * `transfer_us`: the median time to deliver such a task and its inputs to an agent, or 0 without history.
+/// * `cost`: for each cost unit, such as tokens, the 90th percentile of what past tasks cost.
+///
+/// Only agents that may work for the tenant count. The last three fields depend only on the task type, so they appear only in the
+/// first object for each type.
 pub fn outlook(rows: &dyn StateRead, tenant: &str, kinds: &[Kind]) -> Result<Vec<u8>> {
-    let mut seen: Vec<Seen> = kinds.iter().map(|_| Seen::default()).collect();
-    count_agents(rows, kinds, &mut seen)?;
-    let completed = index::by_status_prefix(tenant, Status::Completed);
-    take_runs(rows, &completed, COMPLETED_SEEN_MAX, kinds, &mut seen)?;
-    for at in 0..kinds.len() {
-        if seen[at].runs.is_empty() {
-            let of_type = index::by_type_prefix(tenant, &kinds[at].0);
-            take_runs(rows, &of_type, TYPE_SEEN_MAX, &kinds[at..=at], &mut seen[at..=at])?;
-        }
-    }
+    let capacities = capacities(rows, tenant, kinds)?;
+    let mut histories: BTreeMap<&str, History> = kinds.iter().map(|(task_type, _)| (&**task_type, History::default())).collect();
+    let completed = recently_completed(rows, tenant)?;
+    let metered = Metered::new(rows, HISTORY_ROWS_MAX);
+    metered.unless_exhausted(read_histories(&metered, tenant, completed, &mut histories))?;
     let mut out = Vec::new();
-    json::array(&mut out, &seen, |out, seen| {
+    json::array(&mut out, kinds.iter().zip(capacities), |out, ((task_type, _), capacity)| {
         let mut object = Object::new(out);
-        object.number("agents", seen.agents);
-        object.number("at_once", seen.at_once);
-        let runs = object.value("runs");
-        json::array(runs, &seen.runs, |out, (us, size)| out.extend_from_slice(format!("[{us},{size}]").as_bytes()));
-        let mut transfers = seen.transfers.clone();
-        transfers.sort_unstable();
-        object.number("transfer_us", transfers.get(transfers.len() / 2).copied().unwrap_or(0));
-        let mut cost = Object::new(object.value("cost"));
-        for (unit, costs) in seen.costs.iter().filter(|(_, costs)| costs.len() >= COSTS_MIN) {
-            cost.number(unit, high(costs));
+        object.number("agents", capacity.agents);
+        object.number("at_once", capacity.at_once);
+        if let Some(history) = histories.remove(&**task_type) {
+            write_history(&mut object, history);
         }
-        cost.end();
         object.end();
     });
     Ok(out)
 }
 
-fn count_agents(rows: &dyn StateRead, kinds: &[Kind], seen: &mut [Seen]) -> Result<()> {
-    let task = |(task_type, needs): &Kind| TaskRow {
-        task_type: task_type.clone(),
-        requirements: Some(needs.clone()),
-        ..TaskRow::default()
-    };
-    let tasks: Vec<TaskRow> = kinds.iter().map(task).collect();
-    let mut broken = Ok(());
-    rows.scan(Cf::Agent, b"", b"", &mut |_, value| {
-        match codec::row::decode::<AgentRow>(value) {
-            Ok(agent) if agent.status() == AgentStatus::Up => {
-                for (task, seen) in tasks.iter().zip(seen.iter_mut()) {
-                    let at_once = machine::tasks_at_once(&agent, task);
-                    seen.agents += u64::from(at_once > 0);
-                    seen.at_once = seen.at_once.saturating_add(at_once);
-                }
-            }
-            Ok(_) => {}
-            Err(error) => broken = Err(error),
-        }
-        broken.is_ok()
-    })?;
-    Ok(broken?)
+fn write_history(object: &mut Object<'_>, mut history: History) {
+    let runs = object.value("runs");
+    json::array(runs, &history.runs, |out, (us, size)| out.extend_from_slice(format!("[{us},{size}]").as_bytes()));
+    history.transfers.sort_unstable();
+    object.number("transfer_us", history.transfers.get(history.transfers.len() / 2).copied().unwrap_or(0));
+    let mut cost = Object::new(object.value("cost"));
+    for (unit, costs) in history.costs.iter().filter(|(_, costs)| costs.len() >= COSTS_MIN) {
+        cost.number(unit, high(costs));
+    }
+    cost.end();
 }
 
-fn take_runs(rows: &dyn StateRead, prefix: &[u8], limit: usize, kinds: &[Kind], seen: &mut [Seen]) -> Result<()> {
-    let mut ids = Vec::new();
-    rows.scan(Cf::Index, prefix, prefix, &mut |key, _| {
-        ids.extend(index::id_at_end(key));
-        ids.len() < limit
-    })?;
+/// Returns the tenant's newest completed tasks. If a long backlog of newer tasks hides them, it returns tasks that have just
+/// ended instead, which can have any tenant and any status.
+fn recently_completed(rows: &dyn StateRead, tenant: &str) -> Result<Vec<TaskId>> {
+    let status = Some(Status::Completed.name().to_owned());
+    let query = TaskQuery { tenant: tenant.to_owned(), status, ..TaskQuery::default() };
+    let (mut ids, are_hidden) = Search::new(rows, &query)?.newest_ids(COMPLETED_SEEN_MAX)?;
+    for window_us in ENDED_WINDOWS_US {
+        if !are_hidden || ids.len() >= RUNS_MAX {
+            break;
+        }
+        let (start, mut ended) = (index::by_end(meta(rows)?.wall_us.saturating_sub(window_us), TaskId::default()), Vec::new());
+        index::scan_keys(rows, &[index::BY_END], &start, &mut |key| {
+            ended.extend(index::plain_id_at_end(key).filter(|id| !ids.contains(id)));
+            ids.len() + ended.len() < COMPLETED_SEEN_MAX
+        })?;
+        ids.extend(ended.into_iter().rev());
+    }
+    Ok(ids)
+}
+
+fn read_histories(
+    rows: &dyn StateRead,
+    tenant: &str,
+    completed: Vec<TaskId>,
+    histories: &mut BTreeMap<&str, History>,
+) -> Result<()> {
+    take_runs(rows, tenant, completed, histories)?;
+    let unseen: BTreeSet<&str> = histories.iter().filter(|(_, history)| history.runs.is_empty()).map(|(name, _)| *name).collect();
+    // With many types, read fewer rows for each, so that more types fit within the work limit.
+    let limit = ((HISTORY_ROWS_MAX - COMPLETED_SEEN_MAX) / 2 / unseen.len().max(1)).clamp(2 * COSTS_MIN, TYPE_SEEN_MAX);
+    unseen.into_iter().try_for_each(|task_type| {
+        let query = TaskQuery { tenant: tenant.to_owned(), task_type: Some(task_type.to_owned()), ..TaskQuery::default() };
+        take_runs(rows, tenant, Search::new(rows, &query)?.newest_ids(limit)?.0, histories)
+    })
+}
+
+fn take_runs(rows: &dyn StateRead, tenant: &str, ids: Vec<TaskId>, histories: &mut BTreeMap<&str, History>) -> Result<()> {
     for id in ids {
-        let Some(task) = task_row(rows, id)?.filter(|task| task.status() == Status::Completed) else { continue };
-        let run_us = task.completed_wall_us.saturating_sub(task.started_wall_us);
-        // A task that had children ended with the last of them, not with its attempt.
+        let Some(task) = task_row(rows, id)?.filter(|task| task.status() == Status::Completed && task.tenant == tenant) else {
+            continue;
+        };
+        // Skip tasks that had children: their completion time is that of their last child, not of their own attempt.
         if task.started_wall_us == 0 || task.join.is_some() {
             continue;
         }
-        for ((task_type, _), seen) in kinds.iter().zip(seen.iter_mut()) {
-            if *task_type == task.task_type && seen.runs.len() < RUNS_MAX {
-                seen.runs.push((run_us, task.size_hint));
-                let assigned = task.timeline.iter().rfind(|event| event.kind == EventKind::TaskAssigned as i32);
-                seen.transfers.extend(assigned.map(|event| task.started_wall_us.saturating_sub(event.wall_us)));
-                for cost in &task.cost {
-                    seen.costs.entry(cost.name.clone()).or_default().push(cost.amount);
-                }
-            }
+        let Some(history) = histories.get_mut(&*task.task_type).filter(|history| history.runs.len() < RUNS_MAX) else { continue };
+        history.runs.push((task.completed_wall_us.saturating_sub(task.started_wall_us), task.size_hint));
+        let assigned = task.timeline.iter().rfind(|event| event.kind == EventKind::TaskAssigned as i32);
+        history.transfers.extend(assigned.map(|event| task.started_wall_us.saturating_sub(event.wall_us)));
+        for cost in &task.cost {
+            history.costs.entry(cost.name.clone()).or_default().push(cost.amount);
         }
     }
     Ok(())
@@ -129,20 +146,31 @@ fn take_runs(rows: &dyn StateRead, prefix: &[u8], limit: usize, kinds: &[Kind], 
 
 #[cfg(test)]
 mod tests {
-    use codec::command::{Amount, CapabilityNeed};
-    use codec::row::TimelineEvent;
+    use codec::command::{Amount, CapabilityNeed, Label, Requirements};
+    use codec::row::{self, AgentRow, AgentStatus, TaskRow, TimelineEvent};
     use serde_json::json;
 
     use super::super::testing::{CREATED_US, Rows, parsed, task_id};
     use super::*;
 
+    #[test]
+    fn completed_tasks_are_found_behind_a_long_backlog() {
+        let mut rows = Rows::default();
+        rows.put_task(task_id(1), &rows.plain_task(1, Status::Completed));
+        rows.put(row::Cf::Index, index::by_end(CREATED_US, task_id(1)), Vec::new());
+        for number in 1_000..50_000_u128 {
+            rows.put_task(TaskId(number.to_be_bytes()), &rows.plain_task(2, Status::Ready));
+        }
+        assert_eq!(recently_completed(&rows, "default").expect("read"), [task_id(1)]);
+    }
+
     fn amount(name: &str, amount: u64) -> Amount {
         Amount { name: name.into(), amount }
     }
 
-    /// Scenario: `a` takes three at once, `b` lacks the level, `c` is lost, `d` takes other types → one agent, three slots.
+    /// Agent `a` has three slots, `b` lacks the required level, `c` is lost, and `d` accepts only other types. Only `a` counts.
     #[test]
-    fn agents_count_that_could_do_the_task() {
+    fn only_agents_that_could_run_the_task_are_counted() {
         let mut rows = Rows::default();
         let agent = |level, slots| AgentRow {
             capabilities: vec![amount("nlp", level)],
@@ -169,9 +197,9 @@ mod tests {
         );
     }
 
-    /// Scenario: completed after 5 µs with size 7; running; completed as a parent; of another type → the first alone.
+    /// Only the first task counts. The second is still running, the third is a parent, and the fourth has another type.
     #[test]
-    fn runs_are_those_of_completed_attempts() {
+    fn runs_include_only_completed_attempts() {
         let mut rows = Rows::default();
         let done = |number, run_us| {
             let started_wall_us = CREATED_US + 100;
@@ -192,9 +220,20 @@ mod tests {
         assert_eq!((&found[0]["runs"], &found[0]["transfer_us"]), (&json!([[5, 7]]), &json!(1)));
     }
 
-    /// Scenario: ten tasks cost 1 to 10 tokens, two of them a call → 9 tokens are enough for nine; of calls too little is known.
     #[test]
-    fn what_a_type_costs_is_learned_by_unit() {
+    fn the_tasks_of_a_type_are_read_once_for_all_its_kinds() {
+        let mut rows = Rows::default();
+        (1..=200).for_each(|number| rows.put_task(task_id(number), &Rows::default().plain_task(number, Status::Ready)));
+        let shard = |number: u32| vec![Label { key: "shard".into(), value: number.to_string() }];
+        let kind = |number| ("t".into(), Requirements { labels: shard(number), ..Requirements::default() });
+        let kinds: Vec<Kind> = (0..1_000).map(kind).collect();
+        let found = parsed(&outlook(&Metered::new(&rows, 300), "default", &kinds).expect("within the allowance"));
+        assert_eq!((&found[0]["runs"], &found[999]), (&json!([]), &json!({"agents": 0, "at_once": 0})));
+    }
+
+    /// Ten tasks cost 1 to 10 tokens, so the 90th percentile is 9. The unit `calls` has only two samples, which is too few.
+    #[test]
+    fn the_cost_of_a_type_is_estimated_per_unit() {
         let mut rows = Rows::default();
         for number in 1..=10 {
             let mut row = Rows::default().plain_task(number, Status::Completed);

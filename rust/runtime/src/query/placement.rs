@@ -1,4 +1,5 @@
-//! What the replicated state knows of a task's placement: the part of `explain` that any node can tell.
+//! Reads from the replicated state why a task is waiting or which agent it was assigned to. This is the part of `explain` that
+//! any node can serve.
 
 use codec::TaskId;
 use codec::row::{StateRead, Status, TaskRow};
@@ -7,13 +8,14 @@ use super::budget::held_back;
 use super::conflict::waits_for;
 use super::document::pause_of;
 use super::json::{self, Object};
+use super::lock::waits_for_lock;
 use super::task::requirements;
 use super::{Result, meta, task_row};
 
-/// Open dependencies named in one answer; all are counted.
+/// Maximum number of unfinished dependencies listed in one response. The count includes all of them.
 const NAMED_MAX: usize = 20;
 
-/// Why a task waits or who holds it, as a JSON object; `None` if it is unknown.
+/// Returns a JSON object that explains why a task is waiting or which agent holds it, or `None` if the task is unknown.
 pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let mut out = Vec::new();
@@ -38,7 +40,7 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     });
     held_back(object.value("held_back"), rows, &task)?;
     object.raw_or_null("pause", pause_of(rows, id)?.as_deref());
-    object.raw_or_null("waits_for", waits_for(rows, &task)?.as_deref());
+    object.raw_or_null("waits_for", waits_for(rows, &task)?.or(waits_for_lock(rows, id, &task)?).as_deref());
     let holder = if task.finished_by.is_empty() { &task.assigned_agent_id } else { &task.finished_by };
     object.text_or_null("agent_id", holder);
     object.text_or_null("fetched_ahead_by", &task.ahead_agent_id);
@@ -48,7 +50,8 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     Ok(Some(out))
 }
 
-/// Wall time at which a delayed task becomes ready, 0 for any other. A backoff runs by cluster time.
+/// Returns the wall time at which a delayed task becomes ready, or 0 for other tasks. Retry backoff is converted from cluster
+/// time.
 fn delayed_until_us(rows: &dyn StateRead, task: &TaskRow) -> Result<u64> {
     if task.status() != Status::Delayed {
         return Ok(0);
@@ -58,7 +61,7 @@ fn delayed_until_us(rows: &dyn StateRead, task: &TaskRow) -> Result<u64> {
     Ok(backoff.max(task.not_before_wall_us))
 }
 
-/// The first dependencies that have not ended, and how many there are.
+/// Returns the first few unfinished dependencies and their total number.
 fn open_dependencies(rows: &dyn StateRead, task: &TaskRow) -> Result<(Vec<(TaskId, TaskRow)>, u64)> {
     let (mut open, mut count) = (Vec::new(), 0);
     if task.status() != Status::Blocked {
@@ -82,9 +85,9 @@ mod tests {
     use super::super::testing::{Rows, parsed, task_id};
     use super::*;
 
-    /// Scenario: 3 waits for 1 (running) and 2 (completed), 4 for a backoff of 5 s, 5 was done by `a` instead of `b`.
+    /// Task 3 depends on task 1 (running) and task 2 (completed). Task 4 is in a 5 s backoff. Task 5 ran on `a` instead of `b`.
     #[test]
-    fn what_a_task_waits_for_and_who_did_it() {
+    fn placement_shows_dependencies_delays_and_the_chosen_agent() {
         let mut rows = Rows::default();
         rows.put(Cf::Meta, Vec::new(), encode(&MetaRow { cluster_us: 1_000, wall_us: 10_000_000, ..MetaRow::default() }));
         rows.put_task(task_id(1), &rows.plain_task(1, Status::Running));

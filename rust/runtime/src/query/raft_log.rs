@@ -1,4 +1,4 @@
-//! Rows of the mirror's table `raft_log`, one an entry of the log.
+//! Renders log entries as rows for the `raft_log` table of the SQL mirror, one row per entry.
 
 use codec::EntryPayload;
 use codec::frame::{Frame, FrameKind};
@@ -9,20 +9,21 @@ use store::{LogReader, StoreError};
 use super::json::{self, Object};
 use super::{QueryError, Result, commands, limits};
 
-/// A piece of the log.
+/// A contiguous range of log entries.
 #[derive(Debug)]
 pub struct LogRows {
     /// Oldest index that can be read.
     pub first: u64,
     /// Newest index known to be committed.
     pub committed: u64,
-    /// One JSON object an entry, ascending, without a gap.
+    /// One JSON object per entry, in ascending order and without gaps.
     pub rows: Vec<Vec<u8>>,
 }
 
-/// Entries from `from_index` on, of at most `limit` and [`limits::PAGE_BYTES_MAX`]. `base` is the last
-/// index that is no longer in the log, `last` the newest. An index before the log begins gives no rows:
-/// the caller compares it with [`LogRows::first`].
+/// Returns entries starting at `from_index`, limited to `limit` entries and [`limits::PAGE_BYTES_MAX`] bytes.
+///
+/// `base` is the last index that was truncated from the log, and `last` is the newest index. A truncated `from_index` returns no
+/// rows, which the caller can detect by comparing it with [`LogRows::first`].
 pub fn log_rows(reader: &dyn LogReader, base: u64, last: u64, committed: u64, from_index: u64, limit: usize) -> Result<LogRows> {
     let limit = limit.clamp(1, limits::PAGE_ITEMS_MAX) as u64;
     let (low, high) = (from_index, last.saturating_add(1).min(from_index.saturating_add(limit)));
@@ -32,23 +33,34 @@ pub fn log_rows(reader: &dyn LogReader, base: u64, last: u64, committed: u64, fr
     }
     let read = |high| reader.entries(low, high, limits::PAGE_BYTES_MAX as u64);
     let entries = match read(high) {
-        // The newest entries are not on this disk yet: those before them are.
+        // The newest entries are not on this node's disk yet, so read only the earlier ones.
         Err(StoreError::Unavailable { last, .. }) if (low..high).contains(&last) => read(last + 1),
         other => other,
     };
     let entries = match entries {
         Ok(entries) => entries,
-        // None of them is on this disk yet, or compaction was quicker: the caller asks again.
+        // The entries are not on disk yet or were just compacted. The caller will retry.
         Err(StoreError::Unavailable { .. } | StoreError::Compacted { .. }) => Vec::new(),
         Err(error) => return Err(QueryError::Log(error)),
     };
-    answer.rows = entries.iter().map(|entry| log_row(entry, committed)).collect::<Result<_>>()?;
+    // Check the size again, because a JSON row can be ten times larger than its entry.
+    let mut bytes = 0;
+    for entry in &entries {
+        let row = log_row(entry, committed)?;
+        bytes += row.len();
+        answer.rows.push(row);
+        if bytes >= limits::PAGE_BYTES_MAX {
+            break;
+        }
+    }
     Ok(answer)
 }
 
-/// `{log_index, term, command_type, command_data, committed, timestamp}`. An entry of one command has
-/// that command's name and fields; of several, `batch` and `{"commands": [{type, data}]}`; of none,
-/// `no_op` (a new leader's first) or `configuration`.
+/// Renders an entry as `{log_index, term, command_type, command_data, committed, timestamp}`.
+///
+/// An entry with one command has that command's name and fields. An entry with several has the type `batch` and the data
+/// `{"commands": [{type, data}]}`. An entry without commands has the type `no_op` (a new leader's first entry) or
+/// `configuration`.
 fn log_row(entry: &LogEntry, committed_index: u64) -> Result<Vec<u8>> {
     let mut out = Vec::with_capacity(128 + entry.data.len());
     let mut object = Object::new(&mut out);
@@ -117,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn one_command_gives_its_name_and_several_a_batch() {
+    fn a_single_command_is_shown_by_name_and_several_as_a_batch() {
         let row = parsed(&log_row(&entry(vec![put()]), 7).expect("row"));
         let data = json!({"tenant": "t", "key": "k", "if_match": 4, "lease": null, "value": [1]});
         let expected = json!({"log_index": 7, "term": 2, "command_type": "put_key", "command_data": data, "committed": true,
@@ -147,8 +159,8 @@ mod tests {
         }
     }
 
-    /// Scenario: base 2, entries 3 and 4, more on the way to the disk → reads are cut to what is there; before
-    /// the base there is nothing.
+    /// The log is truncated up to index 2, entries 3 and 4 are on disk, and later entries are still being written. Reads return
+    /// only entries 3 and 4.
     #[test]
     fn the_log_is_read_within_its_bounds() {
         let read = |last, from, limit| log_rows(&Disk, 2, last, 3, from, limit).expect("read");
@@ -162,7 +174,7 @@ mod tests {
         }
     }
 
-    /// Every kind of command, with as many fields set as have a shape of their own, is valid JSON.
+    /// Every kind of command must render as valid JSON. The test sets each field that has special formatting.
     #[test]
     fn every_command_can_be_shown() {
         let id = || task_id(1).to_vec();
@@ -232,6 +244,9 @@ mod tests {
             Body::ForgetSteps(ForgetSteps::default()),
             Body::AnswerBudget(AnswerBudget { raise_by: vec![Amount::default()], ..Default::default() }),
             Body::SkipTime(SkipTime::default()),
+            Body::SignalTask(SignalTask::default()),
+            Body::Fork(Fork::default()),
+            Body::DeleteBlob(DeleteBlob::default()),
         ];
         let names: Vec<&str> = bodies.iter().map(Body::name).collect();
         let row = parsed(&log_row(&entry(bodies.clone()), 0).expect("row"));

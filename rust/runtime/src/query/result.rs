@@ -1,20 +1,48 @@
-//! Results: a task's own, what a DAG's leaves add up to, and the inputs of a task.
+//! Reads results: a task's own result, the combined results of a graph's final tasks, and the inputs of a task.
 
 use std::collections::BTreeSet;
 
 use codec::TaskId;
-use codec::row::{StateRead, Status, TaskRow, ValueKind};
+use codec::command::Join;
+use codec::row::{Cf, StateRead, Status, TaskRow, ValueKind, key};
 
+use super::children::each_child;
 use super::json::Object;
-use super::{Result, children, limits, task_row, task_value};
+use super::{Metered, Result, get, limits, task_row, task_value};
 
-/// What is known of a task's result.
+/// A task's status and result.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TaskResult {
-    /// `None` when the task is unknown.
+    /// The task's status, or `None` if the task is unknown.
     pub status: Option<Status>,
-    /// JSON text, once there is one.
+    /// The result as JSON, or `None` if there is no result yet.
     pub json: Option<Vec<u8>>,
+}
+
+/// The fields of a [`TaskRow`] that a wait needs. Decoding only these skips the row's strings and lists without allocating.
+#[derive(prost::Message)]
+struct TaskHead {
+    #[prost(enumeration = "Status", tag = "5")]
+    status: i32,
+    #[prost(message, optional, tag = "28")]
+    join: Option<Join>,
+    #[prost(bytes = "vec", tag = "61")]
+    result: Vec<u8>,
+}
+
+impl TaskHead {
+    fn read(rows: &dyn StateRead, id: TaskId) -> Result<Option<Self>> {
+        get(rows, Cf::Task, &id.0)
+    }
+
+    fn has_own_result(&self) -> bool {
+        self.status() == Status::Completed && self.join.is_none()
+    }
+
+    /// Returns the result, which is in the task's row if it is small and in a row of its own otherwise.
+    fn into_result(self, rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
+        Ok(if self.result.is_empty() { rows.get(Cf::Value, &key::value(id, ValueKind::Result, 0))? } else { Some(self.result) })
+    }
 }
 
 pub fn task_result(rows: &dyn StateRead, id: TaskId) -> Result<TaskResult> {
@@ -22,81 +50,85 @@ pub fn task_result(rows: &dyn StateRead, id: TaskId) -> Result<TaskResult> {
     Ok(TaskResult { status: Some(task.status()), json: of_task(rows, id, &task)? })
 }
 
-/// Without those at the end of the list that have settled, or that nobody knows: how many tasks are left, and of each that was
-/// passed over whether it has completed with a result of its own, which it keeps.
-pub fn unsettled(rows: &dyn StateRead, ids: &[TaskId]) -> Result<(usize, Vec<bool>)> {
-    let mut left = ids.len();
-    let mut passed = Vec::new();
-    while left > 0 {
-        let task = task_row(rows, ids[left - 1])?;
-        if task.as_ref().is_some_and(|task| !task.status().ended() && task.status() != Status::Parked) {
-            break;
+/// Scans `ids` backwards, skipping tasks that are finished, parked or unknown, until it finds a task that the caller must still
+/// wait for. Returns the number of tasks that were not skipped.
+///
+/// If that number is 0, it also returns the result of [`completed`], so that the rows need not be read again.
+pub fn unsettled(rows: &dyn StateRead, ids: &[TaskId], bytes_max: usize) -> Result<(usize, (Vec<u8>, usize))> {
+    let mut heads = Vec::new();
+    for (at, &id) in ids.iter().enumerate().rev() {
+        let head = TaskHead::read(rows, id)?;
+        if head.as_ref().is_some_and(|task| !task.status().ended() && task.status() != Status::Parked) {
+            return Ok((at + 1, (Vec::new(), 0)));
         }
-        passed.push(task.is_some_and(|task| has_own(&task)));
-        left -= 1;
+        heads.push(head);
     }
-    passed.reverse();
-    Ok((left, passed))
+    Ok((0, write_completed(rows, ids, bytes_max, |_| Ok(heads.pop().flatten()))?))
 }
 
-/// `{id, status, result}` of tasks that have completed, with commas between them, and of how many: up to the first that is in
-/// another status, unknown or a parent, or until `bytes_max` are reached. Of what [`unsettled`] has `passed` only the result is read.
-pub fn completed(rows: &dyn StateRead, ids: &[TaskId], passed: &[bool], bytes_max: usize) -> Result<(Vec<u8>, usize)> {
+/// Renders completed tasks as comma-separated `{id, status, result}` objects, and returns them with their count.
+///
+/// Stops at the first task that is not completed, is unknown or is a parent, or when `bytes_max` is reached.
+pub fn completed(rows: &dyn StateRead, ids: &[TaskId], bytes_max: usize) -> Result<(Vec<u8>, usize)> {
+    write_completed(rows, ids, bytes_max, |id| TaskHead::read(rows, id))
+}
+
+/// Implements [`completed`]. `head_of` is called for the tasks in order.
+fn write_completed(
+    rows: &dyn StateRead,
+    ids: &[TaskId],
+    bytes_max: usize,
+    mut head_of: impl FnMut(TaskId) -> Result<Option<TaskHead>>,
+) -> Result<(Vec<u8>, usize)> {
     let mut out = Vec::new();
     for (at, &id) in ids.iter().enumerate() {
-        if at > 0 && out.len() >= bytes_max {
-            return Ok((out, at));
-        }
-        let mut result = if passed.get(at) == Some(&true) { task_value(rows, id, ValueKind::Result)? } else { None };
-        if result.is_none() {
-            if !task_row(rows, id)?.is_some_and(|task| has_own(&task)) {
-                return Ok((out, at));
-            }
-            result = task_value(rows, id, ValueKind::Result)?;
-        }
+        let head = if out.len() < bytes_max { head_of(id)? } else { None };
+        let Some(head) = head.filter(TaskHead::has_own_result) else { return Ok((out, at)) };
         if at > 0 {
             out.push(b',');
         }
         let mut object = Object::new(&mut out);
         object.id("id", &id.0);
         object.text("status", Status::Completed.name());
-        object.raw_or_null("result", result.as_deref());
+        object.raw_or_null("result", head.into_result(rows, id)?.as_deref());
         object.end();
     }
     Ok((out, ids.len()))
 }
 
-fn has_own(task: &TaskRow) -> bool {
-    task.status() == Status::Completed && task.join.is_none()
-}
-
-/// The result of a completed task: its own, or for a parent without one an object: each leaf (a child
-/// that no other child depends on) by its name, else its id, with its result.
+/// Returns the result of a completed task.
+///
+/// For a parent without its own result, this is an object with the result of each leaf, keyed by the leaf's name or else its id.
+/// A leaf is a child that no other child depends on.
 pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Option<Vec<u8>>> {
     if task.status() != Status::Completed {
-        // A task that waits for its children may have a result of its own already.
+        // A task that is waiting for its children may already have stored a result, but that result is not final.
         return Ok(None);
     }
-    let own = task_value(rows, id, ValueKind::Result)?;
+    let own = task.value(rows, id, ValueKind::Result)?;
     if task.join.is_none() || own.as_ref().is_some_and(|json| json != b"null") {
         return Ok(own);
     }
-    let mut children = children(rows, id)?;
-    // What an earlier attempt added was cancelled with it.
-    children.retain(|(_, child)| task.joins(child));
-    // What planned the others is no part of what they come to.
-    children.retain(|(_, child)| !child.plans);
-    let inner: BTreeSet<&[u8]> = children.iter().flat_map(|(_, child)| &child.dependencies).map(Vec::as_slice).collect();
+    let (mut members, mut inner) = (Vec::new(), BTreeSet::new());
+    each_child(rows, id, None, |child_id, child| {
+        // Skip the children that earlier attempts added, because those were cancelled. Also skip children whose only job was to
+        // plan further tasks.
+        if task.joins(&child) && !child.plans {
+            inner.extend(child.dependencies.iter().filter_map(|bytes| TaskId::from_slice(bytes).ok()));
+            members.push(Source::of(child_id, child));
+        }
+        Ok(true)
+    })?;
     let mut out = Vec::new();
     let mut object = Object::new(&mut out);
     let mut room = limits::INLINE_BYTES_MAX;
-    for (child_id, child) in children.iter().filter(|(child_id, _)| !inner.contains(&child_id.0[..])) {
-        match inline(rows, *child_id, child, &mut room)? {
-            Inline::Here(json) => object.raw_or_null(&label(*child_id, child), json.as_deref()),
+    for leaf in members.iter().filter(|member| !inner.contains(&member.id)) {
+        match inline(rows, leaf, &mut room)? {
+            Inline::Here(json) => object.raw_or_null(&leaf.label, json.as_deref()),
             Inline::Elsewhere => {
-                let mut reference = Object::new(object.value(&label(*child_id, child)));
-                reference_fields(&mut reference, *child_id, Some(child.status()));
-                reference.text("href", &href(*child_id));
+                let mut reference = Object::new(object.value(&leaf.label));
+                reference_fields(&mut reference, leaf.id, Some(leaf.status));
+                reference.text("href", &href(leaf.id));
                 reference.end();
             }
         }
@@ -105,14 +137,14 @@ pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Resul
     Ok(Some(out))
 }
 
-/// Writes `inputs`: each dependency by its name, else its id, as `{task_id, status, result | href}`.
+/// Writes `inputs`: one `{task_id, status, result | href}` object per dependency, keyed by its name or else its id.
 pub(super) fn inputs(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow) -> Result<()> {
     let mut object = Object::new(out);
     let mut room = limits::INLINE_BYTES_MAX;
-    let mut written = Ok(());
+    let (gathering, mut written) = (Metered::new(rows, limits::INPUT_ROWS_MAX), Ok(()));
     for bytes in &task.dependencies {
         let Ok(id) = TaskId::from_slice(bytes) else { continue };
-        written = input(&mut object, rows, id, &mut room);
+        written = input(&mut object, rows, &gathering, id, &mut room);
         if written.is_err() {
             break;
         }
@@ -121,18 +153,23 @@ pub(super) fn inputs(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow) ->
     written
 }
 
-fn input(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, room: &mut usize) -> Result<()> {
+fn input(object: &mut Object<'_>, rows: &dyn StateRead, gathering: &Metered<'_>, id: TaskId, room: &mut usize) -> Result<()> {
     let Some(task) = task_row(rows, id)? else {
-        // Retention has forgotten it: the agent sees that it was there.
+        // Retention has deleted this dependency. Write a placeholder so that the agent knows that it existed.
         let mut out = Object::new(object.value(&id.to_string()));
         reference_fields(&mut out, id, None);
         out.null("result");
         out.end();
         return Ok(());
     };
-    let value = inline(rows, id, &task, room)?;
-    let mut out = Object::new(object.value(&label(id, &task)));
-    reference_fields(&mut out, id, Some(task.status()));
+    let source = Source::of(id, task);
+    let value = if source.is_parent {
+        gathering.unless_exhausted(inline(gathering, &source, room))?.unwrap_or(Inline::Elsewhere)
+    } else {
+        inline(rows, &source, room)?
+    };
+    let mut out = Object::new(object.value(&source.label));
+    reference_fields(&mut out, id, Some(source.status));
     match value {
         Inline::Here(json) => out.raw_or_null("result", json.as_deref()),
         Inline::Elsewhere => out.text("href", &href(id)),
@@ -143,26 +180,43 @@ fn input(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, room: &mut u
 
 enum Inline {
     Here(Option<Vec<u8>>),
-    /// It does not fit into what is left of the answer.
+    /// The result does not fit into the remaining space of the response, so a link is written instead.
     Elsewhere,
 }
 
-/// Takes a result out of the room that is left. A DAG among the dependencies is gathered too.
-fn inline(rows: &dyn StateRead, id: TaskId, task: &TaskRow, room: &mut usize) -> Result<Inline> {
-    if task.result_bytes as usize > *room {
+/// The few columns of a task that are needed to show its result inside another response.
+struct Source {
+    id: TaskId,
+    label: String,
+    status: Status,
+    result_bytes: usize,
+    is_parent: bool,
+}
+
+impl Source {
+    fn of(id: TaskId, task: TaskRow) -> Self {
+        let (status, result_bytes, is_parent) = (task.status(), task.result_bytes as usize, task.join.is_some());
+        Self { id, label: if task.name.is_empty() { id.to_string() } else { task.name }, status, result_bytes, is_parent }
+    }
+}
+
+/// Reads a result to embed in a response if it fits into the `room` bytes that remain, and subtracts its size from `room`. For a
+/// graph, the result combines the results of its final tasks.
+fn inline(rows: &dyn StateRead, source: &Source, room: &mut usize) -> Result<Inline> {
+    if source.result_bytes > *room {
         return Ok(Inline::Elsewhere);
     }
-    let json = of_task(rows, id, task)?;
+    let json = match source.status {
+        Status::Completed if source.is_parent => task_result(rows, source.id)?.json,
+        Status::Completed => task_value(rows, source.id, ValueKind::Result)?,
+        _ => None,
+    };
     let bytes = json.as_ref().map_or(0, Vec::len);
     if bytes > *room {
         return Ok(Inline::Elsewhere);
     }
     *room -= bytes;
     Ok(Inline::Here(json))
-}
-
-fn label(id: TaskId, task: &TaskRow) -> String {
-    if task.name.is_empty() { id.to_string() } else { task.name.clone() }
 }
 
 fn reference_fields(object: &mut Object<'_>, id: TaskId, status: Option<Status>) {
@@ -173,7 +227,7 @@ fn reference_fields(object: &mut Object<'_>, id: TaskId, status: Option<Status>)
     }
 }
 
-fn href(id: TaskId) -> String {
+pub(super) fn href(id: TaskId) -> String {
     format!("/api/v1/tasks/{id}/result")
 }
 
@@ -194,7 +248,7 @@ mod tests {
         rows.put_value(task_id(3), ValueKind::Result, b"[1]");
     }
 
-    /// Scenario: root → (left, right); the DAG completed → its result holds the two leaves only.
+    /// Two tasks depend on a root task. The result of the completed DAG contains only the two leaves.
     #[test]
     fn a_dag_gathers_its_leaves() {
         let mut rows = Rows::default();
@@ -204,8 +258,8 @@ mod tests {
         assert_eq!(parsed(&result.json.expect("gathered")), json!({"left": [1], task_id(4).to_string(): null}));
     }
 
-    /// Scenario: an expanded task completed with a result of its own, or with null; a child of an
-    /// earlier attempt was cancelled → the own result counts, else the leaves of the last attempt.
+    /// A task that added children at run time keeps its own result unless that is null. Otherwise its result is collected from
+    /// the children of its last attempt, which excludes the cancelled child of an earlier attempt.
     #[test]
     fn a_task_that_expanded_has_its_own_result_or_its_leaves() {
         let mut rows = Rows::default();
@@ -222,14 +276,15 @@ mod tests {
             rows.put_task(task_id(1), &TaskRow { status: status as i32, ..parent.clone() });
             task_result(&rows, task_id(1)).expect("read").json.map(|json| parsed(&json))
         };
-        assert_eq!(result(Status::Waiting, b"5"), None, "its children may still fail it");
+        assert_eq!(result(Status::Waiting, b"5"), None, "there must be no result while a child can still fail");
         assert_eq!(result(Status::Completed, b"5"), Some(json!(5)));
         assert_eq!(result(Status::Completed, b"null"), Some(json!({"leaf": 7})));
     }
 
-    /// Scenario: 1 and 2 completed, 3 runs, 4 is parked, 5 is unknown → one waits for 3, and reads the results of 1 and 2.
+    /// Tasks 1 and 2 are completed, 3 is running, 4 is parked and 5 is unknown. The caller must wait for task 3 and can read the
+    /// results of tasks 1 and 2.
     #[test]
-    fn a_wait_for_many_passes_over_what_has_settled() {
+    fn waiting_for_many_tasks_skips_the_settled_ones() {
         let mut rows = Rows::default();
         for (number, status) in [(1, Status::Completed), (2, Status::Completed), (3, Status::Running), (4, Status::Parked)] {
             let task = rows.plain_task(number, status);
@@ -237,20 +292,42 @@ mod tests {
         }
         rows.put_value(task_id(2), ValueKind::Result, b"[1]");
         let ids = [1, 2, 3, 4, 5].map(task_id);
-        assert_eq!(unsettled(&rows, &ids).expect("read"), (3, vec![false, false]));
-        assert_eq!(unsettled(&rows, &ids[..2]).expect("read"), (0, vec![true, true]));
-        let (items, count) = completed(&rows, &ids, &[], 1 << 20).expect("read");
+        assert_eq!(unsettled(&rows, &ids, 1 << 20).expect("read"), (3, (vec![], 0)));
+        let (items, count) = completed(&rows, &ids, 1 << 20).expect("read");
         let shown = json!([
             {"id": task_id(1).to_string(), "status": "completed", "result": null},
             {"id": task_id(2).to_string(), "status": "completed", "result": [1]},
         ]);
         assert_eq!((parsed(&[&b"["[..], &items, b"]"].concat()), count), (shown, 2));
-        assert_eq!(completed(&rows, &ids, &[true, true], 1 << 20).expect("read"), (items, 2));
-        assert_eq!(completed(&rows, &ids, &[], 1).expect("read").1, 1, "the first always fits");
+        let settled = [1, 2, 4, 5].map(task_id);
+        assert_eq!(unsettled(&rows, &settled, 1 << 20).expect("read"), (0, (items, 2)));
+        assert_eq!(unsettled(&rows, &settled, 0).expect("read"), (0, (vec![], 0)));
+        assert_eq!(
+            completed(&rows, &ids, 1).expect("read").1,
+            1,
+            "the first result must be returned even if it exceeds the limit"
+        );
     }
 
     #[test]
-    fn a_live_dag_and_an_unknown_task_have_none() {
+    fn a_wait_finds_a_result_that_is_stored_in_the_row_of_its_task() {
+        let mut rows = Rows::default();
+        rows.put_task(task_id(1), &TaskRow { result: b"[7]".to_vec(), ..rows.plain_task(1, Status::Completed) });
+        let (_, (item, _)) = unsettled(&rows, &[task_id(1)], 1 << 20).expect("read");
+        assert_eq!(parsed(&item)["result"], json!([7]));
+    }
+
+    #[test]
+    fn a_completed_parent_is_settled_but_has_no_result_of_its_own() {
+        let mut rows = Rows::default();
+        diamond(&mut rows);
+        let ids = [3, 1].map(task_id);
+        let (left, (_, count)) = unsettled(&rows, &ids, 1 << 20).expect("read");
+        assert_eq!((left, count), (0, 1));
+    }
+
+    #[test]
+    fn an_unfinished_dag_and_an_unknown_task_have_no_result() {
         let mut rows = Rows::default();
         let mut parent = rows.plain_task(1, Status::Waiting);
         parent.join = Some(codec::command::Join::default());
@@ -259,7 +336,7 @@ mod tests {
         assert_eq!(task_result(&rows, task_id(9)).expect("read"), TaskResult { status: None, json: None });
     }
 
-    /// Scenario: two results of 0.6 MiB → the first is inlined, the second named by its address.
+    /// Of two results of 0.6 MiB each, the first is embedded and the second is replaced by a link.
     #[test]
     fn results_beyond_a_mebibyte_are_referenced() {
         let mut rows = Rows::default();

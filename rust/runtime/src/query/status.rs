@@ -1,4 +1,4 @@
-//! `/cluster/status` and `/cluster/nodes`: what this node can say without asking anybody.
+//! Renders `/cluster/status` and `/cluster/nodes` from this node's own knowledge, without contacting other nodes.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use super::task::levels;
 use super::{Result, meta};
 use crate::snapshot::{Direction, TransferView, Transfers};
 
-/// The view as one JSON object: the fields of `/cluster/status`, with `nodes` as in `/cluster/nodes`, and
-/// this node's own counts. Whatever is unknown is null. `version` is this release's.
+/// Renders the view as one JSON object: the fields of `/cluster/status`, `nodes` as in `/cluster/nodes`, and this node's own
+/// counters. Unknown values are null. `version` is the version of this release.
 pub fn status(rows: &dyn StateRead, view: &NodeView, transfers: &Transfers, version: &str) -> Result<Vec<u8>> {
     let meta = meta(rows)?;
     let mut out = Vec::with_capacity(2048);
@@ -57,7 +57,7 @@ pub fn status(rows: &dyn StateRead, view: &NodeView, transfers: &Transfers, vers
     Ok(out)
 }
 
-/// Raft's configuration by name, and what the member rows wait for.
+/// Writes the Raft configuration with node names, and the progress of pending membership changes.
 fn membership(object: &mut Object<'_>, view: &NodeView) {
     let mut membership = Object::new(object.value("membership"));
     membership.texts("voters", view.voter_names.iter().map(String::as_str));
@@ -101,7 +101,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What this node knows of its own soundness, and the newest verification.
+/// Writes this node's integrity status and the results of the latest verification.
 fn integrity(object: &mut Object<'_>, view: &NodeView) {
     object.text_or_null("fenced", &view.fenced);
     object.text_or_null("writes_stopped", &view.writes_stopped);
@@ -147,7 +147,8 @@ fn own_fields(object: &mut Object<'_>, view: &NodeView) {
     object.number("leader_changes", view.leader_changes);
 }
 
-/// A snapshot on its way; null without one. The other node's id is null until it is a member here.
+/// Writes the snapshot transfer in progress, or null if there is none. The peer's name is null until this node knows it as a
+/// member.
 fn snapshot(object: &mut Object<'_>, name: &str, peer: &str, view: &NodeView, transfer: Option<TransferView>) {
     let Some(transfer) = transfer else { return object.null(name) };
     let mut shown = Object::new(object.value(name));
@@ -164,15 +165,19 @@ fn snapshot(object: &mut Object<'_>, name: &str, peer: &str, view: &NodeView, tr
     shown.end();
 }
 
-/// What the agents of one node add up to.
+/// Maximum number of capabilities shown for one node. The list of agents shows all of them.
+const LEVELS_MAX: usize = 1_024;
+
+/// Totals over the agents of one node.
 #[derive(Default)]
 struct Domain {
-    /// Highest level per dimension, in basis points.
+    /// For each capability, the highest level that any of the node's agents has, in basis points.
     levels: BTreeMap<String, u64>,
     agents: u64,
 }
 
-/// Agents that can work, by the node whose failure domain they share.
+/// Counts the agents that are up or draining and finds their highest capability levels, grouped by the node that each agent
+/// belongs to.
 fn domains(rows: &dyn StateRead) -> Result<BTreeMap<String, Domain>> {
     let (mut domains, mut broken) = (BTreeMap::<String, Domain>::new(), Ok(()));
     rows.scan(Cf::Agent, b"", b"", &mut |_, value| {
@@ -182,8 +187,10 @@ fn domains(rows: &dyn StateRead) -> Result<BTreeMap<String, Domain>> {
                 let domain = domains.entry(agent.node_id).or_default();
                 domain.agents += 1;
                 for level in agent.capabilities {
-                    let highest = domain.levels.entry(level.name).or_default();
-                    *highest = level.amount.max(*highest);
+                    if domain.levels.len() < LEVELS_MAX || domain.levels.contains_key(&level.name) {
+                        let highest = domain.levels.entry(level.name).or_default();
+                        *highest = level.amount.max(*highest);
+                    }
                 }
             }
             Ok(_) => {}
@@ -194,7 +201,7 @@ fn domains(rows: &dyn StateRead) -> Result<BTreeMap<String, Domain>> {
     Ok(domains)
 }
 
-/// A node's drain as the rows tell it: its name, and the wall time until which the node's agents may finish.
+/// A node's drain state, and the wall time by which its agents must have finished their tasks.
 #[derive(Clone, Copy, Default)]
 struct Drain {
     state: &'static str,
@@ -266,9 +273,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Scenario: a node without a leader, one member heard of, two agents in its domain, one lost.
+    /// The node has no leader and knows one member. That member has two working agents and one lost agent.
     #[test]
-    fn what_is_unknown_is_null_and_capabilities_are_the_highest() {
+    fn unknown_fields_are_null_and_a_node_shows_its_agents_highest_capabilities() {
         let mut rows = Rows::default();
         for (name, level, status) in
             [("a", 3_000, AgentStatus::Up), ("b", 9_000, AgentStatus::Up), ("c", 10_000, AgentStatus::Lost)]

@@ -1,4 +1,4 @@
-//! A task's steps, and the commands that change them.
+//! Reads a task's steps, and renders the commands that change them.
 
 use codec::TaskId;
 use codec::command::{self, StepId, StepState};
@@ -8,10 +8,10 @@ use super::commands::attempt;
 use super::json::{self, Object};
 use super::result::task_result;
 use super::task::amounts;
-use super::{Result, limits, meta, task_row};
+use super::{Result, limits, meta, people, task_row, task_value};
 
-/// `{generation, submit_revision, calls_ended, cluster_us, items, next_after}`: the steps with numbers above `after`, as many as fit in a page.
-/// `None` if the task is unknown.
+/// Returns one page of a task's recorded steps (its journal), or `None` if the task is unknown. The page holds as many steps with
+/// numbers above `after` as fit, plus the metadata that an agent needs to replay them.
 pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let (mut found, mut bytes, mut has_more) = (Vec::new(), 0, false);
@@ -25,26 +25,39 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     })?;
     let (mut items, mut last) = (vec![b'['], after);
     for (number, step) in found {
-        // Results that are composed here weigh more than their rows.
+        // Check the size again, because child results are added here and make an item larger than its row.
         if items.len() >= 2 * limits::PAGE_BYTES_MAX {
             has_more = true;
             break;
         }
         let step = step?;
-        if step.state() != StepState::Retried {
+        if is_shown(&step) {
             items.extend((items.len() > 1).then_some(b','));
             write(&mut items, rows, number, &step)?;
         }
         last = number;
     }
     items.push(b']');
-    let steps = task.steps.unwrap_or_default();
+    let steps = task.steps.clone().unwrap_or_default();
     let mut out = Vec::with_capacity(items.len() + 128);
     let mut object = Object::new(&mut out);
     object.number("generation", steps.generation.into());
     object.number("submit_revision", task.submit_revision);
     object.number("calls_ended", steps.calls_ended);
     object.number("cluster_us", meta(rows)?.cluster_us);
+    object.number("last_number", steps.last_number.into());
+    object.raw("notes", task_value(rows, id, ValueKind::Notes)?.as_deref().unwrap_or(b"{}"));
+    object.number("failures", task.failures.into());
+    object.number("max_attempts", machine::max_attempts_of(&task).into());
+    object.number("data_version", steps.data_version.into());
+    super::task::warnings(&mut object, rows, id, &task)?;
+    // A retry or fork with a new result queues that result as a signal with this name (features/steps/rewind.py).
+    let queue = task.dialogue.iter().flat_map(|dialogue| &dialogue.queues).find(|queue| queue.name == "taskquorum.result");
+    if let Some(sequence) = queue.and_then(|queue| queue.sequences.last()).filter(|_| after == 0)
+        && let Some(value) = rows.get(Cf::Value, &key::queued_signal(id, *sequence))?
+    {
+        object.raw("replacement", &value);
+    }
     object.raw("items", &items);
     if has_more {
         object.number("next_after", last.into());
@@ -55,14 +68,25 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     Ok(Some(out))
 }
 
+/// Returns false for a step that must be hidden from agents of earlier releases. The step started a child task and has since been
+/// reset by a retry. Such agents start the child again only if they find no step for it.
+fn is_shown(step: &StepRow) -> bool {
+    step.state() != StepState::Retried || !step.is_old() || step.reopened || step.cancelled_after.is_some()
+}
+
 fn write(out: &mut Vec<u8>, rows: &dyn StateRead, number: u32, step: &StepRow) -> Result<()> {
     let mut object = Object::new(out);
     object.number("number", number.into());
     identity(&mut object, step.id.as_ref());
-    object.text("status", step.state().name());
+    let status = if step.state() == StepState::Retried { StepState::Open } else { step.state() };
+    object.text("status", status.name());
+    entry(&mut object, step);
     object.number("epoch", step.epoch.into());
     object.number("revision", step.revision);
     object.time("at", step.wall_us);
+    if step.question.is_some() && step.state() == StepState::Completed {
+        people::answered_by(&mut object, rows, step.revision)?;
+    }
     let child = TaskId::from_slice(&step.child_id).ok();
     match (step.state(), child) {
         (StepState::Completed, Some(child)) if step.result.is_empty() => {
@@ -76,6 +100,9 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, number: u32, step: &StepRow) -
         let mut out = Object::new(object.value("error"));
         out.text("code", &error.code);
         out.text("message", &error.message);
+        if !step.error_details.is_empty() {
+            out.raw("details", &step.error_details);
+        }
         out.end();
     }
     if child.is_some() {
@@ -93,6 +120,36 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, number: u32, step: &StepRow) -
     Ok(())
 }
 
+/// Writes the fields of a step that agents of earlier releases do not record, such as its kind, order and notes.
+fn entry(object: &mut Object<'_>, step: &StepRow) {
+    if !step.is_old() {
+        object.text("kind", step.kind().name());
+        object.number("called_after", step.called_after.into());
+    }
+    if step.order > 0 {
+        object.number("order", step.order.into());
+    }
+    if step.parent.is_some() {
+        let mut out = Object::new(object.value("parent"));
+        identity(&mut out, step.parent.as_ref());
+        out.end();
+    }
+    if !step.notes.is_empty() {
+        object.raw("notes", &step.notes);
+    }
+    if let Some(cancelled_after) = step.cancelled_after {
+        object.number("cancelled_after", cancelled_after.into());
+    }
+    for (name, is_set) in [("reopened", step.reopened), ("reopens_at_retry", step.reopens_at_retry)] {
+        if is_set {
+            object.boolean(name, true);
+        }
+    }
+    if let Some(question) = &step.question {
+        people::write_asked(object.value("question"), question);
+    }
+}
+
 fn identity(object: &mut Object<'_>, step: Option<&StepId>) {
     let Some(step) = step else { return };
     object.text("name", &step.name);
@@ -100,10 +157,11 @@ fn identity(object: &mut Object<'_>, step: Option<&StepId>) {
     object.number("n", step.n.into());
 }
 
-/// Writes `steps` of a task that has any.
+/// Writes the `steps` field, if the task has any steps.
 pub(super) fn summary(object: &mut Object<'_>, rows: &dyn StateRead, task: &TaskRow) -> Result<()> {
     let Some(steps) = &task.steps else { return Ok(()) };
-    let sleeps = matches!(task.status(), Status::Delayed | Status::Waiting) && task.epoch == steps.awaited_epoch + 1;
+    let sleeps = matches!(task.status(), Status::Delayed | Status::Waiting | Status::InputRequired)
+        && task.epoch == steps.awaited_epoch + 1;
     let mut out = Object::new(object.value("steps"));
     out.number("count", steps.count.into());
     out.number("bytes", steps.bytes);
@@ -144,4 +202,22 @@ pub(super) fn await_steps(object: &mut Object<'_>, c: &command::AwaitSteps) {
     object.number("calls_ended", c.calls_ended);
     object.number("until_cluster_us", c.until_cluster_us);
     amounts(object.value("needs"), &c.needs);
+}
+
+pub(super) fn retry(object: &mut Object<'_>, c: &command::Retry) {
+    object.id("task_id", &c.task_id);
+    if c.from_step > 0 {
+        object.number("from_step", c.from_step.into());
+    }
+}
+
+pub(super) fn fork(object: &mut Object<'_>, c: &command::Fork) {
+    object.id("task_id", &c.task_id);
+    object.id("fork_id", &c.fork_id);
+    object.number("from_step", c.from_step.into());
+}
+
+/// Returns true if the cluster's state machine version supports the journal, the ordered record of a task's steps.
+pub fn has_journal(rows: &dyn StateRead) -> Result<bool> {
+    Ok(meta(rows)?.machine_version >= machine::JOURNAL_VERSION)
 }

@@ -1,42 +1,77 @@
-//! One task: the object of the API, its timeline, logs and status.
+//! Reads a single task: its API object, timeline, logs and status.
 
 use codec::TaskId;
 use codec::command::{Amount, DependencyFailure, JoinPolicy, Label, Negotiate, Requirements, Sharing, StartRules};
 use codec::row::{self, Cf, EventKind, StateRead, Status, TaskRow, TimelineEvent, ValueKind};
 use codec::rule::Rule;
 
+use super::children::each_child;
 use super::json::{self, Object};
-use super::people::question;
-use super::{Result, children, result, source, task_row, task_value};
+use super::{Result, limits, result, task_payload, task_row, task_value};
 
-/// What of a task's values an object shows.
+/// Size at which the list of open questions is cut off when a single task is shown.
+const QUESTIONS_BYTES_MAX: usize = 1 << 20;
+const ITEM_QUESTIONS_BYTES_MAX: usize = 64 << 10;
+
+/// A value up to this size is always embedded, because a link to it would not be much shorter.
+const SMALL_VALUE_BYTES: u64 = 256;
+
+/// Selects which of a task's values are included in its JSON object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detail {
-    /// Payload, result (a DAG's is gathered from its leaves) and checkpoint.
+    /// The payload, the result and the checkpoint. A DAG's result is collected from its leaves.
     Full,
-    /// Payload and the task's own result: an item of a list.
+    /// The payload and the task's own result. Used for list items.
     Item,
+    /// Like `Item`, but large values are replaced by links.
+    Addresses,
 }
 
-/// The task as a JSON object, with its children and timeline on request; `None` if unknown.
-pub fn task(rows: &dyn StateRead, id: TaskId, with_children: bool, with_events: bool) -> Result<Option<Vec<u8>>> {
+/// The optional parts to include when reading a task.
+#[derive(Clone, Copy, Default)]
+pub struct Include<'c> {
+    pub children: bool,
+    /// The `children_next_cursor` from the previous response.
+    pub cursor: Option<&'c str>,
+    pub events: bool,
+}
+
+/// Returns a task as a JSON object, optionally with its children and timeline, or `None` if it is unknown.
+///
+/// # Errors
+/// Returns [`super::QueryError::Query`] for a cursor from a different query.
+pub fn task(rows: &dyn StateRead, id: TaskId, include: Include<'_>) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let mut out = Vec::with_capacity(1024 + task.payload_bytes as usize + task.result_bytes as usize);
     let mut object = Object::new(&mut out);
     fields(&mut object, rows, id, &task, Detail::Full)?;
-    if with_children {
-        let list = object.value("children");
-        let mut failure = None;
-        json::array(list, children(rows, id)?, |out, (child, row)| {
-            failure = failure.take().or(write(out, rows, child, &row, Detail::Item).err());
-        });
-        failure.map_or(Ok(()), Err)?;
+    if include.children
+        && let Some(cursor) = children(object.value("children"), rows, id, include.cursor)?
+    {
+        object.text("children_next_cursor", &cursor);
     }
-    if with_events {
-        json::array(object.value("events"), timeline(&task), timeline_event);
+    if include.events {
+        write_timeline(object.value("events"), rows, &task)?;
     }
     object.end();
     Ok(Some(out))
+}
+
+/// Writes an array of children. Returns a cursor if some children did not fit.
+fn children(out: &mut Vec<u8>, rows: &dyn StateRead, parent: TaskId, cursor: Option<&str>) -> Result<Option<String>> {
+    out.push(b'[');
+    let (start, mut value_bytes) = (out.len(), 0);
+    let next_cursor = each_child(rows, parent, cursor, |id, child| {
+        if out.len() > start {
+            out.push(b',');
+        }
+        let detail = if value_bytes < limits::PAGE_BYTES_MAX as u64 { Detail::Item } else { Detail::Addresses };
+        value_bytes += child.payload_bytes + child.result_bytes;
+        write(out, rows, id, &child, detail)?;
+        Ok(out.len() - start < limits::FAMILY_BYTES_MAX)
+    })?;
+    out.push(b']');
+    Ok(next_cursor)
 }
 
 /// Writes one task as a JSON object.
@@ -52,7 +87,11 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
     object.id("parent_task_id", &task.parent_id);
     object.text_or_null("name", &task.name);
     object.text("task_type", &task.task_type);
-    object.raw_or_null("task_data", task_value(rows, source(id, task), ValueKind::Payload)?.as_deref());
+    if detail == Detail::Addresses && task.payload_bytes > SMALL_VALUE_BYTES {
+        object.text("task_data_href", &format!("/api/v1/tasks/distributed/{id}"));
+    } else {
+        object.raw_or_null("task_data", task_payload(rows, id, task)?.as_deref());
+    }
     object.text("status", task.status().name());
     object.text_or_null("assigned_agent_id", &task.assigned_agent_id);
     object.time("created_at", task.created_wall_us);
@@ -64,23 +103,44 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
     object.number("epoch", task.epoch.into());
     object.number("revision", task.revision);
     object.number("attempts", task.attempts.into());
-    for (name, other) in [("clone_id", &task.clone_id), ("clone_of", &task.clone_of)] {
+    for (name, other) in [("clone_id", &task.clone_id), ("clone_of", &task.clone_of), ("forked_from", &task.forked_from)] {
         if !other.is_empty() {
             object.id(name, other);
         }
+    }
+    if task.cancel_requested {
+        object.boolean("cancel_requested", true);
     }
     if !task.ahead_agent_id.is_empty() {
         object.text("fetched_ahead_by", &task.ahead_agent_id);
     }
     policy_fields(object, task);
+    if task.has_max_cost() {
+        let limit = super::budget::find_budget(rows, &task.tenant, &row::BudgetId::of_task(id))?;
+        amounts(object.value("max_cost"), &limit.limits());
+    }
     object.text("tenant", &task.tenant);
     labels(object.value("labels"), &task.labels);
-    question(object, rows, id, task)?;
+    let question_bytes_max = if detail == Detail::Full { QUESTIONS_BYTES_MAX } else { ITEM_QUESTIONS_BYTES_MAX };
+    super::people::dialogue(object, rows, id, task, question_bytes_max)?;
+    warnings(object, rows, id, task)?;
     super::step::summary(object, rows, task)?;
     result_fields(object, rows, id, task, detail)
 }
 
-/// What the client asked for at submit.
+/// Writes the `warnings` field, if the task has any warnings.
+pub(super) fn warnings(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<()> {
+    let Some(value) = (if task.has_warnings { task_value(rows, id, ValueKind::Warnings)? } else { None }) else { return Ok(()) };
+    json::array(object.value("warnings"), row::decode::<row::WarningsRow>(&value)?.warnings, |out, warning| {
+        let mut out = Object::new(out);
+        out.text("code", &warning.code);
+        out.text("message", &warning.message);
+        out.end();
+    });
+    Ok(())
+}
+
+/// Writes the options that the client set when it submitted the task.
 fn policy_fields(object: &mut Object<'_>, task: &TaskRow) {
     requirements(object.value("requirements"), task.requirements.as_ref());
     object.text("on_dependency_failure", dependency_failure(task.on_dependency_failure()));
@@ -101,6 +161,9 @@ fn policy_fields(object: &mut Object<'_>, task: &TaskRow) {
     object.number("size_hint", task.size_hint);
     spending(object, task.sharing.as_deref(), &task.cost_estimate);
     start_rules(object, task.start.as_deref());
+    if task.releases_while_waiting {
+        object.boolean("hold_while_waiting", false);
+    }
     sharing(object, task.sharing.as_deref());
     object.number("expected_ms", task.expected_ms);
     if let Some(terms) = task.sharing.as_deref().and_then(|sharing| sharing.negotiate.as_ref()) {
@@ -114,7 +177,7 @@ fn policy_fields(object: &mut Object<'_>, task: &TaskRow) {
     }
 }
 
-/// What it may cost, and where that comes from.
+/// Writes the task's cost estimate, budget and quotas.
 pub(super) fn spending(object: &mut Object<'_>, sharing: Option<&Sharing>, cost_estimate: &[Amount]) {
     amounts(object.value("cost_estimate"), cost_estimate);
     let Some(sharing) = sharing else { return };
@@ -122,7 +185,7 @@ pub(super) fn spending(object: &mut Object<'_>, sharing: Option<&Sharing>, cost_
     object.texts("quotas", sharing.quotas.iter().map(String::as_str));
 }
 
-/// What must hold before it starts; absent unless the client asked for it.
+/// Writes the task's concurrency limit, rate limit and gang. Each is omitted unless the client set it.
 pub(super) fn start_rules(object: &mut Object<'_>, rules: Option<&StartRules>) {
     let Some(rules) = rules else { return };
     let mut write = |name: &str, text: (&str, &str), number: (&str, u32)| {
@@ -142,7 +205,7 @@ pub(super) fn start_rules(object: &mut Object<'_>, rules: Option<&StartRules>) {
     }
 }
 
-/// What it shares with others; absent unless the client asked for it.
+/// Writes the resources that the task reads and writes, and its conflict policy. Each is omitted unless the client set it.
 pub(super) fn sharing(object: &mut Object<'_>, sharing: Option<&Sharing>) {
     let Some(sharing) = sharing else { return };
     for (name, patterns) in [("reads", &sharing.reads), ("writes", &sharing.writes)] {
@@ -175,14 +238,14 @@ fn join_fields(object: &mut Object<'_>, join: &codec::command::Join, task: &Task
     out.end();
 }
 
-/// What came of it.
+/// Writes the task's result, error, progress and cost.
 fn result_fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &TaskRow, detail: Detail) -> Result<()> {
-    let result = match detail {
-        Detail::Full => result::of_task(rows, id, task)?,
-        Detail::Item if task.status() == Status::Completed => task_value(rows, id, ValueKind::Result)?,
-        Detail::Item => None,
-    };
-    object.raw_or_null("result", result.as_deref());
+    match detail {
+        Detail::Full => object.raw_or_null("result", result::of_task(rows, id, task)?.as_deref()),
+        _ if task.status() != Status::Completed => object.null("result"),
+        Detail::Addresses if task.result_bytes > SMALL_VALUE_BYTES => object.text("href", &result::href(id)),
+        _ => object.raw_or_null("result", task.value(rows, id, ValueKind::Result)?.as_deref()),
+    }
     match &task.error {
         None => object.null("error"),
         Some(error) => {
@@ -204,20 +267,20 @@ fn result_fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task
     Ok(())
 }
 
-/// (status or `None` when unknown, epoch).
+/// Returns a task's status and epoch, or `None` if it is unknown.
 pub fn task_status(rows: &dyn StateRead, id: TaskId) -> Result<Option<(row::Status, u32)>> {
     Ok(task_row(rows, id)?.map(|task| (task.status(), task.epoch)))
 }
 
-/// The timeline as a JSON array, oldest first; `None` if the task is unknown.
+/// Returns a task's timeline as a JSON array, oldest first, or `None` if the task is unknown.
 pub fn task_events(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let mut out = Vec::new();
-    json::array(&mut out, timeline(&task), timeline_event);
+    write_timeline(&mut out, rows, &task)?;
     Ok(Some(out))
 }
 
-/// The stored events after the submit, which the row's own columns tell.
+/// Returns the `submitted` event, which is derived from the task's columns, followed by the stored events.
 fn timeline(task: &TaskRow) -> impl Iterator<Item = TimelineEvent> + '_ {
     let submitted = TimelineEvent {
         kind: EventKind::TaskSubmitted as i32,
@@ -228,7 +291,17 @@ fn timeline(task: &TaskRow) -> impl Iterator<Item = TimelineEvent> + '_ {
     std::iter::once(submitted).chain(task.timeline.iter().cloned())
 }
 
-fn timeline_event(out: &mut Vec<u8>, event: TimelineEvent) {
+fn write_timeline(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow) -> Result<()> {
+    out.push(b'[');
+    for (at, event) in timeline(task).enumerate() {
+        out.extend((at > 0).then_some(b','));
+        timeline_event(out, rows, &event)?;
+    }
+    out.push(b']');
+    Ok(())
+}
+
+fn timeline_event(out: &mut Vec<u8>, rows: &dyn StateRead, event: &TimelineEvent) -> Result<()> {
     let mut object = Object::new(out);
     object.text("type", EventKind::try_from(event.kind).map_or("unknown", EventKind::name));
     object.time("at", event.wall_us);
@@ -236,10 +309,14 @@ fn timeline_event(out: &mut Vec<u8>, event: TimelineEvent) {
     object.number("epoch", event.epoch.into());
     object.text_or_null("agent_id", &event.agent_id);
     object.text_or_null("reason", &event.reason);
+    if event.kind() == EventKind::TaskReady && event.reason == "input" {
+        super::people::answered_by(&mut object, rows, event.revision)?;
+    }
     object.end();
+    Ok(())
 }
 
-/// NDJSON lines of one attempt (0: the newest), empty if it wrote none; `None` if the task is unknown.
+/// Returns the log of one attempt as NDJSON, or `None` if the task is unknown. Attempt 0 selects the latest attempt.
 pub fn task_logs(rows: &dyn StateRead, id: TaskId, attempt: u32) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let attempt = if attempt == 0 { task.attempts } else { attempt };
@@ -262,7 +339,7 @@ pub(super) fn amounts(out: &mut Vec<u8>, amounts: &[Amount]) {
     object.end();
 }
 
-/// Levels in basis points as numbers from 0 to 1.
+/// Writes capability levels, converting basis points to numbers from 0 to 1.
 pub(super) fn levels(out: &mut Vec<u8>, levels: &[Amount]) {
     let mut object = Object::new(out);
     for level in levels {
@@ -320,7 +397,6 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Scenario: a task with everything set → the object shows all its fields.
     #[test]
     fn a_task_shows_its_columns() {
         let mut rows = Rows::default();
@@ -335,7 +411,7 @@ mod tests {
         });
         rows.put_task(task_id(1), &row);
         rows.put_value(task_id(1), ValueKind::Payload, b"{\"kept\" : 1.0}");
-        let text = task(&rows, task_id(1), false, false).expect("read").expect("known");
+        let text = task(&rows, task_id(1), Include::default()).expect("read").expect("known");
         assert!(String::from_utf8_lossy(&text).contains(r#""task_data":{"kept" : 1.0}"#), "the payload is verbatim");
         let object = parsed(&text);
         assert_eq!(object["status"], "running");
@@ -356,7 +432,8 @@ mod tests {
         parent.timeline = vec![TimelineEvent { kind: EventKind::TaskWaiting as i32, revision: 1, ..Default::default() }];
         rows.put_task(task_id(1), &parent);
         rows.child(1, 2, "x", Status::Ready, &[]);
-        let object = parsed(&task(&rows, task_id(1), true, true).expect("read").expect("known"));
+        let include = Include { children: true, events: true, cursor: None };
+        let object = parsed(&task(&rows, task_id(1), include).expect("read").expect("known"));
         assert_eq!(object["children"][0]["name"], "x");
         assert_eq!(object["events"][0]["type"], "submitted");
         assert_eq!(object["events"][1]["type"], "waiting");
@@ -364,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_attempt_is_the_default_of_logs() {
+    fn logs_default_to_the_latest_attempt() {
         let mut rows = Rows::default();
         let mut row = rows.plain_task(1, Status::Running);
         row.attempts = 2;

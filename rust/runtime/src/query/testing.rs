@@ -1,11 +1,12 @@
-//! Rows in a map, for the tests of this module.
+//! An in-memory state for the query tests.
 
 use std::collections::BTreeMap;
 
 use codec::TaskId;
 use codec::row::{self, AgentRow, Cf, ReadError, StateRead, Status, TaskRow, ValueKind, index};
+use store::live;
 
-/// Wall time at which the tests' tasks are created, plus their number, in µs.
+/// Base creation time of test tasks, as wall time in µs. Each task adds its number to it.
 pub const CREATED_US: u64 = 1_795_000_000_000_000;
 
 #[derive(Default)]
@@ -13,7 +14,7 @@ pub struct Rows {
     rows: BTreeMap<(Cf, Vec<u8>), Vec<u8>>,
 }
 
-/// The id of a test's task `number`; ids grow with it.
+/// Returns the id of test task `number`. Higher numbers give higher ids.
 pub fn task_id(number: u8) -> TaskId {
     let mut bytes = [0u8; 16];
     bytes[15] = number;
@@ -39,12 +40,18 @@ impl Rows {
         }
     }
 
-    /// Stores a task and its index rows, as apply does.
+    /// Stores a task and its index rows in the same way as the state machine and the store.
     pub fn put_task(&mut self, id: TaskId, task: &TaskRow) {
         self.put(Cf::Task, row::key::task(id), row::encode(task));
         let (tenant, created) = (&task.tenant, task.created_wall_us);
         self.put(Cf::Index, index::by_time(tenant, created, id), Vec::new());
-        self.put(Cf::Index, index::by_status(tenant, task.status(), created, id), Vec::new());
+        let by_status = index::by_status(tenant, task.status(), created, id);
+        if index::is_stored_status(task.status()) {
+            self.put(Cf::Index, by_status, Vec::new());
+        } else if !task.status().ended() {
+            let position = &by_status[index::by_status_prefix(tenant, task.status()).len()..];
+            self.put(Cf::Index, [&live::tenant_prefix(task.status(), tenant), position].concat(), Vec::new());
+        }
         self.put(Cf::Index, index::by_type(tenant, &task.task_type, created, id), Vec::new());
         if let Ok(parent) = TaskId::from_slice(&task.parent_id) {
             self.put(Cf::Index, index::by_parent(parent, task.submit_position, id), Vec::new());

@@ -1,4 +1,4 @@
-//! Transactions as `/cluster/raft-log` shows them: each operation like the command that would do it alone.
+//! Renders transactions for `/cluster/raft-log`. Each operation is shown like the equivalent standalone command.
 
 use codec::command::{Body, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject};
 

@@ -1,7 +1,7 @@
-//! The checkpoints that stand on disk, and which of them are being sent.
+//! Tracks the checkpoints on disk and which of them are being sent.
 //!
-//! What always holds: at most the newest one and those being sent are there; one that nobody wants
-//! goes when it has been idle for [`IDLE`], or when it alone holds much space that the state gave up.
+//! Only the newest checkpoint and the checkpoints being sent are kept. An unused checkpoint is deleted after [`IDLE`], or earlier
+//! if it keeps a lot of disk space that the state has already released.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -14,20 +14,20 @@ use parking_lot::Mutex;
 use store::StoreError;
 use store::rocks::DataDirectory;
 
-/// A checkpoint is kept for so long after its last use: a broken transfer may go on.
+/// How long a checkpoint is kept after its last use, so that an interrupted transfer can resume.
 pub(super) const IDLE: Duration = Duration::from_micros(node::SNAPSHOT_RESUME_US);
-/// A checkpoint shares its files with the state until compaction replaces them. One that is not being
-/// sent may hold so many bytes alone, or a quarter of its size if that is more.
+/// An unused checkpoint is deleted early if the files that only it still uses exceed both this size and a quarter of its total
+/// size. A checkpoint shares its files with the state until compaction replaces them.
 const ALONE_BYTES_MAX: u64 = 256 << 20;
 
 struct Held {
     senders: usize,
     used: Instant,
-    /// With checksums: worked out once.
+    /// The checkpoint's files and their checksums, cached after they are first computed.
     files: Option<Arc<Vec<SnapshotFile>>>,
 }
 
-/// What stands in `snapshots/`, by index.
+/// The checkpoints in `snapshots/`, keyed by log index.
 #[derive(Default)]
 pub(crate) struct Checkpoints {
     known: Mutex<BTreeMap<u64, Held>>,
@@ -39,8 +39,8 @@ impl Checkpoints {
         self.known.lock().entry(index).or_insert(held).used = Instant::now();
     }
 
-    /// Deletes all but the newest and those that are being sent, and whatever else lies there. Only
-    /// the thread that makes checkpoints calls it.
+    /// Deletes everything in `snapshots/` except the newest checkpoint and those being sent. Only the thread that creates
+    /// checkpoints calls this.
     pub(crate) fn prune(&self, directory: &DataDirectory) -> Result<(), StoreError> {
         let mut known = self.known.lock();
         let newest = known.keys().next_back().copied();
@@ -48,7 +48,7 @@ impl Checkpoints {
         directory.remove_snapshots(&known.keys().copied().collect::<Vec<_>>())
     }
 
-    /// Deletes those that are idle for too long or too large, and returns their indexes.
+    /// Deletes unused checkpoints that have been idle too long or occupy too much space. Returns their indexes.
     pub(super) fn drop_idle(&self, directory: &DataDirectory, now: Instant) -> Result<Vec<u64>, StoreError> {
         let mut known = self.known.lock();
         let mut dropped = Vec::new();
@@ -65,7 +65,7 @@ impl Checkpoints {
         Ok(dropped)
     }
 
-    /// Keeps a checkpoint until [`Checkpoints::release`]; false if it is not there.
+    /// Protects a checkpoint from deletion until [`Checkpoints::release`]. Returns false if it does not exist.
     pub(super) fn hold(&self, index: u64) -> bool {
         self.known.lock().get_mut(&index).map(|held| held.senders += 1).is_some()
     }
@@ -77,7 +77,7 @@ impl Checkpoints {
         }
     }
 
-    /// The list made by [`Checkpoints::listed`].
+    /// Returns the file list cached by [`Checkpoints::listed`].
     pub(super) fn files(&self, index: u64) -> Option<Arc<Vec<SnapshotFile>>> {
         self.known.lock().get(&index).and_then(|held| held.files.clone())
     }
@@ -93,7 +93,7 @@ impl Checkpoints {
     }
 }
 
-/// Bytes of a checkpoint that nobody else holds, and all its bytes. One that is being deleted has none.
+/// Returns the size of the files that only this checkpoint links to, and its total size. Both are 0 for a deleted checkpoint.
 fn sizes(path: &Path) -> (u64, u64) {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let found = entries.filter_map(|entry| entry.metadata().ok()).filter(|m| m.is_file());
@@ -118,9 +118,9 @@ mod tests {
         found
     }
 
-    /// made at 1, 2, 3 · 1 is being sent → 2 goes → 1 was sent → 1 goes → 3 is idle → it goes.
+    /// There are checkpoints 1, 2 and 3, and 1 is being sent. Pruning deletes 2. The others are deleted once they are idle.
     #[test]
-    fn what_nobody_wants_goes() {
+    fn unused_checkpoints_are_deleted() {
         let (_folder, directory) = directory();
         let checkpoints = Checkpoints::default();
         for index in 1..=3 {
@@ -132,14 +132,14 @@ mod tests {
         assert_eq!(standing(&directory), [1, 3]);
         let now = Instant::now();
         assert!(checkpoints.drop_idle(&directory, now).unwrap().is_empty());
-        assert_eq!(checkpoints.drop_idle(&directory, now + IDLE).unwrap(), [3], "1 is being sent");
+        assert_eq!(checkpoints.drop_idle(&directory, now + IDLE).unwrap(), [3], "checkpoint 1 is still being sent");
         checkpoints.release(1);
         assert_eq!(checkpoints.drop_idle(&directory, now + 2 * IDLE).unwrap(), [1]);
         assert!(standing(&directory).is_empty() && checkpoints.count() == 0);
     }
 
     #[test]
-    fn one_that_holds_much_space_alone_goes_early() {
+    fn a_checkpoint_with_large_unshared_files_is_deleted_early() {
         let (_folder, directory) = directory();
         let checkpoints = Checkpoints::default();
         let path = directory.snapshot_path(1);
@@ -148,7 +148,7 @@ mod tests {
         file.set_len(ALONE_BYTES_MAX + 1).unwrap();
         checkpoints.made(1);
         std::fs::hard_link(path.join("000001.sst"), directory.path().join("shared")).unwrap();
-        assert!(checkpoints.drop_idle(&directory, Instant::now()).unwrap().is_empty(), "the state has the file, too");
+        assert!(checkpoints.drop_idle(&directory, Instant::now()).unwrap().is_empty(), "the file is still shared with the state");
         std::fs::remove_file(directory.path().join("shared")).unwrap();
         assert_eq!(checkpoints.drop_idle(&directory, Instant::now()).unwrap(), [1]);
     }

@@ -1,7 +1,7 @@
-//! The files of one snapshot as they arrive: in the order of the offer, each checked.
+//! Writes the files of an incoming snapshot in the order in which the sender listed them (its offer), and verifies each file.
 //!
-//! What always holds: everything before (`file`, `offset`) is on the disk and adds up to its checksum;
-//! nothing that a peer names leaves the directory.
+//! All data before (`file`, `offset`) is on disk and matches its checksum. File names from a peer cannot point outside the
+//! directory.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -11,7 +11,7 @@ use codec::Message;
 use codec::frame::{Frame, FrameKind, to_frame};
 use codec::peer::{PeerBody, PeerMessage, SnapshotChunk, SnapshotFile, SnapshotOffer, SnapshotResume};
 
-/// Files of one snapshot.
+/// Maximum number of files in one snapshot.
 const FILES_MAX: usize = 100_000;
 
 pub(super) struct Incoming {
@@ -22,30 +22,31 @@ pub(super) struct Incoming {
     file: usize,
     open: Option<File>,
     offset: u64,
-    /// Of the first `offset` bytes.
+    /// CRC32C of the first `offset` bytes of the current file.
     crc32c: u32,
 }
 
-/// Whether a snapshot of these files can be taken at all.
+/// Checks that the sender's list of snapshot files has an acceptable length and only safe file names.
 pub(super) fn check_offer(offer: &SnapshotOffer) -> Result<(), String> {
     if offer.files.is_empty() || offer.files.len() > FILES_MAX {
-        return Err(format!("an offer of {} files", offer.files.len()));
+        return Err(format!("a snapshot must have 1 to {FILES_MAX} files, but the sender listed {}", offer.files.len()));
     }
     for file in &offer.files {
         let plain = !file.name.starts_with('.') && !file.name.contains(['/', '\\', '\0']) && (1..=255).contains(&file.name.len());
         if !plain || file.name == "OFFER" {
-            return Err(format!("{:?} is no plain file name", file.name));
+            return Err(format!("the sender listed a snapshot file with the invalid name {:?}", file.name));
         }
     }
     Ok(())
 }
 
-/// The offer as it is kept beside the files.
+/// Encodes the sender's description of a snapshot, so that it can be stored next to the received files.
 pub(super) fn encode_offer(offer: &SnapshotOffer) -> Vec<u8> {
     to_frame(FrameKind::Peer, &PeerMessage { body: Some(PeerBody::SnapshotOffer(offer.clone())) })
 }
 
-/// `None` for anything but a whole offer: then what was received is of no use.
+/// Decodes the stored description of a partly received snapshot. Returns `None` if it is incomplete or invalid, in which case the
+/// received files cannot be reused.
 pub(super) fn decode_offer(bytes: &[u8]) -> Option<SnapshotOffer> {
     let (frame, _) = Frame::decode(bytes).ok()?;
     match PeerMessage::decode(frame.payload).ok()?.body? {
@@ -54,7 +55,7 @@ pub(super) fn decode_offer(bytes: &[u8]) -> Option<SnapshotOffer> {
     }
 }
 
-/// Whether two offers are of the same checkpoint, whoever sent it and when.
+/// Returns true if two offers describe the same checkpoint, regardless of the sender and the transfer.
 pub(super) fn same_files(a: &SnapshotOffer, b: &SnapshotOffer) -> bool {
     (a.index, a.term) == (b.index, b.term) && a.files == b.files
 }
@@ -64,7 +65,7 @@ impl Incoming {
         Self { from, offer, path, file: 0, open: None, offset: 0, crc32c: 0 }
     }
 
-    /// Goes on with what an earlier attempt left: whole files that add up, and the beginning of one.
+    /// Resumes an earlier transfer, keeping the complete files that match their checksums and one partial file.
     pub(super) fn resume(from: u64, offer: SnapshotOffer, path: PathBuf) -> Result<Self, String> {
         let mut incoming = Self::begin(from, offer, path);
         while let Some(file) = incoming.offer.files.get(incoming.file) {
@@ -72,7 +73,7 @@ impl Incoming {
             if bytes == file.bytes && crc32c == file.crc32c {
                 incoming.file += 1;
             } else {
-                // A file that is whole and wrong, or too long, begins again.
+                // Keep a partial file. A file that is too long or has the wrong checksum is received again from the start.
                 if bytes < file.bytes {
                     (incoming.offset, incoming.crc32c) = (bytes, crc32c);
                 }
@@ -82,7 +83,7 @@ impl Incoming {
         Ok(incoming)
     }
 
-    /// What the sender is told: where to begin.
+    /// Returns the position from which the sender should continue.
     pub(super) fn place(&self) -> SnapshotResume {
         SnapshotResume {
             transfer: self.offer.transfer,
@@ -96,7 +97,7 @@ impl Incoming {
         self.offer.files.iter().take(self.file).map(|f| f.bytes).sum::<u64>() + self.offset
     }
 
-    /// Whether every file is there; makes those that are empty.
+    /// Creates any empty files that come next, and returns true if all files have been received.
     pub(super) fn complete(&mut self) -> Result<bool, String> {
         while let Some(file) = self.offer.files.get(self.file).filter(|f| f.bytes == 0) {
             File::create(self.path.join(&file.name)).map_err(|e| format!("{}: {e}", file.name))?;
@@ -105,14 +106,14 @@ impl Incoming {
         Ok(self.file == self.offer.files.len())
     }
 
-    /// Writes one chunk. A chunk at the start of the current file begins that file again.
+    /// Writes one chunk. A chunk at offset 0 restarts the current file.
     ///
     /// # Errors
-    /// What is wrong with it, or with the disk. What was complete before stays.
+    /// Fails if the chunk is out of order or corrupt, or on a disk error. Files that were already complete are kept.
     pub(super) fn write(&mut self, chunk: &SnapshotChunk) -> Result<(), String> {
         self.complete()?;
         let Some(file) = self.offer.files.get(self.file).cloned() else {
-            return Err("a chunk after the last file".to_owned());
+            return Err("the sender sent more data after the last file of the snapshot was complete".to_owned());
         };
         if chunk.offset == 0 && self.offset > 0 {
             (self.open, self.offset, self.crc32c) = (None, 0, 0);
@@ -120,20 +121,20 @@ impl Incoming {
         let fits = chunk.data.len() as u64 <= file.bytes - self.offset;
         if chunk.file as usize != self.file || chunk.offset != self.offset || chunk.data.is_empty() || !fits {
             return Err(format!(
-                "{}: a chunk of file {} at {} where {} was expected",
+                "{}: received a chunk out of order (file {}, offset {}), expected offset {}",
                 file.name, chunk.file, chunk.offset, self.offset
             ));
         }
         let found = crc32c::crc32c(&chunk.data);
         if chunk.crc32c.is_some_and(|sent| sent != found) {
-            return Err(format!("{}: the chunk at {} does not add up to its checksum", file.name, chunk.offset));
+            return Err(format!("{}: the chunk at offset {} does not match its checksum", file.name, chunk.offset));
         }
         self.append(&file, &chunk.data, found).map_err(|e| format!("{}: {e}", file.name))?;
         if self.offset == file.bytes {
             let whole = self.crc32c == file.crc32c;
             (self.open, self.offset, self.crc32c) = (None, 0, 0);
             if !whole {
-                return Err(format!("{}: checksum mismatch", file.name));
+                return Err(format!("{}: the received file does not match its checksum", file.name));
             }
             self.file += 1;
         }
@@ -156,7 +157,7 @@ impl Incoming {
     }
 }
 
-/// Length and CRC32C of a file; `None` if there is none.
+/// Returns the length and CRC32C of a file, or `None` if it does not exist.
 fn hash_file(path: &std::path::Path) -> Result<Option<(u64, u32)>, String> {
     let failed = |e: std::io::Error| format!("{}: {e}", path.display());
     let mut file = match File::open(path) {
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_in_order_make_the_files() {
+    fn chunks_in_order_produce_the_files() {
         let folder = tempfile::tempdir().unwrap();
         let mut incoming = Incoming::begin(1, offer(), folder.path().to_owned());
         for part in [chunk(1, 0, b"hel"), chunk(1, 3, b"lo"), chunk(2, 0, b"x"), chunk(3, 0, b"world")] {
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_a_flipped_bit_and_a_byte_too_many_are_refused_and_lose_nothing() {
+    fn an_invalid_chunk_is_rejected_and_earlier_files_are_kept() {
         let flipped = SnapshotChunk { crc32c: Some(7), ..chunk(2, 0, b"x") };
         for bad in [chunk(2, 1, b"x"), flipped, chunk(2, 0, b"y"), chunk(2, 0, b"xx"), chunk(3, 0, b"world"), chunk(2, 0, b"")] {
             let folder = tempfile::tempdir().unwrap();
@@ -230,10 +231,10 @@ mod tests {
         }
     }
 
-    /// cut off after every byte, and then with each file damaged → the next attempt says exactly what
-    /// it has, and ends with the same files.
+    /// The transfer is interrupted after every possible byte, with and without a damaged file. The next transfer must report the
+    /// correct position and produce the same files.
     #[test]
-    fn whatever_an_attempt_left_the_next_one_ends_with_the_same_files() {
+    fn a_resumed_transfer_always_produces_the_same_files() {
         let sent: Vec<(u32, u64, u8)> =
             (0u32..).zip(FILES).flat_map(|(f, (_, data))| (0..).zip(data).map(move |(at, b)| (f, at, *b))).collect();
         let one = |(file, offset, byte): (u32, u64, u8)| SnapshotChunk {
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_leave_the_directory_are_refused() {
+    fn file_names_outside_the_directory_are_rejected() {
         for name in ["", ".", "..", "a/b", "a\\b", "a\0", ".hidden", "OFFER"] {
             let mut offer = offer();
             offer.files[0].name = name.to_owned();

@@ -1,4 +1,4 @@
-//! Checkpoints on their way between nodes.
+//! Transfers snapshots between nodes, as the files of a RocksDB checkpoint.
 
 mod checkpoints;
 mod incoming;

@@ -1,15 +1,15 @@
-//! A token bucket: how long to wait so that bytes leave at a rate.
+//! A token bucket that computes how long to wait to stay within a byte rate.
 
 use std::time::{Duration, Instant};
 
-/// The bucket holds the bytes of this time, so that a short pause is made up for.
+/// The bucket's capacity, expressed as time at the full rate. It allows a sender to catch up after a short pause.
 const BURST: Duration = Duration::from_millis(100);
 
-/// Bytes per second. Time is handed in, so it decides without a clock.
+/// Limits a rate in bytes per second. The caller passes in the time, so the bucket never reads a clock.
 #[derive(Debug)]
 pub(crate) struct TokenBucket {
     bytes_per_s: f64,
-    /// Below zero: bytes that were taken ahead of time.
+    /// Available bytes. A negative value means that bytes were taken in advance.
     tokens: f64,
     at: Instant,
 }
@@ -19,7 +19,7 @@ impl TokenBucket {
         Self { bytes_per_s: bytes_per_s as f64, tokens: 0.0, at: now }
     }
 
-    /// Takes `bytes`, and says how long to wait before the next are taken.
+    /// Takes `bytes` from the bucket and returns how long to wait before taking more.
     pub(crate) fn take(&mut self, bytes: usize, now: Instant) -> Duration {
         let earned = now.saturating_duration_since(self.at).as_secs_f64() * self.bytes_per_s;
         let burst = BURST.as_secs_f64() * self.bytes_per_s;
@@ -33,8 +33,7 @@ impl TokenBucket {
 mod tests {
     use super::*;
 
-    /// 10 MB/s, chunks of 100 kB: whoever waits as told is never faster, and a pause gives at most
-    /// the burst back.
+    /// At 10 MB/s with 100 kB chunks, a caller that waits as instructed never exceeds the rate. A pause earns at most one burst.
     #[test]
     fn the_rate_holds_over_chunks_and_pauses() {
         let start = Instant::now();

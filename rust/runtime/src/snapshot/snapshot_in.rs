@@ -1,8 +1,8 @@
-//! Receives a snapshot's files into a directory of their own, which outlives the process.
+//! Receives a snapshot's files into a separate directory that survives restarts.
 //!
-//! What always holds: the raft side hears of a snapshot only once every file is complete, checked and
-//! synced, and the rows add up to their hash (invariants.md: snapshot-synced-before-install); a
-//! transfer that breaks off leaves what it has for the next one of the same checkpoint.
+//! The raft thread is notified only after every file is complete, verified and synced, and the rows match their hash
+//! (invariants.md: snapshot-synced-before-install). An interrupted transfer leaves its files for the next transfer of the same
+//! checkpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +20,7 @@ use super::transfers::{Direction, Transfers};
 use crate::host::{StateCell, ToRaft};
 use crate::telemetry::Metrics;
 
-/// What an attempt left is kept for so long: no sender holds its checkpoint for longer.
+/// How long the files of an interrupted transfer are kept. No sender keeps its checkpoint longer than this.
 const IDLE: Duration = Duration::from_micros(2 * node::SNAPSHOT_RESUME_US);
 
 pub(crate) struct SnapshotReceiver {
@@ -34,7 +34,7 @@ pub(crate) struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// One transfer at a time, until all senders are gone: a new offer ends an older transfer.
+    /// Receives one transfer at a time until all senders are dropped. A new offer aborts the current transfer.
     pub(crate) fn run(self) {
         let mut current: Option<Incoming> = None;
         loop {
@@ -58,7 +58,7 @@ impl SnapshotReceiver {
                     }
                 }
                 PeerBody::SnapshotChunk(chunk) => {
-                    // Chunks of a transfer that was given up are still on their way.
+                    // Ignore chunks that were still in flight when their transfer was aborted.
                     let Some(mut incoming) = current.take_if(|c| c.from == from && c.offer.transfer == chunk.transfer) else {
                         continue;
                     };
@@ -80,7 +80,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// With the files of an earlier attempt, if they are of the same checkpoint; else without any.
+    /// Starts a transfer. Reuses the files of an earlier transfer if they belong to the same checkpoint.
     fn begin(&self, from: u64, offer: SnapshotOffer) -> Result<Incoming, String> {
         check_offer(&offer)?;
         let failed = |e: store::StoreError| e.to_string();
@@ -96,13 +96,13 @@ impl SnapshotReceiver {
         self.transfers.resumed(Direction::In, incoming.bytes_done());
         self.transfers.phase(Direction::In, "receiving");
         if incoming.offer.resumable {
-            // Without a connection the sender finds out by itself.
+            // Ignore a send error. It means that the connection is down, which the snapshot's sender detects by itself.
             let _ = self.net.send(from, Lane::Control, PeerBody::SnapshotResume(incoming.place()));
         }
         Ok(incoming)
     }
 
-    /// The transfer, if it is to go on.
+    /// Finishes the transfer if all files have arrived. Returns it if more chunks are expected.
     fn go_on(&self, mut incoming: Incoming) -> Option<Incoming> {
         match incoming.complete() {
             Ok(false) => return Some(incoming),
@@ -119,7 +119,8 @@ impl SnapshotReceiver {
         let state_dir = match self.verify(&offer).and_then(|()| self.directory.finish_incoming().map_err(|e| e.to_string())) {
             Ok(state_dir) => state_dir,
             Err(reason) => {
-                // Its files are as they were sent: they would be no better the next time.
+                // Delete the files instead of keeping them for a resumed transfer. They arrived intact, so the same files would
+                // fail this check again.
                 self.discard();
                 return self.refuse(from, offer.transfer, offer.index, reason);
             }
@@ -129,11 +130,11 @@ impl SnapshotReceiver {
         self.metrics.snapshots_received.fetch_add(1, Ordering::Relaxed);
         self.transfers.end(Direction::In);
         let event = Event::SnapshotReceived { from, transfer: offer.transfer, state_dir, raft_message: offer.raft_message };
-        // A raft thread that has ended listens no longer.
+        // Sending fails only if the raft thread has already exited.
         let _ = self.raft.send(ToRaft::event(event));
     }
 
-    /// Reads every row: a snapshot that does not add up to its own hash is not taken.
+    /// Reads every row and rejects a snapshot that does not match its own state hash.
     fn verify(&self, offer: &SnapshotOffer) -> Result<(), String> {
         let state = self.directory.read_state(&self.directory.incoming_path()).map_err(|e| e.to_string())?;
         verify_snapshot(&state, offer.index).map(drop)
@@ -141,16 +142,16 @@ impl SnapshotReceiver {
 
     fn discard(&self) {
         if let Err(error) = self.directory.discard_incoming() {
-            // The next offer tries again.
+            // The deletion is retried when the next snapshot transfer starts.
             log::warn!("{error}");
         }
     }
 
     fn refuse(&self, to: u64, transfer: u64, index: u64, reason: String) {
-        log::warn!("the snapshot from {to:016x} was not taken: {reason}");
+        log::warn!("rejected the snapshot from Raft id {to:016x}: {reason}. The sender will retry");
         self.transfers.end(Direction::In);
         let answer = SnapshotAnswer { transfer, index, installed: false, reason };
-        // Without a connection the sender finds out by itself.
+        // Ignore a send error. It means that the connection is down, which the snapshot's sender detects by itself.
         let _ = self.net.send(to, Lane::Control, PeerBody::SnapshotAnswer(answer));
     }
 }

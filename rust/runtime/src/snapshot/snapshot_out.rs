@@ -1,8 +1,7 @@
-//! Sends checkpoints to followers whose entries are no longer in the log.
+//! Sends checkpoints to followers that need entries which are no longer in the log.
 //!
-//! What always holds: one transfer at a time, at the rate that is set; every byte is read, hashed and
-//! paced on this thread alone; a peer that takes nothing costs a bounded wait of this thread and
-//! nothing of any other.
+//! One transfer runs at a time, at the configured rate. All reading, hashing and pacing happens on this thread. A stalled peer
+//! blocks this thread for a bounded time and affects no other thread.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -26,21 +25,21 @@ use super::transfers::{Direction, Transfers};
 use crate::host::ToRaft;
 use crate::telemetry::Metrics;
 
-/// Small enough that a chunk delays nothing else on the machine, and a transfer is paced evenly.
+/// Size of one chunk. It is small enough to pace a transfer evenly without delaying other work.
 const CHUNK_BYTES: usize = 256 << 10;
-/// A receiver that takes no chunk for this long has failed.
+/// A transfer fails if the receiver accepts no chunk for this long.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time for the receiver to check what it has. One of a release that cannot resume never answers, and
-/// is sent everything.
+/// Time allowed for the receiver to check the files it already has. A receiver on a release that cannot resume never responds,
+/// and gets the whole snapshot after this timeout.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for the receiver to verify and install what it has.
+/// Time allowed for the receiver to verify and install the snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// A receiver slower than this while others wait loses its turn after [`TURN`].
+/// If other peers are waiting, a transfer slower than this is aborted after [`TURN`].
 const SLOW_BYTES_PER_S: u64 = 1 << 20;
 const TURN: Duration = Duration::from_secs(60);
-/// Checksums of files are worked out at so many times the rate.
+/// Checkpoint files are read for checksumming at up to this multiple of the rate limit for sending snapshots.
 const HASH_FACTOR: u64 = 8;
-/// How often idle checkpoints are looked at.
+/// How often to check for idle checkpoints.
 const IDLE_CHECK: Duration = Duration::from_secs(60);
 
 pub(crate) struct SnapshotSender {
@@ -55,19 +54,20 @@ pub(crate) struct SnapshotSender {
     pub queue: SnapshotQueue,
 }
 
-/// The transfer under way.
+/// Progress of the current transfer.
 struct Current {
     began: Instant,
     sent: u64,
 }
 
 impl SnapshotSender {
-    /// One transfer at a time, until all senders of news are gone.
+    /// Sends one snapshot at a time until all senders of the `news` channel are dropped.
     pub(crate) fn run(mut self) {
         loop {
             let Some((to, raft_message)) = self.queue.take_next() else {
                 match self.news.recv_timeout(IDLE_CHECK) {
-                    // Without a transfer under way none can fail.
+                    // The result can be ignored, because `on_news` returns an error only while a transfer is running, and none is
+                    // running here.
                     Ok(news) => drop(self.queue.on_news(news)),
                     Err(RecvTimeoutError::Timeout) => self.drop_idle(),
                     Err(RecvTimeoutError::Disconnected) => return,
@@ -77,7 +77,7 @@ impl SnapshotSender {
             let installed = match self.transfer(to, raft_message) {
                 Ok(()) => true,
                 Err(reason) => {
-                    log::warn!("a snapshot for {to:016x} failed: {reason}");
+                    log::warn!("sending a snapshot to Raft id {to:016x} failed and will be retried: {reason}");
                     false
                 }
             };
@@ -93,11 +93,13 @@ impl SnapshotSender {
 
     fn drop_idle(&self) {
         match self.checkpoints.drop_idle(&self.directory, Instant::now()) {
-            // A raft thread that has ended listens no longer.
+            // Sending fails only if the raft thread has already exited.
             Ok(dropped) => {
                 dropped.into_iter().for_each(|index| drop(self.raft.send(ToRaft::event(Event::CheckpointDropped { index }))))
             }
-            Err(error) => log::warn!("an idle checkpoint cannot be deleted: {error}"),
+            Err(error) => log::warn!(
+                "cannot delete an unused checkpoint: {error}. Check the disk and the permissions of the data directory"
+            ),
         }
     }
 
@@ -106,9 +108,9 @@ impl SnapshotSender {
         let metadata = message.get_snapshot().get_metadata();
         let (index, term) = (metadata.index, metadata.term);
         if !self.checkpoints.hold(index) {
-            // The next peer that needs one has a new one made. A raft thread that has ended listens no longer.
+            // Notify the driver, so that it creates a new checkpoint when a peer next needs one.
             let _ = self.raft.send(ToRaft::event(Event::CheckpointDropped { index }));
-            return Err(format!("the checkpoint at {index} is no longer there"));
+            return Err(format!("the checkpoint at log index {index} has been deleted"));
         }
         let sent = self.send_files(to, index, term, raft_message);
         self.checkpoints.release(index);
@@ -161,7 +163,7 @@ impl SnapshotSender {
         Ok(())
     }
 
-    /// The files of a checkpoint with their checksums: read once, at a bounded rate, and remembered.
+    /// Returns a checkpoint's files with their checksums. They are computed once, at a limited rate, and then cached.
     fn list(&mut self, current: &mut Current, index: u64, path: &Path) -> Result<Arc<Vec<SnapshotFile>>, String> {
         if let Some(files) = self.checkpoints.files(index) {
             return Ok(files);
@@ -179,7 +181,7 @@ impl SnapshotSender {
         Ok(files)
     }
 
-    /// Length and CRC32C of at most `bytes_max` bytes.
+    /// Reads at most `bytes_max` bytes and returns their length and CRC32C.
     fn hash(
         &mut self,
         current: &mut Current,
@@ -201,8 +203,8 @@ impl SnapshotSender {
         }
     }
 
-    /// (file, offset) from which the receiver misses the rest. What it says it has of that file is
-    /// compared with what is here.
+    /// Returns the (file, offset) at which to resume. The receiver's checksum of a partial file is compared with the local file,
+    /// and a mismatch restarts that file.
     fn agree_where_to_begin(
         &mut self,
         current: &mut Current,
@@ -226,7 +228,10 @@ impl SnapshotSender {
             return Ok((at, 0));
         }
         let Some(file) = files.get(at).filter(|f| resume.offset <= f.bytes) else {
-            return Err(format!("the peer wants to go on at file {at}, offset {}", resume.offset));
+            return Err(format!(
+                "the peer asked to resume at file {at}, offset {}, which is outside the snapshot",
+                resume.offset
+            ));
         };
         if resume.offset > 0 {
             let failed = |e: io::Error| format!("{}: {e}", path.join(&file.name).display());
@@ -242,13 +247,13 @@ impl SnapshotSender {
 
     fn send(&self, to: u64, body: PeerBody) -> Result<(), String> {
         match self.net.send_waiting(to, Lane::Snapshot, body, CHUNK_TIMEOUT) {
-            Err(SendError::Full(_)) => Err("the peer takes nothing any more".to_owned()),
+            Err(SendError::Full(_)) => Err("the peer stopped accepting data".to_owned()),
             result => result.map_err(|e| e.to_string()),
         }
     }
 
-    /// Waits, hearing news meanwhile: ends the transfer early when its receiver has refused it, is
-    /// gone, or is too slow while others wait.
+    /// Waits for `wait` while processing messages. Aborts the transfer if the receiver has rejected it, has disconnected, or is
+    /// too slow while other peers are waiting.
     fn pause(&mut self, current: &mut Current, wait: Duration) -> Result<(), String> {
         let until = Instant::now() + wait;
         loop {
@@ -263,7 +268,9 @@ impl SnapshotSender {
         let lasted = current.began.elapsed();
         let slow = current.sent < SLOW_BYTES_PER_S.min(self.bytes_per_s / 2).saturating_mul(lasted.as_secs());
         if lasted > TURN && slow && self.queue.others_wait() {
-            return Err("the peer is slow and others wait: it goes on later".to_owned());
+            return Err(
+                "the peer is slow and other peers are waiting for a snapshot, so this transfer will resume later".to_owned()
+            );
         }
         Ok(())
     }
@@ -271,7 +278,8 @@ impl SnapshotSender {
     fn wait_for_answer(&mut self) -> Result<(), String> {
         let until = Instant::now() + INSTALL_TIMEOUT;
         loop {
-            let news = self.news.recv_deadline(until).map_err(|_| "the peer did not answer in time".to_owned())?;
+            let news =
+                self.news.recv_deadline(until).map_err(|_| "the peer did not confirm the installation in time".to_owned())?;
             if self.queue.on_news(news)? == Progress::Installed {
                 return Ok(());
             }
@@ -279,13 +287,13 @@ impl SnapshotSender {
     }
 }
 
-/// The files of a checkpoint that its receiver needs, sorted.
+/// Returns the sorted names of the checkpoint files that a receiver needs.
 pub(crate) fn file_names(path: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // RocksDB's own log and lock belong to whoever opened the directory.
+        // Skip RocksDB's info log and lock file, which belong to the process that opened the directory.
         if name != "LOCK" && !name.starts_with("LOG") && entry.file_type()?.is_file() {
             names.push(name);
         }

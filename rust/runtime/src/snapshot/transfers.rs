@@ -1,22 +1,22 @@
-//! How far the snapshots on their way are: written by the threads that move them, read by whoever asks.
+//! Tracks the progress of snapshot transfers. The transfer threads write it and any thread can read it.
 
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
-/// One transfer that is under way.
+/// The progress of one running transfer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TransferView {
     /// Raft id of the other node.
     pub peer: u64,
     /// Applied index of the snapshot.
     pub index: u64,
-    /// Bytes that are there, those of an earlier attempt included.
+    /// Bytes transferred so far, including those from an earlier, interrupted transfer.
     pub bytes_done: u64,
     pub bytes_total: u64,
-    /// Bytes a second, since this attempt began.
+    /// Average bytes per second since this transfer started or resumed.
     pub rate: u64,
-    /// `sending`, `receiving`, `checking`, `installing`
+    /// The current phase: `sending`, `receiving`, `checking` or `installing`.
     pub phase: &'static str,
 }
 
@@ -26,14 +26,14 @@ struct UnderWay {
     resumed_at: u64,
 }
 
-/// At most one transfer in each direction.
+/// The running transfers, at most one in each direction.
 #[derive(Default)]
 pub struct Transfers {
     out: Mutex<Option<UnderWay>>,
     incoming: Mutex<Option<UnderWay>>,
 }
 
-/// Which of the two.
+/// Whether this node is sending or receiving the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     Out,
@@ -53,7 +53,7 @@ impl Transfers {
         *self.slot(direction).lock() = Some(UnderWay { view, began: Instant::now(), resumed_at: 0 });
     }
 
-    /// Bytes begin to move, from `at` on.
+    /// Records that data starts to flow at byte offset `at`.
     pub(super) fn resumed(&self, direction: Direction, at: u64) {
         if let Some(under_way) = self.slot(direction).lock().as_mut() {
             (under_way.resumed_at, under_way.view.bytes_done, under_way.began) = (at, at, Instant::now());
@@ -78,7 +78,7 @@ impl Transfers {
         *self.slot(direction).lock() = None;
     }
 
-    /// The transfer in one direction, if there is one.
+    /// Returns the running transfer in one direction, if any.
     pub fn view(&self, direction: Direction) -> Option<TransferView> {
         self.slot(direction).lock().as_ref().map(|under_way| under_way.view.clone())
     }

@@ -1,4 +1,4 @@
-//! How assignments went, as the applied log tells it: how long tasks waited, what became of the attempts.
+//! Derives assignment metrics from the applied log: how long tasks waited and how their attempts finished.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +8,7 @@ use machine::Signal;
 
 use super::metrics::Metrics;
 
-/// Tasks whose next assignment is awaited; of more than these it is not measured.
+/// Maximum number of tasks tracked for the reassignment latency. Further tasks are not measured.
 const LOST_MAX: usize = 100_000;
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl Attempts {
                 Signal::Gone { task } => drop(self.lost.remove(task)),
                 Signal::Taken { task, waited_us, .. } => {
                     metrics.assignment_us.record(*waited_us);
-                    if self.lost.remove(task) {
+                    if !self.lost.is_empty() && self.lost.remove(task) {
                         metrics.reassignment_us.record(*waited_us);
                     }
                 }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reassignment_is_that_of_a_task_whose_agent_was_lost() {
+    fn only_tasks_whose_agent_was_lost_count_as_reassigned() {
         let (mut attempts, metrics) = (Attempts::default(), Metrics::default());
         let id = |number| TaskId([number; 16]);
         let taken = |task, waited_us| Signal::Taken { task, agent: "a".into(), waited_us };
@@ -59,7 +59,7 @@ mod tests {
             started,
             run_us: 0,
             success: None,
-            task_type: String::new(),
+            kind: Default::default(),
             size_hint: 0,
             quality_bp: None,
         };

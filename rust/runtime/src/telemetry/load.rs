@@ -1,11 +1,11 @@
-//! How busy this machine is, from `/proc`: cpu, memory and network in basis points.
+//! Measures the host's CPU, memory and network load from `/proc`, in basis points.
 
 use std::time::Instant;
 
-/// What a fully used network would carry in each direction; the kernel does not know it of virtual links.
+/// Assumed network capacity in each direction (1 Gbit/s). The kernel does not know the speed of virtual links.
 const NETWORK_BYTES_PER_S: u64 = 125_000_000;
 
-/// Samples differences between calls. Without `/proc` it never has an answer.
+/// Computes the load from the difference between two samples. Always returns `None` on systems without `/proc`.
 #[derive(Default)]
 pub(crate) struct LoadSampler {
     before: Option<(Instant, Sample)>,
@@ -20,7 +20,7 @@ struct Sample {
 }
 
 impl LoadSampler {
-    /// The load since the last call; `None` at the first one.
+    /// Returns the load since the previous call, or `None` on the first call.
     pub(crate) fn sample(&mut self) -> Option<[u32; 3]> {
         let read = |path: &str| std::fs::read_to_string(path).ok();
         let (cpu_busy, cpu_total) = cpu(&read("/proc/stat")?)?;
@@ -41,7 +41,7 @@ fn basis_points(part: u64, whole: u64) -> u32 {
     (part.saturating_mul(10_000) / whole.max(1)).min(10_000) as u32
 }
 
-/// (busy, total) in ticks over all cores.
+/// Parses `/proc/stat` into the busy and total ticks of all cores.
 fn cpu(stat: &str) -> Option<(u64, u64)> {
     let fields: Vec<u64> = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().flat_map(str::parse).take(8).collect();
     let idle = fields.get(3)? + fields.get(4)?;
@@ -58,7 +58,7 @@ fn memory(meminfo: &str) -> Option<u32> {
     Some(basis_points(total.saturating_sub(value("MemAvailable:")?), total))
 }
 
-/// (received, sent) bytes of all interfaces but loopback.
+/// Parses `/proc/net/dev` into the bytes received and sent on all interfaces except loopback.
 fn network(dev: &str) -> (u64, u64) {
     let lines = dev.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
     lines.fold((0, 0), |(received, sent), (_, numbers)| {
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_the_kernel_writes() {
+    fn parses_the_proc_file_formats() {
         assert_eq!(cpu("cpu  10 0 20 60 10 0 0 0 0 0\ncpu0 1 1"), Some((30, 100)));
         assert_eq!(cpu("nonsense"), None);
         assert_eq!(memory("MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 250 kB\n"), Some(7_500));

@@ -1,5 +1,5 @@
-//! What the Rust half says about itself, on standard error and in the format of the Python half (`logs.py`): a line with time and
-//! level for people, or one JSON object for collectors.
+//! Writes the Rust code's log to standard error, in the same format as the Python code (`logs.py`): either a text line with the
+//! time and level, or one JSON object per line.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -16,7 +16,7 @@ use crate::query::rfc3339;
 static LINES: Lines = Lines { json_of: OnceLock::new(), repeats: Mutex::new(Repeats::new()) };
 
 struct Lines {
-    /// The node whose JSON lines they are; unset for text.
+    /// The node id to include in JSON lines. If it is unset, lines are written as text.
     json_of: OnceLock<String>,
     repeats: Mutex<Repeats>,
 }
@@ -45,7 +45,7 @@ impl Log for Lines {
             None => text(record.level(), &message),
             Some(node_id) => json(record, &message, node_id),
         };
-        // Nobody is left to tell that standard error is closed.
+        // If standard error is closed, there is nowhere to report that.
         let _ = std::io::stderr().write_all(line.as_bytes());
     }
 
@@ -56,7 +56,7 @@ fn now() -> Option<String> {
     rfc3339(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64)
 }
 
-/// Python's names.
+/// Returns the level name that Python's logging uses.
 fn level_name(level: Level) -> &'static str {
     match level {
         Level::Error => "error",
@@ -67,10 +67,32 @@ fn level_name(level: Level) -> &'static str {
 }
 
 fn text(level: Level, message: &str) -> String {
+    let message = escaped(message, |code| match code {
+        0x09 => "\\t".into(),
+        0x0a => "\\n".into(),
+        0x0d => "\\r".into(),
+        0..=0xff => format!("\\x{code:02x}"),
+        _ => format!("\\u{code:04x}"),
+    });
     format!("{} {} {message}\n", now().unwrap_or_default(), level_name(level).to_uppercase())
 }
 
-/// Crate and module: the folder that holds a module is no part of its logger's name.
+/// Escapes the characters with which user input could control a terminal, reorder a line or start a new line.
+/// `control_characters.py` escapes the same set.
+fn escaped(text: &str, escape: impl Fn(u32) -> String) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        let code = u32::from(character);
+        if character.is_control() || matches!(code, 0x061c | 0x200e | 0x200f | 0x2028..=0x202e | 0x2066..=0x2069) {
+            shown += &escape(code);
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+/// Returns the logger name as crate and module, leaving out the folder that contains the module.
 fn logger(target: &str) -> Cow<'_, str> {
     let folders = ["runtime::host::", "runtime::snapshot::", "runtime::telemetry::"];
     let module = folders.iter().find_map(|folder| target.strip_prefix(folder));
@@ -79,17 +101,18 @@ fn logger(target: &str) -> Cow<'_, str> {
 
 fn json(record: &Record<'_>, message: &str, node_id: &str) -> String {
     let line = Line { time: now(), level: level_name(record.level()), logger: logger(record.target()), message, node_id };
-    serde_json::to_string(&line).unwrap_or_default() + "\n"
+    escaped(&serde_json::to_string(&line).unwrap_or_default(), |code| format!("\\u{code:04x}")) + "\n"
 }
 
 /// Sends warnings and errors of this process to standard error, as text.
 pub fn log_as_text() {
-    // A second call finds the same logger in place.
+    // `set_logger` fails only if this logger is already installed.
     let _ = log::set_logger(&LINES);
     log::set_max_level(LevelFilter::Warn);
 }
 
-/// From now as a node's lines, panics included: those of a level (a name of Python's) and above, as JSON if a node id is given.
+/// Configures logging for a node, and logs panics too. `level` is the minimum level, as a Python level name. If `json_of` holds a
+/// node id, lines are written as JSON.
 pub fn log_as_node(level: &str, json_of: Option<String>) {
     let _ = log::set_logger(&LINES);
     log::set_max_level(match level.to_ascii_lowercase().as_str() {
@@ -109,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_json_line_has_the_members_of_pythons() {
+    fn a_json_line_has_the_same_fields_as_in_python() {
         let record = Record::builder().level(Level::Warn).target("store").args(format_args!("a \"b\"\nc")).build();
         let line = json(&record, &record.args().to_string(), "node-1");
         assert!(line.ends_with("}\n") && !line[..line.len() - 1].contains('\n'), "{line}");
@@ -120,6 +143,14 @@ mod tests {
     }
 
     #[test]
+    fn control_characters_are_escaped() {
+        let message = "a\nb\u{1b}[2J\u{9b}\u{202e}é";
+        assert!(text(Level::Warn, message).ends_with(" WARNING a\\nb\\x1b[2J\\x9b\\u202eé\n"));
+        let line = json(&Record::builder().build(), message, "node-1");
+        assert!(line.contains("a\\nb\\u001b[2J\\u009b\\u202eé"), "{line}");
+    }
+
+    #[test]
     fn a_logger_is_named_without_its_folder() {
         for (target, name) in [("runtime::host::net", "runtime::net"), ("runtime::backup::make", "runtime::backup::make")] {
             assert_eq!(logger(target), name);
@@ -127,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_line_begins_with_time_and_level() {
+    fn a_text_line_starts_with_time_and_level() {
         let line = text(Level::Info, "node-2 leads");
         let words: Vec<&str> = line.split(' ').collect();
         assert!(words[0].len() == 27 && words[0].ends_with('Z'), "{line}");

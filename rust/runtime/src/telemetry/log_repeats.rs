@@ -1,13 +1,13 @@
-//! Which log lines are worth writing again: a fault that stands is told at once, and then ever more rarely, with how often it
-//! came.
+//! Suppresses repeated log messages. A message is logged immediately the first time, then at growing intervals with a count of
+//! the suppressed occurrences.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long a text is not written again at first; the pause doubles with each time that it is.
+/// How long a message is suppressed after it is first logged. The pause doubles each time the message is logged again.
 const PAUSE: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
-/// Texts that are remembered.
+/// Maximum number of distinct messages that are tracked.
 const TEXTS_MAX: usize = 1_000;
 
 pub(super) struct Repeats {
@@ -17,7 +17,7 @@ pub(super) struct Repeats {
 struct Written {
     at: Instant,
     pause: Duration,
-    /// How often it came since.
+    /// Number of occurrences suppressed since the message was last logged.
     more: u64,
 }
 
@@ -26,7 +26,8 @@ impl Repeats {
         Self { written: BTreeMap::new() }
     }
 
-    /// Whether to write a text now, and how often it was kept back since the last time.
+    /// Returns `None` if the message should be suppressed. Otherwise returns how often it was suppressed since it was last
+    /// logged.
     pub fn admit(&mut self, text: &str, now: Instant) -> Option<u64> {
         if let Some(written) = self.written.get_mut(text) {
             let since = now.saturating_duration_since(written.at);
@@ -34,7 +35,8 @@ impl Repeats {
                 written.more += 1;
                 return None;
             }
-            // One that was away for longer than that is a new fault.
+            // If the message has been absent for so long that twice its suppression period has passed, treat it as a new problem
+            // and go back to the shortest period.
             let pause = if since < 2 * written.pause { (2 * written.pause).min(PAUSE_MAX) } else { PAUSE };
             return Some(std::mem::replace(written, Written { at: now, pause, more: 0 }).more);
         }
@@ -52,9 +54,10 @@ impl Repeats {
 mod tests {
     use super::*;
 
-    /// Once a second for an hour → seven lines, whose counts add up to all of them. Another text is written at once.
+    /// A message that occurs once a second for an hour is logged six times, and the counts cover all occurrences. A different
+    /// message is logged immediately.
     #[test]
-    fn a_standing_fault_is_told_ever_more_rarely() {
+    fn a_repeated_message_is_logged_at_growing_intervals() {
         let (mut repeats, start) = (Repeats::new(), Instant::now());
         let written: Vec<(u64, u64)> =
             (0..=3_600).filter_map(|s| Some((s, repeats.admit("down", start + Duration::from_secs(s))?))).collect();
@@ -62,6 +65,6 @@ mod tests {
         assert_eq!(repeats.admit("up", start), Some(0));
         let later = start + Duration::from_secs(100_000);
         assert_eq!(repeats.admit("down", later), Some(1_740));
-        assert_eq!(repeats.admit("down", later + Duration::from_secs(60)), Some(0), "its first pause again");
+        assert_eq!(repeats.admit("down", later + Duration::from_secs(60)), Some(0), "the pause must have been reset");
     }
 }

@@ -1,4 +1,4 @@
-//! Counters and histograms of all threads: written with relaxed atomics, read whenever somebody asks.
+//! The node's counters and histograms. All threads update them with relaxed atomics, and they are read on demand.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use codec::row::Status;
 use serde::Serialize;
 
-/// Upper bounds of a histogram's buckets. For times they are µs: 50 µs to 10 s.
+/// Upper bounds of the histogram buckets. For durations the unit is µs, so the last bound is 10 s.
 const BOUNDS: [u64; 20] = [
     1, 5, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 2_000_000,
     5_000_000, 10_000_000,
 ];
 
-/// Values by size.
+/// A histogram with fixed buckets that any thread can update.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// One more than bounds: the last holds what is larger.
+    /// One count per bound, plus a final count for values above the last bound.
     counts: [AtomicU64; BOUNDS.len() + 1],
     sum: AtomicU64,
     max: AtomicU64,
@@ -46,17 +46,18 @@ impl Histogram {
     }
 }
 
-/// A histogram at one moment.
+/// A point-in-time copy of a histogram.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HistogramView {
     pub count: u64,
     pub sum: u64,
     pub max: u64,
-    /// (upper bound, or null for none; values up to it), as Prometheus wants them.
+    /// Cumulative buckets in Prometheus style: (upper bound, number of values up to it). The last bound is null, meaning
+    /// infinity.
     pub buckets: Vec<(Option<u64>, u64)>,
 }
 
-/// What the threads write.
+/// The live metrics that the node's threads update.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     pub fsync_us: Histogram,
@@ -76,9 +77,13 @@ pub(crate) struct Metrics {
     pub takeover_us: Histogram,
     pub agent_loss_us: Histogram,
     pub reassignment_us: Histogram,
+    pub failures: super::Failures,
+    pub budget_questions: super::BudgetQuestions,
+    pub usage: super::UsageTotals,
+    pub askers: crate::host::askers::Askers,
     pub attempts: AtomicU64,
     pub attempts_unstarted: AtomicU64,
-    /// By status.
+    /// Number of finished tasks, indexed by status.
     pub tasks_ended: [AtomicU64; Status::ALL.len()],
     pub slots_total: AtomicU64,
     pub slots_taken: AtomicU64,
@@ -104,107 +109,107 @@ impl Metrics {
     }
 }
 
-/// What [`crate::Handle::counters`] returns. Histograms named `_us` are in µs.
+/// The metrics returned by [`crate::Handle::counters`]. Histograms whose names end in `_us` are in µs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Counters {
-    /// One log sync: entries, hard state and the disk's fsync.
+    /// Duration of one log write, including the entries, the hard state and the fsync.
     pub fsync_us: HistogramView,
     pub log_batch_entries: HistogramView,
     pub log_batch_bytes: HistogramView,
-    /// Apply and write of one batch.
+    /// Time to apply one batch and write it to the state store.
     pub apply_us: HistogramView,
     pub apply_batch_entries: HistogramView,
-    /// Leader: from an entry's append to its commit.
+    /// Time from appending an entry to committing it. Measured on the leader.
     pub commit_us: HistogramView,
-    /// From propose to completion, on the node that took the commands.
+    /// Time from proposal to completion, measured on the node that accepted the commands.
     pub proposal_us: HistogramView,
     pub read_index_us: HistogramView,
-    /// One turn of the raft thread.
+    /// Time that the raft thread takes to process one batch of events and carry out the resulting effects.
     pub raft_round_us: HistogramView,
     pub flush_us: HistogramView,
     pub checkpoint_us: HistogramView,
-    /// From ready to the applied Assign, in cluster time, for every task this node has applied.
+    /// Cluster time from a task becoming ready until its assignment is applied. Every node measures all tasks.
     pub assignment_us: HistogramView,
-    /// From the leader's stamp on an entry to its apply on this node, by the two nodes' wall clocks.
+    /// Time from the leader's timestamp on an entry until this node applies it, using the two nodes' wall clocks.
     pub propagation_us: HistogramView,
-    /// From the loss of a known leader to the next one, as this node saw it.
+    /// Time from losing a leader until this node knows the next leader.
     pub recovery_us: HistogramView,
-    /// Leader: from that loss to the first applied entry of its own term, when it serves.
+    /// On a new leader, time from the loss of the previous leader until it applies an entry of its own term and can serve.
     pub takeover_us: HistogramView,
-    /// Leader: from an agent's last beat to the end of its lease.
+    /// Time from an agent's last heartbeat until its lease expires. Measured on the leader.
     pub agent_loss_us: HistogramView,
-    /// From the loss of the agent that held a task to the task's next assignment, in cluster time.
+    /// Cluster time from the loss of a task's agent until the task is assigned again.
     pub reassignment_us: HistogramView,
-    /// Assignments that are over, and those of them that never reached running.
+    /// Number of finished attempts. `attempts_unstarted` counts the attempts among them that never started running.
     pub attempts: u64,
     pub attempts_unstarted: u64,
-    /// Tasks whose end this node has applied since its start, by their status.
+    /// Number of tasks that finished since this node started, by final status.
     pub tasks_ended: BTreeMap<&'static str, u64>,
-    /// Slots of agents that are up, those taken, and those that ready tasks ask for (their number:
-    /// one slot each); looked at once a second while entries are applied.
+    /// Total task slots of the agents that are up, sampled once a second while entries are being applied. `slots_taken` (occupied
+    /// slots) and `slots_waited_for` (ready tasks) are sampled at the same time.
     pub slots_total: u64,
     pub slots_taken: u64,
     pub slots_waited_for: u64,
     pub entries_applied: u64,
     pub commands_proposed: u64,
-    /// Proposals, reads and beats refused because a bound was reached.
+    /// Number of proposals, reads and heartbeats rejected because a limit was reached.
     pub proposals_busy: u64,
-    /// Groups whose outcome was unknown at their deadline.
+    /// Number of proposal groups whose outcome was still unknown at their deadline.
     pub proposals_unknown: u64,
     pub snapshots_sent: u64,
     pub snapshots_received: u64,
-    /// Transfers that went on where an earlier one had stopped.
+    /// Number of snapshot transfers that resumed an interrupted transfer.
     pub snapshots_resumed: u64,
-    /// Bytes of files, without those that a resumed transfer did not need.
+    /// Bytes of snapshot files sent, excluding the parts that a resumed transfer skipped.
     pub snapshot_bytes_sent: u64,
     pub snapshot_bytes_received: u64,
-    /// Chunks that were out of place or did not add up.
+    /// Number of snapshot chunks rejected for being out of order or failing their checksum.
     pub snapshot_chunks_refused: u64,
-    /// Checkpoints that stand on the disk for others.
+    /// Number of checkpoints kept on disk for sending to other nodes.
     pub checkpoints_held: u64,
-    /// The log behind its base.
+    /// Size in bytes of the log entries that have not been truncated.
     pub log_bytes: u64,
-    /// 1 while the log takes no writes because its tables are not flushed or merged.
+    /// 1 while RocksDB blocks log writes because flushes or compactions are behind.
     pub log_write_stopped: u64,
-    /// Bytes a second that the log takes at most, for the same reason; 0: no limit.
+    /// Rate in bytes per second to which RocksDB throttles log writes while flushes or compactions are behind. 0 means no limit.
     pub log_write_limit_bytes: u64,
-    /// Entries of the log that Raft asked for: found among the newest, which are in memory, or read from disk.
+    /// Number of log entries that Raft requested and found in memory. Misses were read from disk.
     pub entry_cache_hits: u64,
     pub entry_cache_misses: u64,
-    /// Blocks of the state's tables that reads needed, found in the block cache or read from disk.
+    /// Number of state table blocks found in the block cache. Misses were read from disk.
     pub block_cache_hits: u64,
     pub block_cache_misses: u64,
-    /// Commands refused by an invariant and kept for study.
+    /// Number of commands that were rejected for breaking an invariant and saved for analysis.
     pub quarantined: u64,
-    /// Raft messages that found no room or no peer; Raft sends them again.
+    /// Number of Raft messages dropped because a queue was full or the peer was disconnected. Raft resends them.
     pub raft_dropped: u64,
     pub elections: u64,
     pub leader_changes: u64,
     pub commit_index: u64,
     pub applied_index: u64,
-    /// Entries known to be committed that this node has not applied.
+    /// Number of entries that are known to be committed but that this node has not applied.
     pub lag_entries: u64,
     pub revision: u64,
     pub live_tasks: u64,
     pub live_agents: u64,
     #[serde(flatten)]
     pub queues: QueueDepths,
-    /// Memory of the state store that is not flushed.
+    /// Bytes in the state store's memory that have not been flushed to disk.
     pub unflushed_bytes: u64,
     #[serde(flatten)]
     pub net: NetTraffic,
     /// 1 if a peer's state hash differs from this node's at an equal index.
     pub state_hash_differs: u64,
-    /// 1 if this node has fenced itself, and how often it has.
+    /// 1 while this node is fenced, meaning that it has found its state damaged and does not serve it. Otherwise 0.
     pub fenced: u64,
     pub fences: u64,
-    /// 1 if no majority agrees on the state, so that nobody takes writes.
+    /// 1 if writes are stopped because no majority of nodes agrees on the state hash.
     pub writes_stopped: u64,
-    /// Directories with damaged files that are kept for study.
+    /// Number of directories with damaged files that are kept for analysis.
     pub kept_aside: u64,
 }
 
-/// What waits in the queues now.
+/// The current lengths of the node's queues.
 #[derive(Clone, Debug, Serialize)]
 pub struct QueueDepths {
     pub inbox_depth: u64,
@@ -214,7 +219,7 @@ pub struct QueueDepths {
     pub proposal_bytes_pending: u64,
 }
 
-/// Between this node and others, since its start; `peers_up` is now.
+/// Traffic between this node and its peers since it started. `peers_up` is the current number of connected peers.
 #[derive(Clone, Debug, Serialize)]
 pub struct NetTraffic {
     pub net_bytes_sent: u64,
@@ -233,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_are_cumulative_and_end_with_everything() {
+    fn buckets_are_cumulative_and_the_last_counts_all_values() {
         let histogram = Histogram::default();
         for value in [1, 60, 100, 101, 30_000_000] {
             histogram.record(value);

@@ -1,8 +1,8 @@
-//! When entries were committed and applied, for measuring how far nodes on one machine lie apart.
+//! Records when entries are committed and applied, to measure the lag between nodes on one machine.
 //!
-//! Off unless `Config::apply_trace` names a file. One line a batch:
-//! `<commit|apply> <node id> <first index> <last index> <CLOCK_MONOTONIC in µs>`; the clock is the same
-//! for all processes of a machine. A trace that cannot be written says so once and stops.
+//! Tracing is off unless `Config::apply_trace` is set. Each batch produces one line: `<commit|apply> <node id> <first index>
+//! <last index> <CLOCK_MONOTONIC in µs>`. All processes on a machine share that clock. After a write error, the trace logs one
+//! warning and stops.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -10,15 +10,14 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
-/// Written by the raft and apply threads of one or more nodes; lines reach the disk in blocks, the last
-/// ones when it is dropped.
+/// A trace file shared by the raft and apply threads of one or more nodes. Lines are buffered, and the rest is written on drop.
 #[derive(Default)]
 pub(crate) struct Trace {
     file: Option<Mutex<Option<BufWriter<File>>>>,
 }
 
 impl Trace {
-    /// An empty path: nothing is ever written.
+    /// Opens the trace file for appending. An empty path disables the trace.
     pub(crate) fn open(path: &Path) -> std::io::Result<Self> {
         if path.as_os_str().is_empty() {
             return Ok(Self::default());
@@ -33,7 +32,10 @@ impl Trace {
         let mut file = file.lock();
         let failed = file.as_mut().and_then(|f| writeln!(f, "{what} {node_id} {first} {last} {now_us}").err());
         if let Some(error) = failed {
-            log::warn!("the trace ends: {error}");
+            log::warn!(
+                "cannot write the apply trace, so tracing has stopped: {error}. Check the disk, then restart the node to \
+                 resume tracing"
+            );
             *file = None;
         }
     }
@@ -41,7 +43,7 @@ impl Trace {
 
 fn monotonic_us() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: a valid `timespec`, and a clock that always exists.
+    // SAFETY: `now` is a valid `timespec`, and `CLOCK_MONOTONIC` always exists.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut now) };
     now.tv_sec as u64 * 1_000_000 + now.tv_nsec as u64 / 1_000
 }

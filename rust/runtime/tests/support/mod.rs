@@ -1,4 +1,4 @@
-//! Whole nodes in this process, on real sockets and disks. Every wait is for a notice.
+//! Test helpers that run complete nodes in this process, with real sockets and disks.
 #![allow(dead_code, reason = "each test file uses its part")]
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Node {
     pub service: Service,
     pub handle: Handle,
-    /// Completions that came while another was waited for.
+    /// Notices that arrived while the test was waiting for a different one, by token.
     kept: BTreeMap<Token, Notice>,
     leader: Option<(String, bool)>,
 }
@@ -31,11 +31,11 @@ impl Node {
         Self { service, handle, kept: BTreeMap::new(), leader: None }
     }
 
-    /// Blocks until the completion queue has something, and sorts it.
+    /// Waits for the completion queue and stores its notices. Returns false if nothing arrived before `until`.
     pub fn wait_ring(&mut self, until: Instant) -> bool {
         let left = until.saturating_duration_since(Instant::now());
         let mut poll = libc::pollfd { fd: self.handle.completions().notify_fd(), events: libc::POLLIN, revents: 0 };
-        // SAFETY: one valid `pollfd`.
+        // SAFETY: the pointer refers to one valid `pollfd`, and the count is 1.
         if unsafe { libc::poll(&mut poll, 1, left.as_millis() as i32) } != 1 {
             return false;
         }
@@ -89,7 +89,7 @@ impl Node {
         }
     }
 
-    /// A linearizable read.
+    /// Reads a key with a linearizable read.
     pub fn read(&mut self, key: &str) -> Option<Vec<u8>> {
         let token = self.handle.read_index(TIMEOUT).expect("room");
         assert!(matches!(self.wait(token), Notice::Readable { readable: true, .. }));
@@ -112,7 +112,7 @@ impl Node {
 
 pub fn configs(directory: &Path, change: impl Fn(&mut Config)) -> Vec<Config> {
     let names = ["a", "b", "c"];
-    // Held together while they are chosen, so that they differ.
+    // Keep all listeners open until every port is chosen, so that the ports differ.
     let listeners: Vec<TcpListener> = names.iter().map(|_| TcpListener::bind("127.0.0.1:0").expect("a port")).collect();
     let addresses: Vec<String> = listeners.iter().map(|l| l.local_addr().expect("bound").to_string()).collect();
     let cluster: Vec<runtime::ClusterNode> = names

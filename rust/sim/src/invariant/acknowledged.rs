@@ -1,4 +1,4 @@
-//! Acknowledged writes are present, nothing is doubled, and what no leader was ever given is never
+//! Checks that acknowledged writes are present and not duplicated, and that a write which never reached a leader is never
 //! applied.
 
 use std::collections::BTreeSet;
@@ -19,12 +19,12 @@ const NEVER_GIVEN: &str = "what no leader was given is not applied";
 #[derive(Default)]
 pub struct Acknowledged {
     tasks: Vec<TaskId>,
-    /// Values of writes that ended with "no leader was given it".
+    /// Values of the writes whose response said that they never reached a leader.
     never_given: BTreeSet<Vec<u8>>,
 }
 
 impl Acknowledged {
-    /// A client's write was answered.
+    /// Checks the response to a client's write.
     pub fn answered(&mut self, operation: &Operation, outcome: &Outcome, tasks: &Tasks, keys: &Keys) -> Check {
         if !outcome.is_accepted() {
             return Ok(());
@@ -32,13 +32,13 @@ impl Acknowledged {
         match operation {
             Operation::Submit { ids, .. } => {
                 let Some(id) = outcome.task_ids.first().and_then(|id| TaskId::from_slice(id).ok()) else {
-                    return broken(NAME, "a submit was answered without an id".to_owned());
+                    return broken(NAME, "the response to a submit has no task id".to_owned());
                 };
-                if tasks.get(id).is_none() {
-                    return broken(NAME, format!("task {id} was acknowledged and is not there"));
+                if tasks.get(id).is_none() && !tasks.is_forgotten(id) {
+                    return broken(NAME, format!("task {id} was acknowledged but does not exist"));
                 }
                 if !ids.contains(&id) {
-                    return broken(NAME, format!("task {id} answers a submit that never named it"));
+                    return broken(NAME, format!("the response to a submit has task id {id}, which the client never sent"));
                 }
                 self.tasks.push(id);
                 Ok(())
@@ -54,9 +54,10 @@ impl Acknowledged {
                     _ => return Ok(()),
                 };
                 match puts.iter().find(|put| !keys.put_at(&put.key, outcome.revision, Some(&put.value))) {
-                    Some(PutKey { key, .. }) => {
-                        broken(NAME, format!("key {key} was acknowledged at {} and is not there", outcome.revision))
-                    }
+                    Some(PutKey { key, .. }) => broken(
+                        NAME,
+                        format!("a write of key {key} was acknowledged at revision {} but did not happen", outcome.revision),
+                    ),
                     None => Ok(()),
                 }
             }
@@ -64,33 +65,39 @@ impl Acknowledged {
         }
     }
 
-    /// A write ended, and no leader was ever given it.
+    /// Records that a write never reached a leader, and checks that its value has not been applied.
     pub fn never_given(&mut self, value: Vec<u8>, keys: &Keys) -> Check {
         if keys.holds(&value) {
-            return broken(NEVER_GIVEN, format!("value {value:?} was applied before its client heard of no leader"));
+            return broken(
+                NEVER_GIVEN,
+                format!("value {value:?} was applied, but its client was then told that the write reached no leader"),
+            );
         }
         self.never_given.insert(value);
         Ok(())
     }
 
-    /// A value was applied.
+    /// Checks that an applied value does not belong to a write that supposedly never reached a leader.
     pub fn written(&self, value: &[u8]) -> Check {
         match self.never_given.contains(value) {
-            true => broken(NEVER_GIVEN, format!("value {value:?} is applied after its client heard of no leader")),
+            true => broken(
+                NEVER_GIVEN,
+                format!("value {value:?} was applied after its client was told that the write reached no leader"),
+            ),
             false => Ok(()),
         }
     }
 
     pub fn at_the_end(&self, tasks: &Tasks, replay: &Replay) -> Check {
-        for id in &self.tasks {
+        for id in self.tasks.iter().filter(|id| !tasks.is_forgotten(**id)) {
             let there = replay.rows.get(Cf::Task, &codec::row::key::task(*id)).ok().flatten().is_some();
             if !there || tasks.get(*id).is_none() {
-                return broken(NAME, format!("task {id} was acknowledged and is lost"));
+                return broken(NAME, format!("task {id} was acknowledged but has been lost"));
             }
         }
         let distinct: BTreeSet<&TaskId> = self.tasks.iter().collect();
         if distinct.len() != self.tasks.len() {
-            return broken(NAME, "two submits were answered with one task".to_owned());
+            return broken(NAME, "two different submits got the same task id in their responses".to_owned());
         }
         replay.hash_adds_up()
     }

@@ -9,7 +9,7 @@ use crate::host::Host;
 
 #[derive(Default)]
 pub struct AppendOnly {
-    /// Node → term it leads and the last index of its log.
+    /// For each leader, its term and the last index of its log.
     leading: BTreeMap<usize, (u64, u64)>,
 }
 
@@ -21,7 +21,8 @@ impl AppendOnly {
     pub fn append(&mut self, hosts: &[Host], at: usize, entries: &[LogEntry]) -> Check {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
         let Some(process) = &hosts[at].process else { return Ok(()) };
-        // Entries of its own term are a leader's: what follows them was appended by it as well.
+        // Only check an append if this node is the leader and the last entry is from its current term. Other appends may come
+        // from a previous leader and are allowed to replace entries.
         let leads = process.consensus().filter(|c| c.role() == consensus::Role::Leader && c.term() == last.term);
         let Some(term) = leads.map(consensus::Consensus::term) else {
             self.leading.remove(&at);

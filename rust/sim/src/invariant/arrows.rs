@@ -1,9 +1,9 @@
-//! Status moves only along the arrows, and what has ended opens again only by a retry
-//! (invariants.md: status-transitions). The table is written down a second time here, not taken from the machine.
+//! Checks that a task's status follows the allowed transitions, and that only a retry reopens an ended task
+//! (invariants.md: status-transitions). The table is deliberately independent of the one in the state machine.
 
 use codec::row::Status::{self, *};
 
-/// `retried`: the event before said that the task is retried.
+/// Returns whether the transition is allowed. `retried` is true if the task's previous event was a retry.
 pub fn allowed(from: Status, to: Status, retried: bool) -> bool {
     let next: &[Status] = match from {
         Blocked => &[Ready, Delayed, Failed, Skipped, Cancelled],
@@ -12,7 +12,7 @@ pub fn allowed(from: Status, to: Status, retried: bool) -> bool {
         Ready => &[Ready, Assigned, Delayed, Failed, Cancelled],
         Assigned => &[Running, Ready, Delayed, Parked, Waiting, Completed, Failed, Cancelling, Cancelled],
         Running => &[Ready, Delayed, Parked, Waiting, InputRequired, Completed, Failed, Cancelling, Cancelled],
-        Cancelling => &[Completed, Failed, Cancelled],
+        Cancelling => &[Ready, Completed, Failed, Cancelled],
         Parked => &[Ready, Failed, Cancelled],
         InputRequired => &[Ready, Failed, Cancelled],
         Completed | Skipped | Failed | Cancelled if !retried => &[],

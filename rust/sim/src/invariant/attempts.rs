@@ -1,5 +1,6 @@
-//! A task's effect is accepted once for each (task, epoch), from the agent that holds it
-//! (invariants.md: epoch-fences-attempt); and the leader's own commands only in an entry of their term
+//! Checks two rules. A command about a task attempt is accepted only from the agent that holds the task at that epoch
+//! (invariants.md: epoch-fences-attempt). A command that only a leader may propose takes effect only if it was written to the log
+//! in the term in which it was proposed
 //! (invariants.md: leader-commands-carry-term).
 
 use codec::TaskId;
@@ -9,7 +10,8 @@ use super::replay::Executed;
 use super::tasks::Tasks;
 use super::{Check, broken};
 
-/// Checks a command against the tasks as they were before it.
+/// Checks that an applied command came from the task's current holder and, if it is leader-only, from the right term. `tasks` is
+/// the state before the command.
 pub fn command(executed: &Executed, entry_term: u64, tasks: &Tasks) -> Check {
     let Some(body) = &executed.command.body else { return Ok(()) };
     if body.leader_only() && !executed.events.is_empty() && executed.command.term != entry_term {
@@ -29,7 +31,11 @@ pub fn command(executed: &Executed, entry_term: u64, tasks: &Tasks) -> Check {
     let touched = executed.events.iter().any(|e| e.id == *task_id);
     let Some(task) = TaskId::from_slice(task_id).ok().and_then(|id| tasks.get(id)).filter(|_| touched) else { return Ok(()) };
     if !task.status.held() || task.epoch != epoch || task.agent != *agent_id {
-        let text = format!("{} by {agent_id} epoch {epoch} was accepted at {}, but {task:?}", body.name(), executed.revision);
+        let text = format!(
+            "{} by {agent_id} with epoch {epoch} was accepted at revision {}, but the task is {task:?}",
+            body.name(),
+            executed.revision
+        );
         return broken("one effect a task and epoch", text);
     }
     Ok(())

@@ -1,6 +1,7 @@
-//! A blob is stored only on a majority, and counts exactly the rows that refer to it, so that none is deleted too early.
+//! Checks that a blob counts as stored only when a majority of the voters or the bucket has a copy. Also checks that its
+//! reference count is exact, so that no blob is deleted too early.
 //!
-//! Reports are kept here, from the commands; references are searched in all rows, whatever their kind.
+//! The checker tracks the copies itself from the `ReportBlob` commands, and counts references by searching the stored values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +15,11 @@ use super::{Check, broken};
 
 #[derive(Default)]
 pub struct Blobs {
-    /// By SHA-256: who has reported a file, and whether the bucket has one.
+    /// For each blob's SHA-256, the nodes that have reported a copy and whether the bucket has one.
     reported: BTreeMap<String, (BTreeSet<u64>, bool)>,
 }
 
-/// The blobs of all tenants, by SHA-256.
+/// Returns the blob rows of all tenants, keyed by SHA-256.
 pub fn rows_of(rows: &Rows) -> BTreeMap<String, BlobRow> {
     let (prefix, mut found) = (key::all_shared(SharedKind::Blob), BTreeMap::new());
     let scanned = rows.scan(Cf::Key, &prefix, &prefix, &mut |row_key, value| {
@@ -26,7 +27,7 @@ pub fn rows_of(rows: &Rows) -> BTreeMap<String, BlobRow> {
         found.insert(sha256.to_owned(), row::decode(value).unwrap_or_default());
         true
     });
-    scanned.expect("rows in memory are read");
+    scanned.expect("in-memory reads cannot fail");
     found
 }
 
@@ -39,7 +40,7 @@ impl Blobs {
         }
     }
 
-    /// After an entry. The voters of the profile with blobs do not change.
+    /// Checks all blobs after a log entry. It assumes a fixed set of voters, which holds in the blobs profile.
     pub fn entry(&self, replay: &Replay) -> Check {
         if self.reported.is_empty() {
             return Ok(());
@@ -52,13 +53,21 @@ impl Blobs {
         for (sha256, row) in rows_of(&replay.rows) {
             let is_safe = self.reported.get(&sha256).is_some_and(|(nodes, in_bucket)| *in_bucket || nodes.len() > voters / 2);
             if row.stored != is_safe {
-                return broken("a stored blob is on a majority", format!("{sha256} has {:?} of {voters} voters", row.holders));
+                return broken(
+                    "a stored blob is on a majority",
+                    format!("blob {sha256} has the wrong stored flag: it is held by {:?} of {voters} voters", row.holders),
+                );
             }
             let rows = found.remove(sha256.as_str()).unwrap_or(0);
             if row.references != rows {
-                return broken("a blob counts its references", format!("{rows} rows refer to {sha256}, not {}", row.references));
+                return broken(
+                    "a blob counts its references",
+                    format!("{rows} rows refer to blob {sha256}, but its reference count is {}", row.references),
+                );
             }
         }
-        found.keys().next().map_or(Ok(()), |sha256| broken("a blob counts its references", format!("{sha256} is gone")))
+        found.keys().next().map_or(Ok(()), |sha256| {
+            broken("a blob counts its references", format!("blob {sha256} is still referenced but has been deleted"))
+        })
     }
 }

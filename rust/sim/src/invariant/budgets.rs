@@ -1,26 +1,32 @@
-//! A budget's reservations never exceed what is left, and are what the tasks that were let in, and their steps, have reserved.
+//! Checks that a budget's reserved amount equals the sum that its tasks and their steps have reserved. Also checks that a new
+//! reservation never exceeds the amount left in the budget.
 //!
-//! The sums are kept here, from the rows of the tasks that an entry touched; the budgets are read as they are stored.
+//! The checker computes the sums itself from the task rows that each log entry changes, and compares them with the stored
+//! budgets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
 use codec::command::Body;
-use codec::row::{self, BudgetRow, Cf, Reservation, SharedKind, StateRead, TaskRow, key};
+use codec::row::{self, BudgetId, BudgetRow, Cf, Reservation, SharedKind, StateRead, TaskRow, key};
 use machine::Machine;
 
 use super::replay::Executed;
 use super::rows::Rows;
 use super::{Check, broken};
+use crate::client::TENANT;
 
 #[derive(Default)]
 pub struct Budgets {
-    /// Of tasks that have any.
+    /// The reservations of each task that has any.
     reservations: BTreeMap<TaskId, Vec<Reservation>>,
     touched: BTreeSet<TaskId>,
-    /// The entry wrote limits.
+    /// Ids of the per-task cost limits that had an amount reserved after the previous log entry. Each such limit is stored as a
+    /// budget.
+    cost_limits: BTreeSet<String>,
+    /// Whether the current log entry changed a budget's limits.
     put: bool,
-    /// Budgets as they were after the last entry.
+    /// The budget rows after the previous log entry.
     before: BTreeMap<Vec<u8>, BudgetRow>,
 }
 
@@ -32,7 +38,7 @@ impl Budgets {
         self.touched.extend(executed.events.iter().filter_map(|event| TaskId::from_slice(&event.id).ok()));
     }
 
-    /// After an entry.
+    /// Checks the budgets after a log entry.
     pub fn entry(&mut self, rows: &Rows, machine: &Machine) -> Check {
         let put = std::mem::take(&mut self.put);
         let mut moved = put;
@@ -53,7 +59,15 @@ impl Budgets {
             found.insert(key[prefix.len()..].to_vec(), row::decode::<BudgetRow>(value).unwrap_or_default());
             true
         });
-        scanned.expect("rows in memory are read");
+        scanned.expect("in-memory reads cannot fail");
+        // Per-task cost limits are budgets too, but they are stored with their tasks, so the scan above misses them. Add each
+        // limit that has a reservation now or had one before this log entry.
+        let reserved = self.reservations.values().flatten().flat_map(|reservation| reservation.budgets.iter().cloned());
+        let ids: BTreeSet<String> = reserved.filter(|id| BudgetId(id).task().is_some()).collect();
+        for id in ids.union(&std::mem::replace(&mut self.cost_limits, ids.clone())) {
+            let (cf, row_key) = BudgetId(id).place(TENANT);
+            found.extend(rows.decoded::<BudgetRow>(cf, &row_key).map(|limit| (key::tenant_scoped(TENANT, id), limit)));
+        }
         for (name, budget) in &found {
             self.check(name, budget, put)?;
         }
@@ -68,14 +82,21 @@ impl Budgets {
             let own = counted.filter(|r| r.budgets.iter().any(|budget| budget == id)).flat_map(|r| &r.amounts);
             let reserved: u64 = own.filter(|amount| amount.name == unit.name).map(|amount| amount.amount).sum();
             if reserved != unit.reserved {
-                let text = format!("{id}: {} {} count as reserved, the tasks have {reserved}", unit.reserved, unit.name);
+                let text = format!(
+                    "budget {id} counts {} {} as reserved, but its tasks have reserved {reserved}",
+                    unit.reserved, unit.name
+                );
                 return broken("reservations are what tasks reserved", text);
             }
             let before = self.before.get(name).and_then(|budget| budget.units.iter().find(|u| u.name == unit.name));
-            // Limits may be lowered, and what is spent may be more than there was; neither lets anything new in.
+            // Lowering a budget's limit or spending more than was reserved may legitimately overdraw it. Report an overdraft only
+            // if a new reservation caused it.
             let only_reserved = before.is_some_and(|before| before.spent == unit.spent && before.reserved < unit.reserved);
             if !put && only_reserved && unit.left() < 0 {
-                let text = format!("{id}: {} {} reserved with {} of {} spent", unit.reserved, unit.name, unit.spent, unit.limit);
+                let text = format!(
+                    "budget {id} has {} {} reserved although {} of {} are spent",
+                    unit.reserved, unit.name, unit.spent, unit.limit
+                );
                 return broken("reservations never exceed what is left", text);
             }
         }

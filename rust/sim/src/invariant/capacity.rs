@@ -1,5 +1,5 @@
-//! No capacity below zero or above the total: an agent never holds more tasks than it has slots, and
-//! the machine's count is what the held tasks add up to.
+//! Checks that an agent never holds more tasks than it has slots, and that the state machine's count of used slots matches the
+//! tasks held.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ impl Capacity {
         self.touched.extend(executed.events.iter().filter(|e| !e.agent_id.is_empty()).map(|e| e.agent_id.clone()));
     }
 
-    /// After an entry: the agents it touched.
+    /// Checks the agents that the last log entry affected.
     pub fn entry(&mut self, tasks: &Tasks, machine: &Machine) -> Check {
         let mut touched = std::mem::take(&mut self.touched);
         touched.sort_unstable();

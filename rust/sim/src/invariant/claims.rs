@@ -1,6 +1,6 @@
-//! No two attempts are held at once of which one writes what the other reads or writes.
+//! Checks that no two attempts run at once if one writes a resource that the other reads or writes.
 //!
-//! Follows commands and events alone, not the machine's index: patterns are compared one by one.
+//! The checker uses only commands and events, not the state machine's index, and compares the patterns pairwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::{Check, broken};
 #[derive(Default)]
 pub struct Claims {
     wanted: BTreeMap<TaskId, Box<Sharing>>,
-    /// Tasks that read or write something and that an agent holds.
+    /// The tasks with resource claims that are currently held by an agent.
     held: BTreeSet<TaskId>,
 }
 
@@ -54,7 +54,10 @@ impl Claims {
         for id in taken.iter().filter(|id| self.held.contains(id)) {
             let own = &self.wanted[id];
             if let Some(other) = self.held.iter().find(|other| *other != id && clash(own, &self.wanted[other])) {
-                let text = format!("{id} and {other} are held at {}: {own:?} and {:?}", executed.revision, self.wanted[other]);
+                let text = format!(
+                    "tasks {id} and {other} are both held at revision {} with conflicting claims: {own:?} and {:?}",
+                    executed.revision, self.wanted[other]
+                );
                 return broken("no two attempts with clashing claims", text);
             }
         }

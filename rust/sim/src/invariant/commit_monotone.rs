@@ -1,4 +1,4 @@
-//! Commit monotone: a process's commit index never goes back, and never lies beyond its log.
+//! Commit monotone: a process's commit index never decreases and never exceeds its last log index.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +20,13 @@ impl CommitMonotone {
         let commit = consensus.commit_index();
         let before = self.commits.insert(at, commit).unwrap_or(0);
         if commit < before {
-            return broken("commit monotone", format!("n{}: commit went from {before} back to {commit}", at + 1));
+            return broken("commit monotone", format!("n{}: the commit index went back from {before} to {commit}", at + 1));
         }
         if commit > consensus.last_index() {
-            return broken("commit monotone", format!("n{}: commit {commit} beyond {}", at + 1, consensus.last_index()));
+            return broken(
+                "commit monotone",
+                format!("n{}: commit index {commit} is beyond the last entry {}", at + 1, consensus.last_index()),
+            );
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The configuration is the log's: the same change leads to the same configuration everywhere, an
-//! installed snapshot brings its own, and who leads has a vote in it.
+//! Checks that the Raft configuration follows the log. A change leads to the same configuration on every node, an installed
+//! snapshot brings its own configuration, and the leader is always a voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::members::VOTERS_MIN;
 
 #[derive(Default)]
 pub struct Configuration {
-    /// By the index of the change that made it; the first one at 0.
+    /// Each configuration, keyed by the log index of the change that produced it. The initial configuration has index 0.
     known: BTreeMap<u64, ConfState>,
 }
 
@@ -21,7 +21,7 @@ impl Configuration {
         self.known.entry(0).or_insert(first);
     }
 
-    /// Node `at` is about to apply entries, among them these changes.
+    /// Checks the configuration changes that node `at` is about to apply.
     pub fn changed(&mut self, at: usize, configurations: &[(u64, ConfState)]) -> Check {
         for (index, configuration) in configurations {
             let known = self.known.entry(*index).or_insert_with(|| configuration.clone());
@@ -33,7 +33,8 @@ impl Configuration {
         Ok(())
     }
 
-    /// Node `at` installs the snapshot of `index`: nothing behind it is committed here yet.
+    /// Checks the configuration of node `at` as it installs the snapshot at `index`. The node has not committed any later entry
+    /// yet.
     pub fn installs(&self, hosts: &[Host], at: usize, index: u64) -> Check {
         let Some(consensus) = hosts[at].process.as_ref().and_then(|p| p.consensus()) else { return Ok(()) };
         let Some((_, expected)) = self.known.range(..=index).next_back() else { return Ok(()) };
@@ -43,12 +44,13 @@ impl Configuration {
         if consensus.configuration() == expected && counted == members {
             return Ok(());
         }
-        let text = format!("n{}: {counted:?} with snapshot {index}, whose configuration is {expected:?}", at + 1);
+        let text =
+            format!("n{}: Raft tracks members {counted:?} after snapshot {index}, whose configuration is {expected:?}", at + 1);
         broken("a snapshot brings its configuration", text)
     }
 
-    /// A change is committed. Nobody asks for fewer voters than these here, and the loss of one must
-    /// leave a majority.
+    /// Checks that a committed membership change leaves at least `VOTERS_MIN` voters. The simulator never requests fewer, so that
+    /// the cluster keeps a majority if one voter is lost.
     pub fn keeps_voters(configuration: &ConfState) -> Check {
         let ConfState { voters, .. } = configuration;
         match voters.len() >= VOTERS_MIN {
@@ -57,12 +59,15 @@ impl Configuration {
         }
     }
 
-    /// A leader has taken its turn.
+    /// Checks that a node which is acting as the leader is a voter. Called after each iteration of its Raft loop.
     pub fn leads(at: usize, consensus: &Consensus) -> Check {
         let ConfState { voters, voters_outgoing, .. } = consensus.configuration();
         if [voters, voters_outgoing].iter().any(|ids| ids.contains(&consensus.raft_id())) {
             return Ok(());
         }
-        broken("a leader has a vote", format!("n{} leads term {} and is no voter of {voters:?}", at + 1, consensus.term()))
+        broken(
+            "a leader has a vote",
+            format!("n{} leads term {} but is not among the voters {voters:?}", at + 1, consensus.term()),
+        )
     }
 }

@@ -1,5 +1,5 @@
-//! After the faults heal: one leader within ten election timeouts, then equal index and hash on
-//! every replica.
+//! Checks that after the faults are healed, the cluster elects one leader within ten election timeouts, and that every replica
+//! then reaches the same index and state hash.
 
 use consensus::has_member;
 
@@ -7,12 +7,12 @@ use crate::host::{Host, Part};
 
 use super::replay::Replay;
 
-/// Nodes whose disk is sound: a damaged one takes no part until it is replaced.
+/// Returns the nodes whose disk is intact. A node with a damaged disk stays out of the cluster until it is replaced.
 fn sound(hosts: &[Host]) -> impl Iterator<Item = &Host> {
     hosts.iter().filter(|h| !h.disk.is_rotten())
 }
 
-/// All nodes run and follow one leader, which has committed in its term.
+/// Returns whether all running members follow the same leader, and that leader has committed an entry in its term.
 pub fn one_leader(hosts: &[Host]) -> bool {
     let leaders = hosts.iter().filter_map(|h| h.process.as_ref()).filter(|p| p.raft.driver().is_leader());
     let Some(newest) = leaders.filter_map(|p| p.consensus()).max_by_key(|c| c.term()) else { return false };
@@ -27,7 +27,7 @@ pub fn one_leader(hosts: &[Host]) -> bool {
     first.0 != 0 && established && leaders.all(|l| l == Some(first))
 }
 
-/// All nodes have applied the whole log, and show the replay's hash.
+/// Returns whether all members have applied the whole log and have the same state hash as the reference state machine (`replay`).
 pub fn equal(hosts: &[Host], replay: &Replay) -> bool {
     let last = replay.last();
     sound(hosts).filter(|h| h.part == Part::Member).all(|host| {
@@ -55,6 +55,6 @@ pub fn describe(hosts: &[Host]) -> String {
             c.commit_index()
         )
     };
-    // Of many observers the first ones say enough.
+    // There may be many observers, so describe only the first 12 members.
     hosts.iter().filter(|h| h.part == Part::Member).take(12).map(one).collect::<Vec<_>>().join("; ")
 }

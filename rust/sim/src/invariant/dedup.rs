@@ -1,5 +1,5 @@
-//! A dedup key maps to one id, for ever: a submit or an expansion that comes again makes no second
-//! task and is answered with the first one's.
+//! Checks that an idempotency key always maps to the same task ids. A repeated submit or expansion must create no new task and
+//! must return the original ids.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,10 @@ impl Dedup {
                 Ok(())
             }
             Some(first) if made || first != answered => {
-                let text = format!("key {key} made a second task at {} ({made})", executed.revision);
+                let text = format!(
+                    "idempotency key {key} got different tasks at revision {} (new task created: {made})",
+                    executed.revision
+                );
                 broken("a dedup key maps to one id", text)
             }
             Some(_) => Ok(()),

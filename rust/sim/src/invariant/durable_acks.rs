@@ -1,5 +1,5 @@
-//! Answers leave only after what they promise is synced: an append's after the entries, a vote after
-//! the hard state (invariants.md: durable-before-ack).
+//! Checks that a node acknowledges an append only after syncing the entries, and grants a vote only after syncing the hard state
+//! (invariants.md: durable-before-ack).
 
 use codec::peer::PeerBody;
 use protobuf::Message as _;
@@ -9,7 +9,7 @@ use store::LogStore;
 use super::{Check, broken};
 use crate::host::Host;
 
-/// `msg_type` is the first field of an encoded message.
+/// Returns the type of an encoded Raft message without decoding it. `msg_type` is its first field.
 fn kind(bytes: &[u8]) -> Option<u8> {
     if bytes.first() == Some(&0x08) { bytes.get(1).copied() } else { None }
 }
@@ -26,7 +26,8 @@ pub fn sent(hosts: &[Host], at: usize, body: &PeerBody) -> Check {
         return Ok(());
     }
     let saved = log.hard_state();
-    // Set free by a sync of an older term, and overtaken by a newer one's: to its receiver it is late, no more.
+    // This response is from an older term. It was allowed to be sent when that term's data was synced, and the disk has moved on
+    // to a newer term since. The receiver treats it like any delayed message, so there is nothing to check.
     if message.term < saved.term {
         return Ok(());
     }

@@ -1,5 +1,5 @@
-//! Only what stands synced on its own disk is applied by a node: else a crash leaves a state that
-//! has seen more than the log below it (invariants.md: apply-after-sync).
+//! Checks that a node applies only entries that are synced to its own disk. Otherwise a crash could leave its state ahead of its
+//! log (invariants.md: apply-after-sync).
 
 use codec::log::LogEntry;
 use store::LogStore;
@@ -7,7 +7,8 @@ use store::LogStore;
 use super::{Check, broken};
 use crate::host::Host;
 
-/// Node `at` is about to apply a committed entry. An observer has no log: voters have the entry.
+/// Checks an entry that node `at` is about to apply. Observers are exempt, because they have no log and rely on the voters'
+/// copies.
 pub fn entry(hosts: &[Host], at: usize, entry: &LogEntry) -> Check {
     if hosts[at].observer {
         return Ok(());
@@ -17,6 +18,11 @@ pub fn entry(hosts: &[Host], at: usize, entry: &LogEntry) -> Check {
     if log.base().index >= entry.index || found == Some(entry.term) {
         return Ok(());
     }
-    let text = format!("n{} applies entry {} of term {}, its disk holds {found:?} there", at + 1, entry.index, entry.term);
+    let text = format!(
+        "n{} applies entry {} of term {}, but the term on its disk at that index is {found:?}",
+        at + 1,
+        entry.index,
+        entry.term
+    );
     broken("applied after sync", text)
 }

@@ -1,6 +1,6 @@
-//! Commit only on a durable quorum: what a leader counts as committed stands synced on the disks of
-//! a majority of the voters (of both halves of a joint configuration); and it counts copies of its
-//! own term's entries only (Raft §5.4.2).
+//! Checks that every entry that a leader considers committed is synced to disk on a majority of the voters. During a joint
+//! configuration, this applies to both the old and the new voters. Also checks that a leader advances its commit index only to an
+//! entry of its own term (Raft §5.4.2).
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,14 @@ use crate::host::Host;
 
 #[derive(Default)]
 pub struct DurableCommit {
-    /// Node → commit index that was checked.
+    /// For each node, the highest commit index that has been checked.
     checked: BTreeMap<usize, u64>,
-    /// Node → its configuration, and the one before its commit index moved last.
+    /// For each node, its previous and its current Raft configuration. The previous one is from before the node's commit index
+    /// last changed.
     configurations: BTreeMap<usize, [ConfState; 2]>,
-    /// Node → commit index at which they were looked at.
+    /// For each node, the commit index at which `configurations` was last updated.
     looked_at: BTreeMap<usize, u64>,
-    /// Node → the term that it led when it took its turn last.
+    /// For each node, the latest term in which it was seen acting as the leader.
     led: BTreeMap<usize, u64>,
 }
 
@@ -31,9 +32,9 @@ impl DurableCommit {
         self.looked_at.remove(&at);
     }
 
-    /// Any node has taken its turn.
+    /// Records a node's current Raft configuration. Called after each iteration of its Raft loop.
     pub fn configuration(&mut self, at: usize, consensus: &Consensus) {
-        // It changes only where entries are committed or a snapshot is taken.
+        // The configuration changes only when entries are committed or a snapshot is installed.
         if self.looked_at.insert(at, consensus.commit_index()) == Some(consensus.commit_index()) {
             return;
         }
@@ -47,7 +48,8 @@ impl DurableCommit {
         }
     }
 
-    /// A leader has taken its turn.
+    /// Checks that a leader's commit index is synced to disk on a majority of the voters. Called after each iteration of its Raft
+    /// loop.
     pub fn turn(&mut self, hosts: &[Host], at: usize, consensus: &Consensus) -> Check {
         let commit = consensus.commit_index();
         let Some(process) = &hosts[at].process else { return Ok(()) };
@@ -56,12 +58,13 @@ impl DurableCommit {
             return Ok(());
         }
         let Some(term) = process.shadow.term(commit) else { return Ok(()) };
-        // Entries of earlier terms are committed by one of the own term only.
+        // A leader may commit entries of earlier terms only by committing an entry of its own term.
         if led_before && term != consensus.term() {
             let text = format!("n{} leads term {} and commits up to entry {commit} of term {term}", at + 1, consensus.term());
             return broken("commit by an entry of the own term", text);
         }
-        // A change may have been applied in the same turn: then the configuration before counts, too.
+        // The membership may have just changed, after the entry was committed under the old one. So accept a majority of either
+        // the previous or the current configuration.
         let under =
             |c: &ConfState| [&c.voters, &c.voters_outgoing].into_iter().all(|voters| durable(hosts, voters, commit, term));
         let holds = self.configurations.get(&at).is_none_or(|known| known.iter().any(under));
@@ -78,7 +81,7 @@ impl DurableCommit {
     }
 }
 
-/// Whether a majority of `voters` has the entry on disk. No voters: nothing to ask.
+/// Returns whether a majority of `voters` has the entry on disk. An empty set of voters counts as a majority.
 fn durable(hosts: &[Host], voters: &[u64], index: u64, term: u64) -> bool {
     let has = |raft_id: &&u64| {
         let Some(host) = hosts.iter().find(|h| h.raft_id == **raft_id) else { return false };

@@ -10,12 +10,14 @@ pub struct ElectionSafety {
 }
 
 impl ElectionSafety {
-    /// Node `at` leads `term`; true the first time.
+    /// Records that node `at` leads `term`. Returns true the first time that this is recorded.
     pub fn leads(&mut self, at: usize, term: u64) -> Result<bool, Broken> {
         match self.leaders.insert(term, at) {
             None => Ok(true),
             Some(other) if other == at => Ok(false),
-            Some(other) => broken("election safety", format!("n{} and n{} lead term {term}", other + 1, at + 1)).map(|()| false),
+            Some(other) => {
+                broken("election safety", format!("n{} and n{} both lead term {term}", other + 1, at + 1)).map(|()| false)
+            }
         }
     }
 
@@ -29,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_leaders_of_one_term_are_seen() {
+    fn two_leaders_in_one_term_are_detected() {
         let mut safety = ElectionSafety::default();
         assert!(safety.leads(0, 3).is_ok_and(|first| first));
         assert!(safety.leads(0, 3).is_ok_and(|first| !first));

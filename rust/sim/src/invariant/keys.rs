@@ -1,4 +1,4 @@
-//! The replicated keys as the events tell them: what a read at a revision must show.
+//! A model of the replicated keys, built from events. It determines what a read at a given revision must return.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use codec::row::{self, Event, EventKind, KeyRow};
 use super::acknowledged::Acknowledged;
 use super::{Check, broken};
 
-/// A revision, and the value from there on (or none).
+/// A revision and the key's value from that revision on. The value is `None` if the key was deleted.
 type Change = (u64, Option<Vec<u8>>);
 
 #[derive(Default)]
 pub struct Keys {
-    /// By key, oldest first.
+    /// The changes of each key, oldest first.
     history: BTreeMap<String, Vec<Change>>,
 }
 
@@ -38,7 +38,7 @@ impl Keys {
         history[newest].1.as_deref()
     }
 
-    /// Whether any key ever had this value. Clients never write one twice.
+    /// Returns whether any key has ever had this value. Clients never write the same value twice.
     pub fn holds(&self, value: &[u8]) -> bool {
         self.history.values().flatten().any(|(_, v)| v.as_deref() == Some(value))
     }
@@ -48,12 +48,12 @@ impl Keys {
         self.history.get(key).is_some_and(|h| h.iter().any(|(r, v)| *r == revision && v.as_deref() == value))
     }
 
-    /// A read of the key's row from a state at `revision`.
+    /// Checks a key's row as it was read from a state at `revision`.
     pub fn read(&self, key: &str, value: Option<&[u8]>, revision: u64) -> Check {
         let found = value.and_then(|v| row::decode::<KeyRow>(v).ok()).map(|row| row.value);
         let expected = self.at(key, revision);
         if found.as_deref() != expected {
-            let text = format!("key {key} at revision {revision}: {found:?}, the events say {expected:?}");
+            let text = format!("key {key} was read as {found:?} at revision {revision}, but the events say {expected:?}");
             return broken("read sees the last acknowledged write", text);
         }
         Ok(())

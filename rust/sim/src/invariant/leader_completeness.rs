@@ -1,5 +1,5 @@
-//! Leader completeness: whoever leads a term holds every entry committed in earlier terms (Raft,
-//! figure 3). By log matching it is enough that it holds the last of them.
+//! Leader completeness: a leader has every entry that was committed in earlier terms (Raft, figure 3). It is enough to check the
+//! last such entry, because two logs that share an entry also share all entries before it.
 
 use consensus::Consensus;
 
@@ -7,7 +7,7 @@ use super::replay::Replay;
 use super::{Check, broken};
 use crate::host::Host;
 
-/// Node `at` is seen as the leader of its term for the first time.
+/// Checks node `at` when it is first seen as the leader of its term.
 pub fn elected(hosts: &[Host], at: usize, consensus: &Consensus, replay: &Replay) -> Check {
     let Some(process) = &hosts[at].process else { return Ok(()) };
     let term = consensus.term();

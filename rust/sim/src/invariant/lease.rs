@@ -1,5 +1,5 @@
-//! Leases: while an agent works under a lease that was granted, its tasks go to nobody else; and an
-//! old registration is never extended.
+//! Checks that an agent's tasks are not taken away while it is working under a granted lease, and that the lease of a replaced
+//! registration is never extended.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,10 @@ use crate::queue::Time;
 
 #[derive(Default)]
 pub struct Lease {
-    /// Agent → epoch of its newest registration in the log.
+    /// For each agent, the epoch of its newest registration in the log.
     epochs: BTreeMap<String, u64>,
-    /// Beat's token → whether its registration was replaced already when it was sent.
+    /// The heartbeats in flight, keyed by request token. The value is set if the agent had already registered again when the
+    /// heartbeat was sent. It is the violation message to report if that heartbeat still extends the lease.
     beats: BTreeMap<u64, Option<String>>,
 }
 
@@ -34,7 +35,7 @@ impl Lease {
                         && agent.fence_at() > now
                     {
                         let text = format!(
-                            "{} lost its tasks {} ms before it stops by itself",
+                            "{} lost its tasks {} ms before its own lease timer would have stopped them",
                             agent.id,
                             (agent.fence_at() - now) / 1_000
                         );
@@ -49,7 +50,12 @@ impl Lease {
 
     pub fn beat_sent(&mut self, token: u64, agent: &str, epoch: u64) {
         let newer = self.epochs.get(agent).filter(|newest| **newest > epoch);
-        self.beats.insert(token, newer.map(|newest| format!("{agent} epoch {epoch}, registered again as {newest}")));
+        self.beats.insert(
+            token,
+            newer.map(|newest| {
+                format!("the lease of {agent} epoch {epoch} was extended although it has registered again as epoch {newest}")
+            }),
+        );
     }
 
     pub fn answered(&mut self, answer: &BeatAnswer) -> Check {

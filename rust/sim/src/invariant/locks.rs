@@ -1,4 +1,5 @@
-//! A lock has one holder, or only such that share it, and its token grows; only a holder's token renews and releases it.
+//! Checks that a lock has either one exclusive holder or only shared holders, that its fencing token increases, and that only a
+//! holder's token can renew or release it.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ const FENCED: &str = "only the holder's token opens a lock";
 #[derive(Default)]
 struct Lock {
     holds: Vec<LockHold>,
-    /// The largest token so far; the lock may be free since.
+    /// The largest token granted so far. The lock may have been released since.
     newest: u64,
 }
 
@@ -25,7 +26,7 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// Who holds a lock, the first of several; `None` for nobody.
+    /// Returns the first holder of a lock, or `None` if it is free.
     pub fn holder(&self, name: &str) -> Option<&LockHold> {
         self.by_name.get(name)?.holds.first()
     }
@@ -36,13 +37,17 @@ impl Locks {
             Some(Body::ReleaseLock(c)) => Some((&c.name, c.token, &c.owner)),
             _ => None,
         };
-        // A replay answers what was true when it was applied.
+        // Skip a duplicate of an earlier command. It returns the original outcome, and the lock may have changed hands since
+        // then.
         if let Some((name, token, owner)) = claim.filter(|_| executed.outcome.is_accepted() && !executed.outcome.replayed)
             && executed.outcome.revision == executed.revision
         {
             let holds = |hold: &LockHold| hold.token == token && (owner.is_none() || hold.owner == *owner);
             if !self.by_name.get(name).is_some_and(|lock| lock.holds.iter().any(holds)) {
-                return broken(FENCED, format!("lock {name} took token {token} at {}", executed.revision));
+                return broken(
+                    FENCED,
+                    format!("lock {name} accepted token {token} at revision {}, which belongs to no holder", executed.revision),
+                );
             }
         }
         executed.events.iter().try_for_each(|event| self.event(executed.revision, event))
@@ -57,7 +62,10 @@ impl Locks {
             let before = lock.holds.len();
             lock.holds.retain(|other| other.token != hold.token || other.owner != hold.owner);
             if lock.holds.len() + 1 != before {
-                return broken(ONE_HOLDER, format!("lock {name}: {} lost at {revision} what it did not have", who(&hold.owner)));
+                return broken(
+                    ONE_HOLDER,
+                    format!("lock {name}: {} lost the lock at revision {revision} without holding it", who(&hold.owner)),
+                );
             }
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! Log matching: entries of one index and term are the same, and so is everything before them
-//! (Raft, figure 3). By induction it is enough that the entry before has the same term.
+//! Log matching: two entries with the same index and term are identical, and so are all entries before them (Raft, figure 3). For
+//! each entry, this checks its data and the term of the entry just before it. The rest follows by induction.
 
 use codec::log::LogEntry;
 use xxhash_rust::xxh3::xxh3_64;
@@ -16,7 +16,7 @@ struct Seen {
 
 #[derive(Default)]
 pub struct LogMatching {
-    /// By index: what was seen there, one for each term.
+    /// The entries seen at each log index, one for each term.
     seen: Vec<Vec<Seen>>,
 }
 
@@ -25,11 +25,11 @@ pub fn data_hash(entry: &LogEntry) -> u64 {
 }
 
 impl LogMatching {
-    /// A node takes these entries into its log.
+    /// Checks the entries that a node is appending to its log.
     pub fn append(&mut self, hosts: &[Host], at: usize, entries: &[LogEntry]) -> Check {
         let (Some(first), Some(process)) = (entries.first(), &hosts[at].process) else { return Ok(()) };
         let Some(mut term_before) = process.shadow.term(first.index - 1) else {
-            return broken("log matching", format!("n{}: entry {} follows nothing", at + 1, first.index));
+            return broken("log matching", format!("n{}: the log has no entry before entry {}", at + 1, first.index));
         };
         for entry in entries {
             let now = Seen { term: entry.term, term_before, data: data_hash(entry) };

@@ -1,5 +1,6 @@
-//! Lost attempts: what began counts, and is held against nobody but the task that was lost alone; an agent's id belongs to one
-//! process at a time; and an older report never replaces a newer one.
+//! Checks how the cluster handles attempts that are lost because their agent died. Every lost attempt that had started counts
+//! towards parking its task, but one agent crash normally parks at most one task. Also checks that an agent id belongs to one
+//! process at a time, and that an older progress report never replaces a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +12,25 @@ use super::replay::Executed;
 use super::tasks::Tasks;
 use super::{Check, broken};
 
-/// Attempts lost in a row, the last of them alone, that park a task at the latest.
+/// A task must be parked once it has lost this many attempts in a row to agent failures, provided that it was the agent's only
+/// task the last time.
 const ALONE_MAX: u32 = 3;
-/// So many park it whatever was lost with it.
+/// Once a task has lost this many attempts in a row to agent failures, it may be parked even if the agent was also running other
+/// tasks.
 const TOGETHER_MAX: u32 = 9;
 
 #[derive(Default)]
 pub struct Losses {
-    /// Attempts that began and were lost, without any other end between them.
+    /// For each task, the number of consecutive attempts that started and were lost.
     in_a_row: BTreeMap<TaskId, u32>,
-    /// The process behind each agent that lives.
+    /// The process id of each live agent.
     processes: BTreeMap<String, Vec<u8>>,
-    /// Epoch and sequence of each task's newest report.
+    /// The epoch and sequence number of each task's newest progress report.
     reports: BTreeMap<TaskId, (u32, u64)>,
 }
 
 impl Losses {
-    /// One applied command, with the tasks as they were before it.
+    /// Checks one applied command. `tasks` is the task model before the command.
     pub fn command(&mut self, executed: &Executed, tasks: &Tasks) -> Check {
         if let Some((id, ..)) = executed.on_steps() {
             self.in_a_row.remove(&id);
@@ -68,7 +71,7 @@ impl Losses {
 
     fn lost(&mut self, revision: u64, agents: &BTreeSet<String>, events: &[(TaskId, EventKind)], tasks: &Tasks) -> Check {
         let is_parked = |id: TaskId| events.contains(&(id, EventKind::TaskParked));
-        // Tasks that were parked for the loss of an agent.
+        // For each lost agent, the task that was parked because of the loss.
         let mut blamed: BTreeMap<&str, TaskId> = BTreeMap::new();
         for (id, kind) in events {
             let before = tasks.get(*id).filter(|task| task.status == Status::Running && agents.contains(&task.agent));
@@ -77,7 +80,10 @@ impl Losses {
                     let losses = self.in_a_row.entry(*id).or_default();
                     *losses += 1;
                     if *losses >= ALONE_MAX && tasks.held_by(&task.agent) == 1 && !is_parked(*id) {
-                        let text = format!("task {id} was lost with {} at {revision}, {losses} times in a row", task.agent);
+                        let text = format!(
+                            "task {id} was lost with {} at revision {revision}, {losses} times in a row, but was not parked",
+                            task.agent
+                        );
                         return broken("an attempt that began is counted", text);
                     }
                     if !is_parked(*id) || *losses >= TOGETHER_MAX {

@@ -1,10 +1,12 @@
-//! What must always hold, one invariant a file. Rules that code relies on have a name in docs/invariants.md.
+//! The invariants that the simulator checks, one per file. The invariants that the product code relies on are listed in
+//! docs/internals/invariants.md.
 //!
-//! Cheap checks run with every step: before an effect is carried out, after a node's turn, when a
-//! log write is synced, when entries are committed and applied. At the heart stands [`replay`]: one
-//! more machine, which applies each committed entry once, and whose hash every replica must show.
-//! The task invariants are checked against models of their own, fed by commands, outcomes and
-//! events, so that a bug in the machine that all replicas share is seen as well.
+//! Cheap checks run throughout a simulation: before a node carries out an action, after each iteration of its Raft loop, when a
+//! log write is synced, and when entries are committed and applied. The central piece is [`replay`], a reference state machine
+//! that applies each committed entry once. Every replica must have the same state hash as that reference.
+//!
+//! The task invariants are checked against independent models built from commands, outcomes and events. This also catches a state
+//! machine bug that all replicas share.
 
 pub mod acknowledged;
 pub mod append_only;
@@ -24,6 +26,8 @@ pub mod durable_commit;
 pub mod election_safety;
 pub mod equal_hash;
 pub mod family;
+pub mod indexes;
+pub mod journal;
 pub mod key_leases;
 pub mod keys;
 pub mod leader_completeness;
@@ -35,6 +39,7 @@ pub mod once;
 pub mod one_change;
 pub mod reads;
 pub mod replay;
+pub mod retention;
 pub mod rows;
 pub mod snapshot_replay;
 pub mod starts;
@@ -59,7 +64,7 @@ use crate::agent::Agent;
 use crate::host::Host;
 use crate::queue::Time;
 
-/// A broken promise, and when it was seen.
+/// An invariant violation and the simulated time at which it was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -67,7 +72,7 @@ pub struct Violation {
     pub at_us: Time,
 }
 
-/// A broken promise, as its checker sees it.
+/// An invariant violation as a checker reports it, without the time.
 #[derive(Debug)]
 pub struct Broken {
     pub invariant: &'static str,
@@ -116,7 +121,10 @@ pub struct Invariants {
     pub claims: claims::Claims,
     pub steps: steps::Steps,
     pub step_costs: step_costs::StepCosts,
+    pub journal: journal::Journal,
     pub wakes: wakes::Wakes,
+    /// Number of writes to the state stores of all nodes.
+    pub writes: u64,
 }
 
 impl Invariants {
@@ -125,11 +133,11 @@ impl Invariants {
         self.configuration.begin(self.replay.machine().configuration());
     }
 
-    /// The state hash of first rows.
+    /// Returns the state hash of a cluster's initial rows.
     pub fn hash_of(&self, rows: &[Change]) -> [u8; 16] {
         let mut all = rows::Rows::default();
         all.write(rows.to_vec());
-        Machine::hash_of_rows(&all).expect("rows in memory are read")
+        Machine::hash_of_rows(&all).expect("in-memory reads cannot fail")
     }
 
     pub fn formed(&mut self, rows: &[Change]) {
@@ -144,6 +152,7 @@ impl Invariants {
         self.change.started(hosts, at);
         self.timeout.forget(at);
         self.synced.started(hosts, at)?;
+        indexes::in_memory(at, &hosts[at].disk.state)?;
         self.term.started(hosts, at)
     }
 
@@ -196,7 +205,8 @@ impl Invariants {
         self.term.written(hosts, at)
     }
 
-    /// A node is about to apply these entries: they are committed.
+    /// Checks the committed entries that a node is about to apply. Entries that no node has applied before are also applied to
+    /// the reference state machine and passed to each invariant checker.
     pub fn committed(
         &mut self,
         hosts: &[Host],
@@ -239,15 +249,20 @@ impl Invariants {
                 }
                 self.family.command(command, &self.tasks)?;
                 self.wakes.command(command, &self.tasks)?;
+                self.journal.command(command);
                 self.locks.command(command)?;
             }
             self.steps.entry(&self.replay.rows)?;
             self.step_costs.entry(&self.replay.rows)?;
             self.wakes.entry(self.replay.machine())?;
+            self.journal.entry(&self.replay)?;
             self.capacity.entry(&self.tasks, self.replay.machine())?;
             self.budgets.entry(&self.replay.rows, self.replay.machine())?;
             self.blobs.entry(&self.replay)?;
             status_sum::entry(&self.tasks, self.replay.machine())?;
+            if entry.index.is_multiple_of(indexes::EVERY) {
+                indexes::stored(&self.replay.rows)?;
+            }
         }
         Ok(())
     }
@@ -276,9 +291,11 @@ impl Invariants {
         snapshot_replay::received(meta, &self.replay)
     }
 
-    /// Everything at once, when nothing is under way any more.
+    /// Runs the final checks, once the cluster has converged.
     pub fn at_the_end(&self, hosts: &[Host]) -> Check {
         snapshot_replay::rows_equal(hosts, &self.replay)?;
+        hosts.iter().enumerate().try_for_each(|(at, host)| indexes::in_memory(at, &host.disk.state))?;
+        retention::at_the_end(&self.replay)?;
         key_leases::at_the_end(&self.replay)?;
         self.acknowledged.at_the_end(&self.tasks, &self.replay)
     }

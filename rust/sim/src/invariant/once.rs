@@ -1,4 +1,5 @@
-//! A command of a session takes effect once, however often it stands in the log.
+//! Checks that a command takes effect only once, even if retries put it in the log several times. A command is identified by its
+//! session and sequence number.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! One configuration change in flight: a leader's log holds at most one that is not committed, and
-//! it proposes none before an entry of its own term is committed (raft-dev, 2015-07-10).
+//! Checks that a leader's log has at most one uncommitted configuration change, and that a leader proposes no change before it
+//! has committed an entry in its own term (raft-dev, 2015-07-10).
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use store::LogStore;
 use super::{Check, broken};
 use crate::host::Host;
 
-/// One step of the configuration: a single voter more or less, or into a joint configuration, or out
-/// of it again (Raft thesis §4.3): the majorities before and after always overlap.
+/// Checks one configuration change. It may add or remove a single voter, enter a joint configuration or leave one (Raft thesis
+/// §4.3), so that the majorities before and after always overlap.
 pub fn step(before: &ConfState, after: &ConfState) -> Check {
     let apart = |a: &[u64], b: &[u64]| a.iter().filter(|id| !b.contains(id)).count();
     let changed = apart(&before.voters, &after.voters) + apart(&after.voters, &before.voters);
@@ -29,7 +29,7 @@ pub fn step(before: &ConfState, after: &ConfState) -> Check {
 
 #[derive(Default)]
 pub struct OneChange {
-    /// Node → indexes of the configuration changes in its log.
+    /// For each node, the indexes of the configuration changes in its log.
     changes: BTreeMap<usize, Vec<u64>>,
 }
 
@@ -48,27 +48,36 @@ impl OneChange {
         changes.extend(entries.iter().filter(|e| e.kind == EntryKind::ConfChange).map(|e| e.index));
     }
 
-    /// Node `at` is about to save these entries.
+    /// Checks the entries that node `at` is about to save. If it is the leader, it must not propose a configuration change before
+    /// it has committed an entry in its term.
     pub fn proposed(hosts: &[Host], at: usize, entries: &[LogEntry]) -> Check {
         let Some(consensus) = hosts[at].process.as_ref().and_then(|p| p.consensus()) else { return Ok(()) };
         let own = |e: &&LogEntry| e.kind == EntryKind::ConfChange && e.term == consensus.term();
         match entries.iter().find(own) {
             Some(change) if consensus.role() == consensus::Role::Leader && !consensus.committed_in_term() => {
-                let text = format!("n{} proposes {} before it has committed in term {}", at + 1, change.index, change.term);
+                let text = format!(
+                    "n{} proposes a configuration change at index {} before it has committed an entry in term {}",
+                    at + 1,
+                    change.index,
+                    change.term
+                );
                 broken("a change waits for the term's first commit", text)
             }
             _ => Ok(()),
         }
     }
 
-    /// A leader has taken its turn. One that has just started may know less than is committed:
-    /// what somebody has `applied` counts as well.
+    /// Checks that a leader's log has at most one uncommitted configuration change. A leader that has just restarted may have a
+    /// stale commit index, so entries up to `applied`, which some node has applied, also count as committed.
     pub fn turn(&mut self, at: usize, consensus: &Consensus, applied: u64) -> Check {
         let Some(changes) = self.changes.get(&at) else { return Ok(()) };
         let open: Vec<u64> = changes.iter().copied().filter(|index| *index > consensus.commit_index().max(applied)).collect();
         match open.len() {
             0 | 1 => Ok(()),
-            _ => broken("one configuration change in flight", format!("n{} has {open:?} uncommitted", at + 1)),
+            _ => broken(
+                "one configuration change in flight",
+                format!("n{} has uncommitted configuration changes at indexes {open:?}", at + 1),
+            ),
         }
     }
 }

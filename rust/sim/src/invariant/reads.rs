@@ -1,6 +1,5 @@
-//! Read ≥ last acknowledged write: a linearizable read shows every write that was acknowledged, and
-//! every state that was read, before the read began. All commands go through one log, so that
-//! revisions are enough.
+//! Checks that a linearizable read is never stale. It must see every write that was acknowledged before it started, and
+//! everything that earlier reads saw. All commands go through one log, so it is enough to compare revisions.
 
 use super::{Check, broken};
 
@@ -10,20 +9,23 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// What a read that begins now must show at least.
+    /// Returns the minimum revision that a read starting now must see.
     pub fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// A write at this revision was acknowledged.
+    /// Records that a write was acknowledged, or a state was read, at this revision.
     pub fn seen(&mut self, revision: u64) {
         self.floor = self.floor.max(revision);
     }
 
-    /// A read that began at `floor` is answered from the state at `revision`.
+    /// Checks a read that was served from the state at `revision`. `floor` is the minimum revision when the read started.
     pub fn read(&mut self, at: usize, revision: u64, floor: u64) -> Check {
         if revision < floor {
-            let text = format!("n{} answers a read at revision {revision}, but {floor} was acknowledged before it", at + 1);
+            let text = format!(
+                "n{} served a read at revision {revision}, but revision {floor} had been acknowledged before the read started",
+                at + 1
+            );
             return broken("read sees the last acknowledged write", text);
         }
         self.seen(revision);
@@ -36,13 +38,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_below_what_was_seen_before_it_is_stale() {
+    fn a_read_older_than_an_earlier_result_is_stale() {
         let mut reads = Reads::default();
         reads.seen(7);
         let floor = reads.floor();
         assert!(reads.read(0, 9, floor).is_ok());
-        assert!(reads.read(1, 8, floor).is_ok(), "it began before the other ended");
-        assert!(reads.read(1, 8, reads.floor()).is_err(), "what one reader saw, a later one sees");
+        assert!(reads.read(1, 8, floor).is_ok(), "this read started before the previous one finished");
+        assert!(reads.read(1, 8, reads.floor()).is_err(), "a later read must see everything that an earlier read saw");
         assert!(reads.read(0, 6, floor).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! The replay: one machine that applies every committed entry once, in order, one at a time. Its
-//! hashes are what every replica must show; its outcomes and events feed the task models.
+//! The simulator's reference state machine, called the replay. It applies every committed entry exactly once, in order and one at
+//! a time. Every replica must match its state hashes. The invariant checkers build their own models from its outcomes and events.
 
 use codec::command::{Body, Command};
 use codec::frame::{Frame, FrameKind};
@@ -12,7 +12,7 @@ use super::log_matching::data_hash;
 use super::rows::Rows;
 use super::{Broken, Check, broken};
 
-/// A committed entry: what it is, and the state after it.
+/// A committed entry's term and payload hash, and the state hash after applying it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
     pub term: u64,
@@ -20,7 +20,7 @@ pub struct Committed {
     pub state: [u8; 16],
 }
 
-/// A command of an entry with what it came to.
+/// An applied command with its outcome and events.
 pub struct Executed {
     pub revision: u64,
     pub command: Command,
@@ -29,12 +29,13 @@ pub struct Executed {
 }
 
 impl Executed {
-    /// The body of a command that was accepted here, and not answered from its session's memory.
+    /// Returns the command's body if the command was accepted. Returns `None` if it was rejected or was a duplicate of an earlier
+    /// command.
     pub fn accepted(&self) -> Option<&Body> {
         self.command.body.as_ref().filter(|_| self.outcome.is_accepted() && self.outcome.revision == self.revision)
     }
 
-    /// Task, epoch and agent of an accepted command on steps.
+    /// Returns the task, epoch and agent if this is an accepted step command.
     pub fn on_steps(&self) -> Option<(TaskId, u32, &str)> {
         let (task_id, epoch, agent_id) = match self.accepted()? {
             Body::RecordSteps(c) => (&c.task_id, c.epoch, &c.agent_id),
@@ -57,17 +58,18 @@ pub struct Step {
 pub struct Replay {
     machine: Option<Machine>,
     pub rows: Rows,
-    /// By index − 1.
+    /// The committed entries. The entry with log index `n` is at position `n - 1`.
     entries: Vec<Committed>,
 }
 
 impl Replay {
-    /// The rows of the first configuration. A cluster has one: a second call must agree.
+    /// Loads the cluster's initial rows. Later calls have no effect, because a cluster has only one initial configuration.
     pub fn begin(&mut self, rows: &[Change]) {
         if self.machine.is_none() {
             self.rows.write(rows.to_vec());
-            let machine = Machine::load(&self.rows).expect("first rows load");
-            // A cluster that existed before the run stands behind its first entries.
+            let machine = Machine::load(&self.rows).expect("the initial rows should load");
+            // If the simulation starts from an existing cluster, the initial rows already include the first log entries. Add
+            // placeholders for those entries.
             let first = Committed { term: machine.applied_term(), data: 0, state: machine.hash() };
             self.entries = vec![first; machine.applied_index() as usize];
             self.machine = Some(machine);
@@ -87,17 +89,17 @@ impl Replay {
         self.entries.get(index.checked_sub(1)? as usize)
     }
 
-    /// The last committed entry of a term below `term`: (index, term).
+    /// Returns the index and term of the last committed entry whose term is below `term`.
     pub fn last_before(&self, term: u64) -> Option<(u64, u64)> {
         let index = self.entries.partition_point(|e| e.term < term) as u64;
         self.entry(index).map(|e| (index, e.term))
     }
 
     pub fn machine(&self) -> &Machine {
-        self.machine.as_ref().expect("a cluster")
+        self.machine.as_ref().expect("the cluster should have been formed")
     }
 
-    /// Applies the next entry. `None` for an entry without commands.
+    /// Applies the next entry. Returns `None` if the entry has no commands.
     pub fn apply(&mut self, at: usize, entry: &LogEntry, configuration: Option<ConfState>) -> Result<Option<Step>, Broken> {
         if entry.index != self.last() + 1 {
             let text = format!("n{} applies entry {} after {}", at + 1, entry.index, self.last());
@@ -109,7 +111,11 @@ impl Replay {
             return broken("log matching", text).map(|()| None);
         }
         let Some(machine) = &mut self.machine else {
-            return broken("state machine safety", "entries before the first configuration".to_owned()).map(|()| None);
+            return broken(
+                "state machine safety",
+                "entries were committed before the cluster had its initial configuration".to_owned(),
+            )
+            .map(|()| None);
         };
         let mut step = None;
         let changes = if entry.kind == EntryKind::ConfChange || entry.data.is_empty() {
@@ -122,7 +128,7 @@ impl Replay {
                 Err(error) => return broken("state machine safety", format!("entry {}: {error}", entry.index)).map(|()| None),
             };
             let first = machine.revision() + 1;
-            let mut applied = machine.apply(&self.rows, entry.index, entry.term, &payload).expect("rows in memory are read");
+            let mut applied = machine.apply(&self.rows, entry.index, entry.term, &payload).expect("in-memory reads cannot fail");
             let mut events = events_of(&applied.changes);
             let commands = payload.commands.into_iter().zip(std::mem::take(&mut applied.outcomes)).enumerate();
             let commands = commands.map(|(position, (command, outcome))| {
@@ -139,11 +145,11 @@ impl Replay {
         Ok(step)
     }
 
-    /// The replay's rows add up to its hash.
+    /// Checks that the reference state machine's incrementally updated hash equals a hash computed from all of its rows.
     pub fn hash_adds_up(&self) -> Check {
         match Machine::hash_of_rows(&self.rows) {
             Ok(hash) if hash == self.machine().hash() => Ok(()),
-            _ => broken("equal hash", "the replay's rows do not add up to its hash".to_owned()),
+            _ => broken("equal hash", "the replay's rows do not match its state hash".to_owned()),
         }
     }
 }
@@ -153,7 +159,8 @@ fn events_of(changes: &[Change]) -> Vec<(u64, Vec<Event>)> {
     rows.filter_map(|change| {
         let revision = u64::from_be_bytes(<[u8; 8]>::try_from(change.key.as_slice()).ok()?);
         let row: EventRow = row::decode(change.value.as_deref()?).ok()?;
-        Some((revision, row.events))
+        Some(row.by_revision(revision).map(|(revision, events)| (revision, events.to_vec())).collect::<Vec<_>>())
     })
+    .flatten()
     .collect()
 }

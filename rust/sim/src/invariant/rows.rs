@@ -1,11 +1,11 @@
-//! Rows in memory, for the replay.
+//! In-memory storage for the rows of the simulator's reference state machine.
 
 use std::collections::BTreeMap;
 
-use codec::Message;
-use codec::row::{self, Cf, Change, ReadError, StateRead};
+use codec::row::{self, Cf, Change, ReadError, StateRead, StepRow, ValueKind, key};
+use codec::{Message, TaskId};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Rows([BTreeMap<Vec<u8>, Vec<u8>>; Cf::ALL.len()]);
 
 impl Rows {
@@ -20,6 +20,18 @@ impl Rows {
 
     pub fn decoded<M: Message + Default>(&self, cf: Cf, key: &[u8]) -> Option<M> {
         row::decode(self.0[cf as usize].get(key)?).ok()
+    }
+
+    /// A task's steps with their numbers, in order.
+    pub fn steps(&self, task: TaskId) -> impl Iterator<Item = (u32, StepRow)> {
+        self.values(task, ValueKind::Step)
+            .filter_map(|(key, value)| Some((u32::from_be_bytes(*key.last_chunk()?), row::decode(value).ok()?)))
+    }
+
+    /// Returns the keys and values of the task's rows of the given kind, such as its steps or its queued signals.
+    pub fn values(&self, task: TaskId, kind: ValueKind) -> impl Iterator<Item = (&Vec<u8>, &Vec<u8>)> {
+        let prefix = key::value(task, kind, 0);
+        self.0[Cf::Value as usize].range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix))
     }
 
     pub fn family(&self, cf: Cf) -> impl Iterator<Item = (&[u8], &[u8])> {

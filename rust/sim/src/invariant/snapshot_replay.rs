@@ -1,5 +1,5 @@
-//! Snapshot equals replay: a state that came by a snapshot (or was rebuilt from disk) is the same as
-//! one that applied every entry, row for row, and goes on the same.
+//! Checks that a node's state is correct after it was installed from a snapshot or reloaded from disk. Its rows and its in-memory
+//! data must be identical to those of the reference state machine, which applied every log entry.
 
 use codec::row::{Cf, MetaRow, StateRead};
 use machine::Machine;
@@ -13,11 +13,18 @@ const NAME: &str = "snapshot equals replay";
 pub fn received(meta: &MetaRow, replay: &Replay) -> Check {
     match replay.entry(meta.applied_index) {
         Some(entry) if (entry.term, entry.state.as_slice()) == (meta.applied_term, meta.hash.as_slice()) => Ok(()),
-        entry => broken(NAME, format!("snapshot {} of term {}: {entry:?}", meta.applied_index, meta.applied_term)),
+        entry => broken(
+            NAME,
+            format!(
+                "snapshot {} of term {} does not match the replay, which has {entry:?}",
+                meta.applied_index, meta.applied_term
+            ),
+        ),
     }
 }
 
-/// All nodes have applied everything: their rows are the replay's, and so is what they rebuild.
+/// Checks that every member's rows and in-memory state equal those of the reference state machine. Also checks that loading a new
+/// state machine from the rows gives the same in-memory state. Call this once all nodes have applied the whole log.
 pub fn rows_equal(hosts: &[Host], replay: &Replay) -> Check {
     for host in hosts.iter().filter(|h| h.part == Part::Member && !h.disk.is_rotten()) {
         for cf in Cf::ALL {
@@ -26,7 +33,7 @@ pub fn rows_equal(hosts: &[Host], replay: &Replay) -> Check {
             let scanned = host.disk.state.scan(cf, b"", b"", &mut |key, value| {
                 let next = expected.next();
                 if next != Some((key, value)) {
-                    bad = Some(format!("{} has another row {} {key:02x?}", host.node_id, cf.name()));
+                    bad = Some(format!("{} has a different row {} {key:02x?}", host.node_id, cf.name()));
                 }
                 bad.is_none()
             });

@@ -1,5 +1,6 @@
-//! What tasks ask for their start holds, and what the policy takes back stays within its limits: fewer attempts with a
-//! concurrency key than the task that starts allows, a gang's first attempts in one command, no task moved twice a minute.
+//! Checks the rules for starting and moving tasks. A task starts only while its concurrency key is below its limit. All tasks of
+//! a gang (a group that must start together) are first assigned by one command. The scheduler never takes a task away from an
+//! agent twice within a minute.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +17,16 @@ const MOVE_PAUSE_US: u64 = 60_000_000;
 #[derive(Default)]
 pub struct Starts {
     rules: BTreeMap<TaskId, Box<StartRules>>,
-    /// Tasks with rules that an agent holds.
+    /// The tasks that have a concurrency limit or belong to a gang, and that an agent currently holds.
     held: BTreeSet<TaskId>,
-    /// Tasks that were handed out once.
+    /// The gang members that have been assigned at least once.
     begun: BTreeSet<TaskId>,
-    /// Cluster time at which the policy last took a task back.
+    /// For each task, the cluster time at which the scheduler last took it away from an agent.
     moved: BTreeMap<TaskId, u64>,
 }
 
 impl Starts {
-    /// One applied command, with the tasks as they were before it.
+    /// Checks one applied command. `tasks` is the task model before the command.
     pub fn command(&mut self, executed: &Executed, cluster_us: u64, tasks: &Tasks) -> Check {
         let new = match &executed.command.body {
             Some(Body::Submit(submit)) => &submit.tasks[..],
@@ -49,7 +50,10 @@ impl Starts {
                     .zip(item)
                     .is_some_and(|(task, item)| task.status.held() && task.epoch == item.epoch && task.agent == item.agent_id);
                 if !holds {
-                    return broken("only the holder's attempt is taken back", format!("task {id} at {}", executed.revision));
+                    return broken(
+                        "only the holder's attempt is taken back",
+                        format!("task {id} was revoked at revision {} with the wrong agent or epoch", executed.revision),
+                    );
                 }
                 if let Some(before) = self.moved.insert(*id, cluster_us).filter(|before| before + MOVE_PAUSE_US > cluster_us) {
                     let text = format!("task {id} was moved at {before} and again at {cluster_us} µs");
@@ -77,7 +81,10 @@ impl Starts {
         let Some(rule) = rule_of(&id) else { return Ok(()) };
         let running = self.held.iter().filter(|other| rule_of(other).is_some_and(|r| r.key == rule.key)).count();
         if running >= rule.max as usize {
-            let text = format!("task {id} starts beside {running} with the key {}, its maximum is {}", rule.key, rule.max);
+            let text = format!(
+                "task {id} starts while {running} tasks with concurrency key {} are running, but its limit is {}",
+                rule.key, rule.max
+            );
             return broken("a concurrency key holds", text);
         }
         Ok(())

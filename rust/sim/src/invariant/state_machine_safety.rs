@@ -6,11 +6,11 @@ use super::log_matching::data_hash;
 use super::replay::Replay;
 use super::{Check, broken};
 
-/// Node `at` is about to apply an entry that another one has applied before.
+/// Checks an entry that node `at` is about to apply against the entry that another node applied at the same index.
 pub fn again(at: usize, entry: &LogEntry, replay: &Replay) -> Check {
     match replay.entry(entry.index) {
         Some(first) if (first.term, first.data) == (entry.term, data_hash(entry)) => Ok(()),
-        // The configuration the cluster was formed with stands before the first entry.
+        // Index 0 is the cluster's initial configuration, which has no log entry.
         None if entry.index == 0 => Ok(()),
         first => broken(
             "state machine safety",

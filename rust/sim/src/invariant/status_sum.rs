@@ -1,4 +1,5 @@
-//! Σ statuses = submitted − forgotten, and the machine's counts are what the events add up to.
+//! Checks that the state machine's task counts by status match the events, and add up to the tasks submitted minus the tasks
+//! deleted.
 
 use codec::row::Status;
 use machine::Machine;

@@ -1,6 +1,9 @@
-//! What a task's steps have cost is what its calls reported or were estimated at, each once (invariants.md: step-settled-once).
+//! Checks that the total cost charged for a task's steps is correct. Each paid call must be charged exactly once, at its reported
+//! cost or, if it reported none, at its estimate
+//! (invariants.md: step-settled-once).
 //!
-//! The ledger here follows commands, answers and events alone, in the one unit that the simulator spends.
+//! The checker keeps its own ledger from commands, outcomes and events. It tracks only tokens, because simulated tasks spend
+//! nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,8 @@ pub struct StepCosts {
 #[derive(Default)]
 struct Ledger {
     spent: u64,
-    /// By step and round: what a call costs that reports nothing; 0 until it may begin.
+    /// The estimated cost of each unfinished paid call, keyed by step number and retry count. It is charged if the call reports
+    /// no actual cost. The value is 0 while the call is still waiting for quota.
     open: BTreeMap<(u32, u32), u64>,
 }
 
@@ -71,7 +75,7 @@ impl StepCosts {
         }
     }
 
-    /// After an entry.
+    /// Checks the tasks that the last log entry changed.
     pub fn entry(&mut self, rows: &Rows) -> Check {
         for id in std::mem::take(&mut self.touched) {
             let Some(row) = rows.decoded::<TaskRow>(Cf::Task, &id.0) else { continue };

@@ -1,9 +1,10 @@
-//! Only the attempt that holds a task writes its steps, and a step's first outcome stands (invariants.md: step-recorded-once).
+//! Checks that only the attempt that holds a task writes its steps, and that a step's first outcome is final unless the attempt
+//! reopens a failed step (invariants.md: step-recorded-once).
 
 use std::collections::BTreeMap;
 
 use codec::TaskId;
-use codec::command::{Body, StepState};
+use codec::command::{Body, StepRecord, StepState};
 use codec::row::{Cf, StepIndexRow, StepRow, TaskRow, key};
 
 use super::replay::Executed;
@@ -13,14 +14,15 @@ use super::{Check, broken};
 
 const NAME: &str = "no step recorded twice";
 
-/// Task, generation, and the key of the step's index.
+/// Identifies a step by its task, the task's step generation (a counter that increases when its steps are reset), and the step's
+/// key in the index.
 type Identity = (TaskId, u32, Vec<u8>);
 
 #[derive(Default)]
 pub struct Steps {
-    /// The revision that recorded each.
-    recorded: BTreeMap<Identity, u64>,
-    /// Named by the commands of this entry.
+    /// For each step, the revision at which it was recorded, and the record.
+    recorded: BTreeMap<Identity, (u64, StepRecord)>,
+    /// The steps that the commands of the current log entry refer to.
     touched: Vec<Identity>,
 }
 
@@ -29,7 +31,7 @@ impl Steps {
         self.recorded.len()
     }
 
-    /// One applied command, with the tasks as they were before it.
+    /// Checks one applied command. `tasks` is the task model before the command.
     pub fn command(&mut self, executed: &Executed, tasks: &Tasks) -> Check {
         let Some((id, epoch, agent)) = executed.on_steps() else { return Ok(()) };
         let task = tasks.get(id);
@@ -37,13 +39,21 @@ impl Steps {
             let text = format!("{agent} epoch {epoch} changed the steps of {id} at {}, but {task:?}", executed.revision);
             return broken("only the holder writes steps", text);
         }
-        // Agents here send one step a command, so `replayed` speaks of that one.
+        // Simulated agents record only one step per command. So if the outcome is marked `replayed`, that step had already been
+        // recorded.
         let Some(Body::RecordSteps(command)) = executed.accepted() else { return Ok(()) };
-        for step in command.steps.iter().filter(|step| !matches!(step.state(), StepState::Begun | StepState::Abandoned)) {
+        for step in &command.steps {
             let identity = (id, command.generation, key::step_index(id, &step.id.clone().unwrap_or_default()));
+            let reopens = step.state() == StepState::Reopen && !executed.outcome.replayed;
+            if reopens && self.recorded.get(&identity).is_some_and(|(_, first)| first.state() == StepState::Failed) {
+                self.recorded.remove(&identity);
+            }
+            if !step.state().has_outcome() && step.state() != StepState::Sleeping {
+                continue;
+            }
             self.touched.push(identity.clone());
             if !executed.outcome.replayed
-                && let Some(first) = self.recorded.insert(identity, executed.revision)
+                && let Some((first, _)) = self.recorded.insert(identity, (executed.revision, step.clone()))
             {
                 return broken(NAME, format!("{:?} of {id} was recorded at {first} and at {}", step.id, executed.revision));
             }
@@ -51,15 +61,21 @@ impl Steps {
         Ok(())
     }
 
-    /// After an entry: whatever the answers said, the rows are those of the first records.
+    /// Checks after a log entry that no recorded step was overwritten. This reads the stored rows instead of trusting the
+    /// commands' outcomes.
     pub fn entry(&mut self, rows: &Rows) -> Check {
         for identity in std::mem::take(&mut self.touched) {
             let (id, generation, index_key) = &identity;
             let steps = rows.decoded::<TaskRow>(Cf::Task, &id.0).and_then(|row| row.steps).unwrap_or_default();
-            let Some(first) = self.recorded.get(&identity).filter(|_| steps.generation == *generation) else { continue };
+            let Some((first, record)) = self.recorded.get(&identity).filter(|_| steps.generation == *generation) else {
+                continue;
+            };
             let index = rows.decoded::<StepIndexRow>(Cf::Value, index_key);
             let step = index.and_then(|index| rows.decoded::<StepRow>(Cf::Value, &key::step(*id, index.number)));
-            if step.as_ref().is_none_or(|step| step.revision != *first) {
+            // Marking a failed step as reopened (so that it can run again) gives its row a new revision. That is allowed if the
+            // recorded state and result are unchanged.
+            let is_marked = |step: &StepRow| step.reopened && (step.state, &step.result) == (record.state, &record.result);
+            if step.as_ref().is_none_or(|step| step.revision != *first && !is_marked(step)) {
                 return broken(NAME, format!("a step of {id} was recorded at {first}, and is {step:?}"));
             }
         }

@@ -1,5 +1,5 @@
-//! What was synced is found again: a process starts with the log that the one before it left on the
-//! disk, or does not start at all.
+//! Checks that synced entries survive a restart. A process must either start with the log that the previous process left on disk,
+//! or not start at all.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::host::Host;
 
 #[derive(Default)]
 pub struct SyncedLog {
-    /// Node → end of the log on its disk, seen right after its process had ended.
+    /// For each stopped node, the last log position on its disk just after its process ended.
     left: BTreeMap<usize, Position>,
 }
 

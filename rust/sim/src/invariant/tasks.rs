@@ -1,7 +1,7 @@
-//! What the events say of every task: ids are unique, status moves along the arrows, epochs grow, one
-//! attempt is live at a time.
+//! A model of every task, built from events. It checks that ids are unique, that statuses follow the allowed transitions, that
+//! epochs never decrease, and that a task has at most one live attempt.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
 use codec::row::{self, Event, EventKind, Status, TaskRow};
@@ -12,11 +12,11 @@ use super::{Check, arrows, broken};
 pub struct Task {
     pub status: Status,
     pub epoch: u32,
-    /// Empty unless held.
+    /// The agent that holds the task, or an empty string if none does.
     pub agent: String,
     pub submitted: u64,
     pub changed: u64,
-    /// Its last event was a retry.
+    /// Whether the task's last event was a retry.
     pub retried: bool,
 }
 
@@ -24,6 +24,7 @@ pub struct Task {
 pub struct Tasks {
     tasks: BTreeMap<TaskId, Task>,
     order: Vec<TaskId>,
+    forgotten: BTreeSet<TaskId>,
     /// How many tasks each agent holds.
     held: BTreeMap<String, u64>,
     pub by_status: [u64; 16],
@@ -32,6 +33,11 @@ pub struct Tasks {
 impl Tasks {
     pub fn get(&self, id: TaskId) -> Option<&Task> {
         self.tasks.get(&id)
+    }
+
+    /// Returns whether retention has deleted the task.
+    pub fn is_forgotten(&self, id: TaskId) -> bool {
+        self.forgotten.contains(&id)
     }
 
     /// Every task that was ever submitted, in order.
@@ -60,7 +66,7 @@ impl Tasks {
         }
     }
 
-    /// Tasks that have not ended, for the operator.
+    /// Returns the tasks that have not ended, for the simulated operator to deal with.
     pub fn left_behind(&self) -> impl Iterator<Item = (TaskId, Status)> + '_ {
         self.tasks.iter().filter(|(_, t)| !t.status.ended()).map(|(id, t)| (*id, t.status))
     }
@@ -74,14 +80,14 @@ impl Tasks {
         format!("{} ({})", self.live(), live.join(", "))
     }
 
-    /// One event of an applied command.
+    /// Checks one event of an applied command and updates the model.
     pub fn event(&mut self, revision: u64, event: &Event) -> Check {
         let Ok(kind) = EventKind::try_from(event.kind) else { return Ok(()) };
         if kind.aggregate() != "task" {
             return Ok(());
         }
         let (Ok(id), Ok(status)) = (TaskId::from_slice(&event.id), Status::try_from(event.status)) else {
-            return broken("id unique", format!("event of {revision} without an id or status"));
+            return broken("id unique", format!("a task event at revision {revision} has no id or no status"));
         };
         let (epoch, agent) = (event.epoch, event.agent_id.clone());
         let Some(task) = self.tasks.get_mut(&id) else {
@@ -98,6 +104,10 @@ impl Tasks {
             return broken("id unique", format!("task {id} is submitted at {} and at {revision}", task.submitted));
         }
         if kind == EventKind::TaskForgotten {
+            if !task.status.ended() {
+                return broken("acknowledged writes are present", format!("task {id} is deleted while it is {task:?}"));
+            }
+            self.forgotten.insert(id);
             self.by_status[task.status as usize] -= 1;
             Self::count_held(&mut self.held, task.status, &task.agent, -1);
             self.tasks.remove(&id);
@@ -134,7 +144,7 @@ impl Tasks {
         Ok(())
     }
 
-    /// A read of the task's row from a state at `revision`.
+    /// Checks a task's row as it was read from a state at `revision`.
     pub fn read(&self, id: TaskId, value: Option<&[u8]>, revision: u64) -> Check {
         let Some(task) = self.tasks.get(&id) else { return Ok(()) };
         let Some(value) = value else {
@@ -144,7 +154,7 @@ impl Tasks {
             return Ok(());
         };
         let Ok(row) = row::decode::<TaskRow>(value) else { return broken("equal hash", format!("task {id} cannot be decoded")) };
-        // Not changed since the read's revision: the row must be the newest.
+        // If the task has not changed since the read's revision, the row must match the model.
         if task.changed <= revision && (row.status != task.status as i32 || row.epoch != task.epoch) {
             let text = format!("task {id} is {:?} epoch {}, the events say {task:?}", row.status(), row.epoch);
             return broken("read sees the last acknowledged write", text);
@@ -169,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_notices_what_breaks_it() {
+    fn each_rule_detects_a_violation() {
         let broken = [
             ("id unique", event(EventKind::TaskSubmitted, Status::Ready, 0, "")),
             ("status moves along the arrows", event(EventKind::TaskSkipped, Status::Skipped, 1, "")),
@@ -184,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended_opens_only_by_a_retry() {
+    fn only_a_retry_reopens_an_ended_task() {
         let mut tasks = assigned();
         assert!(tasks.event(3, &event(EventKind::TaskCompleted, Status::Completed, 1, "a")).is_ok());
         assert_eq!(tasks.live(), 0);

@@ -1,5 +1,5 @@
-//! Term monotone: a node's term never goes back, also not over a restart below what was synced; and
-//! it votes once in a term.
+//! Term monotone: a node's term never decreases, and after a restart it is at least the synced term. A node votes at most once
+//! per term.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl TermMonotone {
         Ok(())
     }
 
-    /// A log write of this node was synced.
+    /// Checks a node's hard state after one of its log writes was synced.
     pub fn written(&mut self, hosts: &[Host], at: usize) -> Check {
         let now = hosts[at].disk.log.hard_state().clone();
         let before = self.synced.insert(at, now.clone()).unwrap_or_default();
@@ -36,7 +36,7 @@ impl TermMonotone {
         Ok(())
     }
 
-    /// A new process of this node has started from its disk.
+    /// Checks a node's term and vote after it has restarted from its disk.
     pub fn started(&mut self, hosts: &[Host], at: usize) -> Check {
         let synced = self.synced.get(&at).cloned().unwrap_or_default();
         let Some(term) = hosts[at].process.as_ref().and_then(|p| p.consensus()).map(Consensus::term) else {

@@ -1,5 +1,5 @@
-//! A new election timeout is drawn for each term (invariants.md: election-timeout-per-term): with one for ever,
-//! members that collided once collide again and again.
+//! Checks that a new election timeout is chosen for each term (invariants.md: election-timeout-per-term). With a fixed timeout,
+//! members whose elections collide once would keep colliding.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use consensus::{Consensus, Role};
 
 use super::{Check, broken};
 
-/// The same draw this often in a row is no chance: one in 50⁷.
+/// The check fails if a node's random election timeout is the same as its previous one this many times in a row. The chance of
+/// this happening by accident is 1 in 50⁷.
 const SAME_MAX: u32 = 7;
 
 struct Drawn {
@@ -38,7 +39,7 @@ impl TimeoutDrawn {
         if again >= SAME_MAX {
             return broken(
                 "election timeout drawn anew",
-                format!("n{}: {ticks} ticks, {again} times again up to term {term}", at + 1),
+                format!("n{}: the election timeout of {ticks} ticks was repeated {again} times up to term {term}", at + 1),
             );
         }
         Ok(())

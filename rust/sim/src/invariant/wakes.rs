@@ -1,5 +1,9 @@
-//! A task that has suspended has what will wake it: a timer at the end of its sleep, a child that lives
-//! (invariants.md: suspended-task-wakes). That the end of a run finds it ended shows nothing, for the operator cancels it.
+//! Checks that every suspended task will be woken, either by a timer at the end of its sleep or by a child task that has not
+//! finished yet
+//! (invariants.md: suspended-task-wakes).
+//!
+//! Checking that all tasks finish would not detect a task that is never woken, because the simulated operator cancels stuck tasks
+//! at the end of a run.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +20,7 @@ const NAME: &str = "a suspended parent always wakes";
 
 #[derive(Default)]
 pub struct Wakes {
-    /// Awaited children, by parent.
+    /// The child tasks that each parent awaits.
     children: BTreeMap<TaskId, Vec<TaskId>>,
     suspended: BTreeMap<TaskId, Suspension>,
     pub woken: u32,
@@ -24,12 +28,12 @@ pub struct Wakes {
 
 struct Suspension {
     calls_ended: u64,
-    /// 0 once its timer was seen.
+    /// The cluster time at which the task's sleep ends. Reset to 0 once its timer has been checked.
     until_cluster_us: u64,
 }
 
 impl Wakes {
-    /// One applied command, with the tasks as they are after it.
+    /// Checks one applied command. `tasks` is the task model after the command.
     pub fn command(&mut self, executed: &Executed, tasks: &Tasks) -> Check {
         match (executed.on_steps(), executed.accepted()) {
             (Some((id, ..)), Some(Body::CallTasks(call))) => {
@@ -58,7 +62,7 @@ impl Wakes {
         Ok(())
     }
 
-    /// After an entry.
+    /// Checks after a log entry that each newly sleeping task has a timer.
     pub fn entry(&mut self, machine: &Machine) -> Check {
         for (id, suspension) in &mut self.suspended {
             let until_us = std::mem::take(&mut suspension.until_cluster_us);

@@ -1,4 +1,4 @@
-//! A transaction happens whole or not at all.
+//! Checks that a transaction is applied either completely or not at all.
 
 use codec::command::{Body, TxnStep};
 use codec::row::EventKind;
@@ -12,7 +12,7 @@ pub fn command(executed: &Executed) -> Check {
     let puts = steps.filter(|step| matches!(step, TxnStep::Put(_))).count();
     let written = executed.events.iter().filter(|event| event.kind() == EventKind::KeyPut).count();
     let expected = if executed.outcome.is_accepted() && !executed.outcome.replayed { puts } else { 0 };
-    // A session's answer to a command that was applied before comes without events.
+    // A duplicate of an earlier command returns the original outcome and writes nothing, which is also correct.
     if written == expected || executed.events.is_empty() && executed.outcome.revision < executed.revision {
         return Ok(());
     }

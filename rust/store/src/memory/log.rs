@@ -1,4 +1,4 @@
-//! A log in memory. Appends are durable on return; a prefix truncation is not until the next one.
+//! An in-memory log. An append counts as durable when it returns. A prefix truncation becomes durable with the next append.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,24 +9,26 @@ use parking_lot::RwLock;
 use crate::log::{check_append, check_install};
 use crate::{LogReader, LogStore, Position, StoreError};
 
-/// What has been written, in order; shared with readers.
+/// The contents of the log, shared with its readers.
 #[derive(Clone, Debug, Default)]
 struct Written {
     base: LogBase,
-    /// Entry and position; the first is `base.index + 1`.
+    /// Each entry with its position. The first entry has index `base.index + 1`.
     entries: VecDeque<(LogEntry, Position)>,
 }
 
-/// See [`LogStore`].
+/// An in-memory implementation of [`LogStore`].
 #[derive(Debug)]
 pub struct MemoryLog {
     identity: Option<Identity>,
     hard_state: HardState,
     base: LogBase,
     written: Arc<RwLock<Written>>,
-    /// Base and entries that an unsynced truncation took away: a crash may bring them back.
+    /// The log's previous start position and the entries that were removed by a truncation that is not synced yet. A simulated
+    /// crash restores them.
     unsynced: Option<Written>,
-    /// What a crash brings back instead of a hard state that is not synced: only in a mutant.
+    /// An older hard state that a simulated crash restores. It is set only by a deliberately injected bug (a mutation test) that
+    /// skips syncing the hard state.
     synced_hard_state: Option<HardState>,
     behind: bool,
     poisoned: Option<StoreError>,
@@ -34,7 +36,7 @@ pub struct MemoryLog {
 }
 
 impl MemoryLog {
-    /// An empty log whose base names `state_dir`.
+    /// Creates an empty log that names `state_dir` as the node's state directory.
     pub fn new(state_dir: &str) -> Self {
         let base = LogBase { state_dir: state_dir.to_owned(), ..LogBase::default() };
         Self {
@@ -50,7 +52,7 @@ impl MemoryLog {
         }
     }
 
-    /// The log as the next process finds it after a power loss: nothing unsynced is left.
+    /// Simulates a power loss and returns the log as the next process would find it. All unsynced changes are lost.
     pub fn crash(self) -> Self {
         let mut written = self.written.read().clone();
         if let Some(unsynced) = self.unsynced {
@@ -71,13 +73,14 @@ impl MemoryLog {
         }
     }
 
-    /// The log as the next process finds it when only the process ended: what the kernel had taken
-    /// is still there, and may still be lost to a power loss.
+    /// Simulates a process restart without a power loss. Unsynced changes are still present, but a later power loss can still
+    /// undo them.
     pub fn reopen(self) -> Self {
         Self { behind: false, poisoned: None, fail_next_write: false, ..self }
     }
 
-    /// What is left for a reader that takes the bad record at `index` for the end of the log.
+    /// Drops the entries from `index` onward. This simulates a bug in which a corrupted record is mistaken for the end of the
+    /// log.
     pub fn lose_tail(&mut self, index: u64) {
         let mut written = self.written.write();
         let keep = index.saturating_sub(written.base.index + 1) as usize;
@@ -85,12 +88,12 @@ impl MemoryLog {
         self.hard_state.commit = self.hard_state.commit.min(written.last().index);
     }
 
-    /// Makes the next write fail and poison the store.
+    /// Makes the next write fail. As after a real disk error, the store then rejects all later calls.
     pub fn fail_next_write(&mut self) {
         self.fail_next_write = true;
     }
 
-    /// Raises a commit index saved below what the state has applied, as opening a directory does.
+    /// Raises the saved commit index to the applied index if it is lower, as opening a real data directory does.
     pub fn raise_commit(&mut self, applied: u64) -> Result<(), StoreError> {
         match applied > self.hard_state.commit {
             true => self.append(&[], Some(&HardState { commit: applied, ..self.hard_state.clone() })),
@@ -105,7 +108,7 @@ impl MemoryLog {
         }
     }
 
-    /// Where a disk would be written.
+    /// Stands in for a disk write, and fails if a failure was injected.
     fn touch_disk(&mut self) -> Result<(), StoreError> {
         if !self.fail_next_write {
             return Ok(());

@@ -1,5 +1,4 @@
-//! The stores in memory, for tests and the simulator. They model what a disk keeps: `crash` takes
-//! back whatever was not synced.
+//! In-memory stores for tests and the simulator. They model durability: `crash` undoes everything that was not synced.
 
 mod log;
 mod state;

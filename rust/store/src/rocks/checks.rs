@@ -1,4 +1,5 @@
-//! Start-up checks: what the log, its witness and the state say about each other. They only read
+//! Read-only startup checks that the log, the state and the witness file are consistent with each other. The witness file is a
+//! separate record of how far the log has been synced
 //! (invariants.md: log-reaches-witness, truncate-below-flushed, apply-after-sync).
 
 use std::path::Path;
@@ -9,7 +10,8 @@ use super::log::OpenedLog;
 use super::witness::WitnessFile;
 use crate::{Position, StoreError};
 
-/// The log reaches its witness and its own commit index, agrees with the witness, and no vote is forgotten.
+/// Checks that the log has lost no synced data. It must contain its commit index and the last synced position recorded in the
+/// witness file. Its term and vote must be at least as new as those in that file.
 pub(super) fn witness(path: &Path, witness: &WitnessFile, log: &OpenedLog) -> Result<(), StoreError> {
     let seen = witness.position();
     let base = log.base.as_ref().map(Position::of_base).unwrap_or_default();
@@ -25,7 +27,7 @@ pub(super) fn witness(path: &Path, witness: &WitnessFile, log: &OpenedLog) -> Re
     if seen.index >= base.index && log.at_witness != Some(seen) {
         let found = log.at_witness.unwrap_or_default();
         let what = format!(
-            "entry {} is of term {} with chain hash {:016x}, but term {} with {:016x} had been synced",
+            "log entry {} has term {} and chain hash {:016x}, but term {} and chain hash {:016x} had been synced",
             seen.index, found.term, found.chain, seen.term, seen.chain
         );
         return Err(StoreError::damaged(path, what));
@@ -41,7 +43,7 @@ pub(super) fn witness(path: &Path, witness: &WitnessFile, log: &OpenedLog) -> Re
     Ok(())
 }
 
-/// The directory belongs to this node.
+/// Checks that the data directory belongs to this node.
 pub(super) fn owner(path: &Path, node_id: &str, log: &OpenedLog) -> Result<(), StoreError> {
     match &log.identity {
         Some(identity) if identity.node_id != node_id => {
@@ -52,8 +54,8 @@ pub(super) fn owner(path: &Path, node_id: &str, log: &OpenedLog) -> Result<(), S
     }
 }
 
-/// The state belongs to the same cluster as the log and `base ≤ applied ≤ last`. Returns the applied
-/// index (0 without rows).
+/// Checks that the state belongs to the same cluster as the log, and that its applied index is within the range that the log
+/// covers. Returns the applied index, or 0 if the state is empty.
 pub(super) fn state(log_path: &Path, state_path: &Path, log: &OpenedLog, meta: Option<&MetaRow>) -> Result<u64, StoreError> {
     let base_index = log.base.as_ref().map_or(0, |b| b.index);
     let cluster_id = log.identity.as_ref().map_or(0, |i| i.cluster_id);
@@ -62,7 +64,7 @@ pub(super) fn state(log_path: &Path, state_path: &Path, log: &OpenedLog, meta: O
             true => Ok(0),
             false => Err(StoreError::damaged(
                 state_path,
-                format!("it has no rows, but the log holds entries {} to {}", base_index + 1, log.last.index),
+                format!("the state has no rows, but the log holds entries {} to {}", base_index + 1, log.last.index),
             )),
         };
     };
@@ -70,23 +72,27 @@ pub(super) fn state(log_path: &Path, state_path: &Path, log: &OpenedLog, meta: O
         return Err(StoreError::damaged(log_path, "the identity record is missing, but the state has rows"));
     }
     if meta.cluster_id != cluster_id {
-        let what = format!("its rows are of cluster {:016x}, but this node is of {cluster_id:016x}", meta.cluster_id);
+        let what =
+            format!("the state belongs to cluster {:016x}, but this node belongs to cluster {cluster_id:016x}", meta.cluster_id);
         return Err(StoreError::Foreign { path: state_path.to_owned(), what });
     }
     let (applied, last) = (meta.applied_index, log.last.index);
     if applied < base_index {
-        let what = format!("it ends with entry {applied}, but the log begins after {base_index}: entries are missing between");
+        let what = format!(
+            "the state ends with entry {applied}, but the log starts after entry {base_index}, so the entries in between \
+             are missing"
+        );
         return Err(StoreError::damaged(state_path, what));
     }
     if applied > last {
-        let what = format!("it ends with entry {last}, but the state has applied and flushed entry {applied}");
+        let what = format!("the log ends with entry {last}, but the state has applied and flushed entry {applied}");
         return Err(StoreError::damaged(log_path, what));
     }
     Ok(applied)
 }
 
-/// Whether the log alone can bring the state back: nothing was applied yet, or everything since
-/// the first configuration is still in the log.
+/// Returns whether the state can be rebuilt from the log alone. That is the case if the log is empty, or still holds the initial
+/// configuration and every entry since.
 pub(super) fn can_be_rebuilt(log: &OpenedLog) -> bool {
     let from_the_start = log.base.as_ref().is_none_or(|b| b.index == 0);
     let has_bootstrap = log.identity.as_ref().is_some_and(|i| i.bootstrap.is_some());

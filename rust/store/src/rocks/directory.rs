@@ -1,7 +1,7 @@
-//! One node's data directory: opening it is where every start-up check happens.
+//! A node's data directory. All startup checks run when it is opened.
 //!
-//! What always holds: an error changes nothing and deletes nothing. Leftovers of an interrupted
-//! install go only after everything has opened and passed.
+//! If opening fails, nothing is changed or deleted. The leftovers of an interrupted snapshot installation are deleted only after
+//! every store has been opened and has passed its checks.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -17,33 +17,34 @@ use crate::{LogStore, Position, StoreError, meta_of};
 
 type Stores = (RocksLog, Arc<RocksState>, String, OpenReport);
 
-/// The directory, held until this is dropped.
+/// A data directory, which stays locked until this value is dropped.
 pub struct DataDirectory {
     path: PathBuf,
     options: RocksOptions,
-    /// Holds the lock; closing it lets go.
+    /// The lock file. Closing it releases the lock.
     _lock: File,
 }
 
-/// What opening had to do.
+/// Describes the recovery work that was done while opening a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenReport {
-    /// The directory was empty and has been made.
+    /// Whether the directory was empty and has been initialized.
     pub created: bool,
-    /// The commit index was saved below the applied index (a power loss) and raised: from, to.
+    /// The old and new commit index, if a power loss had left it below the applied index and it was raised.
     pub raised_commit: Option<(u64, u64)>,
-    /// Directories that nothing named, now deleted.
+    /// Names of unreferenced directories that were deleted.
     pub removed: Vec<String>,
-    /// A received snapshot whose install had not begun: it can be offered again without its files.
+    /// Name of a directory with a snapshot that was received but not installed before the restart. Its files are kept, so that
+    /// they need not be transferred again.
     pub taken_back: Option<String>,
-    /// What was damaged and is now kept aside, for people.
+    /// Descriptions of the damaged files that were quarantined for the operator to inspect.
     pub repaired: Vec<String>,
-    /// Why there is no state: it was damaged, and the log alone cannot bring it back. `Opened::state` holds
-    /// nothing then; the node must install another one before it serves.
+    /// Set to the reason if the state was damaged and cannot be rebuilt from the log. `Opened::state` is then empty, and the node
+    /// must install a snapshot before it serves requests.
     pub without_state: Option<String>,
 }
 
-/// An open directory. Drop the stores before the directory.
+/// An open data directory with its stores. Drop the stores before the directory.
 pub struct Opened {
     pub log: RocksLog,
     pub state: Arc<RocksState>,
@@ -58,20 +59,22 @@ impl DataDirectory {
         Self { path, options, _lock: lock }
     }
 
-    /// Opens (or makes) the directory of node `node_id`, verifies the whole log, and checks log,
-    /// witness and state against each other.
+    /// Opens or creates the data directory of node `node_id`. Verifies the whole log, and checks that the log, the witness file
+    /// and the state are consistent.
     ///
     /// # Errors
-    /// `Locked`, `Foreign`, `Damaged`, `Unusable`, `Failed`.
+    /// Returns `Locked`, `Foreign`, `Damaged`, `Unusable` or `Failed`.
     pub fn open(path: &Path, node_id: &str, options: &RocksOptions) -> Result<Opened, StoreError> {
         Self::take(path, options)?.open_files(node_id, false).map_err(|(error, _)| error)
     }
 
-    /// Opens the directory like [`DataDirectory::open`], and goes on without what is damaged: a damaged log is
-    /// kept aside and the directory begins anew as `raft_id`, a damaged state is kept aside alone.
+    /// Opens the directory like [`DataDirectory::open`], but quarantines damaged files and continues without them.
+    ///
+    /// If the log is damaged, the directory starts empty with the new identity `raft_id`. If only the state is damaged, the log
+    /// is kept.
     ///
     /// # Errors
-    /// As for `open`; `Damaged` only where the files that say how to go on are damaged themselves.
+    /// Fails like `open`, but returns `Damaged` only if the files needed for the repair are themselves damaged.
     pub fn open_repairing(path: &Path, node_id: &str, options: &RocksOptions, raft_id: u64) -> Result<Opened, StoreError> {
         let directory = Self::take(path, options)?;
         if directory.is_retiring()? {
@@ -89,7 +92,7 @@ impl DataDirectory {
         let kept = directory.quarantine_state(&name, &what)?;
         let kept = kept.map(|aside| format!("{what}. The state is kept in {}", directory.path.join(aside).display()));
         let note = kept.unwrap_or(what);
-        // The log may hold everything since the first configuration; else the node waits for a snapshot.
+        // Rebuild the state from the log if the log is complete. Otherwise the node waits for a snapshot.
         let mut opened = match directory.open_files(node_id, false) {
             Err((StoreError::Damaged(damage), directory)) if directory.is_of_state(&damage).is_some() => {
                 let mut opened = directory.open_files(node_id, true).map_err(|(error, _)| error)?;
@@ -102,14 +105,15 @@ impl DataDirectory {
         Ok(opened)
     }
 
-    /// Takes the directory for this process.
+    /// Creates the directory if necessary and locks it for this process.
     fn take(path: &Path, options: &RocksOptions) -> Result<Self, StoreError> {
         options.validate()?;
         files::make_directory(path)?;
         Ok(Self { path: path.to_owned(), options: options.clone(), _lock: lock(path)? })
     }
 
-    /// Moves the retired files aside, and opens what is then a new directory under the next identity.
+    /// Starts over after the log was found damaged. Moves the old files to a quarantine directory, then opens the empty data
+    /// directory with the node's new Raft id.
     fn begin_anew(self, node_id: &str) -> Result<Opened, StoreError> {
         let Some((note, next)) = self.move_retired()? else {
             return self.open_files(node_id, false).map_err(|(error, _)| error);
@@ -124,7 +128,7 @@ impl DataDirectory {
         Ok(opened)
     }
 
-    /// `without_state`: the log alone, with an empty state in the place of the one it names.
+    /// Opens the stores. If `without_state` is true, an empty state is used instead of the state that the log refers to.
     fn open_files(self, node_id: &str, without_state: bool) -> Result<Opened, (StoreError, Self)> {
         match self.open_stores(node_id, without_state) {
             Ok((log, state, state_dir, report)) => Ok(Opened { log, state, state_dir, directory: self, report }),
@@ -135,7 +139,10 @@ impl DataDirectory {
     fn open_stores(&self, node_id: &str, without_state: bool) -> Result<Stores, StoreError> {
         let (path, options, directory) = (self.path.as_path(), &self.options, self);
         if path.join(keys::OBSERVER_FILE).exists() {
-            return Err(StoreError::Foreign { path: path.to_owned(), what: "it is the directory of an observer".to_owned() });
+            return Err(StoreError::Foreign {
+                path: path.to_owned(),
+                what: "the directory belongs to an observer, not to a voter or learner".to_owned(),
+            });
         }
         let mut report = OpenReport { created: directory.make_log(node_id)?, ..OpenReport::default() };
         let witness = WitnessFile::load(&directory.path.join(keys::WITNESS_FILE))?;
@@ -145,7 +152,7 @@ impl DataDirectory {
         checks::owner(path, node_id, &found)?;
         checks::witness(&log_path, &witness, &found)?;
         let Some(base) = found.base.clone() else {
-            return Err(StoreError::damaged(log_path, "the base record is missing"));
+            return Err(StoreError::damaged(log_path, "the record of where the log starts is missing"));
         };
         let state_path = path.join(&base.state_dir);
         let (state, state_dir, applied) = match without_state {
@@ -157,7 +164,7 @@ impl DataDirectory {
                 let rebuildable = checks::can_be_rebuilt(&found) && !state_path.join("CURRENT").exists();
                 let state = RocksState::open(&state_path, options, rebuildable)?;
                 if rebuildable {
-                    // RocksDB syncs what is in its directory, but nobody else the directory's own name.
+                    // RocksDB syncs the files inside its directory, but not the directory's entry in the parent directory.
                     files::sync_directory(path)?;
                 }
                 let meta = meta_of(&state).map_err(|e| StoreError::unread(&state_path, &e))?;
@@ -170,7 +177,10 @@ impl DataDirectory {
 
         let opened = OpenedLog::open(&log_path, options, false)?;
         if opened.last != last {
-            let what = format!("it ended with entry {} and then with entry {}", last.index, opened.last.index);
+            let what = format!(
+                "the log ended with entry {} when it was verified, but with entry {} when it was opened",
+                last.index, opened.last.index
+            );
             return Err(StoreError::damaged(log_path, what));
         }
         let mut log = opened.into_log(witness);
@@ -189,7 +199,7 @@ impl DataDirectory {
         Ok((log, Arc::new(state), state_dir, report))
     }
 
-    /// An empty state in the place of a damaged one.
+    /// Creates an empty state as a placeholder for a damaged one.
     fn empty_state(&self) -> Result<RocksState, StoreError> {
         let path = self.path.join(keys::REBUILDING_DIR);
         if path.exists() {
@@ -198,23 +208,26 @@ impl DataDirectory {
         RocksState::open(&path, &self.options, true)
     }
 
-    /// Makes the log of an empty directory, or finishes making one; true if it did. The witness
-    /// comes last: without it, only a log that holds nothing may go on.
+    /// Creates the log in an empty directory, or completes an interrupted creation. Returns true if it did either.
+    ///
+    /// The witness file, which records how far the log has been synced, is created last. So a missing witness file is normal only
+    /// if the log is still empty. Otherwise the directory is reported as damaged.
     fn make_log(&self, node_id: &str) -> Result<bool, StoreError> {
         let witness_path = self.path.join(keys::WITNESS_FILE);
         let log_path = self.path.join(keys::LOG_DIR);
         let (has_witness, has_log) = (witness_path.exists(), log_path.join("CURRENT").exists());
         if !has_log && (has_witness || self.has_state()?) {
-            return Err(StoreError::damaged(log_path, "the log is not there, but the directory was in use"));
+            return Err(StoreError::damaged(log_path, "the log is missing, although the directory has been used before"));
         }
         if has_witness {
             return Ok(false);
         }
-        let used = || StoreError::damaged(&witness_path, "the witness file is missing, but the log is not new");
+        let used = || StoreError::damaged(&witness_path, "the witness file is missing, although the log has been used before");
         if has_log {
             match OpenedLog::examine(&log_path, &self.options, None) {
-                // The process ended while RocksDB made its column families: the rest is made below. Whoever had an identity may
-                // have voted.
+                // The log looks damaged because an earlier process exited while RocksDB was creating it, so finish the creation
+                // below. This is safe only if there is no state and no identity file. A node that has an identity may have voted,
+                // and must not lose that vote.
                 Err(StoreError::Damaged(_)) if !self.has_state()? && !self.path.join(keys::IDENTITY_FILE).exists() => {}
                 found => {
                     let found = found?;
@@ -252,7 +265,7 @@ impl DataDirectory {
         &self.options
     }
 
-    /// A name never used by a state directory that is still here, or was set aside.
+    /// Returns a new state directory name that no existing or quarantined state directory has.
     pub(super) fn next_state_dir(&self) -> Result<String, StoreError> {
         let mut names = files::directories(&self.path)?;
         for aside in self.kept_aside()? {
@@ -262,7 +275,7 @@ impl DataDirectory {
         Ok(keys::state_dir(number))
     }
 
-    /// Makes an empty state directory; returns name and path.
+    /// Creates an empty state directory and returns its name and path.
     pub fn new_state_dir(&self) -> Result<(String, PathBuf), StoreError> {
         let name = self.next_state_dir()?;
         let path = self.path.join(&name);
@@ -270,28 +283,28 @@ impl DataDirectory {
         Ok((name, path))
     }
 
-    /// Syncs the files of a state directory; to be called before `LogStore::install`.
+    /// Syncs the files of a state directory. Call this before `LogStore::install`.
     pub fn sync_state_dir(&self, name: &str) -> Result<(), StoreError> {
         files::sync_tree(&self.path.join(name))
     }
 
-    /// Opens a state directory, or a copy of one, to be read only: no file in it changes.
+    /// Opens a state directory or checkpoint read-only, without modifying any of its files.
     pub fn read_state(&self, path: &Path) -> Result<RocksState, StoreError> {
         RocksState::open_read_only(path, &self.options)
     }
 
-    /// Opens a state directory that was received or is named by the log's base.
+    /// Opens the state directory `name` for reading and writing. It holds either a received snapshot or the node's current state.
     pub fn open_state(&self, name: &str) -> Result<RocksState, StoreError> {
         RocksState::open(&self.path.join(name), &self.options, false)
     }
 
-    /// Where a checkpoint of the state at `index` goes, for `StateStore::checkpoint`.
+    /// Returns the path for a checkpoint of the state at `index`, to be passed to `StateStore::checkpoint`.
     pub fn snapshot_path(&self, index: u64) -> PathBuf {
         self.path.join(keys::SNAPSHOTS_DIR).join(index.to_string())
     }
 
-    /// Deletes the state directories not in `keep` and returns their names; one that was marked as damaged is
-    /// set aside instead. None of them may be open.
+    /// Deletes the state directories that are not in `keep` and returns their names. Directories marked as damaged are
+    /// quarantined instead. None of the affected directories may be open.
     pub fn remove_unnamed(&self, keep: &[String]) -> Result<Vec<String>, StoreError> {
         let mut removed = Vec::new();
         for name in files::directories(&self.path)? {
@@ -303,31 +316,34 @@ impl DataDirectory {
         Ok(removed)
     }
 
-    /// [`DataDirectory::remove_unnamed`] for one directory; whether it was deleted and not set aside.
+    /// Deletes one state directory, or quarantines it if it is marked as damaged. Returns true if it was deleted.
     pub fn discard_state_dir(&self, name: &str) -> Result<bool, StoreError> {
         let Some(reason) = self.mark_of(name) else { return self.remove_state_dir(name).map(|()| true) };
         let aside = self.quarantine_state(name, &reason)?.unwrap_or_default();
-        ::log::warn!("the damaged state {name} is kept in {}", self.path.join(aside).display());
+        ::log::warn!(
+            "the damaged state {name} is kept in {}. Delete it when you no longer need it for diagnosis",
+            self.path.join(aside).display()
+        );
         Ok(false)
     }
 
-    /// Deletes one state directory that nothing names and nobody has open.
+    /// Deletes a state directory. It must be unreferenced and closed.
     pub fn remove_state_dir(&self, name: &str) -> Result<(), StoreError> {
         failpoint::point!("store::directory::remove_before");
         files::remove_directory(&self.path.join(name))
     }
 
-    /// Where copies of the state for backups go.
+    /// Returns the directory that holds the checkpoints being streamed as backups.
     pub fn backups_path(&self) -> PathBuf {
         self.path.join(keys::BACKUPS_DIR)
     }
 
-    /// Deletes what backups of an earlier process have left.
+    /// Deletes the backup checkpoints that an earlier process left behind.
     pub fn remove_backups(&self) -> Result<(), StoreError> {
         remove_if_there(&self.backups_path())
     }
 
-    /// Where a restored state waits for its cluster.
+    /// Returns the directory that holds a restored backup until the new cluster is formed.
     pub fn seed_path(&self) -> PathBuf {
         self.path.join(keys::SEED_DIR)
     }
@@ -336,12 +352,12 @@ impl DataDirectory {
         remove_if_there(&self.seed_path())
     }
 
-    /// Deletes one checkpoint.
+    /// Deletes the checkpoint at `index`.
     pub fn remove_snapshot(&self, index: u64) -> Result<(), StoreError> {
         files::remove_directory(&self.snapshot_path(index))
     }
 
-    /// Deletes the checkpoints whose index is not in `keep`, finished or not.
+    /// Deletes all checkpoints whose index is not in `keep`, including incomplete ones.
     pub fn remove_snapshots(&self, keep: &[u64]) -> Result<(), StoreError> {
         let snapshots = self.path.join(keys::SNAPSHOTS_DIR);
         for name in files::directories(&snapshots)? {
@@ -357,7 +373,7 @@ fn remove_if_there(path: &Path) -> Result<(), StoreError> {
     if path.exists() { files::remove_directory(path) } else { Ok(()) }
 }
 
-/// Takes the directory for this process; the lock goes with the process, whatever happens to it.
+/// Locks the directory for this process. The operating system releases the lock when the process exits, even after a crash.
 pub(super) fn lock(path: &Path) -> Result<File, StoreError> {
     let lock_path = path.join(keys::LOCK_FILE);
     let failed = |error: std::io::Error| StoreError::failed(format!("cannot lock {}", lock_path.display()), error);

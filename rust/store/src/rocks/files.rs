@@ -1,4 +1,4 @@
-//! Files and directories that must survive a power loss once made.
+//! File and directory operations whose results must survive a power loss.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,12 +11,12 @@ fn failed(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> StoreError 
     move |error| StoreError::failed(what, error)
 }
 
-/// Makes the names inside `directory` durable.
+/// Syncs a directory, which makes the creation, renaming and removal of its entries durable.
 pub(super) fn sync_directory(directory: &Path) -> Result<(), StoreError> {
     File::open(directory).and_then(|d| d.sync_all()).map_err(failed("sync", directory))
 }
 
-/// Makes a directory and its name durable; one that exists is fine.
+/// Creates a directory if it does not exist, and syncs its parent.
 pub(super) fn make_directory(path: &Path) -> Result<(), StoreError> {
     fs::create_dir_all(path).map_err(failed("create", path))?;
     match path.parent() {
@@ -25,7 +25,7 @@ pub(super) fn make_directory(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Writes a file beside `path`, syncs it and renames it into place.
+/// Replaces a file atomically by writing a temporary file next to `path`, syncing it and renaming it.
 pub(super) fn write_durably(directory: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let draft = path.with_extension("new");
     let write = || -> std::io::Result<()> {
@@ -38,7 +38,7 @@ pub(super) fn write_durably(directory: &Path, path: &Path, bytes: &[u8]) -> Resu
     sync_directory(directory)
 }
 
-/// Syncs every file of a flat directory, then the directory and its name.
+/// Syncs every file in a flat directory, then the directory itself, then its parent.
 pub(super) fn sync_tree(directory: &Path) -> Result<(), StoreError> {
     for entry in fs::read_dir(directory).map_err(failed("read", directory))? {
         let path = entry.map_err(failed("read", directory))?.path();
@@ -48,7 +48,7 @@ pub(super) fn sync_tree(directory: &Path) -> Result<(), StoreError> {
     directory.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Moves a file or directory within one file system; durable once both parents are synced.
+/// Moves a file or directory within one file system. The move is durable once both parent directories have been synced.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
     fs::rename(from, to).map_err(failed("move", from))
 }
@@ -57,7 +57,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, StoreError> {
     fs::read(path).map_err(failed("read", path))
 }
 
-/// Names of everything in a directory, sorted.
+/// Returns the sorted names of all entries in a directory.
 pub(super) fn names(path: &Path) -> Result<Vec<String>, StoreError> {
     let mut names = Vec::new();
     for entry in fs::read_dir(path).map_err(failed("read", path))? {
@@ -67,7 +67,7 @@ pub(super) fn names(path: &Path) -> Result<Vec<String>, StoreError> {
     Ok(names)
 }
 
-/// Names of the sub-directories, sorted; a directory that does not exist has none.
+/// Returns the sorted names of the subdirectories, or an empty list if `path` does not exist.
 pub(super) fn directories(path: &Path) -> Result<Vec<String>, StoreError> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),

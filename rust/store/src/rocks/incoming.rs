@@ -1,16 +1,17 @@
-//! The directory that a snapshot is received into. It outlives the process, so that the transfer can
-//! go on where it stopped.
+//! Manages the directory into which a snapshot is received. The directory survives a restart, so that an interrupted transfer can
+//! resume.
 //!
-//! What always holds: the offer's bytes are durable before the first file; the directory becomes a
-//! state directory by one rename, after everything in it is synced; until the log's base names it,
-//! the next open turns it back.
+//! Invariants:
+//! * The sender's description of the snapshot (the offer) is durable before the first file is written.
+//! * The directory becomes a state directory through a single rename, after all its files have been synced.
+//! * If the node restarts before the log names the new directory as the current state, the rename is undone.
 
 use std::path::{Path, PathBuf};
 
 use super::{DataDirectory, files, keys};
 use crate::StoreError;
 
-/// In the directory beside the files: what is being received.
+/// Name of the file that describes the snapshot being received. It is stored next to the snapshot's files.
 const OFFER_FILE: &str = "OFFER";
 
 fn failed(what: &str, path: &Path, error: std::io::Error) -> StoreError {
@@ -18,12 +19,12 @@ fn failed(what: &str, path: &Path, error: std::io::Error) -> StoreError {
 }
 
 impl DataDirectory {
-    /// Where the files are written.
+    /// Returns the directory into which the files of an incoming snapshot are written.
     pub fn incoming_path(&self) -> PathBuf {
         self.path().join(keys::INCOMING_DIR)
     }
 
-    /// Begins anew: what was there goes. `offer` says what will be received; opaque here.
+    /// Starts a new transfer and deletes any earlier one. `offer` describes the snapshot and is stored without being parsed.
     pub fn begin_incoming(&self, offer: &[u8]) -> Result<PathBuf, StoreError> {
         self.discard_incoming()?;
         let path = self.incoming_path();
@@ -33,7 +34,7 @@ impl DataDirectory {
         Ok(path)
     }
 
-    /// The offer of an unfinished transfer, if there is one.
+    /// Returns the stored description of a partly received snapshot, or `None` if no transfer is unfinished.
     pub fn incoming_offer(&self) -> Result<Option<Vec<u8>>, StoreError> {
         let path = self.incoming_path().join(OFFER_FILE);
         match std::fs::read(&path) {
@@ -43,8 +44,8 @@ impl DataDirectory {
         }
     }
 
-    /// Syncs everything received and makes it a state directory, whose name is returned: to be named
-    /// by `LogStore::install` next.
+    /// Syncs the received files, renames their directory to a state directory, and returns its name. The caller must then pass
+    /// that name to `LogStore::install`.
     pub fn finish_incoming(&self) -> Result<String, StoreError> {
         failpoint::point!("store::incoming::sync_before", |reason: String| Err(StoreError::failed(
             "cannot sync a snapshot",
@@ -60,7 +61,8 @@ impl DataDirectory {
         Ok(name)
     }
 
-    /// The state directory is in use: the offer is not needed any more. Failing changes nothing.
+    /// Deletes the file that describes a received snapshot, once that snapshot is in use as the state directory `name`. A failure
+    /// is harmless and is ignored.
     pub fn forget_offer(&self, name: &str) {
         let _ = std::fs::remove_file(self.path().join(name).join(OFFER_FILE));
     }
@@ -72,8 +74,8 @@ impl DataDirectory {
         }
     }
 
-    /// A start between [`DataDirectory::finish_incoming`] and the log's naming it: the received files
-    /// are kept, as still to be installed. True if `name` is gone now.
+    /// Undoes [`DataDirectory::finish_incoming`] if the node restarted before the log referred to the new state directory. The
+    /// received files are kept for a later installation. Returns true if `name` was moved.
     pub(super) fn restore_incoming(&self, name: &str) -> Result<bool, StoreError> {
         let path = self.path().join(name);
         if !path.join(OFFER_FILE).exists() || self.incoming_path().exists() {

@@ -1,4 +1,4 @@
-//! A look into the data directory of a node that is stopped. No file in it changes.
+//! Reads the data directory of a stopped node without modifying any file.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,27 +11,27 @@ use super::record::{self, family};
 use super::{RocksOptions, RocksState, keys};
 use crate::StoreError;
 
-/// What the directory holds besides the rows of its state.
+/// The contents of an inspected data directory.
 pub struct Inspection {
     pub identity: Identity,
     pub hard_state: HardState,
     pub base: LogBase,
-    /// Index of the oldest entry.
+    /// Index of the oldest entry in the log.
     pub first_index: Option<u64>,
-    /// The newest entries, oldest first; at least one if there are any.
+    /// The most recent log entries, oldest first. This is empty only if the log is empty.
     pub last_entries: Vec<LogEntry>,
-    /// None where the base names a state that is not there.
+    /// The state, or `None` if the state directory that the log refers to is missing.
     pub state: Option<RocksState>,
     _notes: Notes,
 }
 
-/// Where RocksDB writes notes about what it opens, which it does even for reading; removed with the inspection.
+/// A temporary directory for RocksDB's info log, which RocksDB writes even in read-only mode. It is deleted on drop.
 struct Notes(PathBuf);
 
 impl Notes {
     fn make() -> Result<Self, StoreError> {
         let path = std::env::temp_dir().join(format!("taskquorum-inspect-{}", std::process::id()));
-        std::fs::create_dir_all(&path).map_err(|e| StoreError::failed(format!("cannot make {}", path.display()), e))?;
+        std::fs::create_dir_all(&path).map_err(|e| StoreError::failed(format!("cannot create {}", path.display()), e))?;
         Ok(Self(path))
     }
 }
@@ -42,15 +42,18 @@ impl Drop for Notes {
     }
 }
 
-/// Reads the directory with the last `entries` entries of its log.
+/// Reads a data directory, including the last `entries` entries of its log.
 ///
 /// # Errors
-/// `Locked` while a node uses it, `Damaged` and `Unusable` for what cannot be read, `Failed` if there is no log in it.
+/// Returns `Locked` if a node is using the directory, `Damaged` or `Unusable` if its files cannot be read, and `Failed` if it has
+/// no log.
 pub fn inspect(directory: &Path, options: &RocksOptions, entries: usize) -> Result<Inspection, StoreError> {
     let path = directory.join(keys::LOG_DIR);
     if !path.join("CURRENT").exists() {
-        let what = format!("{} is no data directory of a node", directory.display());
-        return Err(StoreError::failed(what, "it has no `log` in it"));
+        let what = format!("{} is not the data directory of a node", directory.display());
+        return Err(StoreError::Unusable(format!(
+            "{what}: it has no `log` subdirectory. Pass the directory that the node was started with"
+        )));
     }
     refuse_while_in_use(directory)?;
     let notes = Notes::make()?;
@@ -72,7 +75,7 @@ pub fn inspect(directory: &Path, options: &RocksOptions, entries: usize) -> Resu
     })
 }
 
-/// A node holds a lock on the file; a shared try of it tells, and changes nothing.
+/// Fails if a running node holds the directory's lock. Trying a shared lock detects this without modifying the file.
 fn refuse_while_in_use(directory: &Path) -> Result<(), StoreError> {
     let Ok(lock) = File::open(directory.join(keys::LOCK_FILE)) else { return Ok(()) };
     match lock.try_lock_shared() {

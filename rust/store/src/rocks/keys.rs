@@ -1,53 +1,55 @@
-//! Names inside the data directory and keys inside the log database. All of them are on disk.
+//! File names in the data directory and keys in the log database. All of them are part of the on-disk format.
 
 /// Directory of the log database.
 pub const LOG_DIR: &str = "log";
-/// State directories are `state-<n>`; the log's base names the current one.
+/// State directories are named `state-<n>`. The log stores the name of the current one.
 pub const STATE_PREFIX: &str = "state-";
-/// Checkpoints to send or keep, one directory each.
+/// Directory of checkpoints, with one subdirectory for each.
 pub const SNAPSHOTS_DIR: &str = "snapshots";
-/// A snapshot that is being received.
+/// Directory of the snapshot that is being received.
 pub const INCOMING_DIR: &str = "incoming";
-/// Copies of the state that are being streamed to somebody as a backup; they end with the process.
+/// Directory of the checkpoints that are being streamed as backups. They are not reused after a restart.
 pub const BACKUPS_DIR: &str = "backups";
-/// Files of blobs, which the server keeps; they outlive every state directory.
+/// Directory in which the server stores blob files. It is unaffected when the state directory is replaced.
 pub const BLOBS_DIR: &str = "blobs";
-/// A restored backup that waits to become the first state of a new cluster.
+/// Directory of a restored backup that will become the initial state of a new cluster.
 pub const SEED_DIR: &str = "seed";
-/// Held by the process that uses the directory; its text is that process's id.
+/// The lock file. The process that uses the data directory locks it and writes its process id into it.
 pub const LOCK_FILE: &str = "LOCK";
 pub const WITNESS_FILE: &str = "witness";
-/// Who an observer is, and its state directory; in place of log and witness.
+/// File that holds an observer's identity and the name of its state directory. An observer needs this file because it has no log
+/// database in which to store them.
 pub const OBSERVER_FILE: &str = "observer";
-/// A copy of the identity, for the day on which the log cannot be read.
+/// File with a copy of the node's identity, which is used if the log becomes unreadable.
 pub const IDENTITY_FILE: &str = "identity";
-/// Takes the place of a damaged state until another one is installed; holds nothing worth keeping.
+/// Directory of the placeholder that replaces a damaged state until a snapshot is installed. It is safe to delete.
 pub const REBUILDING_DIR: &str = "rebuilding";
 
-/// Column family of the log database: entry key → log record.
+/// Column family of the log database that maps entry keys to log records.
 pub const ENTRIES: &str = "entries";
-/// Column family of the log database: the three keys below → one frame each.
+/// Column family of the log database that holds three records: the node's identity, the Raft hard state and the log's start
+/// position.
 pub const META: &str = "meta";
 pub const IDENTITY: &[u8] = b"identity";
 pub const HARD_STATE: &[u8] = b"hard_state";
 pub const BASE: &[u8] = b"base";
 
-/// Key of an entry: byte order is the order of the log.
+/// Returns the key of a log entry. Keys are big-endian, so they sort in log order.
 pub fn entry(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// Index of an entry's key.
+/// Returns the log index that an entry key encodes.
 pub fn entry_index(key: &[u8]) -> Option<u64> {
     key.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Name of the `number`th state directory.
+/// Returns the name of the state directory with the given number.
 pub fn state_dir(number: u64) -> String {
     format!("{STATE_PREFIX}{number}")
 }
 
-/// Number of a state directory's name.
+/// Returns the number in a state directory's name, or `None` if `name` is not such a name.
 pub fn state_dir_number(name: &str) -> Option<u64> {
     let number = name.strip_prefix(STATE_PREFIX)?.parse().ok()?;
     (state_dir(number) == name).then_some(number)

@@ -1,4 +1,4 @@
-//! The log database: one synced write batch an append, by one writer.
+//! The Raft log on RocksDB. It has a single writer, and each append is one synced write batch.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,10 +16,14 @@ use super::{RocksOptions, keys};
 use crate::log::{check_append, check_install};
 use crate::{LogReader, LogStore, Position, StoreError, WriteStall};
 
-/// The witness is synced at most this far behind the log (invariants.md: log-reaches-witness).
+/// Maximum delay before a synced append is recorded in the witness file, which is used to detect lost log entries at startup
+/// (invariants.md: log-reaches-witness).
 const WITNESS_LAG: Duration = Duration::from_millis(100);
 
-/// A log whose start-up checks have passed: see [`super::DataDirectory::open`].
+/// Space to reserve in a write batch for an entry's key and other fields, or for the hard state.
+const RECORD_OVERHEAD_BYTES: usize = 128;
+
+/// A log that has passed its startup checks. See [`super::DataDirectory::open`].
 pub struct RocksLog {
     files: Arc<LogFiles>,
     identity: Option<Identity>,
@@ -27,26 +31,30 @@ pub struct RocksLog {
     hard_state: HardState,
     last: Position,
     witness: WitnessFile,
-    /// When the oldest append that the witness does not know was synced.
+    /// Time of the oldest append that is not yet recorded in the witness file (the separate record of how far the log is synced).
     behind_since: Option<Instant>,
     poisoned: Option<StoreError>,
 }
 
-/// What was found in the log database, verified from the base to the end.
+/// The contents of a log database whose entries have all been verified.
 pub(super) struct OpenedLog {
     pub files: LogFiles,
     pub identity: Option<Identity>,
-    /// `None` in a database that was never finished being made.
+    /// The position just before the first log entry, or `None` if the creation of the database was interrupted.
     pub base: Option<LogBase>,
     pub hard_state: HardState,
     pub last: Position,
-    /// The entry at the index that was asked for, if the log holds it.
+    /// The log's term and hash at the index that the witness file records as synced, or `None` if the log does not contain that
+    /// index.
     pub at_witness: Option<Position>,
 }
 
 impl OpenedLog {
-    /// Reads the whole log (it is as long as one flush interval of the state) without changing a
-    /// file: a recovery for writing would delete the WAL files behind a bad record.
+    /// Opens the log read-only and verifies all its entries. This is fast, because the log holds little more than the entries
+    /// since the state was last flushed.
+    ///
+    /// The check must be read-only. Opening the log for writing would run RocksDB's recovery, which deletes all WAL files that
+    /// follow a corrupted record.
     pub fn examine(path: &Path, options: &RocksOptions, witness: Option<u64>) -> Result<Self, StoreError> {
         let cache = options.cache();
         let families = options.log_families(&cache);
@@ -54,7 +62,7 @@ impl OpenedLog {
         Self::read(db.map_err(|e| record::unreadable(path, e))?, witness)
     }
 
-    /// Opens the database for writing, makes it if it is not there, and reads the whole log.
+    /// Opens the log for writing and verifies all its entries. Creates the database if `create` is true and it does not exist.
     pub fn open(path: &Path, options: &RocksOptions, create: bool) -> Result<Self, StoreError> {
         let cache = options.cache();
         let db = DB::open_cf_descriptors(&options.log_database(create), path, options.log_families(&cache));
@@ -70,7 +78,7 @@ impl OpenedLog {
         let mut first = db.raw_iterator_cf(family(&db, keys::ENTRIES));
         first.seek_to_first();
         if let Some(index) = first.key().and_then(keys::entry_index).filter(|index| *index <= last.index) {
-            let what = format!("entry {index} lies at or below the log's base {}", last.index);
+            let what = format!("the log contains entry {index}, although it should start after entry {}", last.index);
             return Err(StoreError::damaged(db.path(), what));
         }
         drop(first);
@@ -84,15 +92,15 @@ impl OpenedLog {
         Ok(Self { files: LogFiles { db }, identity, base, hard_state, last, at_witness })
     }
 
-    /// The log for use.
+    /// Converts the verified database into a usable log.
     ///
     /// # Panics
-    /// If the base is missing: the caller has checked or written it.
+    /// Panics if `self.base`, the record of where the log starts, is `None`. The caller must have checked or written that record.
     pub fn into_log(self, witness: WitnessFile) -> RocksLog {
         RocksLog {
             files: Arc::new(self.files),
             identity: self.identity,
-            base: self.base.expect("a log in use has a base"),
+            base: self.base.expect("an initialized log should have a base"),
             hard_state: self.hard_state,
             last: self.last,
             witness,
@@ -101,13 +109,13 @@ impl OpenedLog {
         }
     }
 
-    /// Whether nothing has ever been saved in it.
+    /// Returns whether no identity, entry or hard state has ever been saved in this log.
     pub fn is_new(&self) -> bool {
         self.identity.is_none() && self.last.index == 0 && self.hard_state == HardState::default()
     }
 }
 
-/// The identity record alone, from a log that may be damaged elsewhere.
+/// Reads only the identity record, which works even if other parts of the log are damaged.
 pub(super) fn read_identity(path: &Path, options: &RocksOptions) -> Result<Option<Identity>, StoreError> {
     let cache = options.cache();
     let families = options.log_families(&cache);
@@ -115,7 +123,7 @@ pub(super) fn read_identity(path: &Path, options: &RocksOptions) -> Result<Optio
     record::read_meta(&db.map_err(|e| record::unreadable(path, e))?, keys::IDENTITY, FrameKind::Identity)
 }
 
-/// Writes the first base of a new log; synced.
+/// Writes and syncs the record of where a new log starts and which state directory it uses.
 pub(super) fn write_first_base(files: &LogFiles, base: &LogBase) -> Result<(), StoreError> {
     let mut batch = WriteBatch::default();
     batch.put_cf(family(&files.db, keys::META), keys::BASE, to_frame(FrameKind::LogBase, base));
@@ -142,7 +150,7 @@ impl LogFiles {
         let failed = |e| record::unwritten(format!("cannot write the log {path}"), &e);
         failpoint::point!("store::log::write_before", |reason: String| Err(StoreError::failed("cannot write the log", reason)));
         if failpoint::ENABLED {
-            // With a place between the write and its sync.
+            // In builds with fault injection, write and sync in two steps, so that a test can crash the process between them.
             options.set_sync(false);
             self.db.write_opt(batch, &options).map_err(failed)?;
             if sync && !failpoint::skip!("store::log::skip_sync") {
@@ -156,7 +164,7 @@ impl LogFiles {
         Ok(())
     }
 
-    /// The stored position of `index`, its record's checksum verified; `None` if it has no record.
+    /// Returns the position stored for `index` after verifying the record's checksum, or `None` if there is no such record.
     fn record_position(&self, index: u64) -> Result<Option<Position>, StoreError> {
         let path = self.db.path();
         let entries = family(&self.db, keys::ENTRIES);
@@ -170,7 +178,7 @@ impl LogFiles {
 impl LogReader for LogFiles {
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<LogEntry>, StoreError> {
         match self.range(low, high, bytes_max) {
-            // The log may have been cut between two reads of it; damage is there the second time too.
+            // A concurrent truncation can look like damage, so read again. Real damage is still there the second time.
             Err(StoreError::Damaged(_)) => self.range(low, high, bytes_max),
             result => result,
         }
@@ -222,7 +230,7 @@ impl LogFiles {
         Ok(base.as_ref().map(Position::of_base))
     }
 
-    /// Why `[low, high)` is not wholly in the log.
+    /// Returns the error that explains why the log does not contain all of `[low, high)`.
     fn outside(&self, low: u64, high: u64) -> Result<StoreError, StoreError> {
         let base = self.base_position()?.unwrap_or_default().index;
         if low <= base {
@@ -243,7 +251,7 @@ impl RocksLog {
         }
     }
 
-    /// Passes a result on and poisons the store if it is a failure.
+    /// Returns `result` unchanged. If it is an error, the store remembers it and rejects all later calls.
     fn kept<T>(&mut self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         if let Err(error) = &result {
             self.poisoned = Some(error.clone());
@@ -269,7 +277,7 @@ impl RocksLog {
             _ if index < self.base.index || index > self.last.index => Ok(None),
             _ => match self.files.record_position(index)? {
                 Some(position) => Ok(Some(position)),
-                None => Err(StoreError::damaged(self.files.db.path(), format!("entry {index} is missing"))),
+                None => Err(StoreError::damaged(self.files.db.path(), format!("log entry {index} is missing"))),
             },
         }
     }
@@ -282,8 +290,7 @@ impl RocksLog {
         batch.delete_range_cf(family(&self.files.db, keys::ENTRIES), keys::entry(low), keys::entry(high));
     }
 
-    /// Raises a commit index that a power loss left below what the state had applied and flushed;
-    /// returns the old one.
+    /// Raises the commit index to `applied` if a power loss left it lower. Returns the old commit index if it was raised.
     pub(super) fn raise_commit(&mut self, applied: u64) -> Result<Option<u64>, StoreError> {
         let saved = self.hard_state.clone();
         if saved.commit >= applied {
@@ -348,7 +355,10 @@ impl LogStore for RocksLog {
         };
         check_append(&self.base, self.last.index, before, &self.hard_state, entries, hard_state)?;
         let mut position = before.unwrap_or(self.last);
-        let mut batch = WriteBatch::default();
+        // A batch or a frame that grows would copy the entries again.
+        let sizes = entries.iter().map(|entry| entry.data.len() + RECORD_OVERHEAD_BYTES);
+        let mut frame = Vec::with_capacity(sizes.clone().max().unwrap_or(0));
+        let mut batch = WriteBatch::with_capacity_bytes(sizes.sum::<usize>() + RECORD_OVERHEAD_BYTES);
         if let Some(first) = entries.first() {
             if self.witness.position().index >= first.index {
                 self.save_witness(position)?;
@@ -359,7 +369,6 @@ impl LogStore for RocksLog {
             }
         }
         let table = family(&self.files.db, keys::ENTRIES);
-        let mut frame = Vec::new();
         for entry in entries {
             let record = LogRecord::new(entry, position.chain);
             frame.clear();
@@ -378,7 +387,8 @@ impl LogStore for RocksLog {
         self.last = position;
         self.hard_state = hard_state.unwrap_or(&self.hard_state).clone();
         if self.witness.saved_vote() != (self.hard_state.term, self.hard_state.vote) {
-            // A vote must not be forgotten even if the log's newest record goes bad.
+            // The term or vote has changed. Copy it to the witness file immediately, so that the next startup can detect it if
+            // the log loses this write.
             self.save_witness(position)?;
             self.behind_since = None;
         } else if !entries.is_empty() {
@@ -411,8 +421,8 @@ impl LogStore for RocksLog {
         self.usable()?;
         let hard_state = check_install(&self.hard_state, &base, hard_state)?;
         failpoint::point!("store::log::install_before");
-        // Until the new witness is written, the old base is what both the old and the new log contain
-        // or have passed.
+        // At startup, the log must not end before the position in the witness file. So first move that position back to where the
+        // old log starts. Both the old and the new log pass the check with that value, so a crash at any point below is safe.
         self.save_witness(Position::of_base(&self.base))?;
         let mut batch = WriteBatch::default();
         self.delete_entries(&mut batch, 0, u64::MAX);

@@ -1,21 +1,20 @@
-//! The stores on RocksDB.
+//! The log store and the state store on RocksDB.
 //!
 //! ```text
 //! <data directory>/
-//!    LOCK           held by the process that uses it
-//!    witness        how far the log had certainly come
-//!    identity       who this directory is, beside the record in the log
-//!    log/           log database: entries, hard state, base, identity
-//!    state-<n>/     state database; the log's base names the current one
-//!    snapshots/     checkpoints on their way to other nodes
-//!    incoming/      a snapshot that is being received
-//!    backups/       checkpoints on their way into a backup
-//!    seed/          a restored backup, until the cluster it begins is made
-//!    observer       an observer's record, in place of witness and log
-//!    damaged-<t>/   files that were found damaged, and why: see [`quarantine`]
+//!    LOCK           locked by the process that uses the directory
+//!    witness        the last log position known to be synced
+//!    identity       a copy of the identity record in the log
+//!    log/           log database: entries, hard state, start position, identity
+//!    state-<n>/     state database; the log stores the name of the current one
+//!    snapshots/     checkpoints being sent to other nodes
+//!    incoming/      a snapshot being received
+//!    backups/       checkpoints being streamed as backups
+//!    seed/          a restored backup, until the new cluster is formed
+//!    observer       an observer's identity; observers have no log or witness file
+//!    damaged-<t>/   quarantined files and the reason; see [`quarantine`]
 //! ```
 
-mod agent_index;
 mod checks;
 mod compaction_throttle;
 mod directory;
@@ -27,10 +26,12 @@ mod log;
 mod observer;
 mod options;
 mod quarantine;
+mod recent_tasks;
 mod record;
 mod small_table_compaction;
 mod state;
 mod threads;
+mod unused_ids;
 mod witness;
 
 pub use directory::{DataDirectory, OpenReport, Opened};

@@ -1,7 +1,9 @@
-//! The directory of an observer: the state, and one small record of who it is in place of a log.
+//! The data directory of an observer. It holds the state and, instead of a log, a small record with the observer's identity.
 //!
-//! What always holds: the record is replaced whole, synced, and before anything relies on it; a
-//! directory is a voter's or an observer's for ever; an error changes nothing and deletes nothing.
+//! Invariants:
+//! * The record is replaced atomically and synced before anything relies on it.
+//! * A voter's directory never becomes an observer's, or vice versa.
+//! * If opening fails, nothing is changed or deleted.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,40 +15,40 @@ use super::directory::lock;
 use super::{DataDirectory, RocksOptions, RocksState, files, keys};
 use crate::{LogReader, LogStore, Position, StoreError, meta_of};
 
-/// An open directory of an observer. Drop the state before the directory.
+/// An observer's open data directory. Drop the state before the directory.
 pub struct OpenedObserver {
     pub record: ObserverRecord,
     pub state: Arc<RocksState>,
     pub directory: DataDirectory,
 }
 
-/// Who the observer is, and which state directory it uses: a log store that never has an entry.
+/// An observer's identity and the name of its state directory. It implements the log store trait, but never holds entries.
 pub struct ObserverRecord {
     directory: PathBuf,
     path: PathBuf,
     identity: Option<Identity>,
     base: LogBase,
-    /// An earlier write failed: what the disk holds is unknown.
+    /// The error of an earlier failed write, after which the contents of the disk are unknown.
     poisoned: Option<StoreError>,
 }
 
 impl DataDirectory {
-    /// Opens (or makes) the directory of observer `node_id`, and checks record and state against each
-    /// other.
+    /// Opens or creates the data directory of observer `node_id`, and checks that its record and state are consistent.
     ///
     /// # Errors
-    /// `Locked`, `Foreign` (another node's, or a voter's), `Damaged`, `Unusable`, `Failed`.
+    /// Returns `Foreign` if the directory belongs to another node or to a voter. Can also return `Locked`, `Damaged`, `Unusable`
+    /// or `Failed`.
     pub fn open_observer(path: &Path, node_id: &str, options: &RocksOptions) -> Result<OpenedObserver, StoreError> {
         options.validate()?;
         files::make_directory(path)?;
         let directory = Self::locked(path.to_owned(), options.clone(), lock(path)?);
         if path.join(keys::LOG_DIR).exists() {
-            let what = "it is the directory of a voter or learner, not of an observer".to_owned();
+            let what = "the directory belongs to a voter or learner, not to an observer".to_owned();
             return Err(StoreError::Foreign { path: path.to_owned(), what });
         }
         let record = ObserverRecord::open(path)?;
         if let Some(identity) = record.identity.as_ref().filter(|i| i.node_id != node_id) {
-            let what = format!("it belongs to node {}", identity.node_id);
+            let what = format!("the directory belongs to node {}", identity.node_id);
             return Err(StoreError::Foreign { path: path.to_owned(), what });
         }
         let state_path = path.join(&record.base.state_dir);
@@ -56,12 +58,14 @@ impl DataDirectory {
         let (cluster_id, applied) = meta.map_or((0, 0), |m| (m.cluster_id, m.applied_index));
         let own = record.identity.as_ref().map_or(0, |i| i.cluster_id);
         if applied < record.base.index {
-            let what =
-                format!("it stands at index {applied}, before the snapshot at {} that it was made from", record.base.index);
+            let what = format!(
+                "the state is at index {applied}, which is older than the snapshot at index {} that it was created from",
+                record.base.index
+            );
             return Err(StoreError::damaged(&state_path, what));
         }
         if applied > 0 && cluster_id != own {
-            let what = format!("its rows are of cluster {cluster_id:016x}, and the node belongs to {own:016x}");
+            let what = format!("the state belongs to cluster {cluster_id:016x}, but this node belongs to cluster {own:016x}");
             return Err(StoreError::damaged(&state_path, what));
         }
         directory.remove_unnamed(std::slice::from_ref(&record.base.state_dir))?;
@@ -83,7 +87,10 @@ impl ObserverRecord {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let used = files::directories(directory)?.iter().any(|name| keys::state_dir_number(name).is_some());
                 if used {
-                    return Err(StoreError::damaged(path, "the record is not there, but the directory was in use"));
+                    return Err(StoreError::damaged(
+                        path,
+                        "the file that stores the observer's identity is missing, although the directory has been used before",
+                    ));
                 }
                 record.write()?;
                 return Ok(record);
@@ -94,7 +101,10 @@ impl ObserverRecord {
         let damaged = |error: codec::DecodeError| StoreError::damaged(&path, error.to_string());
         let (base, length) = Frame::decode(&bytes).map_err(damaged)?;
         if base.kind != FrameKind::LogBase {
-            return Err(StoreError::damaged(&path, "it does not begin with a base"));
+            return Err(StoreError::damaged(
+                &path,
+                "the file that stores the observer's identity and snapshot position is malformed",
+            ));
         }
         record.base = Frame::decode_message(FrameKind::LogBase, &bytes[..length]).map_err(damaged)?;
         if length < bytes.len() {
@@ -157,7 +167,7 @@ impl LogStore for ObserverRecord {
     fn append(&mut self, entries: &[LogEntry], _: Option<&HardState>) -> Result<(), StoreError> {
         match entries.is_empty() {
             true => Ok(()),
-            false => Err(StoreError::Rejected("an observer has no log".to_owned())),
+            false => Err(StoreError::Rejected("this node is an observer, and observers do not store a log".to_owned())),
         }
     }
 
@@ -167,7 +177,7 @@ impl LogStore for ObserverRecord {
 
     fn install(&mut self, base: LogBase, _: &HardState) -> Result<(), StoreError> {
         if base.state_dir.is_empty() {
-            return Err(StoreError::Rejected("the base names no state directory".to_owned()));
+            return Err(StoreError::Rejected("the snapshot to install does not name its state directory".to_owned()));
         }
         self.base = base;
         self.write()
@@ -186,7 +196,7 @@ impl LogStore for ObserverRecord {
     }
 }
 
-/// What reads the log of a node that has none.
+/// The log reader of an observer, which has no log. It reports every range as compacted.
 struct NoLog;
 
 impl LogReader for NoLog {

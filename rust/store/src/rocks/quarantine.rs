@@ -1,12 +1,12 @@
-//! Damaged files are kept aside, and the node goes on without them (invariants.md: damaged-log-never-votes).
+//! Quarantines damaged files so that the node can continue without them (invariants.md: damaged-log-never-votes).
 //!
-//! What always holds:
-//! * nothing damaged is deleted: it is renamed into `damaged-<unix seconds>/`, with a `REASON` beside it;
-//! * a damaged *log* (entries, hard state, witness or identity) ends its raft id for ever: the next identity,
-//!   which names it as retired, is durable before the first file moves, and a crash in between is finished
-//!   by the next open;
-//! * a damaged *state* beside a sound log does not: everything that was promised is in the log, so the node
-//!   keeps its identity, and its vote as soon as it has a state again.
+//! Invariants:
+//! * Damaged files are never deleted. They are moved to `damaged-<unix seconds>/`, together with a `REASON` file.
+//! * If the log is damaged, the node may have lost votes or acknowledged entries, so it never uses its Raft id again. It gets a
+//!   new identity that lists the old id as retired. That identity is durable before the first file is moved. If the node crashes
+//!   in between, the next start completes the move.
+//! * If only the state is damaged, the node keeps its Raft id, because the log holds everything that the node has acknowledged.
+//!   It votes again once it has a state.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -19,45 +19,45 @@ use super::directory::DataDirectory;
 use super::{files, keys, log};
 use crate::{Damage, StoreError};
 
-/// Beginning of the names of directories with damaged files.
+/// Name prefix of the directories that hold quarantined files.
 const ASIDE_PREFIX: &str = "damaged-";
-/// The next identity, while damaged files are moved: `damaged-<t>.retiring`.
+/// Suffix of the file `damaged-<t>.retiring`, which holds the new identity while the damaged files are being moved.
 const RETIRING_SUFFIX: &str = ".retiring";
-/// Why the files beside it were moved; in a state directory: why it must not be used.
+/// Name of the file that explains why the files next to it were quarantined.
 const REASON_FILE: &str = "REASON";
 const MARK_FILE: &str = "DAMAGED";
-/// Retired raft ids that an identity remembers.
+/// Maximum number of former Raft ids that a node remembers. A node gets a new Raft id each time its log is found damaged.
 const RETIRED_MAX: usize = 16;
 
 impl DataDirectory {
-    /// Notes, durably, that a state directory must not be used; it is set aside by the next open, or when
-    /// another one has taken its place.
+    /// Durably marks a state directory as unusable. It is quarantined at the next start, or when another state replaces it.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails if the marker cannot be written.
     pub fn mark_state(&self, name: &str, reason: &str) -> Result<(), StoreError> {
         let path = self.path().join(name);
         files::write_durably(&path, &path.join(MARK_FILE), reason.as_bytes())
     }
 
-    /// Why a state directory must not be used, if it was marked.
+    /// Returns the reason why a state directory was marked as unusable, or `None` if it is not marked.
     pub(super) fn mark_of(&self, name: &str) -> Option<String> {
         let path = self.path().join(name).join(MARK_FILE);
         path.exists().then(|| std::fs::read(path).map(|b| String::from_utf8_lossy(&b).into_owned()).unwrap_or_default())
     }
 
-    /// The directories with damaged files, oldest first.
+    /// Returns the names of the quarantine directories, oldest first.
     pub fn kept_aside(&self) -> Result<Vec<String>, StoreError> {
         Ok(files::directories(self.path())?.into_iter().filter(|name| name.starts_with(ASIDE_PREFIX)).collect())
     }
 
-    /// The damage lies in a state directory, and the log beside it was sound.
+    /// Returns the name of the state directory that contains the damage, or `None` if the damage is elsewhere.
     pub(super) fn is_of_state(&self, damage: &Damage) -> Option<String> {
         let name = damage.path.strip_prefix(self.path()).ok()?.iter().next()?.to_str()?;
         keys::state_dir_number(name).map(|_| name.to_owned())
     }
 
-    /// Moves a state directory aside; returns where it is now. One that is not there needs no move.
+    /// Moves a state directory into a new quarantine directory and returns the latter's name. Returns `None` if the state
+    /// directory does not exist.
     pub(super) fn quarantine_state(&self, name: &str, reason: &str) -> Result<Option<String>, StoreError> {
         let from = self.path().join(name);
         if !from.exists() {
@@ -73,11 +73,11 @@ impl DataDirectory {
         Ok(Some(aside))
     }
 
-    /// Notes, durably, that the directory's identity must never vote again; [`DataDirectory::open_repairing`]
-    /// moves its files aside and begins under the next one, `raft_id`.
+    /// Durably records that this node must never use its current Raft id again. [`DataDirectory::open_repairing`] later moves the
+    /// old files to a quarantine directory and starts with the new id `raft_id`.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails if the record cannot be written.
     pub fn retire(&self, node_id: &str, raft_id: u64, reason: &str) -> Result<(), StoreError> {
         let former = self.former_identity();
         let aside = self.new_quarantine()?;
@@ -98,19 +98,22 @@ impl DataDirectory {
         files::write_durably(self.path(), &path, &to_frame(FrameKind::Identity, &next))
     }
 
-    /// Whether [`DataDirectory::retire`] was called and not finished.
+    /// Returns whether [`DataDirectory::retire`] was called and the files have not been quarantined yet.
     pub(super) fn is_retiring(&self) -> Result<bool, StoreError> {
         Ok(files::names(self.path())?.iter().any(|n| n.ends_with(RETIRING_SUFFIX)))
     }
 
-    /// Finishes what [`DataDirectory::retire`] began: moves the files, and returns the identity to save in
-    /// the directory that is now empty. `retired` ends it.
+    /// Quarantines the files after [`DataDirectory::retire`]. Returns the path of the `.retiring` file and the new identity. The
+    /// caller must save that identity and then delete the file.
     pub(super) fn move_retired(&self) -> Result<Option<(PathBuf, Identity)>, StoreError> {
         let Some(note) = files::names(self.path())?.into_iter().find(|n| n.ends_with(RETIRING_SUFFIX)) else { return Ok(None) };
         let path = self.path().join(&note);
         let bytes = files::read(&path)?;
         let next: Identity = Frame::decode_message(FrameKind::Identity, &bytes).map_err(|e| {
-            StoreError::damaged(&path, format!("what to do with the damaged files beside it cannot be read: {e}"))
+            StoreError::damaged(
+                &path,
+                format!("cannot read the file that records the unfinished quarantine of damaged files: {e}"),
+            )
         })?;
         let to = self.path().join(note.trim_end_matches(RETIRING_SUFFIX));
         if !to.join(REASON_FILE).exists() {
@@ -122,13 +125,14 @@ impl DataDirectory {
             }
             files::sync_directory(&to)?;
             files::sync_directory(self.path())?;
-            // Last: from here on what lies in the directory is new.
+            // Write the `REASON` file last, because it marks the move as complete. After a restart, the newly created files are
+            // then not moved by mistake.
             files::write_durably(&to, &to.join(REASON_FILE), next.damaged.as_bytes())?;
         }
         Ok(Some((path, next)))
     }
 
-    /// Who lived in a directory that may be damaged: from the file beside the log, else from the log.
+    /// Reads the identity of a possibly damaged directory, from the identity file if possible and otherwise from the log.
     fn former_identity(&self) -> Option<Identity> {
         read_identity(&self.path().join(keys::IDENTITY_FILE)).or_else(|| {
             let log = self.path().join(keys::LOG_DIR);
@@ -146,12 +150,12 @@ impl DataDirectory {
     }
 }
 
-/// The identity in the small file beside the log; `None` if it is not whole.
+/// Reads the identity file. Returns `None` if it is missing or corrupted.
 pub(super) fn read_identity(path: &Path) -> Option<Identity> {
     Frame::decode_message(FrameKind::Identity, &std::fs::read(path).ok()?).ok()
 }
 
-/// Keeps a copy of the identity beside the log, for the day on which the log cannot be read.
+/// Writes a copy of the identity to a separate file, in case the log becomes unreadable.
 pub(super) fn keep_identity(directory: &Path, identity: &Identity) -> Result<(), StoreError> {
     files::write_durably(directory, &directory.join(keys::IDENTITY_FILE), &to_frame(FrameKind::Identity, identity))
 }

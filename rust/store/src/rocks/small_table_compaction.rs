@@ -1,29 +1,29 @@
-//! Small tables of the state, merged now and then.
+//! Periodically compacts the small tables of the state.
 //!
-//! Most keys only grow (ids and revisions), so the tables of two flushes do not overlap, and RocksDB moves such tables down
-//! its levels as they are, without merging them: every flush would leave a table in each family, for ever. Ten thousand of
-//! them make a directory slow to open, to copy and to send, whatever it holds.
+//! Most keys (ids and revisions) only increase, so the tables of two flushes do not overlap. RocksDB moves such tables down its
+//! levels without merging them, so every flush would permanently add a table to each column family. With ten thousand tables, a
+//! directory is slow to open, copy and send, however little data it holds.
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
 use super::state::RocksState;
 use crate::StoreError;
 
-/// A table below this size is small.
+/// Tables below this size count as small.
 const SMALL_BYTES: usize = 1 << 20;
-/// So many small tables in a row are merged. Merged ones may be small again: a byte is rewritten about
-/// log(1 MiB / a flush's table) / log(32) times until it lies in a large one.
+/// Minimum number of adjacent small table files that are merged in one compaction. Each merge makes a table about 32 times
+/// larger, so data is rewritten only a few times before its table exceeds 1 MiB.
 const ROW_TABLES: usize = 32;
 
 impl RocksState {
-    /// To be called after a flush: merges rows of 32 or more neighbouring tables below 1 MiB each, and returns how many
-    /// were merged. Writes and reads go on meanwhile.
+    /// Compacts each run of at least 32 adjacent tables below 1 MiB, and returns the number of tables compacted. Call this after
+    /// a flush. Reads and writes can continue while it runs.
     ///
     /// # Errors
-    /// `Failed` if the tables cannot be listed. A merge that fails is told by the next write.
+    /// Returns `Failed` if the tables cannot be listed. A failed compaction is reported by the next write.
     pub fn merge_small_tables(&self) -> Result<usize, StoreError> {
         let mut tables = self.db.live_files().map_err(|e| StoreError::failed("cannot list the tables of the state", e))?;
-        // The first level holds what was just flushed; RocksDB takes it down by itself.
+        // Skip level 0, which holds the freshly flushed tables. RocksDB compacts it by itself.
         tables.retain(|table| table.level > 0);
         tables.sort_by(|a, b| (&a.column_family_name, &a.start_key).cmp(&(&b.column_family_name, &b.start_key)));
         let together = |a: &LiveFile, b: &LiveFile| a.column_family_name == b.column_family_name && small(a) == small(b);

@@ -1,33 +1,34 @@
-//! The threads on which RocksDB flushes and merges: two pools, shared by all databases of the process.
+//! Sizes RocksDB's two thread pools for flushes and compactions, which all databases in the process share.
 //!
-//! RocksDB makes its pools as large as *one* database asks for. A merge of the state, which rests on purpose (see
-//! [`super::compaction_throttle`]), and a long flush of it would then hold up the log's, until the log takes no more writes. So
-//! each database has room for a thread of its own in each pool.
+//! By default RocksDB sizes the pools for a single database. A throttled compaction of the state (see
+//! [`super::compaction_throttle`]) or a long flush could then delay the log's background work until the log stops accepting
+//! writes. So each pool gets one thread per database.
 
 use parking_lot::Mutex;
 use rocksdb::Env;
 
-/// Databases of one node that are at work at once: the log, the state, and a state that takes its place.
+/// Number of databases that one node can have open at once: the log, the state, and a state that is about to replace it.
 const OF_NODE: usize = 3;
-/// Of any number of nodes in one process.
+/// Maximum number of threads per pool, however many nodes the process hosts.
 const THREADS_MAX: usize = 32;
 
-/// The pools, and how many threads each may have. RocksDB's own, which last as long as the process.
+/// RocksDB's default environment, which owns the pools for the life of the process, and the current number of threads per pool.
 static POOLS: Mutex<Option<(Env, usize)>> = Mutex::new(None);
 
-/// What every database is opened with.
+/// Returns the RocksDB environment that every database is opened with.
 pub(super) fn environment() -> Env {
     with_threads(OF_NODE)
 }
 
-/// Makes room for the databases of so many nodes in this process; one needs no call.
+/// Grows the thread pools for a process that hosts `nodes` nodes. A process with a single node does not need to call this.
 pub fn make_room_for_nodes(nodes: usize) {
     with_threads(OF_NODE * nodes);
 }
 
 fn with_threads(wanted: usize) -> Env {
     let mut pools = POOLS.lock();
-    let (env, threads) = pools.get_or_insert_with(|| (Env::new().expect("RocksDB has an environment by itself"), 0));
+    let (env, threads) =
+        pools.get_or_insert_with(|| (Env::new().expect("RocksDB's default environment should always be available"), 0));
     let wanted = wanted.min(THREADS_MAX);
     if wanted > *threads {
         *threads = wanted;
@@ -51,7 +52,8 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(30);
 
-    /// Writes tables of the log until RocksDB merges them, and waits for that; returns the longest write, and the tables left.
+    /// Flushes log tables until RocksDB compacts them, and waits for the compaction. Returns the duration of the slowest write
+    /// and the number of level 0 tables left.
     fn write_log(path: &std::path::Path) -> (Duration, Option<u64>) {
         let options = RocksOptions::default();
         let families = options.log_families(&options.cache());
@@ -67,14 +69,14 @@ mod tests {
         }
         let mut merged = WaitForCompactOptions::default();
         merged.set_timeout(LONG.as_micros() as u64);
-        log.wait_for_compact(&merged).expect("merged in time");
+        log.wait_for_compact(&merged).expect("the compaction should finish in time");
         let tables = rocksdb::properties::num_files_at_level(0);
         (longest, log.property_int_value_cf(entries, tables).expect("a property"))
     }
 
-    /// A merge of the state stands still → tables of the log are flushed and merged all the same.
+    /// The log is still flushed and compacted while a compaction of the state is blocked.
     #[test]
-    fn the_log_does_not_wait_for_a_merge_of_the_state() {
+    fn the_log_does_not_wait_for_a_compaction_of_the_state() {
         let folder = tempfile::tempdir().expect("a directory");
         let ((began, merge), (go_on, held)) = (channel(), channel::<()>());
         let mut family = Options::default();
@@ -93,7 +95,7 @@ mod tests {
                 all.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
                 state.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &all);
             });
-            merge.recv_timeout(LONG).expect("a merge of the state");
+            merge.recv_timeout(LONG).expect("the compaction of the state should start");
             let (longest, tables) = write_log(&folder.path().join("log"));
             drop(go_on);
             eprintln!("the longest write and flush of the log took {longest:?}");

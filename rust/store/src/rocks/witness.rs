@@ -1,8 +1,10 @@
-//! The witness: a small file that says how far the log had certainly come (invariants.md: log-reaches-witness).
+//! The witness is a small file that records a position up to which the log is known to be synced. At startup it reveals whether
+//! the log has lost entries
+//! (invariants.md: log-reaches-witness).
 //!
-//! What always holds: the log on the disk contains the witness's position and a hard state at
-//! least as new as its term and vote. Two slots are written in turn, each with a sequence number,
-//! so that a torn write leaves the older one, which is true as well.
+//! The log on disk always contains the recorded position, and its term and vote are at least as new as the recorded ones. The
+//! file has two slots with sequence numbers, which are written alternately. If a write is interrupted, the other slot is still
+//! valid.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -15,7 +17,8 @@ use codec::{Frame, FrameKind};
 use super::files;
 use crate::{Position, StoreError};
 
-/// Slots lie in pages of their own, so that one torn write cannot reach both.
+/// Size of each of the witness file's two record slots. Each slot fills a whole disk page, so that an interrupted write cannot
+/// damage both.
 const SLOT_BYTES: usize = 4096;
 
 pub(super) struct WitnessFile {
@@ -25,7 +28,7 @@ pub(super) struct WitnessFile {
 }
 
 impl WitnessFile {
-    /// Makes the file of a new log; durable on return.
+    /// Creates and syncs the witness file of a new log.
     pub fn create(directory: &Path, path: &Path, position: Position, hard_state: &HardState) -> Result<Self, StoreError> {
         let current = witness(position, hard_state, 1);
         let mut bytes = vec![0; 2 * SLOT_BYTES];
@@ -38,12 +41,15 @@ impl WitnessFile {
         Ok(Self { path: path.to_owned(), file, current })
     }
 
-    /// Reads the newer of the slots that are whole.
+    /// Opens the witness file and reads its newest intact slot.
     pub fn load(path: &Path) -> Result<Self, StoreError> {
         let bytes = std::fs::read(path).map_err(|e| StoreError::failed(format!("cannot read {}", path.display()), e))?;
         let slots = [0, SLOT_BYTES].map(|at| bytes.get(at..).and_then(read_slot));
         let Some(current) = slots.into_iter().flatten().max_by_key(|w| w.sequence) else {
-            return Err(StoreError::damaged(path, "neither slot of the witness file is whole"));
+            return Err(StoreError::damaged(
+                path,
+                "both slots of the witness file are corrupted, so the node cannot tell how much of its log was synced",
+            ));
         };
         Ok(Self { path: path.to_owned(), file: open(path)?, current })
     }
@@ -52,12 +58,13 @@ impl WitnessFile {
         Position { index: self.current.index, term: self.current.term, chain: self.current.chain }
     }
 
-    /// Term and vote the saved hard state must not lie before.
+    /// Returns the Raft term and vote recorded in this file. If the log has an older term or vote, it has lost data.
     pub fn saved_vote(&self) -> (u64, u64) {
         (self.current.saved_term, self.current.vote)
     }
 
-    /// Writes the other slot and syncs it.
+    /// Records the synced log position and the current term and vote. It overwrites the older of the file's two slots and syncs
+    /// the file.
     pub fn save(&mut self, position: Position, hard_state: &HardState) -> Result<(), StoreError> {
         if failpoint::skip!("store::witness::skip_save") {
             return Ok(());

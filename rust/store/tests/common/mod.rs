@@ -45,7 +45,7 @@ pub fn open(path: &Path) -> Result<Opened, StoreError> {
     DataDirectory::open(path, "n1", &RocksOptions::default())
 }
 
-/// The error of an open that must fail.
+/// Opens a directory that must be rejected, and returns the error.
 pub fn open_error(path: &Path) -> StoreError {
     open(path).map(|opened| opened.report).expect_err("the directory must be refused")
 }

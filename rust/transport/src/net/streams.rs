@@ -1,4 +1,4 @@
-//! What goes over the streams: Hello first, then messages, until a stream closes.
+//! Handles the messages on each connection, from the initial `Hello` until the connection closes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -44,13 +44,20 @@ impl Net {
                     left = left.saturating_sub(bytes);
                 }
                 Ok((_, ReadEnd::Drained)) => return,
-                Ok((_, ReadEnd::Closed)) => return self.close(token, now, "the peer closed the stream".to_owned()),
+                Ok((_, ReadEnd::Closed)) => {
+                    return self.close(
+                        token,
+                        now,
+                        "the peer closed the connection. If this repeats, check the peer's log for the reason".to_owned(),
+                    );
+                }
                 Err(error) => return self.close(token, now, error.to_string()),
             }
         }
     }
 
-    /// Delivers all complete messages; false when the stream is closed or its sink is full.
+    /// Delivers all complete messages that were received on a connection. Returns false if the connection was closed or the
+    /// receiver has no room for more.
     fn take_messages(&mut self, token: usize, sink: &mut impl Sink, now: Instant) -> bool {
         loop {
             let Some(conn) = self.conns.get_mut(&token) else { return false };
@@ -65,7 +72,15 @@ impl Net {
                 Ok(None) => return true,
                 Err(error) => {
                     add(&self.shared.counters.malformed, 1);
-                    let reason = conn.stranger().map_or_else(|| format!("malformed message: {error}"), str::to_owned);
+                    let reason = conn.stranger().map_or_else(
+                        || {
+                            format!(
+                                "the peer sent a malformed message: {error}. Check that the address is the --raft address of a \
+                         taskquorum node"
+                            )
+                        },
+                        str::to_owned,
+                    );
                     self.close(token, now, reason);
                     return false;
                 }
@@ -74,12 +89,12 @@ impl Net {
                 (PeerBody::Hello(hello), ..) => {
                     if let Err(refused) = self.hello(token, hello, now) {
                         add(&self.shared.counters.refused, 1);
-                        // The other side is told too: it finds the same reason in our Hello.
+                        // Send our `Hello` before closing, so that the peer can detect and report the same problem.
                         self.write_all(now);
                         self.close(token, now, refused.to_string());
                         return false;
                     }
-                    // A link that came up is told before what its peer says.
+                    // Deliver `PeerUp` before any message from that peer.
                     self.notify(sink);
                 }
                 (body, Some(peer), side, Some(lane)) if self.hello.duplex || matches!(side, Side::Accepted) => {
@@ -99,7 +114,8 @@ impl Net {
         failpoint::point!("transport::net::hello");
         let Some(conn) = self.conns.get_mut(&token) else { return Ok(()) };
         match conn.side {
-            // Who was dialed has proved its name already.
+            // Only incoming connections need this check. On outgoing ones, the TLS handshake has already verified the peer's
+            // name.
             Side::Accepted if !conn.stream.proves(&theirs.node_id) => Err(Refused::Unproved { node_id: theirs.node_id }),
             Side::Accepted => {
                 let first = conn.peer.is_none();
@@ -115,11 +131,15 @@ impl Net {
                     self.check_twin(token, &theirs)?;
                 }
                 let Some(conn) = self.conns.get_mut(&token) else { return Ok(()) };
-                // It may say Hello again, when it has joined a cluster; it stays who it is.
+                // A peer may send `Hello` again after joining a cluster. It must still come from the same process and name the
+                // same type of connection (lane).
                 if let Some(peer) = &conn.peer
                     && ((peer.raft_id, peer.incarnation) != (theirs.raft_id, theirs.incarnation) || conn.lane != Some(lane))
                 {
-                    return Err(Refused::Malformed { node_id: theirs.node_id, what: "another identity or lane than at first" });
+                    return Err(Refused::Malformed {
+                        node_id: theirs.node_id,
+                        what: "a different identity or lane than in its first Hello",
+                    });
                 }
                 let (raft_id, node_id) = (theirs.raft_id, theirs.node_id.clone());
                 conn.established(theirs.clone(), lane);
@@ -133,7 +153,8 @@ impl Net {
         }
     }
 
-    /// A process whose raft id another one has, which was there first, is told so by a second `Hello`, and refused.
+    /// Rejects a peer if another process with the same Raft id was seen first and is still running. Before closing the
+    /// connection, this node sends the peer a `Hello` with the other process's address.
     fn check_twin(&mut self, token: usize, theirs: &Hello) -> Result<(), Refused> {
         let Some(conn) = self.conns.get_mut(&token) else { return Ok(()) };
         let Ok(from) = conn.stream.tcp().peer_addr() else { return Ok(()) };
@@ -163,12 +184,12 @@ impl Net {
         }
         let malformed = |what| Err(Refused::Malformed { node_id: theirs.node_id.clone(), what });
         if conn.lane != Some(lane) {
-            return malformed("another lane than was dialed");
+            return malformed("a different lane than the one requested");
         }
         if let Some(peer) = &link.peer
             && (peer.raft_id, peer.incarnation) != (theirs.raft_id, theirs.incarnation)
         {
-            return malformed("another incarnation than on its control lane");
+            return malformed("a different process identity than on its control lane");
         }
         conn.established(theirs.clone(), lane);
         if lane != Lane::Control {
@@ -185,7 +206,8 @@ impl Net {
             self.dial(key, Lane::Append, now);
             self.dial(key, Lane::Forward, now);
             if self.hello.duplex {
-                // The peer cannot dial it when it has a snapshot to send.
+                // This node is an observer, so the peer never connects to it. Open the snapshot connection now, in case the peer
+                // needs to send a snapshot later.
                 self.dial(key, Lane::Snapshot, now);
             }
         }
@@ -193,18 +215,19 @@ impl Net {
         Ok(())
     }
 
-    /// A peer that dials again has given its older stream up, even if this side has not noticed.
+    /// Closes the peer's older connection for the same type of traffic. The peer has reconnected, so the old connection is dead
+    /// even if this node has not noticed yet.
     fn replace_older(&mut self, token: usize, raft_id: u64, lane: Lane, now: Instant) {
         let same = |c: &Conn| {
             matches!(c.side, Side::Accepted) && c.lane == Some(lane) && c.peer.as_ref().is_some_and(|p| p.raft_id == raft_id)
         };
         let older: Vec<usize> = self.conns.iter().filter(|(t, c)| **t != token && same(c)).map(|(t, _)| *t).collect();
         for token in older {
-            self.close(token, now, "replaced by a newer stream".to_owned());
+            self.close(token, now, "the connection was replaced by a newer one".to_owned());
         }
     }
 
-    /// A peer that dials us is there: no reason to wait before dialing it.
+    /// Skips the backoff for a peer that has just connected to us, since it is evidently running.
     fn hasten(&mut self, node_id: &str, now: Instant) {
         for link in self.links.values_mut().filter(|l| l.node_id == node_id) {
             if let Dial::Waiting(at) = &mut link.dial {
@@ -216,7 +239,7 @@ impl Net {
     pub(crate) fn close(&mut self, token: usize, now: Instant, reason: String) {
         let Some(mut conn) = self.conns.remove(&token) else { return };
         self.again.remove(&token);
-        // A closed descriptor leaves the poll by itself; an error here changes nothing.
+        // Errors can be ignored, because closing the descriptor also removes it from the poll.
         let _ = self.poll.registry().deregister(conn.stream.tcp_mut());
         match (conn.side, conn.lane) {
             (Side::Accepted, _) => {

@@ -13,39 +13,59 @@ const said = document.querySelector("#said");
 export function say(text, bad = false) {
   show(
     said,
-    h("p", { class: bad ? "bad" : "good" }, text, button("Close", () => show(said), { "aria-label": "Close this message" })),
+    h("p", { class: bad ? "bad" : "good" }, h("span", null, text), button("Close", () => show(said), { "aria-label": "Close this message" })),
   );
 }
 
 /**
  * Opens the dialog and resolves to the values of its fields, or to null when it was closed.
- * `given` is {title, text: what will happen, a paragraph each, fields: [label elements], act: text of the button, danger}.
+ * `text` says what will happen, one paragraph for each item, and `act` is the text of the button. With `submit`, the dialog stays
+ * open until that function succeeds, shows its errors, and resolves to its result.
+ * @param {{title: string, text: any[], fields?: any[], act: string, danger?: boolean, wide?: boolean, submit?: (values: any) => any}} question
+ * @returns {Promise<any>}
  */
-export function ask({ title, text, fields = [], act, danger = false }) {
+export function ask({ title, text, fields = [], act, danger = false, wide = false, submit = (values) => values }) {
   return new Promise((resolve) => {
+    const failure = h("p.bad", { role: "alert" });
+    const confirm = h("button", { type: "submit", class: danger ? "danger" : "main" }, act);
+    let busy = false;
+    async function onsubmit(event) {
+      event.preventDefault();
+      if (busy) return;
+      busy = true;
+      confirm.setAttribute("aria-disabled", "true");
+      try {
+        close(await submit(Object.fromEntries(new FormData(form))));
+      } catch (error) {
+        // If the user closed the dialog in the meantime, the error must still be seen.
+        if (form.isConnected) failure.textContent = error.message;
+        else say(error.message, true);
+      }
+      busy = false;
+      confirm.removeAttribute("aria-disabled");
+    }
     const form = h(
       "form",
-      { onsubmit: (event) => (event.preventDefault(), close(Object.fromEntries(new FormData(event.target)))) },
+      { onsubmit },
       h("h2", { id: "asked" }, title),
       text.map((one) => h("p", null, one)),
       fields,
-      h(
-        "menu",
-        null,
-        button("Keep as it is", () => close(null)),
-        h("button", { type: "submit", class: danger ? "danger" : "main" }, act),
-      ),
+      failure,
+      h("menu", null, button("Close", () => close(null)), confirm),
     );
     function close(value) {
+      if (!form.isConnected) return;
       dialog.onclose = null;
       dialog.close();
       dialog.replaceChildren();
       resolve(value);
     }
-    dialog.onclose = () => close(null);
+    // The close event of the previous dialog can arrive after this one has opened.
+    dialog.onclose = () => dialog.open || close(null);
+    dialog.classList.toggle("wide", wide);
     dialog.replaceChildren(form);
     dialog.showModal();
-    form.querySelector("input, select, menu button")?.focus();
+    form.querySelector("input, select, textarea, menu button")?.focus();
   });
 }
 
@@ -55,7 +75,7 @@ export const choice = (name, options, given) =>
   h("select", { name }, options.map(([value, text]) => h("option", { value, selected: value === given }, text)));
 
 /** Asks, calls, and tells what came of it; `done` turns the answer into a sentence. */
-async function act(question, call, done) {
+export async function act(question, call, done) {
   const given = await ask(question);
   if (given === null) return;
   try {
@@ -74,18 +94,18 @@ export const cancelTask = (task) =>
       title: `Cancel ${task.task_type}?`,
       text: [
         task.join
-          ? `The graph and its ${plural(task.join.children, "task")} end as cancelled.`
-          : "The task ends as cancelled, and what depends on it by its own rule.",
+          ? `This cancels the task and those of its ${plural(task.join.children, "child", "children")} that have not finished.`
+          : "This cancels the task. Tasks that depend on it follow their own dependency rules.",
         task.assigned_agent_id
-          ? `${task.assigned_agent_id} is asked to stop. What it did so far is lost, save for its checkpoint.`
-          : "No agent has it now.",
+          ? `${task.assigned_agent_id} is asked to stop. Recorded steps and the checkpoint are kept.`
+          : "No agent is running the task.",
       ],
       fields: [
         field(
-          "How",
+          "Mode",
           choice(
             "mode",
-            [["cooperative", "Ask the agent, and wait up to 30 s"], ["kill", "At once, without waiting for the agent"]],
+            [["cooperative", "Ask the agent, and wait up to 30 s"], ["kill", "Cancel immediately, without waiting for the agent"]],
           ),
         ),
       ],
@@ -99,16 +119,16 @@ export const cancelTask = (task) =>
 export const rescheduleTask = (task) =>
   act(
     {
-      title: `Put ${task.task_type} back into the queue?`,
+      title: `Reschedule ${task.task_type}?`,
       text: [
         task.assigned_agent_id
-          ? `Its attempt at ${task.assigned_agent_id} is taken back. Another begins at its last checkpoint, if it has one.`
-          : "It takes its turn again.",
+          ? `The attempt on ${task.assigned_agent_id} is stopped. The next attempt continues from the recorded steps and checkpoint.`
+          : "The task returns to the queue.",
       ],
       fields: task.assigned_agent_id
-        ? [field("Next time", choice("where", [["any", "Any agent"], ["other", `Not ${task.assigned_agent_id}`]]))]
+        ? [field("Run it on", choice("where", [["any", "Any agent"], ["other", `Any agent except ${task.assigned_agent_id}`]]))]
         : [],
-      act: "Put it back",
+      act: "Reschedule",
     },
     ({ where }) => send(
       "POST",
@@ -121,9 +141,9 @@ export const rescheduleTask = (task) =>
 export const retryTask = (task) =>
   act(
     {
-      title: `Try ${task.task_type} again?`,
-      text: [`It is ${task.status} after ${plural(task.attempts, "attempt")}. It becomes ready, with all its attempts to come.`],
-      act: "Try again",
+      title: `Retry ${task.task_type}?`,
+      text: [`The task is ${task.status} after ${plural(task.attempts, "attempt")}. A retry returns it to the queue with a full set of attempts.`],
+      act: "Retry",
     },
     () => send("POST", `/tasks/${task.id}/retry`, {}),
     (answer) => `The task is ${answer.status}.`,
@@ -135,15 +155,15 @@ export const decideConflict = (conflict, tenant) => {
   const tasks = conflict.parties.filter((party) => party.task_id);
   return act(
     {
-      title: `Decide over ${conflict.subject || "this conflict"}?`,
-      text: ["The task that you choose goes on. The record of the conflict will say that an operator decided it."],
+      title: `Choose the winner for ${conflict.subject || "this conflict"}?`,
+      text: ["The task that you choose continues. The conflict is recorded as decided by an operator."],
       fields: [
-        field("Goes on", choice("winner", tasks.map((party) => [party.task_id, party.name ?? party.task_id]))),
+        field("Winner", choice("winner", tasks.map((party) => [party.task_id, party.name ?? party.task_id]))),
         field(
-          "The others",
+          "Other tasks",
           choice(
             "loser",
-            [["wait", "Wait for it"], ["cancel", "Are cancelled"], ["rollback", "Begin again at their last checkpoint"]],
+            [["wait", "Wait for the winner"], ["cancel", "Cancel them"], ["rollback", "Restart from their last checkpoint"]],
           ),
         ),
       ],
@@ -164,33 +184,34 @@ const answerBudget = ({ id, tenant, question }, raiseBy) =>
 export function grantBudget(budget) {
   const { unit, missing } = budget.question;
   const scale = scaleOf(unit);
+  const shown = (amount) => exactly(amount, unit, budget.currency);
   const input = { name: "amount", type: "number", value: missing / scale, required: true };
   const bounds = { min: 1 / scale, step: 1 / scale, max: Math.floor(Number.MAX_SAFE_INTEGER / scale) };
   return act(
     {
-      title: `Grant ${budget.id} more?`,
+      title: `Raise the limit of ${budget.id}?`,
       text: [
-        `Its limit is ${exactly(budget.units[unit].limit, unit)}. The first task that waits lacks ${exactly(missing, unit)}.`,
-        "The tasks that wait get it by priority, then age. If it is too little for all, the budget asks again.",
+        `Its limit is ${shown(budget.units[unit].limit)}. The first waiting task needs ${shown(missing)} more.`,
+        "Waiting tasks start in order of priority and age. If the amount is not enough for all of them, a new request opens.",
       ],
-      fields: [field(`Add ${unit}`, h("input", { ...input, ...bounds }))],
+      fields: [field(`Add ${unit === "money" ? `money (${budget.currency})` : unit}`, h("input", { ...input, ...bounds }))],
       act: "Grant",
     },
     ({ amount }) => answerBudget(budget, { [unit]: Math.round(Number(amount) * scale) }),
-    ({ units, question }) => `The limit of ${budget.id} is ${exactly(units[unit].limit, unit)}.${question ? " It asks again." : ""}`,
+    ({ units, question }) => `The limit of ${budget.id} is ${shown(units[unit].limit)}.${question ? " A new request is open." : ""}`,
   );
 }
 
 export const refuseBudget = (budget) =>
   act(
     {
-      title: `Refuse ${budget.id} more?`,
-      text: ["The tasks that wait fail with budget_exhausted. So do later ones that do not fit, until its limits are set."],
+      title: `Refuse the request of ${budget.id}?`,
+      text: ["The waiting tasks fail with budget_exhausted. Later tasks that exceed the budget also fail until you change its limits."],
       act: "Refuse",
       danger: true,
     },
     () => answerBudget(budget, {}),
-    () => `${budget.id} gets no more.`,
+    () => `The request of ${budget.id} was refused.`,
   );
 
 // ---- agents and nodes ----------------------------------------------------------------------------
@@ -200,24 +221,24 @@ export const drainAgent = (agent) =>
     {
       title: `Drain ${agent.agent_id}?`,
       text: [
-        `It gets no new work. The ${plural(agent.held.length, "task")} that it holds go on to their end.`,
-        "You can take it back into service at any time.",
+        `The agent receives no new tasks and finishes the ${plural(agent.held.length, "task")} that it is running.`,
+        "You can end the drain at any time.",
       ],
       act: "Drain the agent",
     },
     () => send("POST", `/agents/${enc(agent.agent_id)}/drain`, {}),
-    () => `${agent.agent_id} gets no new work.`,
+    () => `${agent.agent_id} receives no new tasks.`,
   );
 
 export const resumeAgent = (agent) =>
   act(
     {
-      title: `Take ${agent.agent_id} back into service?`,
-      text: ["It gets new work again from now on."],
-      act: "Back into service",
+      title: `End the drain of ${agent.agent_id}?`,
+      text: ["The agent will receive new tasks again."],
+      act: "End the drain",
     },
     () => send("DELETE", `/agents/${enc(agent.agent_id)}/drain`),
-    () => `${agent.agent_id} gets work again.`,
+    () => `${agent.agent_id} receives tasks again.`,
   );
 
 export const drainNode = (node) =>
@@ -225,11 +246,11 @@ export const drainNode = (node) =>
     {
       title: `Drain ${node.node_id}?`,
       text: [
-        `Its ${plural(node.agents, "agent")} get no new work. What they hold ends, or moves to others by the deadline.`,
+        `No new tasks go to the node's ${plural(node.agents, "agent")}. Tasks that are still running at the deadline move to other agents.`,
         node.node_id === live.status.leader
-          ? "It leads now: leadership goes to another node, which takes writes within a second."
-          : "It does not lead, so leadership stays where it is.",
-        "The drain survives restarts, until you end it.",
+          ? "This node is the leader. Leadership moves to another node, which accepts writes within a second."
+          : "This node is not the leader, so the leader does not change.",
+        "The drain lasts until you end it, even if the node restarts.",
       ],
       fields: [
         field(
@@ -250,9 +271,9 @@ export const drainNode = (node) =>
 
 export const resumeNode = (node) =>
   act(
-    { title: `End the drain of ${node.node_id}?`, text: ["Its agents get new work again from now on."], act: "End the drain" },
+    { title: `End the drain of ${node.node_id}?`, text: ["Its agents will receive new tasks again."], act: "End the drain" },
     () => send("DELETE", `/cluster/nodes/${enc(node.node_id)}/drain`),
-    () => `${node.node_id} takes part again.`,
+    () => `${node.node_id} is back in service.`,
   );
 
 export function transferLeader() {
@@ -260,17 +281,17 @@ export function transferLeader() {
   const others = nodes.filter((node) => node.node_id !== leader && node.status === "healthy" && node.node_role === "follower");
   return act(
     {
-      title: "Hand leadership over?",
+      title: "Transfer leadership?",
       text: [
-        `${leader ?? "No node"} leads now. Writes wait for a moment while another takes over; nothing is lost.`,
+        `${leader ?? "No node"} is the leader. Writes wait briefly while another node takes over, and no data is lost.`,
       ],
       fields: [
-        field("To", choice("to", [["", "The node that is furthest"], ...others.map((node) => [node.node_id, node.node_id])])),
+        field("To", choice("to", [["", "The most up-to-date node"], ...others.map((node) => [node.node_id, node.node_id])])),
       ],
-      act: "Hand over",
+      act: "Transfer",
     },
     ({ to }) => send("POST", "/cluster/transfer-leader", to ? { to } : {}),
-    () => "Leadership was handed over.",
+    () => "Leadership was transferred.",
   );
 }
 
@@ -279,15 +300,15 @@ export function transferLeader() {
 /** Asks for a token; resolves to it, or to null. */
 export async function askForToken(refused) {
   const given = await ask({
-    title: "This node wants a token",
+    title: "Enter an access token",
     text: [
       refused
-        ? "The one that you gave was refused."
-        : "Calls need a token with the scope read, and buttons one with the scope operate.",
-      "It stays in this tab, and is forgotten with it.",
+        ? "The node rejected the token. Enter another one."
+        : "Viewing needs a token with the read scope, and actions need the operate scope.",
+      "The token is stored in this browser tab until you close it.",
     ],
     fields: [field("Token", h("input", { name: "token", type: "password", autocomplete: "off", required: true }))],
-    act: "Use it",
+    act: "Use token",
   });
   return given?.token.trim() || null;
 }

@@ -6,7 +6,8 @@ const TOKEN = "taskquorum.token";
 /** An answer that says no: its problem document's `detail` is the message. Status 0: the node did not answer. */
 export class Problem extends Error {
   constructor(status, document) {
-    super(document.detail ?? document.title ?? `the node answered ${status}`);
+    super(document.detail ?? document.title ?? `the node responded with HTTP status ${status}`);
+    this.document = document;
     this.status = status;
     this.code = document.code ?? null;
   }
@@ -43,7 +44,9 @@ async function newToken(refused) {
 }
 
 /** An answer with status 2xx. Raises Problem for any other, and when the node does not answer. */
-export async function request(method, path, { body, signal, query } = {}) {
+export async function request(method, path, options) {
+  // `text` is a body that is already JSON. It keeps numbers that JavaScript cannot represent.
+  const { body, text = JSON.stringify(body), signal, query, headers: extra } = options ?? {};
   const url = new URL(path.replace(/^\//, ""), BASE);
   for (const [name, value] of Object.entries(query ?? {})) {
     if (value !== null && value !== undefined && value !== "") url.searchParams.set(name, value);
@@ -51,18 +54,19 @@ export async function request(method, path, { body, signal, query } = {}) {
   for (;;) {
     const token = sessionStorage.getItem(TOKEN);
     const headers = {
+      ...extra,
       ...(token ? { Authorization: `Bearer ${token}` } : {}),
-      ...(body === undefined ? {} : { "Content-Type": "application/json" }),
+      ...(text === undefined ? {} : { "Content-Type": "application/json" }),
     };
     let answer;
     try {
       answer = await fetch(
         url,
-        { method, headers, signal, cache: "no-store", body: body === undefined ? undefined : JSON.stringify(body) },
+        { method, headers, signal, cache: "no-store", body: text },
       );
     } catch (error) {
       if (error.name === "AbortError") throw error;
-      throw new Problem(0, { detail: "the node does not answer" });
+      throw new Problem(0, { detail: "the node is not responding" });
     }
     if (answer.ok) return answer;
     if (answer.status === 401 && (await newToken(token))) continue;
@@ -70,7 +74,12 @@ export async function request(method, path, { body, signal, query } = {}) {
   }
 }
 
-/** Reads something as JSON; local reads, which any node answers at once, also without a leader. */
+/**
+ * Reads something as JSON; local reads, which any node answers at once, also without a leader.
+ * @param {string} path
+ * @param {object} [query]
+ * @param {AbortSignal} [signal]
+ */
 export async function get(path, query = {}, signal = undefined) {
   return (await request("GET", path, { query, signal })).json();
 }
@@ -85,7 +94,7 @@ export async function find(path, query, signal) {
   }
 }
 
-export async function send(method, path, body = undefined) {
+export async function send(method, path, body) {
   return (await request(method, path, { body })).json();
 }
 

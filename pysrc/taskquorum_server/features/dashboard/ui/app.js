@@ -1,202 +1,254 @@
-// The page's frame: which view is open, when its data is loaded again, and whether the node still answers.
+// @ts-check
+// The dashboard's shell: it imports the view that the URL names, keeps that view's data fresh, and draws the navigation.
 //
-// What always holds: a view is drawn whole from `live`, its own data and the address. Its data is loaded again when the stream
-// says that something of its kind changed: one load at a time, at most for a sixth of the time, and not while nobody looks.
+// A view is always drawn whole from `live`, its own data and the URL. Its data is loaded again when the stream reports a change
+// of a kind that the view shows.
 
-import { askForToken, changeToken, choice } from "./actions.js";
+import { askForToken, changeToken } from "./actions.js";
 import { get, onTokenWanted } from "./api.js";
 import { h, show } from "./dom.js";
 import { duration, number } from "./format.js";
 import { elsewhere, follow, live, onNews } from "./live.js";
 import { state } from "./parts.js";
-import { route, setTenant, tenant } from "./route.js";
-import * as activity from "./views/activity.js";
-import * as agents from "./views/agents.js";
-import * as alerts from "./views/alerts.js";
-import * as budgets from "./views/budgets.js";
-import * as cluster from "./views/cluster.js";
-import * as conflicts from "./views/conflicts.js";
-import * as graphs from "./views/graphs.js";
-import * as locks from "./views/locks.js";
-import * as task from "./views/task.js";
-import * as tasks from "./views/tasks.js";
+import { Resource } from "./resource.js";
+import { href, route, setTenant, tenant } from "./route.js";
+import { alerts } from "./views/alerts.js";
+import { count as countInbox } from "./views/inbox_count.js";
 
-const VIEWS = { cluster, activity, tasks, graphs, agents, conflicts, locks, budgets, alerts };
-const LOAD_PAUSE_MS = 1_000;
-const LOAD_SHARE = 5; // After a load it pauses for so many times as long as it took.
+/** @typedef {import("./route.js").Place} Place */
+/** @typedef {{kinds: string[], tasks: string[] | null}} Changes */
+/**
+ * The exports of a module in views/.
+ * @typedef {object} View
+ * @property {string | ((data: any) => string)} title
+ * @property {string[]} kinds The kinds of object whose changes make the view load again.
+ * @property {(data: any, place: Place) => unknown} draw
+ * @property {(place: Place, signal: AbortSignal) => Promise<any>} [load]
+ * @property {string[]} [styles] Stylesheets to load before the first draw.
+ * @property {(tasks: string[], place: Place) => boolean} [concerns] Whether a change of these tasks affects the view.
+ * @property {number | ((data: any) => number | null)} [everyMs] The refresh interval for data that changes without an event.
+ * @property {(data: any) => boolean} [isPartial] Whether further pages remain to be loaded.
+ * @property {boolean} [drawsAtOnce] Whether `draw` accepts null before the data has arrived.
+ * @property {boolean} [keepsData] Whether the data stays valid when only the URL's query changes.
+ * @property {(data: any, place: Place) => void} [drawn] Called after each draw.
+ * @property {() => void} [leave] Called when the user goes to another view or object.
+ */
 
-const at = (id) => document.getElementById(id);
+const INBOX_PAUSE_MS = 2_000;
+/** @type {Record<string, string>} The views that have a separate module for a single object. */
+const DETAIL_VIEWS = { tasks: "task", graphs: "graph" };
+
+/** @param {string} id */
+const at = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** The navigation in index.html is the list of views. The link `data-view="x"` opens views/x.js. */
+const links = [...document.querySelectorAll("nav a[data-view]")].map((link) => /** @type {HTMLElement} */ (link));
 
 let place = route();
+let placeTenant = tenant();
+/** @type {View | null} */
 let view = null;
-let data = null;
-let problem = null;
+/** @type {Resource<any> | null} */
+let content = null;
+let importFailed = false;
+/** Counts navigations, so that a view that arrives late does not replace a newer one. */
+let visits = 0;
 
-// ---- loading -------------------------------------------------------------------------------------
+const inbox = new Resource(countInbox, { pauseMs: INBOX_PAUSE_MS });
 
-let stale = false;
-let timer = null;
-let loading = null;
-let loadedAt = 0;
-let nextAt = 0;
+// ---- opening a view ------------------------------------------------------------------------------
 
-function loadAgain() {
-  stale = true;
-  if (timer !== null || loading !== null || document.hidden || !view.load) return;
-  timer = setTimeout(loadNow, Math.max(0, nextAt - performance.now()));
+/** @type {Map<string, Promise<unknown>>} */
+const stylesheets = new Map();
+
+/** @param {string} name */
+function loadStylesheet(name) {
+  const loading =
+    stylesheets.get(name) ??
+    new Promise((onload, onerror) => document.head.append(h("link", { rel: "stylesheet", href: name, onload, onerror })));
+  stylesheets.set(name, loading);
+  return loading;
 }
 
-async function loadNow() {
-  timer = null;
-  stale = false;
-  const [asked, stop, began] = [place, new AbortController(), performance.now()];
-  loading = stop;
-  try {
-    const loaded = await view.load(asked, stop.signal);
-    if (asked !== place) return;
-    [data, problem] = [loaded, null];
-  } catch (error) {
-    if (asked !== place) return;
-    problem = error;
+/**
+ * @param {Place} wanted
+ * @returns {Promise<View>}
+ */
+async function importView(wanted) {
+  if (!links.some((link) => link.dataset.view === wanted.view)) {
+    const draw = () => h("p.empty", null, `The dashboard has no view named "${wanted.view}". Choose one from the menu.`);
+    return { title: "Page not found", kinds: [], draw };
   }
-  loading = null;
-  loadedAt = performance.now();
-  nextAt = loadedAt + Math.max(LOAD_PAUSE_MS, LOAD_SHARE * (loadedAt - began));
-  redraw();
-  if (stale) loadAgain();
+  const imported = await import(`./views/${(wanted.id !== null && DETAIL_VIEWS[wanted.view]) || wanted.view}.js`);
+  await Promise.all((imported.styles ?? []).map(loadStylesheet));
+  return imported;
 }
 
-/** Whether what the stream said has to do with the open view. */
-function matters(changed) {
-  if (changed === null || problem !== null) return true;
-  const everyMs = typeof view.everyMs === "function" ? view.everyMs(data) : view.everyMs;
-  if (everyMs && performance.now() - loadedAt > everyMs) return true;
-  if (!changed.kinds.some((kind) => view.kinds.includes(kind))) return false;
-  const tasksAlone = changed.kinds.every((kind) => kind === "task" || !view.kinds.includes(kind));
-  return !(tasksAlone && view.concerns && changed.tasks !== null) || view.concerns(changed.tasks, place);
+async function open() {
+  const [before, beforeTenant] = [place, placeTenant];
+  [place, placeTenant] = [route(), tenant()];
+  setTenant(placeTenant);
+  if (beforeTenant !== placeTenant) inbox.reload();
+  const isSame = before.view === place.view && before.id === place.id && beforeTenant === placeTenant;
+  if (isSame && view?.keepsData) return redraw();
+  content?.stop();
+  content = null;
+  if (!isSame) {
+    view?.leave?.();
+    view = null;
+    window.scrollTo(0, 0);
+    if (before.view !== place.view || before.id !== place.id) at("title").focus({ preventScroll: true });
+  }
+  const visit = ++visits;
+  const imported = view ?? (await importView(place).catch(() => null));
+  if (visit !== visits) return;
+  [view, importFailed] = [imported, imported === null];
+  const load = view?.load;
+  content = load ? new Resource((signal) => load(place, signal), { isPartial: view?.isPartial }) : null;
+  content?.refresh();
+  redraw();
 }
 
-function open() {
-  loading?.abort();
-  clearTimeout(timer);
-  [place, data, problem, loading, timer, nextAt] = [route(), null, null, null, null, 0];
-  view = place.view === "tasks" && place.id !== null ? task : (VIEWS[place.view] ?? cluster);
-  loadAgain();
-  redraw();
+/**
+ * Returns whether the open view must load again. `changed` is null if anything may have changed.
+ * @param {Changes | null} changed
+ */
+function isAffected(changed) {
+  if (view === null || content === null) return false;
+  if (changed === null || content.problem !== null) return true;
+  const everyMs = typeof view.everyMs === "function" ? view.everyMs(content.data) : view.everyMs;
+  if (everyMs && performance.now() - content.loadedAt > everyMs) return true;
+  const { kinds } = view;
+  const relevant = changed.kinds.filter((kind) => kinds.includes(kind));
+  if (relevant.some((kind) => kind !== "task")) return true;
+  return relevant.length > 0 && (changed.tasks === null || (view.concerns?.(changed.tasks, place) ?? true));
 }
 
 // ---- drawing -------------------------------------------------------------------------------------
 
-let drawing = null;
+let isDrawPending = false;
 
 function redraw() {
-  drawing ??= requestAnimationFrame(() => {
-    drawing = null;
+  if (isDrawPending) return;
+  isDrawPending = true;
+  requestAnimationFrame(() => {
+    isDrawPending = false;
     draw();
   });
 }
 
 function draw() {
-  const name = typeof view.title === "function" ? view.title(data) : view.title;
-  const wrong = alerts.alerts(live.status).length;
-  document.title = `${wrong ? `(${wrong}) ` : ""}${name} · taskquorum`;
-  for (const link of document.querySelectorAll("nav a[data-view]")) {
-    if (link.dataset.view === (place.view in VIEWS ? place.view : "cluster")) link.setAttribute("aria-current", "page");
+  const data = content?.data ?? null;
+  const name = typeof view?.title === "function" ? view.title(data) : (view?.title ?? "taskquorum");
+  const firing = alerts(live.status).length;
+  document.title = `${firing ? `(${firing}) ` : ""}${name} · taskquorum`;
+  for (const link of links) {
+    if (link.dataset.view === place.view) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  show(at("wrong"), wrong ? h("b", null, number(wrong)) : null);
+  show(at("wrong"), firing > 0 && h("b", null, number(firing)));
+  show(at("asking"), inbox.data?.count ? h("b", null, number(inbox.data.count), inbox.data.more && "+") : null);
   show(at("node"), connection());
-  show(at("lost"), live.connected || live.heardAt === null ? null : lost());
+  show(at("lost"), !live.connected && live.heardAt !== null && lost(live.heardAt));
   show(at("title"), name);
-  show(at("view"), content());
-  if (live.status !== null && !performance.getEntriesByName("first-view").length) performance.mark("first-view");
-}
-
-function content() {
-  if (live.status === null) {
-    return h("p.empty", { key: "wait" }, live.problem ? `There is no picture yet: ${live.problem}.` : "Connecting…");
+  drawTenants();
+  const problem = content?.problem ?? null;
+  if (view === null || live.status === null || (content !== null && data === null && !view.drawsAtOnce)) {
+    show(at("view"), placeholder(problem));
+    return;
   }
-  if (view.load && data === null && !view.drawsAtOnce) {
-    return h("p", { key: "wait", class: problem ? "bad" : "empty" }, problem ? `${problem.message}.` : "Loading…");
-  }
-  return [
-    problem && live.connected && h("p.bad", { key: "problem" }, `This is not the newest: ${problem.message}.`),
+  const heading = data === null ? "The data could not be loaded" : "The data below may be out of date";
+  show(
+    at("view"),
+    problem && live.connected && h("p.bad", { key: "problem", role: "alert" }, `${heading}: ${problem.message}.`),
     view.draw(data, place),
-  ];
+  );
+  view.drawn?.(data, place);
+  if ((content === null || data !== null) && !performance.getEntriesByName("first-view").length) performance.mark("first-view");
 }
 
-const connection = () => [
-  live.connected
-    ? state("live", "good")
-    : state(live.heardAt === null ? "connecting" : "not connected", live.heardAt === null ? "idle" : "bad"),
-  " ",
-  h("b", null, live.nodeId ?? ""),
-];
+/** @param {Error | null} problem */
+function placeholder(problem) {
+  /** @type {(tone: string, text: string) => unknown} */
+  const line = (tone, text) => h("p", { key: "wait", class: tone }, text);
+  if (importFailed) return line("bad", "This view could not be loaded from the node. Reload the page to try again.");
+  if (live.status === null) return line("empty", live.problem ? `Cannot connect: ${live.problem}.` : "Connecting…");
+  return problem ? line("bad", `${problem.message}.`) : line("empty", "Loading…");
+}
 
-/** The node of this page is gone: how old the picture is, and where there is a newer one. */
-function lost() {
+function connection() {
+  const waiting = live.heardAt === null ? state("connecting", "idle") : state("not connected", "bad");
+  return [live.connected ? state("live", "good") : waiting, " ", h("b", null, live.nodeId ?? "")];
+}
+
+/**
+ * Draws the notice that the dashboard's node is unreachable, with the age of the data and links to the other nodes.
+ * @param {number} heardAt
+ */
+function lost(heardAt) {
+  /** @type {{nodeId: string, href: string}[]} */
   const others = elsewhere();
+  const age = duration(Math.floor((Date.now() - heardAt) / 1000) * 1000);
   return [
     h(
       "p",
       { role: "status" },
-      h("b", null, `${live.nodeId} ${live.refused ? `tells nothing: ${live.problem}` : "does not answer"}.`),
-      " It is tried again and again. ",
-      others.length > 0 && "A browser lets this page ask its own node only, so open it at another:",
+      h("b", null, `${live.nodeId} ${live.refused ? `refused the connection: ${live.problem}` : "is not responding"}.`),
+      " The dashboard keeps trying to reconnect. ",
+      others.length > 0 && "You can also open this view on another node:",
     ),
     h(
       "p.tools",
       null,
       others.map((node) => h("a.button", { key: node.nodeId, href: node.href }, `${node.nodeId}, ${new URL(node.href).host}`)),
     ),
-    h(
-      "p.muted",
-      null,
-      "What you see is ",
-      h("b.num", null, duration(Math.floor((Date.now() - live.heardAt) / 1000) * 1000)),
-      " old.",
-    ),
+    h("p.muted", null, "The data below is ", h("b.num", null, age), " old."),
   ];
 }
 
-// ---- whose objects, and who asks -----------------------------------------------------------------
+// ---- tenants -------------------------------------------------------------------------------------
 
-async function drawTenant() {
-  const known = await get("/tenants", { limit: 200, consistency: "local" }).then(
-    (page) => page.items.map((one) => one.id),
-    () => [],
-  );
-  const names = [...new Set(["default", tenant(), ...known])].sort();
-  const select = choice("tenant", names.map((name) => [name, name]), tenant());
-  select.id = "tenant";
-  select.onchange = () => {
-    setTenant(select.value);
-    open();
-  };
-  at("tenant").replaceWith(select);
+const tenantSelect = /** @type {HTMLSelectElement} */ (at("tenant"));
+/** @type {Resource<{items: {id: string}[]}>} */
+const tenants = new Resource((signal) => get("/tenants", { limit: 200, consistency: "local" }, signal));
+let drawnTenants = "";
+
+function drawTenants() {
+  const names = [...new Set(["default", tenant(), ...(tenants.data?.items ?? []).map((one) => one.id)])].sort();
+  const signature = JSON.stringify([tenant(), names]);
+  // Replacing the options would close the list while the user is choosing.
+  if (signature === drawnTenants) return;
+  drawnTenants = signature;
+  tenantSelect.replaceChildren(...names.map((name) => new Option(name, name, false, name === tenant())));
 }
 
+tenantSelect.onchange = () => {
+  location.hash = href(place.view, { ...(place.id === null ? place.query : {}), cursor: null, tenant: tenantSelect.value });
+};
+
+// ---- events --------------------------------------------------------------------------------------
+
 onTokenWanted(askForToken);
-onNews((changed) => {
-  if (changed !== undefined && matters(changed)) loadAgain();
+onNews((/** @type {Changes | null | undefined} */ changed) => {
+  if (changed !== undefined) {
+    if (isAffected(changed)) content?.refresh();
+    if (changed === null || changed.kinds.some((kind) => kind === "task" || kind === "budget")) inbox.refresh();
+  }
   redraw();
 });
-window.addEventListener("hashchange", () => {
-  const before = place;
-  open();
-  if (before.view === place.view && before.id === place.id) return; // Another filter: the reader stays where she is.
-  window.scrollTo(0, 0);
-  at("title").focus({ preventScroll: true });
-});
+window.addEventListener("hashchange", open);
 document.addEventListener("visibilitychange", () => {
-  if (!document.hidden) loadAgain();
+  content?.refresh();
+  inbox.refresh();
+  if (tenants.data === null) tenants.refresh();
 });
 document.addEventListener("redraw", redraw);
 document.addEventListener("reload", () => {
-  nextAt = 0;
-  loadAgain();
+  content?.reload();
+  inbox.reload();
+  if (tenants.problem !== null) tenants.reload();
 });
-document.querySelector(".skip").onclick = (event) => {
+at("skip").onclick = (event) => {
   event.preventDefault();
   at("title").focus();
 };
@@ -204,4 +256,4 @@ at("token").onclick = changeToken;
 setInterval(() => live.connected || redraw(), 1_000);
 open();
 follow();
-drawTenant();
+tenants.refresh();

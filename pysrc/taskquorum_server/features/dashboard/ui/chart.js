@@ -90,6 +90,6 @@ export const THROUGHPUT = {
   floor: 5,
   lines: [
     { name: "submitted", column: "submitted_per_s", tone: "second" },
-    { name: "ended", column: "ended_per_s", tone: "first" },
+    { name: "finished", column: "ended_per_s", tone: "first" },
   ],
 };

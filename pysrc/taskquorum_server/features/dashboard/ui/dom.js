@@ -5,11 +5,14 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(["svg", "g", "path", "line", "rect", "circle", "text", "title"]);
-const HANDLERS = ["onclick", "onchange", "oninput", "onsubmit", "onpointermove", "onpointerleave"];
+const HANDLERS = [
+  "onclick", "onchange", "oninput", "onsubmit", "onkeydown", "onscroll", "ontoggle", "onwheel",
+  "onpointerdown", "onpointermove", "onpointerup", "onpointerleave",
+];
 
 /**
  * An element: `h("td.num", {title: "…"}, "text", other)`. `key` names it among its siblings; null and false are left out.
- * `svg:a` is a link inside a drawing.
+ * `svg:a` is a link inside a drawing. `style` is an object, because the page's security policy forbids style attributes.
  */
 export function h(name, given, ...children) {
   const [tag, ...classes] = name.split(".");
@@ -20,6 +23,7 @@ export function h(name, given, ...children) {
     if (value === null || value === undefined || value === false) continue;
     if (key.startsWith("on")) element[key] = value;
     else if (key === "key") element.setAttribute("data-key", value);
+    else if (key === "style") for (const [name, one] of Object.entries(value)) element.style.setProperty(name, one);
     else if (key === "class") element.classList.add(...String(value).split(" ").filter(Boolean));
     else element.setAttribute(key, value === true ? "" : value);
   }
@@ -36,7 +40,7 @@ function append(element, children) {
 
 const keyOf = (node) => (node.nodeType === 1 ? node.getAttribute("data-key") : null);
 
-/** Makes `old` what `next` is, with as few changes as its keys allow. `next` is used up. */
+/** Makes `old` what `next` is, with as few changes as its keys allow. `next` is used up. `data-keep` exempts an element. */
 export function morph(old, next) {
   if (old.nodeType !== next.nodeType || old.nodeName !== next.nodeName || keyOf(old) !== keyOf(next)) {
     old.replaceWith(next);
@@ -46,6 +50,7 @@ export function morph(old, next) {
     if (old.data !== next.data) old.data = next.data;
     return;
   }
+  if (old.hasAttribute("data-keep") && next.hasAttribute("data-keep")) return;
   attributes(old, next);
   for (const name of HANDLERS) if (old[name] !== next[name]) old[name] = next[name];
   const given = next.value;
@@ -59,7 +64,9 @@ function attributes(old, next) {
   const kept = (name) => name === "open"; // Whether a detail is open is the reader's.
   for (const { name } of [...old.attributes]) if (!next.hasAttribute(name) && !kept(name)) old.removeAttribute(name);
   for (const { name, value } of next.attributes) {
-    if (old.getAttribute(name) !== value && !kept(name)) old.setAttribute(name, value);
+    if (old.getAttribute(name) === value || kept(name)) continue;
+    if (name === "style") old.style.cssText = value;
+    else old.setAttribute(name, value);
   }
 }
 

@@ -2,6 +2,7 @@
 
 const NUMBER = new Intl.NumberFormat("en-GB", { maximumFractionDigits: 1 });
 const EXACT = new Intl.NumberFormat("en-GB", { maximumFractionDigits: 6 });
+const MONEY = new Intl.NumberFormat("en-GB", { minimumFractionDigits: 2, maximumFractionDigits: 6 });
 const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const MOMENT = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 export const NONE = "–";
@@ -13,8 +14,20 @@ export const number = (value) => (known(value) ? NUMBER.format(value) : NONE);
 /** Amounts of a budget's unit that people read and type as 1: money is kept in millionths. */
 export const scaleOf = (unit) => (unit === "money" ? 1e6 : 1);
 
-/** An amount with all its digits, and its unit. */
-export const exactly = (amount, unit) => `${EXACT.format(amount / scaleOf(unit))} ${unit}`;
+/** An amount of a unit. Money has all its digits and its currency, as in "0.50 USD". */
+export const amountOf = (amount, unit, currency = "") =>
+  unit === "money" ? `${MONEY.format(amount / scaleOf(unit))} ${currency}`.trim() : number(amount);
+
+/** An amount with all its digits, and its unit or currency. */
+export const exactly = (amount, unit, currency) =>
+  unit === "money" ? amountOf(amount, unit, currency) : `${EXACT.format(amount)} ${unit}`;
+
+/** A size such as "512 B" or "3.4 MB". */
+export function bytes(size) {
+  if (!known(size)) return NONE;
+  const power = Math.min(3, Math.floor(Math.log10(Math.max(1, size)) / 3));
+  return `${number(size / 1000 ** power)} ${["B", "kB", "MB", "GB"][power]}`;
+}
 
 export const percent = (share) => (known(share) ? `${NUMBER.format(Math.round(share * 1000) / 10)} %` : NONE);
 

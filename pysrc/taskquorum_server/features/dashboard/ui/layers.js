@@ -6,6 +6,7 @@
 const DRAWN_MAX = 300;
 const LED_MAX = 1_000; // Of more edges, long ones go straight.
 const SWEEPS = 4;
+const GRID_COLUMNS = 5;
 
 /** Task id → its layer, from 0. Edges that would close a circle cannot be in a graph that was accepted. */
 function layersOf(nodes, edges) {
@@ -63,6 +64,17 @@ function sweep(columns, near, place) {
   }
 }
 
+/** Boxes without edges fill a grid row by row, because one long column would not fit on a screen. */
+function grid(boxes) {
+  const layers = Math.max(1, Math.min(GRID_COLUMNS, boxes.length));
+  return {
+    boxes: boxes.map((box, at) => ({ ...box, layer: at % layers, row: Math.floor(at / layers) })),
+    links: [],
+    layers,
+    rows: Math.max(1, Math.ceil(boxes.length / layers)),
+  };
+}
+
 /** Places where an edge passes a layer: it is led between the boxes instead of behind them. */
 function passing({ from, to }, layer, columns) {
   const stops = [];
@@ -79,6 +91,7 @@ function passing({ from, to }, layer, columns) {
  */
 export function arrange({ nodes, edges }) {
   const { boxes, links } = boxesOf(nodes, edges);
+  if (links.length === 0) return grid(boxes);
   const layer = new Map(boxes.map((box) => [box.id, box.layer]));
   const columns = [];
   for (const box of boxes) (columns[box.layer] ??= []).push(box);

@@ -1,4 +1,4 @@
-// The one stream that feeds the page, and what it has told: see docs/live-page.md for its messages.
+// The one stream that feeds the page, and what it has told: see docs/operations/dashboard.md for its messages.
 //
 // The stream comes from the node that served the page. When that is lost, it is tried again for ever, with longer and longer
 // pauses; what was told last stays, with its age. Another node cannot be asked from here (a browser lets a page read from its own
@@ -41,7 +41,7 @@ export async function follow() {
   for (;;) {
     try {
       await read(() => (pause = PAUSE_FIRST_MS));
-      Object.assign(live, { problem: "the node ended the stream", refused: false });
+      Object.assign(live, { problem: "the node closed the stream", refused: false });
     } catch (error) {
       Object.assign(live, { problem: error.message, refused: error.status > 0 });
     }
@@ -69,7 +69,7 @@ async function read(heard) {
       for (const message of messages) if (take(message)) heard();
     }
   } catch (error) {
-    throw stop.signal.aborted ? new Error("the node fell silent") : error;
+    throw stop.signal.aborted ? new Error("the node stopped sending updates") : error;
   } finally {
     clearTimeout(silence);
     stop.abort();
@@ -102,14 +102,14 @@ function note(before, after) {
   if (before === null) return;
   const add = (text, bad = false) => live.log.unshift({ number: ++noted, at: Date.parse(after.observed_at), text, bad });
   if (before.leader !== after.leader) {
-    add(after.leader ? `${after.leader} leads, term ${after.term}` : "no leader is known", !after.leader);
+    add(after.leader ? `${after.leader} became the leader in term ${after.term}` : "no leader is known", !after.leader);
   }
   const known = new Map(before.nodes.map((node) => [node.node_id, node.status]));
   for (const { node_id: id, status } of after.nodes) {
     if (!known.has(id)) add(`${id} joined`);
     else if (known.get(id) !== status) add(`${id} is ${status}`, status === "down" || status === "damaged");
   }
-  for (const id of known.keys()) if (!after.nodes.some((node) => node.node_id === id)) add(`${id} is no member any more`);
+  for (const id of known.keys()) if (!after.nodes.some((node) => node.node_id === id)) add(`${id} left the cluster`);
   live.log.length = Math.min(live.log.length, LOG_MAX);
 }
 

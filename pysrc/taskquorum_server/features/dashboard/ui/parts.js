@@ -1,7 +1,7 @@
 // What several views show: states, tables, facts, links to objects.
 
 import { h } from "./dom.js";
-import { duration, moment, short } from "./format.js";
+import { between, duration, moment, short } from "./format.js";
 import { now } from "./live.js";
 
 const TONES = {
@@ -32,6 +32,9 @@ export function ago(text) {
   );
 }
 
+/** The time from a task's submission to its end, or until now. Waits and earlier attempts are included. */
+export const took = (task) => duration(between(task.created_at, task.completed_at ?? new Date(now()).toISOString()));
+
 export const taskLink = (id, text = short(id)) => (
   id ? h("a.id", { href: `#/tasks/${encodeURIComponent(id)}`, title: id }, text) : h("span.muted", null, "–")
 );
@@ -44,7 +47,7 @@ export const agentLink = (id) => (
 export const marks = (given, write = String) => {
   const entries = Object.entries(given ?? {});
   return entries.length
-    ? h("span.marks", null, entries.map(([name, value]) => h("span.mark", null, name, " ", h("b.num", null, write(value)))))
+    ? h("span.marks", null, entries.map(([name, value]) => h("span.mark", null, name, " ", h("b.num", null, write(value, name)))))
     : h("span.muted", null, "–");
 };
 
@@ -61,6 +64,11 @@ export const bar = (share, words, tone = "") =>
     ),
     h("span.num", null, words),
   );
+
+/**
+ * @template Row
+ * @typedef {{name: unknown, cell: (row: Row) => unknown, num?: boolean, fill?: boolean, from?: string}} Column
+ */
 
 /**
  * A table. `columns` are {name, cell(row), num?, fill?, from?}: numbers stand right, what is left of the width goes to `fill`,
@@ -114,3 +122,15 @@ export const part = (title, given, ...content) => h(
 export const button = (text, onclick, given = {}) => h("button", { type: "button", onclick, ...given }, text);
 
 export const json = (value) => h("pre", { tabindex: 0 }, JSON.stringify(value, null, 2));
+
+/** A whole value: a string as wrapped text, and anything else as JSON. */
+export const value = (given) => (typeof given === "string" ? h("pre.text", { tabindex: 0, dir: "auto" }, given) : json(given));
+
+/** A button that copies text. Browsers offer the clipboard only on HTTPS and localhost, so there is no button elsewhere. */
+export function copyButton(text, label = "Copy") {
+  const copy = ({ currentTarget }) => navigator.clipboard.writeText(text).then(
+    () => (currentTarget.textContent = "Copied"),
+    () => (currentTarget.textContent = "Copying failed"),
+  );
+  return navigator.clipboard ? button(label, copy) : null;
+}

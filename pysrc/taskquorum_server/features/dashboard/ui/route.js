@@ -1,27 +1,66 @@
-// Where the reader is: `#/view/id?filter=value`, so that every view can be linked to, also at another node.
+// @ts-check
+// The user's place in the dashboard. The URL has the form `#/view/id?filter=value`, so every view can be linked to.
+
+/** @typedef {{view: string, id: string | null, query: Record<string, string>}} Place */
+/** @typedef {Record<string, string | number | boolean | null | undefined>} Query */
 
 const TENANT = "taskquorum.tenant";
 
-/** {view, id, query} of the address. */
+/**
+ * Parses the current URL.
+ * @returns {Place}
+ */
 export function route() {
-  const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
+  const [path, ...query] = location.hash.replace(/^#\/?/, "").split("?");
   const [view, ...id] = path.split("/");
   return {
-    view: view || "cluster",
-    id: id.length ? decodeURIComponent(id.join("/")) : null,
-    query: Object.fromEntries(new URLSearchParams(query)),
+    view: view || "tasks",
+    id: decoded(id.join("/")) || null,
+    query: Object.fromEntries(new URLSearchParams(query.join("?"))),
   };
 }
 
-/** The address of a view with filters; empty ones are left out. */
+/**
+ * A URL that was cut off or typed by hand may contain a stray percent sign. Such text is used as it is.
+ * @param {string} text
+ */
+function decoded(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
+
+/**
+ * Returns the URL of a view. Empty filters are left out.
+ * @param {string} view
+ * @param {Query} query
+ */
 export function href(view, query = {}) {
-  const given = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
+  const given = new URLSearchParams(Object.entries(query).flatMap(([name, value]) => (value ? [[name, String(value)]] : [])));
   return `#/${view}${given.size ? `?${given}` : ""}`;
 }
 
-/** Whose tasks, locks, conflicts and budgets are shown. */
-export const tenant = () => sessionStorage.getItem(TENANT) ?? "default";
+/**
+ * Replaces the query of the current URL without adding an entry to the browser's history.
+ * @param {Query} query
+ */
+export function replaceQuery(query) {
+  const { view, id } = route();
+  location.replace(href(id === null ? view : `${view}/${encodeURIComponent(id)}`, query));
+}
 
+/** Draws the current view again from the data that it has. */
+export const redraw = () => document.dispatchEvent(new Event("redraw"));
+
+/** Loads the current view's data again. */
+export const reload = () => document.dispatchEvent(new Event("reload"));
+
+/** Returns the selected tenant. A link can select one with `?tenant=`. */
+export const tenant = () => route().query.tenant || (sessionStorage.getItem(TENANT) ?? "default");
+
+/** @param {string} name */
 export function setTenant(name) {
   sessionStorage.setItem(TENANT, name.trim() || "default");
 }

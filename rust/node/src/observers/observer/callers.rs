@@ -1,4 +1,4 @@
-//! Writes, linearizable reads and agents' beats of this node's callers: all go to the leader.
+//! Forwards the writes, linearizable reads and agent heartbeats of an observer's callers to the leader.
 
 use codec::peer::{Beat, Beats, Forward, Lane, PeerBody, ReadIndexRequest};
 
@@ -10,24 +10,24 @@ use crate::reads::Reader;
 use crate::sessions::Ended;
 
 impl ObserverDriver {
-    /// Raft id of the leader while this node hears the cluster; 0 for none.
+    /// Returns the leader's Raft id, or 0 if there is no leader or this node has lost contact with the cluster.
     pub(super) fn leader(&self) -> u64 {
         self.known_leader.0
     }
 
-    /// The leader, if it can be reached now. That it is needed keeps its streams up.
+    /// Returns the leader if it is connected. Calling this also opens or keeps open the connection to the leader.
     fn leader_link(&mut self) -> Option<u64> {
         let leader = self.leader();
         self.leader_needed_us = Some(self.now_us);
         (leader != 0 && self.links.contains(&leader)).then_some(leader)
     }
 
-    /// Announces when the leader changes, or when this node has not heard of one for too long. One whose name it does not
-    /// know yet cannot be reached, and is none.
+    /// Announces a change of leader or a loss of contact. A leader whose name is not known yet cannot be reached and counts as no
+    /// leader.
     pub(super) fn announce_leader(&mut self) {
         let heard = self.follow.has_contact(self.now_us);
         let mut now = if heard { (self.follow.leader, self.follow.term) } else { (0, self.follow.term) };
-        // The name is looked up when there is news alone: this runs with every event.
+        // This runs for every event, so look up the name only when the leader has changed.
         if now != self.known_leader && self.name_of(now.0).is_none() {
             now.0 = 0;
         }
@@ -50,7 +50,8 @@ impl ObserverDriver {
     }
 
     pub(super) fn route_commands(&mut self) {
-        // The session of one that is no member yet would end with the member whose place it takes.
+        // Send no commands until this node is a member. If it replaces an older member of the same name, removing that member
+        // would close any session that this node had already opened.
         if self.sessions.count() == 0 || self.position.index == 0 || !self.is_member() {
             return;
         }

@@ -1,8 +1,10 @@
-//! [`Follow`]: the side of a child. Whom it follows, whether it hears it, and where it goes instead.
+//! [`Follow`] tracks the node from which an observer receives the log (its parent), and chooses a new parent when needed.
 //!
-//! What always holds: entries are taken in order and without a gap, from the one subscription that
-//! stands; a placement never goes back to an older (term, version); a parent that is silent, that
-//! refuses, or whose branch has lost its voter is left, and is not tried again for a while.
+//! Invariants:
+//! * Entries are accepted in order, without gaps, and only from the current subscription.
+//! * The leader's assignment of parents (the placement) is never replaced by one with an older (term, version).
+//! * A parent is dropped and avoided for a while if it stops responding, rejects the subscription, or loses its connection to a
+//!   voter.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +15,25 @@ use codec::tail::{Placement, TailAck, TailBatch, TailEnd, TailReason, TailSubscr
 use crate::event::Micros;
 use crate::observers::tree::candidates;
 
-/// A parent that says nothing for this long is left.
+/// An observer looks for another node to follow if its current parent node sends nothing for this long.
 pub const SILENCE_US: Micros = 1_000_000;
-/// A parent that is there, but whose branch has lost its voter, gets so long to find another one: its
-/// children need not all move with it.
+/// How long an observer stays with a parent node that still responds but has lost its own connection to a voter. The parent can
+/// reconnect in that time, so that its children do not all have to move.
 const STALLED_US: Micros = 2_500_000;
-/// A parent that fell silent is not tried again for this long, unless nobody else is there; one that
-/// had no room, or was not ready, for the shorter time.
+/// How long an unresponsive parent is avoided, unless there is no alternative. A parent that was full or not ready is avoided for
+/// `FULL_US`.
 const AVOID_US: Micros = 5_000_000;
 const FULL_US: Micros = 1_000_000;
-/// While nobody takes this node it asks the next one after this pause.
+/// Delay before trying the next candidate after a parent rejects the subscription.
 const RETRY_US: Micros = 100_000;
-/// Says what it has applied after so much time, or so many entries.
+/// The child acknowledges its applied index after this much time, or after receiving `ACK_BYTES`.
 const ACK_US: Micros = 250_000;
 const ACK_BYTES: usize = 512 << 10;
-/// A child that was taken only to catch up goes to its own parent when it is this close.
+/// An observer that follows a voter only to catch up returns to its assigned parent node once it lags by at most this many
+/// entries.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 
-/// Where the node stands: what it has applied and its state hash there.
+/// The index and term of the last applied entry, and the state hash after it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Position {
     pub index: u64,
@@ -42,14 +45,14 @@ pub struct Position {
 struct Parent {
     raft_id: u64,
     subscription: u64,
-    /// When it said something, and when its pulse moved last; at first when it was asked.
+    /// When the last batch of entries arrived from the parent node. It starts at the time of the subscription.
     heard_us: Micros,
     pulse_us: Micros,
-    /// It has answered with a batch.
+    /// True once the parent has accepted the subscription by sending a batch.
     taken: bool,
 }
 
-/// What a batch brought.
+/// The new entries from a batch, and whether the batch announced a new leader.
 #[derive(Debug, Default, PartialEq)]
 pub struct Taken {
     pub entries: Vec<LogEntry>,
@@ -64,7 +67,7 @@ pub struct Follow {
     ask_at_us: Micros,
     avoid: BTreeMap<u64, Micros>,
     placement: Option<Placement>,
-    /// The parent that the placement gives this node; 0 for none.
+    /// The parent node that the leader has assigned to this observer, or 0 if there is none.
     home: u64,
     root: u64,
     pulse: u64,
@@ -72,22 +75,24 @@ pub struct Follow {
     pub leader: u64,
     pub term: u64,
     pub commit_index: u64,
-    /// The last entry that was taken in.
+    /// Index of the last entry that was received.
     received: u64,
     acked: u64,
     acked_us: Micros,
     unacked_bytes: usize,
-    /// The parent's (index, hash), to be compared once that much is applied.
+    /// A log index and the parent node's state hash at that index. The hashes are compared once this node has applied the index.
     check: Option<(u64, Vec<u8>)>,
-    /// The state must be replaced: it differs from a voter's, or there is none.
+    /// True if this node has no state or its state differs from a voter's.
     needs_snapshot: bool,
-    /// A parent could not help: only voters are asked until this node has caught up.
+    /// True if a parent node could not supply the entries that this observer needs. The observer then follows only voters and
+    /// learners until it has caught up.
     behind: bool,
     sends: Vec<(u64, Lane, PeerBody)>,
 }
 
 impl Follow {
-    /// `first_subscription` keeps subscriptions of different processes apart.
+    /// Creates the state of an observer that has no parent node yet. `first_subscription` keeps the subscription ids of different
+    /// processes distinct.
     pub fn new(own: u64, position: Position, first_subscription: u64) -> Self {
         Self {
             own,
@@ -99,12 +104,12 @@ impl Follow {
         }
     }
 
-    /// Raft id of the parent that feeds this node; 0 for none.
+    /// Returns the Raft id of the parent that is sending entries, or 0 if there is none.
     pub fn parent(&self) -> u64 {
         self.parent.as_ref().filter(|p| p.taken).map_or(0, |p| p.raft_id)
     }
 
-    /// Whom it follows or asks at the moment.
+    /// Returns the node that this node follows or has asked to follow.
     pub fn asked(&self) -> Option<u64> {
         self.parent.as_ref().map(|p| p.raft_id)
     }
@@ -113,12 +118,14 @@ impl Follow {
         self.placement.as_ref()
     }
 
-    /// The voter at the root of this branch and its pulse: what children are told.
+    /// Returns the voter from which this observer's entries originate, and the latest timestamp from that voter. Both are passed
+    /// on, so that the observers that follow this node can check that the voter is still reachable.
     pub fn pulse(&self) -> (u64, u64) {
         (self.root, self.pulse)
     }
 
-    /// Whether the cluster was heard lately through the parent.
+    /// Returns true if the parent node recently relayed a new timestamp from a voter, which shows that it is in contact with the
+    /// cluster.
     pub fn has_contact(&self, now_us: Micros) -> bool {
         self.parent.as_ref().is_some_and(|p| p.taken && now_us < p.pulse_us + SILENCE_US)
     }
@@ -133,7 +140,7 @@ impl Follow {
 
     // ---- inputs ----------------------------------------------------------------------------
 
-    /// Takes a newer placement; false for one that is not.
+    /// Stores the leader's assignment of observers to parent nodes if it is newer than the current one. Returns false otherwise.
     pub fn placed(&mut self, placement: &Placement) -> bool {
         let newer = |p: &Placement| (placement.term, placement.version) > (p.term, p.version);
         if !self.placement.as_ref().is_none_or(newer) {
@@ -144,7 +151,7 @@ impl Follow {
         true
     }
 
-    /// A batch of the parent; the entries are new and in order.
+    /// Handles a batch from the parent and returns its new entries in order.
     pub fn batch(&mut self, from: u64, batch: TailBatch, now_us: Micros) -> Taken {
         let mut taken = Taken::default();
         let Some(parent) = self.parent.as_mut().filter(|p| p.raft_id == from && p.subscription == batch.subscription) else {
@@ -176,7 +183,7 @@ impl Follow {
                     self.unacked_bytes += entry.data.len();
                     taken.entries.push(entry);
                 }
-                // A gap, or a kind that is unknown here: this subscription is of no more use.
+                // The batch has a gap or an unknown entry kind, so the subscription is unusable.
                 _ => {
                     self.leave(now_us, None);
                     break;
@@ -186,14 +193,15 @@ impl Follow {
         taken
     }
 
-    /// The parent ended the subscription, or did not take it.
+    /// Handles a parent that ended or rejected the subscription.
     pub fn ended(&mut self, from: u64, end: &TailEnd, now_us: Micros) {
         let Some(parent) = self.parent.as_ref().filter(|p| p.raft_id == from && p.subscription == end.subscription) else {
             return;
         };
         let by_voter = self.depth <= 1 && parent.taken || self.is_root(from);
         match TailReason::try_from(end.reason) {
-            // One that is itself an observer may be the one that differs: a voter decides.
+            // Fetch a snapshot only if the node that reported the state mismatch is a voter. If it is another observer, its own
+            // state may be the wrong one.
             Ok(TailReason::Diverged) if by_voter => self.needs_snapshot = true,
             Ok(TailReason::Diverged | TailReason::Behind) => self.behind = true,
             _ => {}
@@ -202,9 +210,10 @@ impl Follow {
         self.ask_at_us = now_us + if self.needs_snapshot { 0 } else { RETRY_US };
     }
 
-    /// The parent's streams are down.
+    /// Handles a lost connection to a peer, which may be the parent.
     pub fn down(&mut self, raft_id: u64, now_us: Micros) {
-        // It may be back at once (a restart of its process): silence decides, not this.
+        // The parent node may be restarting and return soon. Keep following it for now, and only shorten the timeout after which
+        // it is dropped.
         if let Some(parent) = self.parent.as_mut().filter(|p| p.raft_id == raft_id)
             && parent.taken
         {
@@ -212,14 +221,14 @@ impl Follow {
         }
     }
 
-    /// Streams to a node are up: if it is the one to follow, it is asked (again).
+    /// Handles a new connection. If it is to the chosen parent, subscribes again.
     pub fn up(&mut self, raft_id: u64, position: Position, now_us: Micros) {
         if self.parent.as_ref().is_some_and(|p| p.raft_id == raft_id) {
             self.subscribe(raft_id, position, now_us);
         }
     }
 
-    /// The state was replaced by a snapshot: it goes on behind it.
+    /// Resubscribes from the position of a newly installed snapshot.
     pub fn installed(&mut self, position: Position, now_us: Micros) {
         self.received = position.index;
         self.acked = position.index;
@@ -231,13 +240,14 @@ impl Follow {
         }
     }
 
-    /// Compares with what the parent said of its state. False: they differ at an equal index.
+    /// Compares this node's state hash with the parent's. Returns false if they differ at the same index.
     pub fn compare(&mut self, applied: u64, hash_at: impl Fn(u64) -> Option<[u8; 16]>) -> bool {
         let Some((index, hash)) = self.check.take_if(|(index, _)| *index <= applied) else { return true };
         hash_at(index).is_none_or(|own| own.as_slice() == hash.as_slice())
     }
 
-    /// This node's state differs from its parent's.
+    /// Leaves the parent node after a state hash mismatch. If the parent was a voter, this node fetches a snapshot. Otherwise it
+    /// compares its state with a voter first.
     pub fn diverged(&mut self, now_us: Micros) {
         match self.depth <= 1 {
             true => self.needs_snapshot = true,
@@ -247,16 +257,16 @@ impl Follow {
         self.ask_at_us = now_us;
     }
 
-    // ---- what follows ------------------------------------------------------------------------
+    // ---- outputs -----------------------------------------------------------------------------
 
-    /// Whether the next tick looks for a parent.
+    /// Returns true if the next tick will look for a parent.
     pub fn searches(&self, now_us: Micros) -> bool {
         let silent = |p: &Parent| now_us >= (p.heard_us + SILENCE_US).min(p.pulse_us + STALLED_US);
         self.parent.as_ref().is_none_or(silent)
     }
 
-    /// Leaves a silent parent, asks the next one, and says what was applied. `roots` are the voters; they
-    /// may be missing while this node does not [`Follow::searches`].
+    /// Drops an unresponsive parent, subscribes to the next candidate, and acknowledges applied entries. `roots` lists the voters
+    /// and learners, and may be empty unless [`Follow::searches`] is true.
     pub fn tick(&mut self, position: Position, roots: &[u64], now_us: Micros) {
         if self.parent.is_some() && self.searches(now_us) {
             self.leave(now_us, Some(AVOID_US));
@@ -272,7 +282,7 @@ impl Follow {
         self.acknowledge(position, now_us);
     }
 
-    /// Goes to the parent that the leader gave it, if that is another one and it was not left lately.
+    /// Moves to the parent that the leader assigned, unless this node already follows it or recently dropped it.
     fn go_home(&mut self, position: Position, now_us: Micros) {
         let Some(parent) = self.parent.as_ref().filter(|p| p.taken) else { return };
         if self.behind && position.index + CAUGHT_UP_ENTRIES >= self.commit_index && self.commit_index > 0 {
@@ -293,7 +303,8 @@ impl Follow {
         candidates(self.own, self.placement.as_ref(), roots)
     }
 
-    /// Voters, as the placement or the member rows name them.
+    /// Returns true if the node is a voter or learner, judging by the fact that the leader's list of observers does not include
+    /// it.
     fn is_root(&self, raft_id: u64) -> bool {
         self.placement.as_ref().is_none_or(|p| p.observers.iter().all(|s| s.raft_id != raft_id))
     }
@@ -305,7 +316,7 @@ impl Follow {
             order.retain(|id| roots.contains(id));
         }
         let fresh = order.iter().copied().find(|id| !self.avoid.contains_key(id));
-        // Everybody refused: the one whose refusal is oldest.
+        // If every candidate parent has failed recently, choose the one whose retry delay ends first.
         fresh.or_else(|| order.into_iter().min_by_key(|id| self.avoid.get(id).copied().unwrap_or(0)))
     }
 
@@ -323,7 +334,8 @@ impl Follow {
             snapshot: self.needs_snapshot,
             catch_up,
         };
-        // What was taken in and is not applied yet comes again and is passed over.
+        // The subscription starts at the applied index. The parent therefore resends entries that were received but not yet
+        // applied, and this node skips the duplicates.
         self.sends.push((to, Lane::Control, PeerBody::TailSubscribe(asked)));
     }
 
@@ -336,7 +348,7 @@ impl Follow {
         }
     }
 
-    /// Says good-bye before this node stops.
+    /// Unsubscribes from the parent before this node stops.
     pub fn stop(&mut self, now_us: Micros) {
         self.leave(now_us, None);
         self.ask_at_us = Micros::MAX;

@@ -1,24 +1,22 @@
-//! [`ObserverDriver`]: a node that tails the committed log and is no part of Raft.
+//! [`ObserverDriver`] runs a node that follows the committed log without taking part in Raft.
 //!
-//! It speaks the vocabulary of [`crate::Driver`] (`Event` in, `Effect` out), so that a host executes
-//! either: what a host needs for a voter is enough. Of the effects it never asks for `Persist`,
-//! `Truncate`, `FetchEntries` or `Bootstrap`: an observer has no log. It asks for one that voters do
-//! not: [`Effect::SaveIdentity`] (it has met its cluster), and its streams are duplex: nobody dials it
-//! but its children. A simulator hosts it like this:
+//! It uses the same `Event` and `Effect` types as [`crate::Driver`], so a host that can run a voter can run an observer. An
+//! observer has no log, so it never emits `Persist`, `Truncate`, `FetchEntries` or `Bootstrap`. It emits one extra effect,
+//! [`Effect::SaveIdentity`], when it first reaches its cluster. Its connections are duplex, and only its children connect to it.
 //!
-//! * start it by [`ObserverStart`] with the seeds in `Config::expected_nodes` and `Config::observer`
-//!   set; an empty one has `loaded: None`;
-//! * for `DialPeers`, connect both ways and step `PeerUp` at *both* ends, the observer's `Hello` with
-//!   `duplex: true`; a peer that is no longer listed goes down;
-//! * `InstallSnapshot` is answered by `SnapshotInstalled` alone, and also makes the apply side of a
-//!   node that had none.
+//! To host an observer in a simulator:
 //!
-//! What always holds:
-//! * entries are applied in order, without a gap, and only committed ones;
-//! * nothing is answered but from this node's own applied state; writes, linearizable reads and beats
-//!   go straight to the leader, and wait while none is known;
-//! * a state that differs from a voter's at an equal index is replaced, never served on from there
-//!   without an alert.
+//! * Start it with [`ObserverStart`], with `Config::observer` set and the nodes to contact in `Config::expected_nodes`. An empty
+//!   observer has `loaded: None`.
+//! * For `DialPeers`, connect in both directions and deliver `PeerUp` at *both* ends, with `duplex: true` in the observer's
+//!   `Hello`. Disconnect peers that are no longer listed.
+//! * Respond to `InstallSnapshot` with only `SnapshotInstalled`, and create the apply side if the node had none.
+//!
+//! Invariants:
+//! * Only committed entries are applied, in order and without gaps.
+//! * Responses come only from this node's own applied state. Writes, linearizable reads and heartbeats go directly to the leader,
+//!   and wait while no leader is known.
+//! * A state that differs from a voter's at the same index raises an alert and is replaced.
 
 mod callers;
 mod follow;
@@ -49,26 +47,27 @@ use crate::sessions::Sessions;
 
 pub(crate) use view::show_observer;
 
-/// (name, host:port)
+/// A peer's name and its `host:port` address.
 type PeerName = (String, String);
 
-/// Reports climb the tree this often.
+/// How often an observer sends its reports to its parent.
 const REPORT_US: Micros = 1_000_000;
-/// Asks to be made a member this often, until it is.
+/// How often an observer asks to be registered, until it is a member.
 const REGISTER_US: Micros = 500_000;
-/// The longest time without a tick.
+/// Maximum time between ticks.
 const TICK_US: Micros = 50_000;
-/// A leader that was needed stays connected for so long.
+/// How long the connection to the leader stays open after its last use.
 const LEADER_LINK_US: Micros = 30_000_000;
-/// Voters dialed at a time by a node that follows nobody; others come in turn.
+/// Number of voters that an observer connects to at once while it looks for a node to follow. Over time it tries the other voters
+/// in turn.
 const SEARCH_LINKS: usize = 2;
 const SEARCH_TURN_US: Micros = 1_000_000;
 
-/// What an observer starts with, read from its directory.
+/// The data that an observer starts with, read from its data directory.
 pub struct ObserverStart {
     pub identity: Identity,
     pub configuration: ConfState,
-    /// What the apply side knows after loading; `None` while there is no state.
+    /// The apply side's report after loading the state, or `None` if there is no state yet.
     pub loaded: Option<InstalledReport>,
     pub now_us: Micros,
     pub wall_us: u64,
@@ -99,7 +98,7 @@ pub struct ObserverDriver {
     heartbeats: LocalHeartbeats,
     snapshot_tokens: Vec<Token>,
     installing: Option<Incoming>,
-    /// Nodes with streams that are up, by raft id.
+    /// Raft ids of the connected nodes.
     links: BTreeSet<u64>,
     dialed: Vec<PeerName>,
     known_leader: (u64, u64),
@@ -159,7 +158,7 @@ impl ObserverDriver {
 
     // ---- inputs ----------------------------------------------------------------------------
 
-    /// Takes one event. Effects gather until [`ObserverDriver::ready`].
+    /// Processes one event. Its effects accumulate until [`ObserverDriver::ready`].
     pub fn step(&mut self, event: Event) {
         match event {
             Event::Tick { now_us, wall_us } => self.tick(now_us, wall_us),
@@ -185,27 +184,27 @@ impl ObserverDriver {
             }
             Event::SnapshotInstalled(installed) => self.snapshot_installed(installed),
             Event::TransferLeader { token, .. } => {
-                let detail = "an observer does not lead".into();
+                let detail = "this node is an observer and cannot transfer leadership. Send the request to the leader".into();
                 self.effects.push(Effect::CompleteTask { token, done: false, detail });
             }
             Event::Verify { token, .. } => {
-                let detail = "an observer verifies nothing: ask a voter".into();
+                let detail = "this node is an observer and cannot run a verification. Send the request to a voter".into();
                 self.effects.push(Effect::CompleteTask { token, done: false, detail });
             }
             Event::LogDamaged { reason } | Event::StateDamaged { reason } => self.effects.push(Effect::Halt { reason }),
             Event::TakeSnapshot { token } => self.take_snapshot(token),
             Event::Stop => self.stop(),
-            // The policy's and the log's: an observer has neither.
+            // The remaining events concern the scheduling policy or the Raft log, and an observer has neither.
             _ => {}
         }
     }
 
-    /// This node's own utilisation in basis points: cpu, memory, network.
+    /// Sets this node's CPU, memory and network load, in basis points.
     pub fn set_load(&mut self, load_bp: [u32; 3]) {
         self.own_load_bp = Some(load_bp);
     }
 
-    /// Sets the time without ticking.
+    /// Updates the current time without running any timers.
     pub fn observe_time(&mut self, now_us: Micros, wall_us: u64) {
         assert!(now_us >= self.now_us, "monotonic time ran backwards");
         self.now_us = now_us;
@@ -281,14 +280,14 @@ impl ObserverDriver {
             PeerBody::ObserverReports(ObserverReports { reports }) => self.tail.reported(from, reports, self.now_us),
             PeerBody::ReadIndexAnswer(ReadIndexAnswer { round, index }) => self.read_answered(round, index),
             PeerBody::BeatAnswers(BeatAnswers { answers }) => self.heartbeats.answer(&mut self.effects, answers),
-            // A node that takes this one for the leader hands its commands over again.
+            // Ignore other messages. A node that mistakes this observer for the leader resends its commands.
             _ => {}
         }
     }
 
     // ---- output ----------------------------------------------------------------------------
 
-    /// Everything to do now, in order.
+    /// Returns all pending effects, in the order in which they must be executed.
     pub fn ready(&mut self) -> Vec<Effect> {
         self.announce_leader();
         self.route_commands();
@@ -300,7 +299,7 @@ impl ObserverDriver {
         for effect in self.tail.serve(&source, |index| self.peers.hash_at(index), self.now_us) {
             match effect {
                 TailEffect::Send { to, lane, body } => self.effects.push(Effect::Send { to, lane, body }),
-                // Only for those who have a log.
+                // Only nodes with a log produce these effects.
                 TailEffect::Fetch { .. } | TailEffect::MakeSnapshot | TailEffect::SendSnapshot { .. } => {}
             }
         }
@@ -308,7 +307,8 @@ impl ObserverDriver {
         std::mem::take(&mut self.effects)
     }
 
-    /// What children receive: this node passes on what it hears, and nothing once it hears nothing.
+    /// Returns the cluster status to forward to children. The leader is reported as 0 while this node has no contact with the
+    /// cluster.
     fn source(&self) -> Source {
         let (root, pulse) = self.follow.pulse();
         Source {
@@ -324,7 +324,8 @@ impl ObserverDriver {
         }
     }
 
-    /// Passes a newer placement on.
+    /// Stores the leader's assignment of observers to parent nodes and forwards it to this node's children, if it is newer than
+    /// the current one.
     fn placed(&mut self, placement: &Placement) {
         if self.follow.placed(placement) {
             let children: Vec<u64> = self.tail.children().collect();
@@ -341,7 +342,8 @@ impl ObserverDriver {
         }
     }
 
-    /// Voters and learners that are known: from the applied rows, else from the placement.
+    /// Returns the known voters and learners. They come from the stored member list or, if that is empty, from the list that the
+    /// leader publishes to observers.
     fn roots(&self) -> Vec<u64> {
         self.root_names().into_iter().map(|(id, _)| id).filter(|id| *id != 0).collect()
     }
@@ -365,8 +367,8 @@ impl ObserverDriver {
         member.or_else(|| self.root_names().into_iter().find(|(id, _)| *id == raft_id).map(|(_, name)| name))
     }
 
-    /// Says whom to dial: the parent, the leader while it is needed, and some voters while this node
-    /// follows nobody or knows no leader.
+    /// Updates the list of peers to connect to: the parent, the leader while it is needed, and a few voters while this node has
+    /// no contact with the cluster.
     fn dial(&mut self) {
         let mut wanted: Vec<PeerName> = Vec::new();
         wanted.extend(self.follow.asked().and_then(|id| self.name_of(id)));
@@ -388,7 +390,7 @@ impl ObserverDriver {
         }
     }
 
-    /// Asks voters to be made a member until the applied rows say that it is one.
+    /// Asks the connected nodes to register this observer, until the applied rows list it as a member.
     fn register(&mut self) {
         if self.is_member() || self.identity.cluster_id == 0 || self.stopping {
             return;
@@ -435,7 +437,7 @@ impl ObserverDriver {
         false
     }
 
-    /// When the driver wants to be ticked next, in monotonic time.
+    /// Returns the monotonic time at which the driver needs its next tick.
     pub fn next_wake_us(&self) -> Micros {
         self.tail.due_us().map_or(self.next_tick_us, |due| due.min(self.next_tick_us)).max(self.now_us)
     }
@@ -444,12 +446,12 @@ impl ObserverDriver {
         &self.identity
     }
 
-    /// Number of this process's session.
+    /// Returns the id of this process's session.
     pub fn session(&self) -> u64 {
         self.sessions.session()
     }
 
-    /// Raft id of the node that feeds this one; 0 for none.
+    /// Returns the Raft id of the node that sends entries to this observer, or 0 if there is none.
     pub fn parent(&self) -> u64 {
         self.follow.parent()
     }

@@ -1,4 +1,4 @@
-//! The observer's state: entries to apply, what was applied, and snapshots that replace it.
+//! Maintains an observer's state by applying entries and installing snapshots.
 
 use codec::log::{EntryKind, HardState, LogBase, LogEntry};
 use codec::row::{MemberRole, MemberState};
@@ -9,7 +9,7 @@ use crate::effect::Effect;
 use crate::event::{AppliedReport, ApplyInput, InstalledReport, Token};
 
 impl ObserverDriver {
-    /// Entries from the parent: children get them at once, the apply side in order.
+    /// Forwards entries from the parent to the children immediately, and queues them for the apply side.
     pub(super) fn take_entries(&mut self, entries: Vec<LogEntry>) {
         if entries.is_empty() {
             return;
@@ -65,7 +65,7 @@ impl ObserverDriver {
         self.compare();
     }
 
-    /// Compares with the parent's state, as far as it said.
+    /// Compares this node's state hash with the last hash that the parent sent.
     pub(super) fn compare(&mut self) {
         let index = self.position.index;
         if !self.follow.compare(index, |at| self.peers.hash_at(at)) {
@@ -74,7 +74,10 @@ impl ObserverDriver {
     }
 
     fn differs(&mut self, index: u64) {
-        self.alerts.insert(format!("this observer's state differs from its parent's at or below index {index}: it is replaced"));
+        self.alerts.insert(format!(
+            "this observer's state differs from its parent's at or before index {index}. It will be replaced with a \
+             snapshot automatically"
+        ));
         self.follow.diverged(self.now_us);
     }
 
@@ -85,12 +88,15 @@ impl ObserverDriver {
             .any(|m| m.raft_id == self.identity.raft_id && m.role == MemberRole::Observer && m.state == MemberState::Active)
     }
 
-    /// One that was a member and is none any more has been removed: it must not go on answering.
+    /// Stops the observer if it was a member and has been removed, so that it does not keep serving requests.
     fn check_membership(&mut self) {
         if self.is_member() {
             self.was_member = true;
         } else if std::mem::take(&mut self.was_member) {
-            let reason = format!("{} was removed from the cluster", self.config.node_id);
+            let reason = format!(
+                "{} was removed from the cluster. To rejoin as an observer, start it with an empty data directory",
+                self.config.node_id
+            );
             self.effects.push(Effect::Removed { reason });
         }
     }
@@ -99,7 +105,7 @@ impl ObserverDriver {
 
     pub(super) fn take_snapshot(&mut self, token: Token) {
         if self.position.index == 0 {
-            let detail = "the node has no state yet".into();
+            let detail = "this observer has not received a copy of the state yet. Retry when it has joined the cluster".into();
             self.effects.push(Effect::CompleteTask { token, done: false, detail });
             return;
         }
@@ -124,13 +130,13 @@ impl ObserverDriver {
         }
     }
 
-    /// The files of a snapshot are here: they replace the state if it is older, or known to differ.
+    /// Handles a received snapshot. It is installed if it is newer than the state, or if the state is known to be wrong.
     pub(super) fn snapshot_received(&mut self, from: u64, transfer: u64, state_dir: String, raft_message: &[u8]) {
         let position = consensus::snapshot_position(raft_message);
         let wanted = |index| self.installing.is_none() && (index > self.position.index || self.follow.needs_snapshot());
         let Some((index, term)) = position.filter(|(index, _)| wanted(*index)) else {
             let index = position.map_or(0, |(index, _)| index);
-            let reason = format!("this observer is past index {index}, or installs another snapshot");
+            let reason = format!("the observer is already past log index {index} or is installing another snapshot");
             self.effects.push(Effect::DropSnapshot { state_dir });
             self.effects.push(Effect::AnswerSnapshot { to: from, transfer, index, installed: false, reason });
             return;

@@ -1,4 +1,4 @@
-//! What an observer can say of itself and the cluster: its own state, and what the leader published.
+//! An observer's view of the cluster, built from its own state and the member information that the leader publishes to observers.
 
 use codec::row::{DrainState, MemberRole};
 use codec::tail::{PlacedObserver, PlacedVoter};
@@ -10,7 +10,7 @@ use crate::event::Member;
 use crate::membership::peers::drained_or_healthy;
 
 impl ObserverDriver {
-    /// This node's view of the cluster.
+    /// Returns this node's view of the cluster.
     pub fn view(&self) -> NodeView {
         let leader = self.leader();
         let voters = self.configuration.voters.len();
@@ -44,7 +44,8 @@ impl ObserverDriver {
         };
         if self.position.index == 0 {
             view.waiting = match self.identity.cluster_id {
-                0 => "no voter of a cluster was reached yet".into(),
+                0 => "this observer has not reached any voter yet. Check that the nodes in --cluster are running and reachable"
+                    .into(),
                 _ => "waiting for a snapshot of the cluster's state".into(),
             };
         }
@@ -83,7 +84,7 @@ impl ObserverDriver {
     }
 }
 
-/// Fills in what an observer last reported. Without a report that counts it is down.
+/// Fills in a member view from an observer's latest report. An observer without a recent report is shown as down.
 pub(crate) fn show_observer(
     view: &mut MemberView,
     placed: Option<&PlacedObserver>,

@@ -1,4 +1,4 @@
-//! One parent and made-up children: what each is fed, and when it is told to go.
+//! Tests which entries a parent sends to simulated children, and when it ends their subscriptions.
 
 use codec::log::{EntryKind, LogEntry};
 use codec::peer::PeerBody;
@@ -39,7 +39,7 @@ fn ends(effects: &[TailEffect]) -> Vec<(u64, TailReason)> {
     effects.iter().filter_map(end).collect()
 }
 
-/// 16 children for good, 4 more to catch up, and nobody beyond; one that asks again is no other one.
+/// A parent accepts 16 permanent children and 4 that are catching up. A child that resubscribes is not counted twice.
 #[test]
 fn children_are_bounded() {
     let mut tail = Tail::default();
@@ -55,9 +55,10 @@ fn children_are_bounded() {
     assert_eq!(ends(&tail.serve(&here, no_hash, 0)), [(200 + CATCH_UP_MAX as u64, TailReason::Full)]);
 }
 
-/// a child that says nothing is sent no more than the bound → it says what it has → the rest comes, in order.
+/// A child that sends no acknowledgements receives only up to the in-flight limit. After it acknowledges, the rest arrives in
+/// order.
 #[test]
-fn what_is_on_its_way_is_bounded_and_leaves_no_gap() {
+fn entries_in_flight_are_bounded_and_have_no_gaps() {
     let mut tail = Tail::default();
     let here = source(100, Some(0));
     tail.committed(&entries(1..101, 100 << 10));
@@ -88,7 +89,7 @@ fn what_is_on_its_way_is_bounded_and_leaves_no_gap() {
 }
 
 #[test]
-fn an_observer_passes_on_at_once_what_was_paced_above() {
+fn an_observer_relays_entries_with_minimal_delay() {
     let mut tail = Tail::of_observer();
     let here = source(3, None);
     tail.committed(&entries(2..3, 10));
@@ -99,7 +100,7 @@ fn an_observer_passes_on_at_once_what_was_paced_above() {
 }
 
 #[test]
-fn few_entries_wait_for_the_pace_and_none_for_the_heartbeat() {
+fn small_batches_are_paced_and_idle_children_get_heartbeats() {
     let mut tail = Tail::default();
     let here = source(3, Some(0));
     tail.committed(&entries(1..3, 10));
@@ -111,13 +112,13 @@ fn few_entries_wait_for_the_pace_and_none_for_the_heartbeat() {
     assert_eq!(batches(&tail.serve(&here, no_hash, 1_000_000 + PACE_US))[0].entries.len(), 1);
     assert!(tail.serve(&here, no_hash, 1_000_000 + HEARTBEAT_US).is_empty());
     let effects = tail.serve(&here, no_hash, 1_000_000 + PACE_US + HEARTBEAT_US);
-    assert!(batches(&effects)[0].entries.is_empty(), "it only says that it is there");
+    assert!(batches(&effects)[0].entries.is_empty(), "a heartbeat must have no entries");
 }
 
-/// behind the window: a node with a log reads it, and one whose log was cut sends a snapshot; an
-/// observer says that it cannot help.
+/// When an observer needs entries that are no longer in memory, a voter reads them from the log, or sends a snapshot if the log
+/// was truncated. A parent that is itself an observer rejects the subscription.
 #[test]
-fn a_child_behind_the_window_is_fed_from_the_log_or_a_snapshot_or_sent_away() {
+fn a_child_behind_the_window_is_served_from_the_log_or_a_snapshot_or_rejected() {
     let mut tail = Tail::default();
     let here = source(60, Some(10));
     tail.committed(&entries(50..61, 10));
@@ -139,7 +140,10 @@ fn a_child_behind_the_window_is_fed_from_the_log_or_a_snapshot_or_sent_away() {
     assert!(tail.serve(&here, no_hash, 2).contains(&TailEffect::SendSnapshot { to: 9, index: 60, term: 1 }));
     assert!(!tail.serve(&here, no_hash, 3).iter().any(|e| matches!(e, TailEffect::SendSnapshot { .. })), "once");
     assert!(tail.snapshot_sent(9, false, 4));
-    assert!(tail.serve(&here, no_hash, 5_000_000 - 1).contains(&TailEffect::MakeSnapshot), "and again after a pause");
+    assert!(
+        tail.serve(&here, no_hash, 5_000_000 - 1).contains(&TailEffect::MakeSnapshot),
+        "a failed transfer must be retried after a delay"
+    );
 
     let observer = Source { base_index: None, depth: 1, ..here };
     let mut tail = Tail::default();
@@ -147,12 +151,13 @@ fn a_child_behind_the_window_is_fed_from_the_log_or_a_snapshot_or_sent_away() {
     tail.subscribe(9, ask(1, 20), &observer, 0);
     assert_eq!(ends(&tail.serve(&observer, no_hash, 0)), [(9, TailReason::Behind)]);
     tail.subscribe(9, ask(2, 0), &observer, 0);
-    assert_eq!(ends(&tail.serve(&observer, no_hash, 0)), [(9, TailReason::Behind)], "it has no checkpoint to give");
+    assert_eq!(ends(&tail.serve(&observer, no_hash, 0)), [(9, TailReason::Behind)], "an observer has no checkpoint to send");
 }
 
-/// A child that is ahead is compared once this node has come so far.
+/// If a subscribing observer is ahead of this node, their state hashes are compared once this node has applied the observer's
+/// index.
 #[test]
-fn another_hash_or_term_at_the_childs_index_is_divergence() {
+fn a_different_hash_or_term_at_the_childs_index_is_divergence() {
     let mut tail = Tail::default();
     tail.committed(&entries(1..11, 10));
     let here = source(10, Some(0));
@@ -166,9 +171,10 @@ fn another_hash_or_term_at_the_childs_index_is_divergence() {
     assert!(ends(&tail.serve(&source(12, Some(0)), |_| Some([0; 16]), 2)).is_empty());
 }
 
-/// A node that follows nobody takes no child: else observers could keep each other alive in a circle.
+/// A node without contact to the cluster must not let observers follow it. Otherwise disconnected observers could follow each
+/// other in a cycle and never notice that they receive nothing from a voter.
 #[test]
-fn an_orphan_takes_no_children() {
+fn an_observer_without_a_parent_rejects_children() {
     let mut tail = Tail::default();
     let orphan = Source { leader: 0, ..source(10, None) };
     tail.subscribe(9, ask(1, 5), &orphan, 0);

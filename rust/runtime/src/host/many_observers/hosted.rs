@@ -1,4 +1,4 @@
-//! One observer of an [`super::ObserverHost`]: its parts, and what a turn does.
+//! One observer inside an [`super::ObserverHost`], and the work that it does each time the shared thread runs it (a turn).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use crate::host::threads::spawn_vital;
 use crate::snapshot::{SnapshotReceiver, Transfers};
 use crate::telemetry::{Metrics, Trace};
 
-/// Rounds of effects in one turn.
+/// Executing an observer's effects can produce more effects. This limits how often that repeats before the next observer runs.
 const ROUNDS_MAX: usize = 64;
-/// Messages of a snapshot that wait for the disk; beyond it their stream is not read.
+/// Maximum number of snapshot messages queued for the disk. While the queue is full, the snapshot stream is not read.
 const SNAPSHOT_MESSAGES_MAX: usize = 8;
 
 pub(super) struct Hosted {
@@ -35,18 +35,18 @@ pub(super) struct Hosted {
     driver: ObserverDriver,
     net: Net,
     inside: Inside,
-    /// What its net heard in this turn.
+    /// Network events that have been received but not yet passed to the driver.
     arrived: VecDeque<NetEvent>,
-    /// Why it does not go on.
+    /// The reason why the observer stopped, if it has.
     ended: Option<String>,
 }
 
-/// Everything but the driver and the net.
+/// The parts of an observer other than its driver and its network.
 struct Inside {
     node_id: String,
     handle: NetHandle,
     clock: Clock,
-    /// `None` before the first snapshot.
+    /// The apply driver, or `None` until the first snapshot is installed.
     apply: Option<ApplyDriver>,
     session: u64,
     record: ObserverRecord,
@@ -54,7 +54,7 @@ struct Inside {
     directory: Arc<DataDirectory>,
     to_self: Sender<ToRaft>,
     from_others: Receiver<ToRaft>,
-    /// To the thread that receives a snapshot, while there is one.
+    /// Channel to the thread that receives a snapshot, while that thread runs.
     snapshots: Option<Sender<(u64, PeerBody)>>,
     flushes: Sender<Flush>,
     trace: Arc<Trace>,
@@ -121,7 +121,7 @@ impl Hosted {
         self.ended.is_none()
     }
 
-    /// When it wants its next turn although nothing happens.
+    /// Returns the time until the observer needs to run again, assuming that no event arrives.
     pub(super) fn due_in(&self) -> Duration {
         if !self.arrived.is_empty() || !self.inside.from_others.is_empty() {
             return Duration::ZERO;
@@ -130,7 +130,7 @@ impl Hosted {
         self.net.due_in().map_or(tick, |due| due.min(tick))
     }
 
-    /// Takes what has arrived, decides, and does it. One that fails says why and is over.
+    /// Processes pending events and executes the resulting effects. On an error, the observer logs the reason and stops.
     pub(super) fn turn(&mut self) {
         if self.ended.is_none()
             && let Err(reason) = self.try_turn()
@@ -140,7 +140,7 @@ impl Hosted {
     }
 
     fn end(&mut self, reason: String) {
-        log::error!("{} stops: {reason}", self.node_id);
+        log::error!("observer {} has stopped: {reason}", self.node_id);
         self.inside.snapshots = None;
         self.ended = Some(reason);
     }
@@ -173,7 +173,7 @@ impl Hosted {
             }
         }
         if std::mem::take(&mut self.inside.sent) {
-            // What was queued leaves now, not with the next turn.
+            // Poll the network again, so that the queued messages are sent now and not the next time this observer runs.
             self.poll()?;
         }
         Ok(())
@@ -182,7 +182,10 @@ impl Hosted {
     fn poll(&mut self) -> Result<(), String> {
         let (arrived, inside) = (&mut self.arrived, &mut self.inside);
         let mut sink = |event| inside.sort(event, arrived);
-        self.net.turn(&mut sink, Some(Duration::ZERO)).map(drop).map_err(|e| format!("the network cannot be polled: {e}"))
+        self.net
+            .turn(&mut sink, Some(Duration::ZERO))
+            .map(drop)
+            .map_err(|e| format!("cannot poll the network sockets: {e}. Restart the process"))
     }
 
     fn on_net_event(&mut self, event: NetEvent) {
@@ -191,13 +194,14 @@ impl Hosted {
             NetEvent::PeerDown { raft_id } => self.driver.step(Event::PeerDown { raft_id }),
             NetEvent::Received { from, body, .. } => self.driver.step(Event::Received { from, body }),
             NetEvent::Failed { node_id, address, reason } => {
-                log::warn!("{}: node {node_id} at {address}: {reason}", self.node_id);
+                log::warn!("{}: the connection to node {node_id} at {address} failed: {reason}", self.node_id);
             }
             NetEvent::SnapshotLaneDown { .. } | NetEvent::RunsAlready { .. } => {}
         }
     }
 
-    /// Says good-bye and flushes what is applied; a flush that fails costs the next start some catching up.
+    /// Notifies the peers of the shutdown and flushes the applied state. If the flush fails, the observer catches up at its next
+    /// startup.
     pub(super) fn stop(&mut self) {
         self.driver.step(Event::Stop);
         if let Err(reason) = self.try_turn() {
@@ -206,13 +210,13 @@ impl Hosted {
         if self.inside.apply.is_some()
             && let Err(error) = self.inside.state.get().flush()
         {
-            log::error!("{}: the last flush failed: {error}", self.node_id);
+            log::error!("{}: the final flush failed: {error}. The observer will catch up when it next starts", self.node_id);
         }
     }
 }
 
 impl Inside {
-    /// Files of snapshots go to their thread; it pushes back when it is full.
+    /// Routes snapshot data to the snapshot thread and queues all other events. Returns the event if that thread's queue is full.
     fn sort(&mut self, event: NetEvent, arrived: &mut VecDeque<NetEvent>) -> Option<NetEvent> {
         match event {
             NetEvent::Received { from, lane, body: body @ (PeerBody::SnapshotOffer(_) | PeerBody::SnapshotChunk(_)) } => {
@@ -232,8 +236,8 @@ impl Inside {
         }
     }
 
-    /// Starts the thread that receives one; it ends when the port is dropped. Without a thread the
-    /// message is lost, and its sender tries again.
+    /// Starts the thread that receives a snapshot. The thread exits when the returned sender is dropped. If it cannot be started,
+    /// the message is dropped and the peer retries.
     fn receive_snapshots(&self) -> Option<Sender<(u64, PeerBody)>> {
         let (port, messages) = bounded(SNAPSHOT_MESSAGES_MAX);
         let receiver = SnapshotReceiver {
@@ -273,22 +277,24 @@ impl Inside {
             }
             Effect::Flush => {
                 let (state, answer, net) = (self.state.clone(), self.to_self.clone(), self.handle.clone());
-                // The flush thread ends with the last observer.
+                // Sending cannot fail, because the flush thread runs until the last observer is dropped.
                 let _ = self.flushes.send(Flush { state, answer, net });
             }
             Effect::Halt { reason } | Effect::Removed { reason } => return Err(reason),
-            // There are no callers here, and nobody asks for a checkpoint.
+            // The remaining effects are for local callers and checkpoints, which hosted observers do not have.
             _ => {}
         }
         Ok(())
     }
 
     fn send(&mut self, to: u64, lane: Lane, body: PeerBody) {
-        // One that is not there, or has no room, is fed from its position when it is back.
+        // Ignore send errors. A peer that is disconnected or has a full queue continues from its last log position once it is
+        // available again.
         self.sent |= self.handle.send(to, lane, body).is_ok();
     }
 
-    /// Applies one input in as many steps as the checks inside it ask for; a report of each.
+    /// Applies one input and reports the result to the driver. A large batch of entries, or one that requests a state
+    /// verification, is applied and reported in several parts.
     fn apply(&mut self, input: ApplyInput, driver: &mut ObserverDriver) -> Result<(), String> {
         let mut next = Some(input);
         while let (Some(input), Some(apply)) = (next.take(), &mut self.apply) {
@@ -314,24 +320,29 @@ impl Inside {
         Ok(())
     }
 
-    /// The record names the directory first; a crash before it leaves the old state in use.
+    /// Installs a snapshot. The observer's metadata on disk is first updated to refer to the new state directory. After a crash
+    /// before that update, the observer still uses its old state.
     fn install(&mut self, base: codec::log::LogBase, hard_state: &HardState) -> Result<node::InstalledReport, String> {
         let (name, index) = (base.state_dir.clone(), base.index);
         self.record.install(base, hard_state).map_err(|e| e.to_string())?;
         let state = Arc::new(self.directory.open_state(&name).map_err(|e| e.to_string())?);
         let driver = ApplyDriver::load(state.as_ref(), self.session).map_err(|e| e.to_string())?;
         if driver.machine().applied_index() != index {
-            return Err(format!("{name} holds the state at {}, not at {index}", driver.machine().applied_index()));
+            return Err(format!(
+                "the snapshot in {name} is at log index {}, expected {index}. Delete the observer's data directory and \
+                 restart it",
+                driver.machine().applied_index()
+            ));
         }
         let installed = driver.loaded_report();
         self.apply = Some(driver);
         self.directory.forget_offer(&name);
         drop(self.state.replace(state, name));
-        // A flush under way holds the old store open: the next start deletes what is left.
+        // A running flush may still hold the old store open. Any leftovers are deleted at the next startup.
         if let Err(error) = self.directory.remove_unnamed(&self.state.names()) {
             log::warn!("{}: {error}", self.node_id);
         }
-        // The thread that received it ends.
+        // Dropping the sender stops the thread that received the snapshot.
         self.snapshots = None;
         Ok(installed)
     }

@@ -1,12 +1,13 @@
-//! [`ObserverHost`]: many observers in one process, without HTTP: read replicas and relays of the tree.
+//! [`ObserverHost`] runs many observers in one process, without HTTP. They serve as read replicas and relay the log to other
+//! observers.
 //!
-//! What always holds:
-//! * one thread drives all of them: network, decisions and apply, each observer with a directory, an
-//!   identity and an address of its own; one more thread flushes, and one receives a snapshot while
-//!   there is one to receive;
-//! * an observer that cannot go on stops alone and says why; the others go on;
-//! * every observer has its turn: what one turn takes is bounded by what its streams and the parent's
-//!   window let through.
+//! Invariants:
+//! * One thread runs the network, the driver and the state machine of every observer. A second thread flushes, and a temporary
+//!   thread receives each snapshot.
+//! * Each observer has its own directory, identity and address.
+//! * An observer that fails logs the reason and stops without affecting the others.
+//! * No observer can starve the others. Its work each time it runs is bounded by its network buffers and by the limit on
+//!   unacknowledged entries that it is sent.
 
 mod hosted;
 
@@ -32,22 +33,22 @@ use crate::telemetry::Trace;
 
 use hosted::Hosted;
 
-/// Observers of one process.
+/// Maximum number of observers in one process.
 const COUNT_MAX: usize = 256;
-/// The longest wait: a stop is noticed within this time.
+/// Maximum time to wait for network events, and so the longest delay before a stop request is noticed.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// What [`ObserverHost::open`] takes: one observer's settings, and how many there are.
+/// The settings for [`ObserverHost::open`]: a template for each observer's settings, and the number of observers.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostConfig {
-    /// The observers are called `<prefix>-<n>`, with n from `first` on.
+    /// The observers are named `<prefix>-<n>`, with `n` counting up from `first`.
     pub prefix: String,
     #[serde(default = "one")]
     pub first: usize,
     pub count: usize,
-    /// Settings of each. `data_dir` holds one directory per observer; `raft_listen` is the first one's,
-    /// the others follow port by port (port 0: free ones). `node_id` and `role` are set here.
+    /// Template for each observer's settings. `data_dir` gets one subdirectory per observer. The observers listen on consecutive
+    /// ports starting at `raft_listen`, or on free ports if its port is 0. `node_id` and `role` are overwritten.
     pub node: Config,
 }
 
@@ -56,10 +57,10 @@ fn one() -> usize {
 }
 
 impl HostConfig {
-    /// Reads and checks settings.
+    /// Parses and validates settings.
     ///
     /// # Errors
-    /// Text that is no such object, or a field that cannot be used.
+    /// Fails if the JSON does not match [`HostConfig`] or a field is invalid.
     pub fn from_json(json: &[u8]) -> Result<Self, ConfigError> {
         let config: Self = serde_json::from_slice(json)
             .map_err(|error| ConfigError { field: "config".to_owned(), problem: error.to_string() })?;
@@ -67,11 +68,11 @@ impl HostConfig {
         Ok(config)
     }
 
-    /// The settings of each observer.
+    /// Returns the settings of each observer.
     fn each(&self) -> Result<Vec<Config>, ConfigError> {
         let fail = |field: &str, problem: String| Err(ConfigError { field: field.to_owned(), problem });
         if !(1..=COUNT_MAX).contains(&self.count) {
-            return fail("count", format!("{} is outside [1, {COUNT_MAX}]", self.count));
+            return fail("count", format!("must be between 1 and {COUNT_MAX}, got {}", self.count));
         }
         if self.prefix.is_empty() {
             return fail("prefix", "must not be empty".to_owned());
@@ -79,7 +80,14 @@ impl HostConfig {
         let listen = self.node.listen()?;
         let last_port = usize::from(listen.port()) + self.count - 1;
         if listen.port() != 0 && last_port > usize::from(u16::MAX) {
-            return fail("raft_listen", format!("there are not {} ports from {} on", self.count, listen.port()));
+            return fail(
+                "raft_listen",
+                format!(
+                    "{} consecutive ports starting at {} would go beyond port 65535. Choose a lower port",
+                    self.count,
+                    listen.port()
+                ),
+            );
         }
         (0..self.count).map(|at| self.one(at, listen)).collect()
     }
@@ -96,24 +104,24 @@ impl HostConfig {
     }
 }
 
-/// A flush to be done; its answer goes to the observer.
+/// A flush request. The result is sent back to the observer.
 pub(super) struct Flush {
     pub state: Arc<StateCell>,
     pub answer: Sender<ToRaft>,
     pub net: NetHandle,
 }
 
-/// Some observers, opened; [`ObserverHost::run`] drives them on the calling thread.
+/// A set of opened observers, which [`ObserverHost::run`] runs on the calling thread.
 pub struct ObserverHost {
     hosted: Vec<Hosted>,
     group: NetGroup,
 }
 
 impl ObserverHost {
-    /// Opens every observer's directory and port.
+    /// Opens the data directory and the port of every observer.
     ///
     /// # Errors
-    /// As [`crate::Service::open`], with the observer's name.
+    /// Fails like [`crate::Service::open`]. The message starts with the observer's name.
     pub fn open(config: &HostConfig) -> Result<Self, OpenError> {
         let trace = Arc::new(Trace::open(&config.node.apply_trace).map_err(other)?);
         make_room_for_nodes(config.count);
@@ -127,19 +135,20 @@ impl ObserverHost {
             group.add(hosted.len(), opened.net()).map_err(other)?;
             hosted.push(opened);
         }
-        // It ends with the last observer.
+        // The flush thread exits when the last observer is dropped.
         spawn_vital("flush", move || flush_all(&requests)).map_err(other)?;
         Ok(Self { hosted, group })
     }
 
-    /// Runs until `stop` is set or no observer is left; then each tells its parent and children, and
-    /// flushes. Returns how many had stopped by themselves.
+    /// Runs until `stop` is set or all observers have failed. Each remaining observer then notifies its parent and children and
+    /// flushes its state. Returns the number of observers that had failed.
     ///
     /// # Errors
-    /// The network cannot be polled.
+    /// Fails if the network cannot be polled.
     pub fn run(mut self, stop: &AtomicBool) -> std::io::Result<usize> {
         let mut ready: Vec<usize> = (0..self.hosted.len()).collect();
-        // What one wants next changes by its own turns alone; whoever else has news for it wakes its net.
+        // Cache when each observer must run next, because that time changes only while the observer runs. Another thread that has
+        // an event for it wakes it through its network poller.
         let mut due_at: Vec<Option<Instant>> = vec![None; self.hosted.len()];
         while !stop.load(Ordering::Acquire) && self.hosted.iter().any(Hosted::lives) {
             for key in ready.drain(..) {
@@ -168,7 +177,7 @@ fn flush_all(requests: &Receiver<Flush>) {
             Ok(applied_index) => ToRaft::event(Event::Flushed { applied_index }),
             Err(error) => ToRaft::Halt(format!("the state cannot be flushed: {error}")),
         };
-        // An observer that has stopped listens no longer.
+        // Sending fails only if the observer has already stopped.
         let _ = answer.send(done);
         net.resume();
         merge_small_tables(&state);
@@ -186,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn observers_have_names_directories_and_ports_of_their_own() {
+    fn each_observer_has_its_own_name_directory_and_port() {
         let config = HostConfig::from_json(json("").as_bytes()).expect("valid");
         let each = config.each().expect("valid");
         let shown: Vec<_> = each.iter().map(|c| (c.node_id.as_str(), c.data_dir.as_path(), c.raft_listen.as_str())).collect();

@@ -1,4 +1,4 @@
-//! Where the effects go: each to the thread, stream or caller that it is for.
+//! Dispatches each effect of the driver to the thread, stream or caller that handles it.
 
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Instant;
@@ -13,7 +13,7 @@ use super::{APPENDS_MAX, Host, ToRaft, Waiting};
 use crate::backup::seed_base;
 use crate::host::completion_queue::Notice;
 
-/// A thread behind a closed channel has failed and said why: its `Halt` is on the way.
+/// Send errors are ignored. A closed channel means that its thread has failed and has already sent a `Halt` with the reason.
 impl RaftHost for Host {
     fn log(&mut self, request: LogRequest) {
         if let LogRequest::Persist(batch) = &request
@@ -37,7 +37,7 @@ impl RaftHost for Host {
             ApplyRequest::Bootstrap(bootstrap) => {
                 let names: Vec<&str> = bootstrap.members.iter().map(|member| member.node_id.as_str()).collect();
                 let voters = if names.len() == 1 { "voter" } else { "voters" };
-                log::info!("begins a new cluster with {} {voters}: {}", names.len(), names.join(", "));
+                log::info!("starting a new cluster with {} {voters}: {}", names.len(), names.join(", "));
             }
             _ => {}
         }
@@ -79,19 +79,28 @@ impl RaftHost for Host {
 
     fn fence(&mut self, reason: &str) -> Result<(), String> {
         let name = self.state.name();
-        log::error!("this node has fenced itself: {reason}; its files in {name} are kept, and it takes the others' state");
+        log::error!(
+            "this node has fenced itself: {reason}. It keeps the damaged files in {name} \
+             and will fetch a copy of the state from another node"
+        );
         self.work.view_due = true;
-        self.directory.mark_state(&name, reason).map_err(|error| format!("the damaged state cannot be marked: {error}"))
+        self.directory
+            .mark_state(&name, reason)
+            .map_err(|error| format!("cannot mark the state as damaged: {error}. Then restart the node"))
     }
 
-    /// The next start goes on under a new identity.
+    /// Records that this Raft identity must not be used again, so that the node starts with a new one. Returns the message to
+    /// stop with.
     fn retire(&mut self, identity: &Identity, reason: String) -> String {
         let noted = getrandom::u64()
             .map_err(|e| e.to_string())
             .and_then(|id| self.directory.retire(&identity.node_id, id.max(1), &reason).map_err(|e| e.to_string()));
         match noted {
-            Ok(()) => format!("{reason}. Start it again: it keeps these files aside and comes back under a new identity"),
-            Err(error) => format!("{reason}. That it must not vote again could not be noted: {error}"),
+            Ok(()) => format!("{reason}. Start the node again: it will set its old files aside and rejoin under a new identity"),
+            Err(error) => format!(
+                "{reason}. The node also failed to record that it must not vote again: {error}. Start it with an empty \
+                 data directory and run `taskquorum cluster replace NODE`"
+            ),
         }
     }
 
@@ -116,7 +125,8 @@ impl RaftHost for Host {
                 unknown: a.unknown,
             })),
             Effect::CompleteTask { token, done, detail } => {
-                // What was asked for may show in the view: whoever is told looks there.
+                // Update the published cluster view before notifying the caller, because the caller may look for the result
+                // there.
                 self.work.view_due = true;
                 self.work.notices.push(Notice::Done { token, done, detail });
             }
@@ -141,13 +151,13 @@ impl RaftHost for Host {
                 self.net.set_peers(peers.into_iter().map(|(node_id, address)| PeerAddress { node_id, address }).collect());
             }
             Effect::RefusePeer { raft_id } => self.net.refuse(raft_id),
-            effect => unreachable!("the loop carries out {effect:?}"),
+            effect => unreachable!("{effect:?} should have been executed by RaftLoop"),
         }
     }
 }
 
 impl Host {
-    /// An event that is about to be stepped.
+    /// Updates the bookkeeping and metrics for an event before it is passed to the driver.
     pub(super) fn note(&mut self, event: &Event) {
         match event {
             Event::Propose { token, bodies, .. } => {
@@ -167,7 +177,9 @@ impl Host {
 
     fn reason_to_halt(&self) -> String {
         let reasons = self.inner.try_iter().filter_map(|m| if let ToRaft::Halt(reason) = m { Some(reason) } else { None });
-        reasons.last().unwrap_or_else(|| "the node cannot enter its cluster".to_owned())
+        reasons
+            .last()
+            .unwrap_or_else(|| "the node failed while joining its cluster. See the earlier log lines for the cause".to_owned())
     }
 
     fn note_commit(&mut self, entries: &[LogEntry]) {

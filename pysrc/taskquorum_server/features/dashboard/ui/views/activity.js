@@ -17,7 +17,7 @@ const pair = (name) => [
 export const ASSIGNMENT = { title: "Ready to assigned", format: micros, floor: 1_000, lines: pair("assignment") };
 
 const CHARTS = [
-  { ...THROUGHPUT, note: "Tasks of the whole cluster." },
+  { ...THROUGHPUT, note: "Tasks submitted and finished in the whole cluster." },
   {
     title: "Work",
     format: number,
@@ -27,25 +27,25 @@ const CHARTS = [
       { name: "waiting", column: "waiting", tone: "second" },
       { name: "slots", column: "slots", tone: "third" },
     ],
-    note: "Tasks that run and tasks that are ready for an agent, against the slots of all agents.",
+    note: "Running tasks and tasks that are waiting for an agent, compared with the slots of all agents.",
   },
   {
     ...ASSIGNMENT,
-    note: "From the moment at which a task could start until an agent has it; waiting for a free agent is part of it.",
+    note: "The time from a task becoming ready to its assignment, including the wait for a free agent.",
   },
   {
     title: "Leader to this node",
     format: micros,
     floor: 1_000,
     lines: pair("propagation"),
-    note: "From the leader's stamp on an entry until it holds here, by the clocks of both.",
+    note: "The time from the leader creating a log entry to this node applying it. Clock differences affect this figure.",
   },
   {
     title: "Disk",
     format: micros,
     floor: 1_000,
     lines: pair("fsync"),
-    note: "One sync of the log on this node's disk: no write is answered before a majority has done it.",
+    note: "The time to sync the log to this node's disk. Every write waits for this on a majority of the nodes.",
   },
 ];
 

@@ -49,12 +49,12 @@ function list(page) {
       columns,
       rows: page.items,
       key: (agent) => agent.agent_id,
-      empty: "No agent has registered: start one with `taskquorum agent`.",
+      empty: "No agent has registered. Start one with `taskquorum agent`.",
     }),
     page.next_cursor && h(
       "nav.pages",
       { key: "pages", "aria-label": "Pages of agents" },
-      h("a", { href: href("agents", { cursor: page.next_cursor }) }, "More"),
+      h("a", { href: href("agents", { cursor: page.next_cursor }) }, "Next"),
     ),
   ];
 }
@@ -69,7 +69,7 @@ function one(agent) {
       "div.headline",
       { key: "state" },
       state(agent.status),
-      bar(agent.held.length / slots(agent), `${number(agent.held.length)} of ${number(slots(agent))} slots taken`),
+      bar(agent.held.length / slots(agent), `${number(agent.held.length)} of ${number(slots(agent))} slots in use`),
       h("span.tools", null, tool(agent)),
     ),
     facts([
@@ -111,17 +111,17 @@ function capabilities(agent) {
     { name: "Learned", num: true, cell: (name) => level(learned?.capabilities[name]) },
   ];
   const note = learned
-    ? `Learned from ${number(learned.outcomes)} outcomes; scores use what was learned.`
-    : "What was learned only the leader knows, and it did not answer.";
+    ? `Learned from ${number(learned.outcomes)} outcomes. The scheduler uses the learned levels.`
+    : "Learned levels are not available because the leader did not respond.";
   return part(
     "Capabilities",
     { note },
-    table({ caption: "Capabilities", columns, rows: names, key: String, empty: "It declared none." }),
+    table({ caption: "Capabilities", columns, rows: names, key: String, empty: "The agent declared no capabilities." }),
   );
 }
 
 function leases(agent) {
-  const rows = [...agent.held, ...agent.fetched_ahead.map((task) => ({ ...task, status: "fetched ahead" }))];
+  const rows = [...agent.held, ...agent.fetched_ahead.map((task) => ({ ...task, status: "prefetched" }))];
   const columns = [
     { name: "Task", cell: (task) => taskLink(task.task_id) },
     { name: "Status", cell: (task) => state(task.status) },
@@ -130,7 +130,7 @@ function leases(agent) {
   return part(
     "Leases",
     null,
-    table({ caption: "Leases", columns, rows, key: (task) => task.task_id, empty: "It holds nothing." }),
+    table({ caption: "Leases", columns, rows, key: (task) => task.task_id, empty: "The agent is not running any tasks." }),
   );
 }
 
@@ -140,18 +140,18 @@ function classes(rows) {
     { name: "Needs", from: "s", cell: (row) => marks(row.capabilities, level) },
     { name: "Success", num: true, cell: (row) => percent(row.success) },
     { name: "Outcomes", num: true, cell: (row) => number(row.outcomes) },
-    { name: "Typical", num: true, cell: (row) => duration(row.p50_ms) },
-    { name: "9 of 10", num: true, cell: (row) => duration(row.p90_ms) },
+    { name: "Median", num: true, cell: (row) => duration(row.p50_ms) },
+    { name: "90th percentile", num: true, cell: (row) => duration(row.p90_ms) },
   ];
   return part(
-    "By kind of task",
+    "By task type",
     null,
     table({
-      caption: "By kind of task",
+      caption: "By task type",
       columns,
       rows,
       key: (row) => `${row.task_type} ${JSON.stringify(row.capabilities)}`,
-      empty: "Nothing was learned yet.",
+      empty: "No outcomes have been recorded yet.",
     }),
   );
 }

@@ -14,7 +14,7 @@ export const alerts = (status) => (status?.alerts ?? []).map(
 
 export function draw() {
   const now = alerts(live.status);
-  if (!now.length) return h("p.empty.good", { key: "none" }, state("good", "good"), " Nothing is wrong that this node knows of.");
+  if (!now.length) return h("p.empty.good", { key: "none" }, state("good", "good"), " No alerts are firing on this node.");
   return h(
     "ol.cards",
     { key: "alerts" },

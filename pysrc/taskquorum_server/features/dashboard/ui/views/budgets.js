@@ -3,7 +3,7 @@
 import { grantBudget, refuseBudget } from "../actions.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { exactly, number, scaleOf } from "../format.js";
+import { amountOf, exactly, number } from "../format.js";
 import { ago, bar, button, part, state, table } from "../parts.js";
 import { href, tenant } from "../route.js";
 
@@ -16,7 +16,8 @@ export async function load({ query: { cursor } }, signal) {
   return { budgets: budgets.items, next: budgets.next_cursor, quotas: quotas.items };
 }
 
-const amount = (unit, value) => number(value / scaleOf(unit));
+const amount = (row, name) => amountOf(row.of[name], row.unit, row.currency);
+const used = ({ spent, reserved, limit }) => (limit > 0 ? (spent + reserved) / limit : 1);
 
 export function draw({ budgets, next, quotas }, { query: { cursor } }) {
   const rows = budgets.flatMap(
@@ -25,47 +26,43 @@ export function draw({ budgets, next, quotas }, { query: { cursor } }) {
   const tone = ({ of }) => (of.left <= 0 ? "bad" : of.left < of.limit / 10 ? "wait" : "");
   const columns = [
     { name: "Budget", cell: (row) => row.first && h("b", null, row.id) },
-    { name: "Part of", from: "m", cell: (row) => row.first && (row.parent ?? "–") },
+    { name: "Parent", from: "m", cell: (row) => row.first && (row.parent ?? "–") },
     { name: "Unit", cell: (row) => row.unit },
     {
       name: "Used",
-      cell: (row) => bar(
-        (row.of.spent + row.of.reserved) / row.of.limit,
-        `${Math.round(((row.of.spent + row.of.reserved) / row.of.limit) * 100)} %`,
-        tone(row),
-      ),
+      cell: (row) => bar(used(row.of), `${Math.round(used(row.of) * 100)} %`, tone(row)),
     },
-    { name: "Spent", num: true, from: "s", cell: (row) => amount(row.unit, row.of.spent) },
-    { name: "Reserved", num: true, from: "s", cell: (row) => amount(row.unit, row.of.reserved) },
-    { name: "Left", num: true, cell: (row) => amount(row.unit, row.of.left) },
-    { name: "Limit", num: true, from: "m", cell: (row) => amount(row.unit, row.of.limit) },
+    { name: "Spent", num: true, from: "s", cell: (row) => amount(row, "spent") },
+    { name: "Reserved", num: true, from: "s", cell: (row) => amount(row, "reserved") },
+    { name: "Left", num: true, cell: (row) => amount(row, "left") },
+    { name: "Limit", num: true, from: "m", cell: (row) => amount(row, "limit") },
   ];
-  const most = (value) => (value ? number(value) : "no bound");
+  const most = (value) => (value ? number(value) : "no limit");
   const limits = [
     { name: "Quota", cell: (quota) => h("b", null, quota.id) },
     {
       name: "State",
       cell: (quota) => (
-        quota.closed_until ? [state("closed", "wait"), " until ", ago(quota.closed_until)] : state("open", "good")
+        quota.closed_until ? [state("closed", "wait"), " and opens ", ago(quota.closed_until)] : state("open", "good")
       ),
     },
     { name: "Running", num: true, cell: (quota) => number(quota.running) },
-    { name: "At once", num: true, cell: (quota) => most(quota.concurrency) },
-    { name: "Requests a minute", num: true, from: "s", cell: (quota) => most(quota.requests_per_minute) },
-    { name: "Tokens a minute", num: true, from: "m", cell: (quota) => most(quota.tokens_per_minute) },
+    { name: "Concurrency", num: true, cell: (quota) => most(quota.concurrency) },
+    { name: "Requests per minute", num: true, from: "s", cell: (quota) => most(quota.requests_per_minute) },
+    { name: "Tokens per minute", num: true, from: "m", cell: (quota) => most(quota.tokens_per_minute) },
   ];
   return [
     questions(budgets.filter((budget) => budget.question)),
     part(
       "Budgets",
-      { note: "Reserved when a task starts, settled when it ends." },
+      { note: "A task reserves its estimate when it starts, and is charged its actual cost when it finishes." },
       table(
         {
           caption: "Budgets",
           columns,
           rows,
           key: (row) => `${row.id} ${row.unit}`,
-          empty: `The tenant ${tenant()} has no budget.`,
+          empty: `The tenant ${tenant()} has no budgets.`,
         },
       ),
       (cursor || next) && h(
@@ -77,13 +74,13 @@ export function draw({ budgets, next, quotas }, { query: { cursor } }) {
     ),
     part(
       "Quotas",
-      { note: "What a provider allows to all agents together." },
+      { note: "A quota limits the use of a provider by all agents together." },
       table({
         caption: "Quotas",
         columns: limits,
         rows: quotas,
         key: (quota) => quota.id,
-        empty: `The tenant ${tenant()} has no quota.`,
+        empty: `The tenant ${tenant()} has no quotas.`,
       }),
     ),
   ];
@@ -100,7 +97,7 @@ function questions(budgets) {
       state("exhausted", "wait"),
       h("span.muted", null, "for ", ago(budget.question.asked_at)),
     ),
-    h("p", null, `The first task that waits lacks ${exactly(budget.question.missing, budget.question.unit)}.`),
+    h("p", null, `The first waiting task needs ${exactly(budget.question.missing, budget.question.unit, budget.currency)} more.`),
     h(
       "p.tools",
       null,
@@ -109,8 +106,8 @@ function questions(budgets) {
     ),
   );
   return budgets.length > 0 && part(
-    "Questions",
-    { note: "Tasks that do not fit wait for the answer." },
+    "Budget requests",
+    { note: "Tasks that exceed the budget wait for your decision." },
     h("ol.cards", null, budgets.map(card)),
   );
 }

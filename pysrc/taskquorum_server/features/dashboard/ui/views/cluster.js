@@ -45,10 +45,10 @@ function figures(status) {
     figure(
       "Quorum",
       `${quorum.healthy} of ${quorum.voters}`,
-      quorum.has_quorum ? "voters healthy" : "no majority: no writes",
+      quorum.has_quorum ? "voters healthy" : "no majority, so writes are unavailable",
       !quorum.has_quorum,
     ),
-    figure("Committed", number(status.commit_index), `${number(status.commit_index - status.applied_index)} to apply here`),
+    figure("Committed", number(status.commit_index), `${number(status.commit_index - status.applied_index)} not yet applied here`),
     figure(
       "State hash",
       agreement(status.state_hash.agrees),
@@ -56,30 +56,30 @@ function figures(status) {
       status.state_hash.agrees === false,
     ),
     figure(
-      "Live tasks",
+      "Unfinished tasks",
       number(alive.reduce((sum, [, count]) => sum + count, 0)),
       `${number(tasks.running ?? 0)} running, ${number(tasks.ready ?? 0)} ready`,
     ),
-    figure("Agents", number(status.live_agents), "can work"),
+    figure("Agents", number(status.live_agents), "available"),
   );
 }
 
-const agreement = (agrees) => (agrees === null || agrees === undefined ? "not known" : agrees ? "agrees" : "differs");
+const agreement = (agrees) => (agrees === null || agrees === undefined ? "unknown" : agrees ? "agrees" : "differs");
 
 function nodes(status) {
   const columns = [
     {
       name: "Node",
-      cell: (node) => h("b", null, node.node_id, node.node_id === live.nodeId && h("span.muted.from-s", null, " this page")),
+      cell: (node) => h("b", null, node.node_id, node.node_id === live.nodeId && h("span.muted.from-s", null, " this node")),
     },
     { name: "Status", cell: (node) => state(node.status) },
     { name: "Role", cell: (node) => (node.node_role === "leader" ? h("b.accent", null, "leader") : node.node_role) },
-    { name: "Behind", num: true, from: "s", cell: (node) => (node.node_id === status.leader ? "0" : number(node.lag)) },
+    { name: "Lag", num: true, from: "s", cell: (node) => (node.node_id === status.leader ? "0" : number(node.lag)) },
     { name: "Load", num: true, from: "s", cell: (node) => percent(node.load_factor) },
     { name: "Agents", num: true, from: "s", cell: (node) => number(node.agents) },
     { name: "Capabilities", from: "l", cell: (node) => marks(node.capabilities) },
-    { name: "Heard", num: true, from: "m", cell: (node) => ago(node.last_heartbeat) },
-    { name: "Clock", num: true, from: "xl", cell: (node) => micros(node.clock_skew_us) },
+    { name: "Last heartbeat", num: true, from: "m", cell: (node) => ago(node.last_heartbeat) },
+    { name: "Clock skew", num: true, from: "xl", cell: (node) => micros(node.clock_skew_us) },
     {
       name: "HTTP",
       from: "xl",
@@ -105,7 +105,7 @@ function nodes(status) {
       columns,
       rows: status.nodes,
       key: (node) => node.node_id,
-      empty: "This node knows no other yet.",
+      empty: "This node has not contacted any other node yet.",
     }),
     transfer && h(
       "p",
@@ -134,12 +134,12 @@ function sight(status, views) {
   const answered = rows.filter((row) => !row.problem);
   const split = new Set(answered.map((row) => row.leader)).size > 1;
   const note = split
-    ? "The nodes do not agree on who leads: a change is under way, or the network is cut."
-    : rows.length ? `${answered.length} of ${plural(rows.length, "node")} answered.` : null;
+    ? "The nodes report different leaders. An election is in progress, or the network is partitioned."
+    : rows.length ? `${answered.length} of ${plural(rows.length, "node")} responded.` : null;
   return part(
-    "Who sees whom",
+    "Connectivity",
     { note },
-    table({ caption: "What nodes say of each other", columns, rows, key: (row) => row.node_id, empty: "Asking the nodes…" }),
+    table({ caption: "The status that each node reports for the others", columns, rows, key: (row) => row.node_id, empty: "Contacting the nodes…" }),
   );
 }
 
@@ -157,7 +157,7 @@ function soundness(status) {
   ].filter(Boolean);
   return part(
     "State hash",
-    { note: "At equal entries, equal sums of the whole state." },
+    { note: "Nodes at the same log entry must have the same hash." },
     bad.map((text) => h("p.bad", { key: text }, text)),
     table({
       caption: "State hashes of the nodes",
@@ -181,6 +181,6 @@ function log() {
           (one) => h("li", { key: one.number, class: one.bad ? "bad" : "" }, h("time.num", null, clock(one.at)), " ", one.text),
         ),
       )
-      : h("p.empty", null, "No change of leader, and no node came or went."),
+      : h("p.empty", null, "The leader and the nodes have not changed."),
   );
 }

@@ -32,7 +32,7 @@ export function draw(page, { query }) {
     ),
     page.items.length
       ? h("ol.cards", { key: "conflicts" }, page.items.map(one))
-      : h("p.empty", { key: "none" }, query.kind ? `No ${query.kind} conflict.` : `The tenant ${tenant()} has had no conflict.`),
+      : h("p.empty", { key: "none" }, query.kind ? `There are no ${query.kind} conflicts.` : `The tenant ${tenant()} has no conflicts.`),
     page.next_cursor && h(
       "nav.pages",
       { key: "pages", "aria-label": "Pages of conflicts" },
@@ -41,7 +41,7 @@ export function draw(page, { query }) {
   ];
 }
 
-const party = (one) => (one.task_id ? taskLink(one.task_id) : (one.name ?? "somebody"));
+const party = (one) => (one.task_id ? taskLink(one.task_id) : (one.name ?? "unknown"));
 
 function one(conflict) {
   const { policy } = conflict;
@@ -71,7 +71,7 @@ function one(conflict) {
     h(
       "details",
       null,
-      h("summary", null, "Expected, found, undone"),
+      h("summary", null, "Details"),
       h(
         "dl.facts",
         null,

@@ -21,27 +21,27 @@ export function draw(page) {
     { name: "Held by", cell: (lock) => each(lock.holders, owner) },
     { name: "Mode", from: "s", cell: (lock) => lock.holders[0]?.mode },
     { name: "Token", num: true, cell: (lock) => number(lock.holders[0]?.token) },
-    { name: "For", num: true, from: "s", cell: (lock) => each(lock.holders, (one) => ago(one.granted_at)) },
+    { name: "Held for", num: true, from: "s", cell: (lock) => each(lock.holders, (one) => ago(one.granted_at)) },
     {
-      name: "Ends in",
+      name: "Expires in",
       num: true,
       from: "m",
       cell: (lock) => each(
         lock.holders,
-        (one) => (one.expires_in_ms === null ? "with its attempt" : duration(one.expires_in_ms)),
+        (one) => (one.expires_in_ms === null ? "when the attempt ends" : duration(one.expires_in_ms)),
       ),
     },
     {
       name: "Waiting",
-      cell: (lock) => (lock.queue.length ? each(lock.queue.slice(0, 5), owner) : h("span.muted", null, "nobody")),
+      cell: (lock) => (lock.queue.length ? each(lock.queue.slice(0, 5), owner) : h("span.muted", null, "none")),
     },
-    { name: "In all", num: true, from: "m", cell: (lock) => number(lock.queue.length) },
+    { name: "Queue length", num: true, from: "m", cell: (lock) => number(lock.queue.length) },
   ];
   return table({
     caption: "Locks",
     columns,
     rows: page.items,
     key: (lock) => lock.name,
-    empty: `Nobody holds a lock of the tenant ${tenant()}.`,
+    empty: `No locks are held in the tenant ${tenant()}.`,
   });
 }

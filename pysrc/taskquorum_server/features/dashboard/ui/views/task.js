@@ -1,197 +1,242 @@
-// One task: where it is and why, which agent could take it, its steps, timeline, logs, data and result.
+// @ts-check
+// The run view: a task with its steps, waits and children as a tree, and the details of the row that the URL selects.
 
 import { cancelTask, rescheduleTask, retryTask } from "../actions.js";
-import { find, get, request } from "../api.js";
 import { h } from "../dom.js";
-import { between, clock, duration, level, moment, number, plural } from "../format.js";
-import { ENDED, agentLink, ago, bar, button, facts, json, marks, part, state, table, taskLink } from "../parts.js";
-import { drawSteps, loadSteps } from "./steps.js";
-import { took } from "./tasks.js";
+import { duration, number, plural } from "../format.js";
+import { questionForm } from "../forms_question.js";
+import { now } from "../live.js";
+import { agentLink, ago, bar, button, ENDED, facts, marks, part, state, taskLink } from "../parts.js";
+import { redraw, reload, replaceQuery, route } from "../route.js";
+import { drawDetails } from "../run/details.js";
+import { emittingSteps, followOnly } from "../run/output.js";
+import { rewind } from "../run/rewind.js";
+import { keyOf, rowsOf } from "../run/rows.js";
+import { drawCandidates, drawEvents } from "../run/scheduling.js";
+import { HELD, hasStopped, Run } from "../run/store.js";
+import { drawTree, scrollToRow } from "../run/tree.js";
+import { costText } from "../run/values.js";
+
+/** @import { Place } from "../route.js" */
+/** @import { Row } from "../run/rows.js" */
+/** @import { Task } from "../run/steps.js" */
 
 export const kinds = ["task"];
-export const title = (data) => data?.task.task_type ?? "Task";
+export const styles = ["run.css", "inbox.css"];
+export const keepsData = true;
 
-const HELD = new Set(["assigned", "running", "cancelling"]);
-/** An attempt records steps without any event, and a load reads only one page of them. */
-export const everyMs = (data) => (data && (HELD.has(data.task.status) || data.steps?.complete === false) ? 1_000 : null);
+const RESCHEDULABLE = new Set(["ready", "delayed", "assigned", "running"]);
+const QUESTIONS_SHOWN_MAX = 20;
 
-const TERMS = ["match", "success", "load", "fit", "data", "spread"];
+/** @type {Run | null} */
+let current = null;
+/** @type {{stamp: string, visible: Row[], byKey: Map<string, Row>} | null} */
+let tree = null;
+/** The key of the row that was last scrolled to, and the selection for which a load was last requested. */
+let [scrolledTo, requested] = ["", ""];
 
-export async function load({ id, query }, signal) {
-  const at = `/tasks/${encodeURIComponent(id)}`;
-  const local = { consistency: "local" };
-  const [task, why, logs] = await Promise.all([
-    get(`/tasks/distributed/${encodeURIComponent(id)}`, { ...local, include: "events" }, signal),
-    find(`${at}/explain`, {}, signal),
-    request(
-      "GET",
-      `${at}/logs`,
-      { query: { ...local, attempt: query.attempt }, signal },
-    ).then((answer) => answer.text(), () => ""),
-  ]);
-  return { task, why, logs, steps: await loadSteps(task, signal) };
+/** @param {Run | null} run */
+export const title = (run) => run?.root.task_type ?? "Task";
+
+/** @param {Run} run */
+export const isPartial = (run) => run.isPartial;
+
+/** @param {string[]} ids */
+export const concerns = (ids) => current === null || !current.tasks.size || ids.some((id) => current?.tasks.has(id));
+
+/**
+ * Steps cause no events, and neither does the end of a sleep, so an unfinished run is also read at intervals.
+ * @param {Run | null} run
+ */
+export function everyMs(run) {
+  const tasks = [...(run?.tasks.values() ?? [])].flatMap(({ task }) => [task, ...(task.children ?? [])]);
+  if (tasks.some((task) => HELD.has(task.status))) return 1_000;
+  return tasks.every(hasStopped) ? null : 5_000;
 }
 
-/** Whether a change of these tasks matters here. */
-export const concerns = (tasks, { id }) => tasks.includes(id);
+/**
+ * @param {Place} place
+ * @param {AbortSignal} signal
+ */
+export async function load({ id, query }, signal) {
+  current ??= new Run(/** @type {string} */ (id));
+  const run = current;
+  await run.load(query, signal);
+  return run;
+}
 
-export function draw({ task, why, logs, steps }, { id, query }) {
+export function leave() {
+  [current, tree, scrolledTo, requested] = [null, null, "", ""];
+  followOnly([]);
+}
+
+/**
+ * Returns the rows and the selected one. If the selected step no longer exists, its task is selected.
+ * @param {Run} run
+ * @param {Place} place
+ */
+function layOut(run, { query }) {
+  const stamp = JSON.stringify([run.version, [...run.tasks.values()].map(({ task }) => emittingSteps(task))]);
+  if (tree?.stamp !== stamp) tree = { stamp, ...rowsOf(run) };
+  const selection = run.selection(query);
+  const { visible, byKey } = tree;
+  return { visible, selected: byKey.get(keyOf(selection)) ?? byKey.get(selection.task) ?? visible[0] };
+}
+
+/**
+ * @param {Run} run
+ * @param {Place} place
+ */
+export function draw(run, place) {
+  const task = run.root;
+  const { visible, selected } = layOut(run, place);
+  /** @type {(row: Row, isClick: boolean) => void} */
+  const select = (row, isClick) => {
+    const isImplied = row.task.id === run.id && row.label !== null;
+    replaceQuery({ tenant: route().query.tenant, task: isImplied ? null : row.task.id, step: row.label });
+    // On a narrow page the details are below the tree.
+    const details = document.querySelector(".run-details");
+    if (isClick && details && details.getBoundingClientRect().top > 0.7 * window.innerHeight) {
+      window.scrollBy(0, details.getBoundingClientRect().top - 0.5 * window.innerHeight);
+    }
+  };
+  const focus = run.focus?.id === selected.task.id ? run.focus : null;
   return [
-    h("p.crumbs", { key: "crumbs" }, h("a", { href: "#/tasks" }, "Tasks"), " / ", h("code", null, task.id)),
     h(
       "div.headline",
       { key: "state" },
       state(task.status),
-      task.status === "running" && bar(task.progress, `${Math.round(task.progress * 100)} %`),
-      task.progress_message && h("span.muted", null, task.progress_message),
-      tools(task),
+      task.name && h("bdi.muted", null, task.name),
+      h("code.muted", null, task.id),
+      Object.keys(task.labels).length > 0 && marks(task.labels),
+      task.status === "running" && task.progress > 0 && bar(task.progress, `${Math.round(task.progress * 100)} %`),
+      task.progress_message && h("bdi.muted", null, task.progress_message),
+      tools(run),
     ),
-    why && h(
-      "div.why",
-      { key: "why" },
-      h("p", null, h("b", null, "Now: "), why.why),
-      why.would_run.length > 0 && h("p", null, h("b", null, "Nearest to it: "), why.would_run.join("; ")),
-    ),
-    task.error && h("p.bad", { key: "error" }, h("b", null, task.error.code), ` ${task.error.message}`),
-    about(task, why),
-    drawSteps(task, steps),
-    candidates(why),
-    timeline(task.events),
-    logged(task, logs, query),
-    part("Data", null, json(task.task_data)),
-    ENDED.has(task.status) && part(
-      "Result",
-      null,
-      task.result === null ? h("p.empty", null, "It has none.") : json(task.result),
-    ),
+    why(run),
+    warnings(task),
+    questions(run),
+    summary(run, visible[0]),
+    h("div.run", { key: "run" }, drawTree(run, visible, selected, select), drawDetails(run, selected)),
+    [...run.tasks.values()].some((one) => one.task.children_next_cursor) &&
+      h("p.note", { key: "cut" }, "The run has more children than the tree can show. The graph shows all of them."),
+    selected.label === null && [drawCandidates(focus?.why), drawEvents(selected.task.events)],
   ];
 }
 
-function tools(task) {
-  const ended = ENDED.has(task.status);
+/**
+ * @param {Run} run
+ * @param {Place} place
+ */
+export function drawn(run, place) {
+  const { visible, selected } = layOut(run, place);
+  followOnly(selected.task.id === run.id ? [run.root] : [run.root, selected.task]);
+  if (scrolledTo !== selected.key) {
+    scrolledTo = selected.key;
+    scrollToRow(visible.indexOf(selected));
+    redraw();
+  }
+  const [id, attempt] = [run.selection(place.query).task, place.query.attempt];
+  const wanted = `${id} ${attempt}`;
+  if (requested !== wanted && (run.focus?.id !== id || run.focus.attempt !== attempt)) reload();
+  requested = wanted;
+}
+
+/** @param {Run} run */
+function tools(run) {
+  const task = run.root;
+  const retry = () => (task.steps ? rewind(task, null, false, run.currency) : retryTask(task));
   return h(
     "span.tools",
     null,
     (task.join || task.parent_task_id || task.dependencies.length > 0) && h("a.button", { href: `#/graphs/${task.id}` }, "Graph"),
-    ["parked", "failed"].includes(task.status) && button("Try again…", () => retryTask(task)),
-    !ended && task.status !== "parked" && !task.join && button("Reschedule…", () => rescheduleTask(task)),
-    !ended && button("Cancel…", () => cancelTask(task), { class: "danger" }),
+    ["parked", "failed"].includes(task.status) && button("Retry…", retry),
+    RESCHEDULABLE.has(task.status) && !task.cancel_requested && button("Reschedule…", () => rescheduleTask(task)),
+    !ENDED.has(task.status) && button("Cancel…", () => cancelTask(task), { class: "danger" }),
   );
 }
 
-function about(task, why) {
-  const needs = Object.fromEntries(Object.entries(task.requirements.capabilities).map(([name, need]) => [name, need.min]));
-  return facts([
-    ["Agent", task.assigned_agent_id && agentLink(task.assigned_agent_id)],
-    ["Part of", task.parent_task_id && taskLink(task.parent_task_id)],
-    ["Name", task.name],
-    ["Attempt", `${number(task.attempts)}, epoch ${number(task.epoch)}`],
-    ["Priority", number(task.priority)],
-    ["Submitted", ago(task.created_at)],
-    ["Ran", took(task)],
-    [
-      "Expected",
-      why?.predicted?.p50_ms ? `${duration(why.predicted.p50_ms)}, at most ${duration(why.predicted.p90_ms)} in 9 of 10` : null,
-    ],
-    ["Starts about", why?.predicted_start && task.status === "ready" ? moment(why.predicted_start) : null],
-    ["Deadline", task.deadline && moment(task.deadline)],
-    ["Needs", Object.keys(needs).length ? marks(needs, level) : null],
-    ["Resources", Object.keys(task.requirements.resources).length ? marks(task.requirements.resources) : null],
-    ["Labels", Object.keys(task.labels).length ? marks(task.labels) : null],
-    ["Budget", task.budget],
-    ["Cost", Object.keys(task.cost).length ? marks(task.cost, number) : null],
-    ["Cost of steps", Object.keys(task.steps?.cost ?? {}).length ? marks(task.steps.cost, number) : null],
-    ["Writes", task.writes?.join(", ")],
-    ["Reads", task.reads?.join(", ")],
-  ]);
-}
-
-// ---- which agent ---------------------------------------------------------------------------------
-
-/** The agents by their score, or, once it was given to one, that one and the next best. */
-function candidates(why) {
-  if (!why) return null;
-  const { decision } = why;
-  const chosen = decision && [decision, decision.instead_of].filter(Boolean).map(
-    (one, at) => ({ ...one, feasible: true, lacks: [], chosen: at === 0 }),
-  );
-  const rows = why.candidates ?? chosen ?? [];
-  if (!rows.length) return null;
-  const term = (name) => (
-    { name, num: true, from: "m", cell: (row) => (row.terms ? level(row.terms[name]) : h("span.muted", null, "–")) }
-  );
-  const columns = [
-    { name: "Agent", cell: (row) => agentLink(row.agent_id) },
-    { name: "Standing", cell: (row) => standing(row, why) },
-    ...(why.candidates ? [{ name: "Score", num: true, cell: (row) => h("b", null, level(row.score)) }] : []),
-    ...TERMS.map(term),
-  ];
-  const { agents } = why;
-  const note = why.candidates
-    ? `${number(agents.feasible)} of ${plural(agents.known, "agent")} could take it now. Terms go from 0 to 1.`
-    : Object.keys(decision.terms).length
-      ? "Why it went there: the terms of the score, and those of the next best agent."
-      : "It went there without a decision: there was room, and no other agent suits such tasks better.";
-  return part(
-    "Agents for it",
-    { note },
-    table({ caption: "Agents by score", columns, rows, key: (row) => row.agent_id ?? "unknown", empty: "" }),
+/** @param {Run} run */
+function why({ root: { status, error }, why: explained }) {
+  const hasFailed = error && status !== "completed";
+  const isExplained = explained && !ENDED.has(status);
+  if (!hasFailed && !isExplained) return null;
+  return h(
+    "div.why.run-why",
+    { key: "why", class: (status === "failed" || status === "parked") && "run-failed" },
+    isExplained && h("p", null, h("b", null, "Now: "), explained.why),
+    isExplained &&
+      explained.would_run.length > 0 &&
+      h("p", null, h("b", null, "Closest match: "), explained.would_run.join("; ")),
+    hasFailed && h("p.bad", null, h("b", null, h("bdi", null, error.code)), " ", h("bdi", null, error.message)),
   );
 }
 
-function standing(row, why) {
-  if (row.chosen ?? row.agent_id === why.agent_id) return state("has it", "busy");
-  return row.feasible ? state("could take it", "good") : h("span.muted", null, row.lacks.map(lack).join(", "));
+/** @param {Task} task */
+function warnings(task) {
+  const line = (/** @type {Record<string, string>} */ { code, message }) =>
+    h("p", null, state("warning", "wait"), " ", h("b", null, code), " ", h("bdi", null, message));
+  return task.warnings?.length > 0 && h("div.why.warnings", { key: "warnings" }, task.warnings.map(line));
 }
 
-const lack = (one) => {
-  const name = [one.constraint.replaceAll("_", " "), one.name].filter(Boolean).join(" ");
-  return one.needs === null || one.needs === undefined ? name : `${name}: ${text(one.has)} of ${text(one.needs)}`;
-};
-const text = (value) => (Array.isArray(value) ? value.join(" ") || "none" : String(value ?? "none"));
-
-// ---- what happened -------------------------------------------------------------------------------
-
-function timeline(events) {
-  const rows = events.map((event, at) => ({ ...event, at_number: at, since: at ? between(events[at - 1].at, event.at) : null }));
-  const columns = [
-    { name: "Time", cell: (row) => h("time", { datetime: row.at, title: moment(row.at) }, clock(Date.parse(row.at))) },
-    { name: "After", num: true, cell: (row) => (row.since === null ? "" : duration(row.since)) },
-    {
-      name: "What",
-      fill: true,
-      cell: (row) => [row.type.replaceAll("_", " "), row.reason && h("span.muted", null, ` ${row.reason}`)],
-    },
-    { name: "Agent", cell: (row) => (row.agent_id ? agentLink(row.agent_id) : "") },
-    { name: "Epoch", num: true, from: "s", cell: (row) => number(row.epoch) },
-    { name: "Revision", num: true, from: "m", cell: (row) => number(row.revision) },
-  ];
-  return part(
-    "Timeline",
-    null,
-    table({ caption: "Timeline", columns, rows, key: (row) => row.at_number, empty: "Nothing yet." }),
-  );
+/**
+ * Draws a form for each open question of the root, of the loaded tasks and of their children.
+ * @param {Run} run
+ */
+function questions(run) {
+  /** @type {Map<string, Task>} */
+  const tasks = new Map([[run.id, run.root]]);
+  for (const parent of tasks.values()) {
+    for (const child of run.tasks.get(parent.id)?.task.children ?? []) tasks.set(child.id, child);
+  }
+  const open = [...tasks.values()].flatMap((task) => {
+    /** @type {(import("../forms_question.js").Question & {signal: string | null})[]} */
+    const asked = task.questions ?? (task.waits_for ? [task.waits_for] : []);
+    return asked.filter((question) => !question.signal).map((question) => ({ task, question }));
+  });
+  const cards = open
+    .slice(0, QUESTIONS_SHOWN_MAX)
+    .map(({ task, question }) =>
+      h(
+        "li",
+        { key: `${task.id} ${question.id ?? task.epoch}` },
+        task.id !== run.id && h("p.muted", null, "Asked by ", taskLink(task.id, task.name ?? task.task_type)),
+        questionForm(task.id, question, task.epoch),
+      ),
+    );
+  const note = open.length > cards.length && `These are the first ${cards.length} of ${number(open.length)}.`;
+  return open.length > 0 && part("Open questions", { note }, h("ul.cards", null, cards));
 }
 
-function logged(task, logs, query) {
-  const lines = logs.split("\n").filter(Boolean).map((line) => JSON.parse(line));
-  const shown = Number(query.attempt ?? task.attempts);
-  const attempts = Array.from({ length: Math.min(task.attempts, 20) }, (_, at) => task.attempts - at).reverse();
-  const tools = task.attempts > 1 && attempts.map((one) => h(
-    "a.button",
-    { href: `#/tasks/${task.id}?attempt=${one}`, "aria-current": one === shown ? "true" : null },
-    `Attempt ${one}`,
-  ));
-  const row = (line, at) => h(
-    "li",
-    { key: at, class: line.level === "error" ? "bad" : "" },
-    h("span.num", null, line.t ? clock(Date.parse(line.t)) : ""),
-    ` ${line.level ?? ""} `,
-    h("span", null, line.text),
-  );
-  return part(
-    "Log",
-    { tools },
-    lines.length ? h("ol.log", { tabindex: 0, "data-follow": !ENDED.has(task.status) }, lines.map(row)) : h("p.empty", null, "This attempt logged nothing."),
+/**
+ * @param {Run} run
+ * @param {Row} root
+ */
+function summary(run, root) {
+  const { task, attempts } = root;
+  const cost = run.costs.get(run.id);
+  const time = now();
+  const runningMs = attempts.reduce((total, one) => total + Math.max(0, (one.end ?? time) - one.start), 0);
+  const replays = attempts.filter((one) => one.isReplay).length;
+  const knowsAll = attempts.length === task.attempts;
+  const steps = run.tasks.get(run.id)?.journal?.steps.size;
+  return h(
+    "div.run-summary",
+    { key: "summary" },
+    facts([
+      ["Submitted", [ago(task.created_at), " ago"]],
+      ["Duration", duration(Math.max(0, (root.end ?? time) - root.start))],
+      ["On an agent", knowsAll && attempts.length ? duration(runningMs) : null],
+      [cost?.complete === false ? "Total cost, at least" : "Total cost", costText(root.cost, run.currency)],
+      ["Steps", steps ? `${number(steps)}${run.isPartial ? " so far" : ""}` : null],
+      ["Child tasks", cost?.tasks > 1 ? number(cost?.tasks - 1) : null],
+      [
+        "Attempts",
+        task.attempts ? `${number(task.attempts)}${knowsAll && replays ? ` (${plural(replays, "replay")})` : ""}` : null,
+      ],
+      ["Agent", task.assigned_agent_id && agentLink(task.assigned_agent_id)],
+      ["Part of", task.parent_task_id && taskLink(task.parent_task_id)],
+      ["Forked from", task.forked_from && taskLink(task.forked_from)],
+    ]),
   );
 }

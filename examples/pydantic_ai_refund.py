@@ -1,0 +1,69 @@
+"""A support agent, written with Pydantic AI, that checks an order and pays a refund once a person has approved it.
+
+Install `taskquorum[pydantic-ai]` and `openai`, and set `OPENAI_API_KEY`. Start a cluster with `taskquorum dev`, then run
+`python examples/pydantic_ai_refund.py [SERVER]`.
+
+This program approves every request itself. A real person would use the dashboard or `taskquorum input`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from typing import Any
+
+from pydantic_ai import Agent
+
+import taskquorum
+from taskquorum import AsyncClient, Context, Task
+from taskquorum.integrations.pydantic_ai import TaskquorumDurability
+
+agent = Agent(
+    "openai:gpt-4o",
+    name="support",
+    instructions="Check an order before you refund it.",
+    capabilities=[TaskquorumDurability(quota="openai", stream=True)],
+)
+
+
+@agent.tool_plain
+async def check_order(order: int) -> str:
+    """Returns the condition of an order."""
+    return await taskquorum.current().call(Task("inspect_order", order), returns=str)
+
+
+@agent.tool_plain(requires_approval=True)
+async def refund(order: int) -> str:
+    """Pays the refund for an order."""
+    return f"Order {order} was refunded."
+
+
+async def inspect_order(ctx: Context, order: int) -> str:
+    """Runs as a child task, so it could run on an agent that has access to the warehouse."""
+    return f"Order {order} arrived damaged."
+
+
+async def support(ctx: Context, request: str) -> str:
+    return (await agent.run(request)).output
+
+
+async def main(server: str) -> dict[str, Any]:
+    worker, stop = taskquorum.Agent(server, strict_replay=True), asyncio.Event()
+    worker.add("support", support)
+    worker.add("inspect_order", inspect_order)
+    working = asyncio.create_task(worker.serve(stop))
+    approved = []
+    async with AsyncClient(server) as client:
+        await client.put_quota("openai", requests_per_minute=500)
+        submitted = await client.submit(Task("support", "Please refund order 7 if it is damaged.", max_cost="0.50 USD"))
+        while not (task := await client.wait(submitted.id, until="input_required")).ended:
+            approved.append(task.questions[0]["prompt"])
+            await client.give_input(task.id, True, question=task.questions[0]["id"])
+    stop.set()
+    await working
+    return {"approved": approved, "reply": task.result, "error": task.error}
+
+
+if __name__ == "__main__":
+    print(json.dumps(asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "http://127.0.0.1:8080"))))

@@ -1,0 +1,111 @@
+# The website that `make docs` builds from docs/. Set DOCS_URL to the address where you publish it.
+site_name: taskquorum
+site_description: A highly available coordinator for fleets of AI agents, with durable steps and no database or broker.
+site_url: !ENV [DOCS_URL, "http://localhost:8000/"]
+site_dir: build/site
+
+theme:
+  font: false
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
+
+extra_css: [stylesheets/tables.css]
+
+markdown_extensions:
+  - tables
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: { permalink: true, toc_depth: 3 }
+
+plugins:
+  - search
+  - llmstxt:
+      full_output: llms-full.txt
+      sections:
+        Getting started: [index.md, getting-started/*.md]
+        Guides: [guides/*.md]
+        Integrations: [integrations/*.md]
+        Concepts: [concepts/*.md]
+        Operations: [operations/*.md]
+        Reference: [reference/*.md]
+        Internals: [internals/*.md]
+
+nav:
+  - Getting started:
+      - index.md
+      - getting-started/install.md
+      - getting-started/quickstart.md
+      - getting-started/tutorial.md
+      - getting-started/examples.md
+  - Guides:
+      - guides/tasks.md
+      - guides/agents.md
+      - guides/programs.md
+      - guides/pools.md
+      - guides/steps.md
+      - guides/replay.md
+      - guides/waiting.md
+      - guides/graphs.md
+      - guides/model-calls.md
+      - guides/budgets.md
+      - guides/approvals.md
+      - guides/streaming.md
+      - guides/types.md
+      - guides/task-types.md
+      - guides/files.md
+      - guides/schedules.md
+      - guides/unit-tests.md
+      - guides/updating-agents.md
+      - guides/keys.md
+      - guides/locks.md
+      - guides/conflicts.md
+      - guides/negotiation.md
+      - guides/web-apps.md
+      - guides/http.md
+      - guides/migrating.md
+  - Integrations:
+      - integrations/pydantic-ai.md
+      - integrations/langchain.md
+      - integrations/openai-agents.md
+      - integrations/langgraph.md
+      - integrations/mcp.md
+      - integrations/ray.md
+      - integrations/kubernetes.md
+  - Concepts:
+      - concepts/guarantees.md
+      - concepts/choosing.md
+      - concepts/scheduling.md
+      - concepts/comparison.md
+  - Operations:
+      - operations/deploy.md
+      - operations/containers.md
+      - operations/autoscaling.md
+      - operations/capacity.md
+      - operations/access.md
+      - operations/threat-model.md
+      - operations/administration.md
+      - operations/backup.md
+      - operations/blob-storage.md
+      - operations/dashboard.md
+      - operations/tracing.md
+      - operations/alerts.md
+      - operations/mirror.md
+      - operations/troubleshooting.md
+      - operations/upgrade-notes.md
+  - Reference:
+      - reference/python.md
+      - reference/cli.md
+      - reference/api.md
+      - reference/configuration.md
+      - reference/errors.md
+      - reference/metrics.md
+      - reference/limits.md
+      - reference/performance.md
+      - reference/glossary.md
+  - Internals:
+      - internals/architecture.md
+      - internals/scheduler.md
+      - internals/invariants.md
+      - internals/testing.md
+      - internals/fuzzing.md
+      - internals/failpoints.md
+      - internals/history-format.md

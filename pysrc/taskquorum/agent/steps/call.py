@@ -1,0 +1,344 @@
+"""Represents a durable call, and assigns its name, key and position."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import threading
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+from taskquorum.agent.callers import Caller
+from taskquorum.agent.steps.fingerprint import Inputs
+from taskquorum.agent.steps.history import Group, StepId
+from taskquorum.agent.steps.recorded_inputs import RecordedInput
+from taskquorum.agent.steps.retry import Retry
+from taskquorum.common.json_values import printable
+
+NAME_BYTES_MAX: Final = 255
+MODEL_NAME_MAX: Final = 100
+THREAD: Final = "thread"
+"""The branch name shared by all calls from threads and event loops that the task function has started itself."""
+
+scope: contextvars.ContextVar[str] = contextvars.ContextVar("taskquorum_scope", default="")
+"""The names of the enclosing `ctx.scope` blocks, each followed by a slash."""
+skippable: contextvars.ContextVar[Callable[[], str] | None] = contextvars.ContextVar("taskquorum_skippable", default=None)
+"""Inside a `StateLog.skippable` block, a function that returns the name of the current unit of work, such as a graph node."""
+
+
+class Default(Enum):
+    """Default values for options in which None has its own meaning."""
+
+    AUTO = "auto"
+    FAIL = "fail"
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+class Work(NamedTuple):
+    """The function, arguments and options of a step or an effect."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Any, ...] = ()
+    keywords: Mapping[str, Any] = {}
+    quota: str | None = None
+    estimate: Mapping[str, int] | None = None
+    verify: Callable[..., Any] | None = None
+    retry: Retry | None = None
+    timeout_s: float | None = None
+    is_block: bool = False
+    """True if the work is the body of a `ctx.open_step` block. Such work cannot be retried or interrupted."""
+
+
+class Counts:
+    """Counts the calls of each name within a task function, or within one execution of a step's function."""
+
+    def __init__(self) -> None:
+        self.positions: Counter[Group] = Counter()
+        self.turns: Counter[tuple[Group, str]] = Counter()
+        self.offsets: Counter[Group] = Counter()
+        self.last: dict[tuple[Group, str | None], Call] = {}
+        """The most recent call for each combination of name and coroutine, and for each combination of name and argument hash."""
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """One call of a step, effect, sleep, child, question or signal wait."""
+
+    kind: str
+    name: str
+    key: str
+    """The call's key, prefixed with the enclosing steps and scopes."""
+    outer: Call | None = None
+    is_keyed: bool = False
+    place: Callable[[], str] | None = None
+    """Set if the call was made in a `StateLog.skippable` block. A replay is allowed to skip such a call."""
+    state: object = None
+    """The `AttemptState` that the call belongs to."""
+
+    # Fields that identify the call in a replay.
+    fingerprint: str | None = None
+    shape: str | None = None
+    has_match: bool = False
+    """True if `match=` was passed. Such a call never reuses a result that was recorded for a different `match=` value."""
+    left_out: tuple[Any, ...] = ()
+    branch: str = ""
+    position: int = 0
+    """Number of earlier calls with the same name and key.
+
+    `turn` counts only the calls from the same coroutine, and `offset` counts only the calls since the last checkpoint.
+    """
+    turn: int = 0
+    offset: int = 0
+    checkpoint: str | None = None
+    """The digest of the checkpoint that the function had last saved or read when it made the call."""
+    is_resumed: bool = False
+    """True if the function has read an earlier attempt's checkpoint, and so may be skipping work."""
+    is_in_loop: bool = False
+    """True if the call is made inside a loop that saves checkpoints."""
+    predecessors: tuple[Call, ...] = ()
+    """For an effect, the earlier calls that this call may be retrying."""
+    may_repeat_effect: bool = False
+    """True if this effect may already have happened before the checkpoint, where it was recorded with different arguments."""
+    owner: asyncio.Task[Any] | threading.Thread | None = None
+
+    # Fields that describe the work to do.
+    work: Work | None = None
+    request: Mapping[str, Any] = field(default_factory=dict)
+    """The fields of the journal record that starts a sleep, a child task or a question."""
+    input: RecordedInput | None = None
+    """A copy of the arguments for people to read, if `record_inputs` is on."""
+    is_time_limit: bool = False
+    cancels_child: bool = False
+    is_ordered: bool = True
+    caller: Caller = field(default_factory=Caller)
+    context: contextvars.Context | None = None
+
+    # Fields that track the call's progress in this attempt.
+    id: StepId | None = None
+    waiter: Waiter | None = None
+    called_after: int = 0
+    sequence: int = 0
+    """A counter value that orders the calls, outcomes and cancellations of one attempt."""
+    extra_notes: dict[str, Any] = field(default_factory=dict)
+    follows_error: bool = False
+    is_started: bool = False
+    is_executing: bool = False
+    """True while the user's function is running, as opposed to waiting for a quota or for its record to be written."""
+    is_held_back: bool = False
+    """True while the call is waiting for quota capacity or for its next retry."""
+    has_dropped_call: bool = False
+    """True if the step's function has discarded a nested call without awaiting it."""
+    is_unwinding: bool = False
+    """True if the call was cancelled and its function is still cleaning up."""
+    is_cut_off: bool = False
+    """True if a call nested in this step was interrupted because the attempt is stopping.
+
+    The step's outcome is then unreliable and must not be recorded.
+    """
+    is_over: bool = False
+    task: asyncio.Task[None] | None = None
+    raised: BaseException | None = None
+    """The exception that the step's function raised in this attempt. It is None in a replay, which only has the recorded error.
+    """
+    cost: dict[str, int] = field(default_factory=dict)
+    counts: Counts | None = None
+    """The counts of nested calls. Set when the step's function makes its first durable call."""
+    inner: set[Call] = field(default_factory=set)
+    """The nested calls that have not finished."""
+    lends_place: bool = False
+    has_emitted: bool = False
+    span: Any = None
+    """The OpenTelemetry span of the step's function while it is running, if tracing is on."""
+
+    @property
+    def group(self) -> Group:
+        return self.name, self.key
+
+    @property
+    def title(self) -> str:
+        return title_of(self.kind, self.name, self.key)
+
+    def notes(self) -> dict[str, Any]:
+        """Returns the data that is stored with the call's record so that a replay can recognise the call. Empty fields are
+        omitted.
+        """
+        notes = {
+            "fingerprint": self.fingerprint,
+            "shape": self.shape,
+            "branch": self.branch,
+            "position": self.position,
+            "turn": self.turn,
+            "offset": self.offset,
+            "checkpoint": self.checkpoint,
+            "resumed": self.is_resumed,
+            "in_loop": self.is_in_loop,
+            "unordered": not self.is_ordered,
+            "optional": self.place is not None,
+            "in_thread": self._is_inside_threaded_step(),
+            **self.extra_notes,
+        }
+        return {name: value for name, value in notes.items() if value}
+
+    def _is_inside_threaded_step(self) -> bool:
+        """Returns whether an enclosing step was started from a thread of the user's own, whose timing a replay cannot control."""
+        return self.outer is not None and (self.outer.branch == THREAD or self.outer._is_inside_threaded_step())
+
+    def note_model(self, model: str, input_tokens: int | None, output_tokens: int | None) -> None:
+        tokens = {"input_tokens": input_tokens, "output_tokens": output_tokens}
+        self.extra_notes["model"] = printable(str(model), MODEL_NAME_MAX)
+        self.extra_notes |= {name: int(count) for name, count in tokens.items() if count is not None}
+
+    def count_in_notes(self, name: str, amount: int) -> None:
+        self.extra_notes[name] = self.extra_notes.get(name, 0) + amount
+
+    def to_wire(self, status: str) -> dict[str, Any]:
+        """Returns the journal record that sets the call's entry to `status`.
+
+        `kind` comes first, so that an older server rejects the record with an "unknown field" error for that field.
+        """
+        assert self.id is not None
+        wire = {
+            "kind": self.kind,
+            **self.id.to_wire(),
+            "status": status,
+            "called_after": self.called_after,
+            "notes": self.notes(),
+        }
+        if self.outer is not None and self.outer.id is not None:
+            wire["parent"] = self.outer.id.to_wire()
+        return wire
+
+    def cut_off_outer_steps(self) -> None:
+        outer = self.outer
+        while outer is not None:
+            outer.is_cut_off, outer = True, outer.outer
+
+    def is_inside(self, step: Call) -> bool:
+        outer = self.outer
+        while outer is not None and outer is not step:
+            outer = outer.outer
+        return outer is not None
+
+
+class Waiter:
+    """Waits for one call, or for all child tasks of a `ctx.gather`. Its future completes when every call has an outcome."""
+
+    __slots__ = ("calls", "future", "left", "outcomes")
+
+    def __init__(self, calls: list[Call], future: asyncio.Future[None]) -> None:
+        self.calls, self.future, self.left = calls, future, len(calls)
+        self.outcomes: dict[Call, Outcome] = {}
+
+
+@dataclass(slots=True, eq=False)
+class Outcome:
+    """The result or error that a call has received. A cancellation is represented as an outcome without a result."""
+
+    call: Call
+    sequence: int
+    order: int
+    result: bytes | None = None
+    error: Mapping[str, Any] | None = None
+    child_id: str | None = None
+    exception: BaseException | None = None
+    """The exception object that was raised in the task function for `error`."""
+    is_cancellation: bool = False
+    value: Any = None
+    """The loaded value of a result that was stored as a blob. Once set, it replaces `result`."""
+
+
+def title_of(kind: str, name: str, key: str) -> str:
+    """Returns a description of a call or journal entry for use in messages, such as "the step 'fetch'"."""
+    key = key.removesuffix("?").strip("/")
+    return f"the {kind or 'step'} {name!r}" + (f" (key {key!r})" if key else "")
+
+
+def new_call(kind: str, name: str, key: object, outer: Call | None) -> Call:
+    """Validates the name and key, and creates a call whose key includes the enclosing step and scopes."""
+    if not isinstance(name, str) or not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or "\0" in name:
+        raise ValueError(f"a step's name must be a string of 1 to {NAME_BYTES_MAX} bytes, got {name!r:.100}")
+    if not isinstance(key, str | int | None):
+        raise TypeError(f"a step's key must be a string or an integer that is the same in every attempt, got {key!r:.100}")
+    text = scope.get() + ("" if key is None else str(key))
+    if (place := skippable.get()) is not None:
+        text = f"{place()}/{text}"
+    is_keyed = bool(text)
+    if outer is not None:
+        assert outer.id is not None
+        text = f"{outer.id.key}/{outer.name}#{outer.id.n}/{text}"
+    if kind in ("question", "signal"):
+        text += "?"  # The suffix allows a step and a question to have the same name.
+    if len(raw := text.encode(errors="surrogatepass")) > NAME_BYTES_MAX or not text.isprintable():
+        text = blake2b(raw, digest_size=16).hexdigest()
+    return Call(kind, name, text, outer, is_keyed, place)
+
+
+class Positions:
+    """Assigns each call its position at the moment it is made. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._counts = Counts()
+        self._checkpoint: str | None = None
+
+    def forget(self, groups: set[Group]) -> None:
+        """Counts the calls with these names and keys from zero again."""
+        with self._lock:
+            counts = self._counts
+            for group in groups:
+                del counts.positions[group], counts.offsets[group]
+            counts.turns = Counter({key: count for key, count in counts.turns.items() if key[0] not in groups})
+            counts.last = {key: call for key, call in counts.last.items() if key[0] not in groups}
+
+    def count(self, call: Call, inputs: Inputs | None) -> None:
+        """Sets the hash of the call's inputs and its position among the calls with the same name.
+
+        Raises ValueError if a replay could confuse the call with one from another asyncio task or thread.
+        """
+        group = call.group
+        if inputs is not None:
+            call.fingerprint = inputs.fingerprint
+            call.left_out = (*inputs.left_out, getattr(call.work and call.work.function, "__code__", None))
+        with self._lock:
+            counts = self._counts
+            if call.outer is not None:
+                counts = call.outer.counts = call.outer.counts or Counts()
+            elif call.checkpoint != self._checkpoint:
+                self._checkpoint = call.checkpoint
+                counts.offsets.clear()
+            twin, previous = counts.last.get((group, call.fingerprint)), counts.last.get((group, call.branch))
+            if twin is not None and call.work is not None and _is_confusable(call, twin):
+                raise ValueError(
+                    f"{call.title} is called from two asyncio tasks or threads with inputs that a replay cannot tell apart, so "
+                    "their results could be swapped. Pass the values as arguments, or give each branch its own key="
+                )
+            if call.kind == "effect":
+                call.predecessors = tuple(one for one in (twin, previous) if one is not None)
+            counts.last[group, call.fingerprint] = counts.last[group, call.branch] = call
+            call.position, call.turn, call.offset = (
+                counts.positions[group],
+                counts.turns[group, call.branch],
+                counts.offsets[group],
+            )
+            counts.positions[group] += 1
+            counts.turns[group, call.branch] += 1
+            counts.offsets[group] += 1
+
+
+def _is_confusable(call: Call, twin: Call) -> bool:
+    """Returns whether a replay could swap the results of two calls whose inputs have the same hash.
+
+    That can happen if they come from concurrent asyncio tasks or threads that look alike, and differ only in objects that the
+    hash does not cover.
+    """
+    owner = twin.owner
+    if owner is call.owner or owner is None or twin.branch.partition(".")[0] != call.branch.partition(".")[0]:
+        return False
+    is_alive = owner.is_alive() if isinstance(owner, threading.Thread) else not owner.done()
+    return is_alive and [id(one) for one in call.left_out] != [id(one) for one in twin.left_out]

@@ -1,0 +1,262 @@
+"""Turns a durable call on `Context` into a journal entry, and its outcome into a return value or exception. Thread-safe."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Coroutine, Mapping
+from operator import index
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from taskquorum.agent.callers import DeferredCall, OtherLoopCaller, ThreadCaller, await_from, call_on, running_loop
+from taskquorum.agent.exceptions import StepFailed
+from taskquorum.agent.persistence import persist
+from taskquorum.agent.steps import failures, recorded_inputs, values
+from taskquorum.agent.steps.call import THREAD, Call, Default, Outcome, Waiter, Work, new_call
+from taskquorum.agent.steps.checkpoint_loops import is_in_checkpoint_loop
+from taskquorum.agent.steps.fingerprint import Inputs
+from taskquorum.agent.steps.journal import for_function
+from taskquorum.agent.steps.retry import Retry
+from taskquorum.common.blob import MEMBER_BYTES
+from taskquorum.common.json_values import decode
+from taskquorum.common.money import MONEY, parse_money
+from taskquorum.common.offloading import load
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt_state import AttemptState
+    from taskquorum.common.typed_values import Converter
+
+T = TypeVar("T")
+
+
+def make_work(
+    function: Callable[..., Any],
+    arguments: tuple[Any, ...],
+    keywords: Mapping[str, Any],
+    quota: str | None,
+    estimate: Mapping[str, int | str] | None,
+    retry: Retry | int | None,
+    timeout: float | None,
+    currency: str,
+) -> Work:
+    """Validates a step's function and options at the call site, before the step is assigned a position."""
+    if not callable(function):
+        raise TypeError(
+            f"a step needs a function, got {function!r:.100}. Pass the function and its arguments separately: "
+            "ctx.step('name', f, x), not ctx.step('name', f(x))."
+        )
+    if inspect.isasyncgenfunction(function):
+        reason = f"{getattr(function, '__name__', 'the function')} is an async generator, which cannot be a step"
+        raise TypeError(f"{reason}. Collect its items into a list, or record the result with ctx.open_step.")
+    if estimate is not None and not hasattr(estimate, "items"):
+        raise TypeError(f"estimate must be a dictionary of amounts by unit, such as {{'tokens': 4000}}, got {estimate!r:.100}")
+    amounts = None if estimate is None else integer_amounts(estimate, "estimate=", currency)
+    if amounts and min(amounts.values()) < 0:
+        raise ValueError(f"an estimate must not be negative, got {amounts}")
+    if timeout is not None and not (isinstance(timeout, int | float) and timeout > 0):
+        raise ValueError(
+            f"timeout must be a positive number of seconds, got {timeout!r}. To pass a timeout argument to the step's "
+            f"function, use kwargs={{'timeout': ...}}."
+        )
+    policy = retry if retry is None or isinstance(retry, Retry) else Retry(attempts=retry)
+    return Work(function, arguments, keywords, quota, amounts, None, policy, timeout)
+
+
+def integer_amounts(amounts: Mapping[str, Any], where: str, currency: str) -> dict[str, int]:
+    """Returns the amounts as plain integers. Money may also be text. Raises TypeError, naming `where`, for any other value."""
+    try:
+        return {
+            unit: parse_money(amount, currency) if unit == MONEY and isinstance(amount, str) else index(amount)
+            for unit, amount in amounts.items()
+        }
+    except TypeError:
+        advice = "Round the amount, or count in a smaller unit such as cents"
+        if MONEY in amounts:
+            advice += f". Money is counted in millionths, or written as text such as '0.003 {currency}'"
+        raise TypeError(f"{where} takes integer amounts, got {amounts!r:.200}. {advice}.") from None
+
+
+def draw(
+    state: AttemptState, kind: str, name: str, key: object, given: Any, match: Any = Default.AUTO, work: Work | None = None
+) -> Call:
+    """Creates a durable call and assigns its position. A replay identifies the call by a hash of `match`, or else of `given`."""
+    replay, outer, loop = state.ensure_replay(), state.step, running_loop()
+    if outer is not None and kind == "sleep":
+        raise RuntimeError(
+            f"ctx.sleep cannot be used inside the step {outer.name!r}, because it suspends the task. Move it out of the "
+            "step's function."
+        )
+    if outer is not None and kind in ("question", "signal", "child"):
+        _check_wait_in_effect(state, outer, "awaits a child task" if kind == "child" else "asks a question")
+    call = new_call(kind, name, key, outer)
+    call.state, call.work, call.has_match = state, work, match is not Default.AUTO and match is not None
+    call.checkpoint, call.is_resumed = state.checkpoint_digest(), state.resumed_from is not None and outer is None
+    call.extra_notes["saved"] = state.saved_checkpoint is not None
+    call.is_ordered = loop is replay.loop and state.branches.running is not None
+    if call.is_ordered and (branch := state.branches.running) is not None:
+        branch.idle_in = None
+        call.owner, call.branch = asyncio.current_task(), branch.path if branch.home is outer else ""
+    else:
+        call.owner = (asyncio.current_task() if loop is not None else None) or threading.current_thread()
+        call.branch = "" if call.owner is state.main_thread or (outer is not None and loop is None) else THREAD
+    if outer is None and work is None and (block := state.open_blocks.get(call.owner)) is not None:
+        reason = f"{call.title} was called while {block.title} is still open, so the task could never be suspended"
+        raise RuntimeError(f"{reason}. Close the step first, or ask the question inside `with step.inside():`.")
+    if state.has_read_checkpoint and outer is None:
+        frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
+        call.is_in_loop = is_in_checkpoint_loop([*frames, *(state.branches.root_frames() if call.is_ordered else ())])
+    inputs = None
+    if match is not None:
+        inputs = Inputs(match) if call.has_match else Inputs(given, None if work is None else work.function)
+        if state.has_read_checkpoint and outer is None and (call.checkpoint is None or call.checkpoint == state.resumed_from):
+            call.shape = inputs.shape
+    replay.positions.count(call, inputs)
+    if work is not None and (state.records_inputs if (is_on := recorded_inputs.chosen.get()) is None else is_on):
+        if work.is_block:
+            call.input = recorded_inputs.of_values({"match": match} if call.has_match else {})
+        else:
+            call.input = recorded_inputs.of_call(work.function, work.arguments, work.keywords)
+    return call
+
+
+def _check_wait_in_effect(state: AttemptState, outer: Call | None, waits: str) -> None:
+    while outer is not None:
+        if outer.kind == "effect" and outer.work is not None and outer.work.verify is None:
+            reason = f"{outer.title} {waits}, so a replay cannot know whether the effect happened before the wait"
+            state.doubt("question_in_effect", f"{reason}. Move the wait before the effect, or give the effect verify=.")
+        outer = outer.outer
+
+
+def perform(
+    state: AttemptState,
+    calls: list[Call],
+    work: Callable[[], Coroutine[Any, Any, Any]],
+    finish: Callable[[Any], T],
+    *,
+    blocks: bool | None = None,
+    about: Call | None = None,
+) -> Any:
+    """Runs `work` on the agent's event loop, and then passes its result to `finish` in the caller.
+
+    An async caller gets a coroutine, and a plain caller is blocked. If `blocks` is None, the caller is considered async when an
+    event loop is running in its thread. `about` is the call to name in error messages if `calls` is empty.
+    """
+    replay, loop = state.ensure_replay(), running_loop()
+    if loop is None if blocks is None else blocks:
+        if loop is replay.loop:
+            raise RuntimeError(
+                "a plain (non-async) step cannot be called from an async function, because it would block the agent's "
+                "event loop. Make the step async, or use `await ctx.step('name', function)`."
+            )
+        if state.branches.is_abandoned:  # A step in a `finally` block would otherwise wait forever for the stopped event loop.
+            raise replay.interruption()
+        state.raise_cancel_once()
+        caller, context = ThreadCaller(), contextvars.copy_context()
+        for call in calls:
+            call.caller, call.context, call.is_ordered = caller, context, False
+        return finish(caller.block(replay.loop, work()))
+
+    async def durable_call() -> T:
+        context, here = contextvars.copy_context(), asyncio.get_running_loop()
+        for call in calls:
+            call.context = context
+            if here is not replay.loop:
+                call.caller, call.is_ordered = OtherLoopCaller(here), False
+        return finish(await await_from(replay.loop, work()))
+
+    first = calls[0] if calls else about
+
+    def started() -> None:
+        if first is not None:
+            state.unawaited.pop(first, None)
+
+    def misused(mistake: str) -> Exception:
+        message = f"{'the call' if first is None else first.title} {mistake}. Put `await` before the call"
+        if first is not None and "never" not in mistake:
+            call_on(replay.loop, replay.refuse, "not_awaited", message)
+        elif first is not None and (errors_seen := state.unawaited.pop(first, None)) == len(replay.outcomes):
+            replay.dropped_call = replay.dropped_call or message
+            if first.outer is not None:
+                first.outer.has_dropped_call = True
+        elif first is not None and errors_seen is not None:
+            replay.call_dropped_after_error = message
+        return TypeError(message)
+
+    if first is not None:
+        state.unawaited[first] = len(replay.outcomes)
+    return DeferredCall(durable_call, started, misused)
+
+
+def perform_one(state: AttemptState, call: Call, convert: Converter | None = None, *, blocks: bool | None = None) -> Any:
+    work = functools.partial(outcomes, state, [call])
+    return perform(state, [call], work, lambda found: value_of(found[0], convert), blocks=blocks)
+
+
+async def outcomes(state: AttemptState, calls: list[Call]) -> list[Outcome]:
+    """Waits on the agent's loop until all calls have their outcomes."""
+    replay = state.ensure_replay()
+    if not calls:
+        return []
+    if not replay.is_loaded:
+        await replay.load()
+    waiter = replay.register(calls)
+    await replay.wait(waiter)
+    return await loaded(state, waiter)
+
+
+async def loaded(state: AttemptState, waiter: Waiter) -> list[Outcome]:
+    """Returns the waiter's outcomes, after loading any results that were stored as blobs."""
+    replay, found = state.ensure_replay(), [waiter.outcomes[call] for call in waiter.calls]
+    if stored := [one for one in found if one.result is not None and MEMBER_BYTES in one.result]:
+        with replay.holding_outcomes():
+            for outcome in stored:
+                read = functools.partial(load, state.blobs, decode(outcome.result or b""))
+                try:
+                    outcome.value = await replay.execution.spawn(persist(state, read))
+                except Exception as error:
+                    replay.end(for_function(error))
+                    raise replay.interruption() from error
+                outcome.result = None
+    return found
+
+
+def value_of(outcome: Outcome, convert: Converter | None) -> Any:
+    """Returns the outcome's result or raises its error.
+
+    The result is always decoded from JSON, so the attempt that ran the step sees the same value as later attempts.
+    """
+    call = outcome.call
+    if outcome.error is not None and outcome.exception is None:
+        is_original = call.raised is not None and outcome.error["code"].startswith(failures.RAISED)
+        outcome.exception = call.raised if is_original else failures.decode_error(outcome.error, call.name, outcome.child_id)
+        if not is_original and outcome.exception is not None and call.raised is not None:
+            outcome.exception.__cause__ = call.raised
+    if outcome.exception is not None:
+        cast("AttemptState", call.state).enforce_budget(outcome.exception)
+        raise outcome.exception
+    value = outcome.value if outcome.result is None else decode(outcome.result)
+    outcome.value = None
+    if call.kind in ("step", "effect"):
+        value = values.decode_result(value)
+    if convert is None:
+        return value
+    from taskquorum.common.typed_values import WrongTypeError
+
+    try:
+        return convert(value, "result")
+    except WrongTypeError as error:
+        raise StepFailed("step_wrong_type", str(error), step=call.name) from error
+
+
+def converter_for(returns: Any, *, of_step: bool = True) -> Converter | None:
+    """Returns the converter for `returns=`. An unsupported type raises TypeError at the call site, before the step runs."""
+    if returns is None:
+        return None
+    from taskquorum.common.typed_values import converter
+
+    return values.result_converter(returns) if of_step else converter(returns)

@@ -1,0 +1,119 @@
+"""Recognises the errors of model providers: rate limits, rejected requests and temporary failures.
+
+Errors are recognised by their attributes and the names of their classes, so no client library is imported.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from email.utils import parsedate_to_datetime
+from typing import Any, Final
+
+from taskquorum.agent.exceptions import TaskFailed
+
+RATE_LIMITED_MAX: Final = 20
+"""Maximum number of consecutive retries after rate limits before the error becomes the step's outcome."""
+PAUSE_MS_MAX: Final = 86_400_000
+
+_CLIENT_PACKAGES: Final = frozenset({"openai", "anthropic"})
+_PASSING_STATUSES: Final = (408, 409, 429)
+_NO_CREDIT: Final = ("insufficient_quota", "billing_hard_limit_reached", "billing_not_active")
+_CAUSES_MAX: Final = 8
+
+
+def rate_limited_ms(error: BaseException, refused_before: int) -> int | None:
+    """Returns the milliseconds to wait if the error is a provider's rate limit or overload, or None for any other error.
+
+    The provider's Retry-After value is used if there is one. Otherwise the delay starts at a second and doubles up to a minute.
+    `TaskFailed("rate_limited")` and the errors of openai, anthropic, httpx, requests, aiohttp and urllib are recognised.
+    """
+    said_ms: float | None
+    if isinstance(error, TaskFailed):
+        if str(error.code) not in ("429", "rate_limited") or not error.attempt_retryable:
+            return None
+        said_ms = error.retry_after_ms
+    else:
+        from_client = _client_error(error)
+        error = from_client or error
+        if _status(error) not in ((429, 503, 529) if from_client else (429, 529)) or _has_no_credit(error):
+            return None
+        sources = (error, getattr(error, "response", None))
+        said_ms = next(filter(None, (_retry_after_ms(getattr(source, "headers", None)) for source in sources)), None)
+    return int(min(max(1, said_ms), PAUSE_MS_MAX)) if said_ms else min(60_000, 1_000 << refused_before)
+
+
+def is_final(error: BaseException) -> bool:
+    """Returns whether a provider has refused a request for a reason that no retry changes, such as a bad key or no credit."""
+    from_client = _client_error(error)
+    status = _status(from_client or error) or 0
+    if status == 429:
+        return _has_no_credit(from_client or error)
+    return from_client is not None and 400 <= status < 500 and status not in _PASSING_STATUSES
+
+
+def is_free(error: BaseException) -> bool:
+    """Returns whether the provider has certainly not charged, because it refused the request or never received it."""
+    from_client = _client_error(error)
+    if from_client is None:
+        return is_final(error) or _status(error) in (429, 529)
+    # Statuses 504 and 524 are gateway timeouts. The model may still have completed the request and charged for it.
+    is_refused = (status := _status(from_client) or 0) >= 400 and status not in (504, 524)
+    return is_refused or any(type(one).__name__ in ("ConnectError", "ConnectTimeout") for one in _causes(from_client))
+
+
+def is_transient(error: BaseException) -> bool:
+    """Returns whether the error is a lost connection, a timeout or a server error, after which the same request may succeed."""
+    for one in _causes(error):
+        if status := _status(one):
+            # An error with status 200 happened in the middle of a stream, so a retry may succeed. Rate limits are excluded here,
+            # because they are retried separately.
+            may_pass = status == 200 or status >= 500 or status in _PASSING_STATUSES
+            return may_pass and not is_final(error) and rate_limited_ms(error, 0) is None
+        names = {kind.__name__ for kind in type(one).__mro__}
+        if names & {"APIError", "TransportError", "ConnectionError", "TimeoutError"}:
+            return True
+    return False
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    for _ in range(_CAUSES_MAX):
+        if error is not None:
+            yield error
+            error = error.__cause__
+
+
+def _client_error(error: BaseException) -> BaseException | None:
+    """Returns the error of the openai or anthropic client that caused this one. Frameworks wrap it in errors of their own."""
+    for one in _causes(error):
+        if any(str(kind.__module__).partition(".")[0] in _CLIENT_PACKAGES for kind in type(one).__mro__):
+            return one
+    return None
+
+
+def _status(error: BaseException) -> int | None:
+    with contextlib.suppress(Exception):  # The attributes may be properties of the user's own classes.
+        for source in (error, getattr(error, "response", None)):
+            for name in ("status_code", "status"):
+                if isinstance(status := getattr(source, name, None), int):
+                    return status
+    return None
+
+
+def _has_no_credit(error: BaseException) -> bool:
+    said = ""
+    with contextlib.suppress(Exception):  # The text of a response that has not been read raises an error.
+        said = f"{getattr(error, 'code', '')} {getattr(error, 'body', '')}"
+        said += str(getattr(getattr(error, "response", None), "text", ""))
+    return any(code in said for code in _NO_CREDIT)
+
+
+def _retry_after_ms(headers: Any) -> float | None:
+    with contextlib.suppress(AttributeError, TypeError, ValueError):
+        found = {str(name).lower(): str(value) for name, value in headers.items()}
+        if "retry-after-ms" in found:
+            return float(found["retry-after-ms"])
+        said = found.get("retry-after", "")
+        return 1000 * (float(said) if said[:1].isdigit() else parsedate_to_datetime(said).timestamp() - time.time())
+    return None

@@ -1,0 +1,51 @@
+"""The policy for retrying a step before its error is raised in the caller."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """A policy that retries a failing step with exponential backoff. Pass it as `retry=` to `ctx.step`, `ctx.effect` or `@step`.
+
+    Args:
+        attempts: The maximum number of times the function is called, including the first call.
+        backoff_s: The delay before the first retry, in seconds. Each further delay is twice as long.
+        max_backoff_s: The maximum delay, in seconds.
+        on: The exception classes to retry. `TaskFailed(retryable=False)` is never retried.
+        when: A function that takes such an exception and returns whether to retry it. By default, all of them are retried except
+            a model provider's refusal of a bad request, a bad key or an empty account.
+        is_repeatable: A function that returns whether the step's function may be called again at all. A step that streams can
+            return False once it has delivered an item. Unlike `when`, this also applies to the waits for a rate limit.
+
+    Raises:
+        ValueError: `attempts` is not a positive integer, or a delay is negative.
+        TypeError: `on` is not an exception class or a tuple of them.
+    """
+
+    attempts: int = 3
+    backoff_s: float = 1.0
+    max_backoff_s: float = 60.0
+    on: type[Exception] | tuple[type[Exception], ...] = (Exception,)
+    when: Callable[[Exception], bool] | None = None
+    is_repeatable: Callable[[], bool] | None = None
+
+    def __post_init__(self) -> None:
+        if isinstance(self.attempts, bool) or not isinstance(self.attempts, int) or self.attempts < 1:
+            raise ValueError(
+                f"the number of retry attempts must be an integer of at least 1, got {self.attempts!r}. Use retry=3 or "
+                "retry=Retry(attempts=3)."
+            )
+        if not (self.backoff_s >= 0 and self.max_backoff_s >= 0):
+            raise ValueError(
+                f"backoff_s and max_backoff_s must not be negative, got {self.backoff_s!r} and {self.max_backoff_s!r}"
+            )
+        kinds = self.on if isinstance(self.on, tuple) else (self.on,)
+        if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
+            raise TypeError(f"Retry(on=...) must be an exception class or a tuple of them, got {self.on!r}")
+
+    def pause_s(self, failures: int) -> float:
+        """Returns the delay in seconds before the next retry, given the number of failed calls so far."""
+        return min(self.max_backoff_s, self.backoff_s * 2.0 ** min(failures - 1, 64))

@@ -1,0 +1,70 @@
+"""Defines `SyncContext`, the type of `ctx` in a plain function, whose methods return values instead of coroutines."""
+
+from __future__ import annotations
+
+import os
+import uuid
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
+
+from taskquorum.agent.context import Context
+from taskquorum.agent.steps.state_log import StateLog
+from taskquorum.client.task import Task
+from taskquorum.common.blob import Blob
+from taskquorum.common.offloading import Source
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+
+class SyncContext(Context):
+    """The type annotation for `ctx` in a plain (non-async) task function. It differs from `Context` only for type checkers."""
+
+    if TYPE_CHECKING:
+
+        @overload  # type: ignore[override,no-overload-impl]
+        def step(
+            self, name: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, returns: type[T], **options: Any
+        ) -> T: ...
+
+        @overload
+        def step(
+            self, name: str, function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments, **options: Any
+        ) -> T: ...
+
+        @overload
+        def step(self, name: str, function: Callable[[*Arguments], T], *arguments: *Arguments, **options: Any) -> T: ...
+
+        @overload
+        def step(self, name: str, function: Callable[..., T], *arguments: Any, kwargs: dict[str, Any], **options: Any) -> T: ...
+
+        effect = step  # type: ignore[assignment]
+
+        def state_log(self, name: str) -> StateLog: ...  # type: ignore[override]
+
+        def now(self) -> datetime: ...  # type: ignore[override]
+
+        def uuid(self) -> uuid.UUID: ...  # type: ignore[override]
+
+        def random(self) -> float: ...  # type: ignore[override]
+
+        def sleep(self, duration: float | timedelta | datetime, **options: Any) -> None: ...  # type: ignore[override]
+
+        @overload  # type: ignore[override,no-overload-impl]
+        def call(self, task: Task, *, returns: type[T], **options: Any) -> T: ...
+
+        @overload
+        def call(self, task: Task, **options: Any) -> Any: ...
+
+        def gather(self, *tasks: Task | Iterable[Task], **options: Any) -> list[Any]: ...  # type: ignore[override]
+
+        def ask(self, prompt: str, **options: Any) -> Any: ...
+
+        def wait_for_signal(self, name: str, **options: Any) -> Any: ...
+
+        def upload_blob(self, source: Source) -> Blob: ...  # type: ignore[override]
+
+        def read_blob(self, blob: Blob) -> bytes: ...  # type: ignore[override]
+
+        def download_blob(self, blob: Blob, path: str | os.PathLike[str]) -> None: ...  # type: ignore[override]

@@ -1,0 +1,93 @@
+"""Reads the result of a program that `taskquorum exec` has run, from its result file or from its standard output."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from pathlib import Path
+from typing import Any, Final
+
+import orjson
+
+from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.common.json_errors import BYTE_ORDER_MARK, explain, utf8
+from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
+
+_LONG_NUMBER: Final = re.compile(rb"[0-9]{19}")
+
+
+class OutputTail:
+    """The last `bytes_max` bytes that a program has written to one of its streams."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self.kept = bytearray()
+        self.is_cut = False
+
+    def add(self, chunk: bytes) -> None:
+        self.kept += chunk
+        if len(self.kept) > self._bytes_max:
+            del self.kept[: len(self.kept) - self._bytes_max]
+            self.is_cut = True
+
+
+def result_in_file(path: Path) -> Any:
+    """Returns the JSON value in the result file, or None if the file is empty. Raises TaskFailed for other content."""
+    if not path.is_file():
+        raise _not_json("it is not a regular file")
+    with path.open("rb") as file:
+        raw = file.read(OFFLOADED_BYTES_MAX + 1)
+    if len(raw) > OFFLOADED_BYTES_MAX:
+        raise _too_large()
+    try:
+        text = utf8(raw)
+        return _parse(text) if text.strip() else None
+    except json.JSONDecodeError as error:
+        raise _not_json(explain(text, len(error.doc[: error.pos].encode()))) from None
+    except ValueError as error:
+        raise _not_json(str(error)) from None
+
+
+def result_in_output(tail: OutputTail) -> Any:
+    """Returns the JSON value with which the output ends, or else its last line as a string, or None if there is no output.
+
+    Raises TaskFailed if that value or line is too large.
+    """
+    text = bytes(tail.kept).removeprefix(BYTE_ORDER_MARK).rstrip()
+    if not text:
+        return None
+    line = max(text.rfind(b"\n"), text.rfind(b"\r")) + 1
+    # JSON that spans several lines starts with an unindented bracket.
+    block = max(text.rfind(b"\n{"), text.rfind(b"\n[")) + 1 if text.endswith((b"}", b"]")) else line
+    for start in dict.fromkeys((line, block, 0)):
+        if start or not tail.is_cut:
+            with contextlib.suppress(ValueError):
+                return _parse(text[start:])
+    if tail.is_cut and (not line or (not block and text[line:] in (b"}", b"]"))):
+        raise _too_large()
+    return text[line:].decode(errors="replace")
+
+
+def _parse(text: bytes) -> Any:
+    """Parses JSON. Very large integers and NaN are kept, so that they are handled as in the result of a Python function."""
+    with contextlib.suppress(orjson.JSONDecodeError):
+        value = orjson.loads(text)
+        if not _LONG_NUMBER.search(text):
+            return value
+    try:
+        return json.loads(text.decode())
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
+
+
+def _not_json(reason: str) -> TaskFailed:
+    return TaskFailed("result_not_json", f"the file $TASKQUORUM_RESULT must contain one JSON value: {reason}", retryable=False)
+
+
+def _too_large() -> TaskFailed:
+    return TaskFailed(
+        "result_too_large",
+        f"the program's result is larger than {OFFLOADED_BYTES_MAX >> 20} MiB. Store it elsewhere and return its location.",
+        retryable=False,
+    )

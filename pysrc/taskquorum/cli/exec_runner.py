@@ -1,0 +1,97 @@
+"""Implements `taskquorum exec` after its arguments have been parsed. It needs neither typer nor rich."""
+
+from __future__ import annotations
+
+import math
+import os
+from dataclasses import dataclass
+from typing import Any, Final
+
+import orjson
+
+from taskquorum.agent.agent import Agent
+from taskquorum.cli import agent_runner
+from taskquorum.cli.agent_runner import SharedOptions, configure, print_counts, set_up_logs
+from taskquorum.cli.exec_check import check_program
+from taskquorum.common.json_errors import explain, utf8
+from taskquorum.common.urls import SERVER_VARIABLE
+
+KILL_AFTER_S: Final = 10.0
+NO_RETRY_CODE: Final = 65
+"""The exit code EX_DATAERR of sysexits.h, which means that the input was incorrect."""
+SCHEMA_BYTES_MAX: Final = 1 << 20
+HELP: Final = {
+    **agent_runner.HELP,
+    "command": "The program to run for each task, and its arguments. Put -- before it.",
+    "task_type": "The task type that the program handles.",
+    "kill_after": "Seconds between SIGTERM and SIGKILL when a program has to stop.",
+    "no_retry_code": f"An exit code that fails the task without a retry. Can be repeated. Default: {NO_RETRY_CODE}.",
+    "publish": "Publish the task type, so that MCP clients list it as a tool.",
+    "description": "Publish the task type with this description.",
+    "schema": "Publish the task type with the JSON Schema in this file, which describes the task's data.",
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExecOptions(SharedOptions):
+    """The parsed options, which `HELP` describes."""
+
+    command: list[str]
+    task_type: str
+    kill_after: float
+    no_retry_code: list[int] | None
+    description: str | None
+    schema: str | None
+
+
+def run_exec(options: ExecOptions) -> None:
+    """Run an agent that executes each task with a program in any language."""
+    if not hasattr(os, "killpg"):
+        raise ValueError("`exec` needs process groups, which Windows lacks. Run it in WSL or in a container")
+    from taskquorum.cli.exec_program import Program
+
+    set_up_logs(options)
+    if not 0 <= options.kill_after < math.inf:
+        raise ValueError(f"--kill-after must be a non-negative number of seconds, got {options.kill_after:g}")
+    codes = options.no_retry_code or [NO_RETRY_CODE]
+    if wrong := [code for code in codes if not 1 <= code <= 255]:
+        raise ValueError(f"--no-retry-code must be an exit code from 1 to 255, got {wrong[0]}")
+    check_program(options.command[0])
+    runner = Agent()
+    configure(runner, options)
+    os.environ[SERVER_VARIABLE] = options.server  # The program may call the cluster too.
+    program = Program(options.command, slots=runner.config.slots, kill_after_s=options.kill_after, no_retry_codes=codes)
+    if options.publish or options.description is not None or options.schema is not None:
+        schema = None if options.schema is None else _read_schema(options.schema)
+        runner.add(options.task_type, program, description=options.description or _description_in(schema), input_schema=schema)
+    else:
+        runner.add(options.task_type, program)
+    try:
+        runner.run()
+    finally:
+        program.wait_until_stopped()
+    print_counts(runner, options)
+
+
+def _description_in(schema: dict[str, Any] | None) -> str:
+    description = (schema or {}).get("description")
+    return description if isinstance(description, str) else ""
+
+
+def _read_schema(path: str) -> dict[str, Any]:
+    try:
+        with open(path, "rb") as file:
+            raw = file.read(SCHEMA_BYTES_MAX + 1)
+    except OSError as error:
+        raise ValueError(f"--schema must be the path of a JSON file, got {path!r:.100} ({error.strerror})") from None
+    if len(raw) > SCHEMA_BYTES_MAX:
+        raise ValueError(f"{path} is larger than {SCHEMA_BYTES_MAX >> 20} MiB. Pass a smaller schema")
+    try:
+        schema = orjson.loads(text := utf8(raw))
+    except orjson.JSONDecodeError as error:
+        raise ValueError(f"{path} is not valid JSON: {explain(text, len(text.decode()[: error.pos].encode()))}") from None
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from None
+    if not isinstance(schema, dict):
+        raise ValueError(f'{path} must contain a JSON Schema such as {{"type": "object"}}, got {schema!r:.100}')
+    return schema

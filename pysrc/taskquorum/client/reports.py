@@ -1,0 +1,36 @@
+"""The methods of `AsyncClient` that report today's totals and the latest runs of a schedule."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from taskquorum.client.base import ClientBase
+from taskquorum.common.urls import segment
+
+
+class ReportCalls(ClientBase):
+    """Methods that summarize what has run. They need the `read` scope."""
+
+    async def usage(self, *, tenant: str | None = None) -> Mapping[str, Any]:
+        """Returns a tenant's outcomes, times and costs since midnight UTC (docs/reference/metrics.md).
+
+        Returns:
+            A dict with the `total`, and with the lists `task_types` and `models`. Money is in millionths of `currency`.
+            `complete` is false if the responding node has not counted the whole day.
+        """
+        body: Mapping[str, Any] = (await self.link.call("GET", "/usage", params=self._tenant_params(tenant))).body
+        return body
+
+    async def schedule_runs(self, name: str, *, tenant: str | None = None) -> Sequence[Mapping[str, Any]]:
+        """Returns the tasks of a schedule's last 20 due times, newest first.
+
+        Returns:
+            One dict for each task, with its `id`, `status`, `created_at`, `completed_at` and `error`.
+
+        Raises:
+            NotFoundError: The schedule does not exist.
+        """
+        response = await self.link.call("GET", f"/schedules/{segment(name)}/runs", params=self._tenant_params(tenant))
+        items: Sequence[Mapping[str, Any]] = response.body["items"]
+        return items

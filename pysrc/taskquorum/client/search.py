@@ -1,0 +1,159 @@
+"""The methods of `AsyncClient` that search for tasks, and that retry or cancel all tasks that match."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, TypedDict, Unpack
+
+import orjson
+
+from taskquorum.client.base import ClientBase
+from taskquorum.client.task import TaskState
+from taskquorum.client.transport import parse_problem
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, LIST_LIMIT_MAX
+from taskquorum.errors import ProblemError
+
+
+class TaskFilter(TypedDict, total=False):
+    """The keyword arguments that select tasks. A task must match all that are given."""
+
+    id: str
+    """A task's id, or at least 4 digits from its beginning or end."""
+    name: str
+    """A part of the task's name, in any case."""
+    text: str
+    """The beginning or end of the id, or a part of the name or type."""
+    task_type: str
+    """The task's type."""
+    status: str | Sequence[str]
+    """One status or several."""
+    label: str
+    """A label, written as `key=value`."""
+    parent: str
+    """The id of the task's parent."""
+    error_code: str
+    """The code of the task's error, such as `TimeoutError`."""
+    error_message: str
+    """The whole message of the task's error, or the `error_message` of a group from `failures`."""
+    created_after: str | datetime
+    """An RFC 3339 time, or a datetime with a time zone."""
+    created_before: str | datetime
+    """An RFC 3339 time, or a datetime with a time zone."""
+    top_level: bool
+    """Selects only tasks that have no parent."""
+    has_children: bool
+    """Selects only tasks that have children."""
+
+
+@dataclass(frozen=True, slots=True)
+class BulkResult:
+    """The outcome of `retry_many` or `cancel_many`."""
+
+    matched: int
+    """The number of tasks that matched the filters and were in a status in which the action has an effect."""
+    done: int
+    """The number of tasks that were retried or cancelled. It is 0 in a dry run."""
+    errors: Mapping[str, ProblemError]
+    """The reason for each task whose retry or cancellation was rejected, by id."""
+    more: bool = False
+    """True if more tasks may match. This happens only with a token that lacks the `read` scope, which makes one request."""
+    created_before: str | None = None
+    """After a dry run, pass this as a filter to exclude tasks that were submitted since. It is None if nothing matched."""
+
+
+class SearchCalls(ClientBase):
+    """Methods for finding tasks by filters, and for changing all that match."""
+
+    async def search(self, **filters: Unpack[TaskFilter]) -> AsyncIterator[TaskState]:
+        """Yields all tasks that match the filters, newest first. Pages are requested as they are needed.
+
+        Args:
+            **filters: See `TaskFilter`.
+        """
+        async for body in self._pages("/tasks/distributed", filters, {"limit": str(LIST_LIMIT_MAX // 4)}):
+            for item in body["items"]:
+                yield TaskState(item)
+
+    async def failures(self, **filters: Unpack[TaskFilter]) -> Sequence[Mapping[str, Any]]:
+        """Groups failed and parked tasks by their errors, and returns the groups with the largest first.
+
+        Args:
+            **filters: See `TaskFilter`.
+
+        Returns:
+            Groups with a `count`, up to five `task_types`, and an `example` with a task's `id` and `message`. Their `error_code`
+            and `error_message` are the filters that select the group. Ids and numbers in the message are replaced by `*`.
+        """
+        groups: dict[tuple[str, str], dict[str, Any]] = {}
+        async for body in self._pages("/tasks/failures", filters, {}):
+            for item in body["items"]:
+                group = groups.setdefault((item["error_code"], item["error_message"]), item | {"count": 0})
+                group["count"] += item["count"]
+                group["task_types"] = sorted({*group["task_types"], *item["task_types"]})[:5]
+                group["first_created_at"] = min(group["first_created_at"], item["first_created_at"])
+                group["last_created_at"] = max(group["last_created_at"], item["last_created_at"])
+        return sorted(groups.values(), key=lambda group: -group["count"])
+
+    async def retry_many(self, *, dry_run: bool = False, **filters: Unpack[TaskFilter]) -> BulkResult:
+        """Retries all failed and parked tasks that match the filters, as `retry` does for one task.
+
+        Args:
+            dry_run: Only count the tasks.
+            **filters: See `TaskFilter`. At least one filter other than `top_level` is required.
+        """
+        return await self._change_all("retry", dry_run, filters)
+
+    async def cancel_many(self, *, dry_run: bool = False, **filters: Unpack[TaskFilter]) -> BulkResult:
+        """Cancels all unfinished tasks that match the filters, as `cancel` does for one task.
+
+        Args:
+            dry_run: Only count the tasks.
+            **filters: See `TaskFilter`. At least one filter other than `top_level` is required.
+        """
+        return await self._change_all("cancel", dry_run, filters)
+
+    async def _pages(self, path: str, filters: Mapping[str, Any], params: dict[str, str]) -> AsyncIterator[Mapping[str, Any]]:
+        params |= filter_params(filters) | self._tenant_params(None)
+        while True:
+            body = (await self.link.call("GET", path, params=params)).body
+            yield body
+            if body["next_cursor"] is None:
+                return
+            params["cursor"] = body["next_cursor"]
+
+    async def _change_all(self, action: str, dry_run: bool, filters: Mapping[str, Any]) -> BulkResult:
+        for name, value in filters.items():
+            if value is None:
+                # Ignoring the filter would change more tasks than the caller meant.
+                raise TypeError(f"the filter {name} is None. Give it a value, or leave it out")
+        body = {"action": action, "filter": _wire(filters), "limit": BATCH_ITEMS_MAX, "dry_run": dry_run, "count": dry_run}
+        matched, done, errors, before = 0, 0, {}, ""
+        while True:
+            # Sending a retry twice could rerun tasks that have failed again in between.
+            answer = await self._post("/tasks/bulk", self._with_tenant(body), safe=dry_run or action == "cancel")
+            matched, done = matched + answer["matched"], done + answer["done"]
+            before = max(
+                before, answer["created_before"] or "", key=lambda text: datetime.fromisoformat(text or "1970-01-01T00Z")
+            )
+            for item in answer["items"]:
+                if "error" in item:
+                    errors[item["id"]] = parse_problem(item["error"]["status"], orjson.dumps(item["error"]), None)
+            if answer["next_cursor"] is None:
+                return BulkResult(matched, done, errors, answer["more"], before or None)
+            body["cursor"] = answer["next_cursor"]
+
+
+def filter_params(filters: Mapping[str, Any]) -> dict[str, str]:
+    """Converts filters to query parameters."""
+    return {name: ",".join(value) if isinstance(value, list) else str(value) for name, value in _wire(filters).items()}
+
+
+def _wire(filters: Mapping[str, Any]) -> dict[str, Any]:
+    if unknown := sorted(filters.keys() - TaskFilter.__optional_keys__):
+        raise TypeError(f"{unknown[0]!r} is not a filter. Use one of {', '.join(TaskFilter.__annotations__)}")
+    wire = {name: value for name, value in filters.items() if value is not None and value is not False}
+    if "status" in wire:
+        wire["status"] = wire["status"].split(",") if isinstance(wire["status"], str) else list(wire["status"])
+    return {name: value.isoformat() if isinstance(value, datetime) else value for name, value in wire.items()}

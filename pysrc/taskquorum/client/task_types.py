@@ -1,0 +1,58 @@
+"""The methods of `AsyncClient` that publish and list task types."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from taskquorum.client.base import ClientBase
+from taskquorum.common.urls import segment
+
+
+class TaskTypeCalls(ClientBase):
+    """Methods for the catalog of task types (docs/guides/task-types.md)."""
+
+    async def task_types(self, *, tenant: str | None = None) -> Sequence[Mapping[str, Any]]:
+        """Returns the task types that are published for a tenant or accepted by its live agents, sorted by name.
+
+        Each has `name`, `published`, `description`, `input_schema`, `output_schema`, the number of live `agents` that accept it,
+        and its usual durations `p50_ms` and `p90_ms`.
+        """
+        answer = await self.link.call("GET", "/task-types", params=self._tenant_params(tenant))
+        items: Sequence[Mapping[str, Any]] = answer.body["items"]
+        return items
+
+    async def publish_task_type(
+        self,
+        task_type: str,
+        description: str = "",
+        *,
+        input_schema: Mapping[str, Any] | None = None,
+        output_schema: Mapping[str, Any] | None = None,
+        tenant: str | None = None,
+    ) -> Mapping[str, Any]:
+        """Publishes a task type, or replaces its publication. It stays published when its agents are gone.
+
+        Args:
+            task_type: The name of the task type.
+            description: What such a task does, for people and models that choose a task type.
+            input_schema: The JSON Schema of the task's data. The cluster does not check submits against it.
+            output_schema: The JSON Schema of the task's result.
+            tenant: The tenant that sees the type. Defaults to the client's tenant, and then to all tenants of the token.
+        """
+        body = {
+            "description": description,
+            "input_schema": None if input_schema is None else dict(input_schema),
+            "output_schema": None if output_schema is None else dict(output_schema),
+        }
+        path, params = f"/task-types/{segment(task_type)}", self._tenant_params(tenant)
+        shown: Mapping[str, Any] = (await self.link.call("PUT", path, json=body, params=params, safe=True)).body
+        return shown
+
+    async def unpublish_task_type(self, task_type: str, *, tenant: str | None = None) -> None:
+        """Removes a task type's publication. Its tasks and agents are not affected.
+
+        Raises:
+            NotFoundError: The type is not published for exactly this tenant, or for all tenants if none is given.
+        """
+        await self.link.call("DELETE", f"/task-types/{segment(task_type)}", params=self._tenant_params(tenant))

@@ -1,0 +1,37 @@
+"""Makes the calls of an `anthropic` client durable (see docs/guides/model-calls.md). It needs the extra `anthropic`."""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar, Unpack
+
+import anthropic
+
+# Import these modules now. Otherwise the client imports them during its first call, which blocks the agent's event loop for about
+# a second.
+import anthropic.resources.messages
+
+from taskquorum.integrations.anthropic.messages import Messages
+from taskquorum.integrations.models import ModelCalls, ModelOptions, Price
+from taskquorum.integrations.models.clients import Library, wrap
+
+__all__ = ["Price", "durable"]
+
+C = TypeVar("C")
+
+_LIBRARY: Final = Library(anthropic, {"/v1/messages": Messages})
+
+
+def durable(client: C, **options: Unpack[ModelOptions]) -> C:
+    """Returns a copy of the client whose model calls are steps inside a task.
+
+    Each call waits for the quota and the budget, streams its text to watchers, and is not repeated in a replay. Outside a task,
+    the copy works like the original.
+
+    Args:
+        client: An `Anthropic` or `AsyncAnthropic` client.
+        **options: The arguments of `ModelCalls`, such as `quota` and `prices`.
+
+    Raises:
+        TypeError: `client` is not a client of the `anthropic` package.
+    """
+    return wrap(client, _LIBRARY, ModelCalls(**options))

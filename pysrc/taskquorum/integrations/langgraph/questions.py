@@ -1,0 +1,58 @@
+"""Turns the interrupts of a LangGraph graph into questions that the task asks a person."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+from typing import Any, Final
+
+from langgraph.types import Command, Interrupt
+from pydantic_core import to_jsonable_python
+
+from taskquorum import Context
+
+_PLAIN_KEYWORDS: Final = frozenset(
+    {"type", "required", "minLength", "maxLength", "minItems", "maxItems", "minimum", "maximum", "title", "description"}
+)
+_DEPTH_MAX: Final = 6
+
+
+async def ask_all(ctx: Context, interrupts: Sequence[Interrupt]) -> Command[Any]:
+    """Asks all questions at once, and returns the command that resumes the graph with their answers."""
+    answers = await asyncio.gather(*(_ask(ctx, one) for one in interrupts))
+    return Command(resume={one.id: answer for one, answer in zip(interrupts, answers, strict=True)})
+
+
+def ask_all_sync(ctx: Context, interrupts: Sequence[Interrupt]) -> Command[Any]:
+    """Works like `ask_all` in a plain function."""
+    if len(interrupts) == 1:
+        return Command(resume={interrupts[0].id: _ask(ctx, interrupts[0])})
+    return asyncio.run(ask_all(ctx, interrupts))
+
+
+def _ask(ctx: Context, interrupt: Interrupt) -> Any:
+    value, schema = interrupt.value, interrupt.response_schema
+    prompt = value if isinstance(value, str) else json.dumps(to_jsonable_python(value, fallback=str), ensure_ascii=False)
+    supported = _supported(schema, schema.get("$defs", {}), 0) if isinstance(schema, dict) else None
+    # The interrupt is saved in a checkpoint, so its id is the same in a replay. The id is therefore enough to match the question.
+    return ctx.ask(prompt or "Continue?", key=interrupt.id, schema=supported or None, match=interrupt.id)
+
+
+def _supported(schema: Any, definitions: dict[str, Any], depth: int) -> dict[str, Any]:
+    """Reduces a JSON Schema to the keywords that the cluster can check. The result never rejects an answer that was valid."""
+    if not isinstance(schema, dict) or depth > _DEPTH_MAX:
+        return {}
+    if "$ref" in schema:
+        return _supported(definitions.get(schema["$ref"].rpartition("/")[2]), definitions, depth + 1)
+    kept = {keyword: value for keyword, value in schema.items() if keyword in _PLAIN_KEYWORDS}
+    choices = [schema["const"]] if "const" in schema else schema.get("enum")
+    if choices and all(one is None or type(one) in (str, int) for one in choices):
+        kept["enum"] = choices
+    if "items" in schema and "prefixItems" not in schema:
+        kept["items"] = _supported(schema["items"], definitions, depth + 1)
+    if "properties" in schema:
+        kept["properties"] = {name: _supported(one, definitions, depth + 1) for name, one in schema["properties"].items()}
+    if schema.get("additionalProperties") is False and "patternProperties" not in schema:
+        kept["additionalProperties"] = False
+    return kept

@@ -1,0 +1,115 @@
+"""Runs tool calls as steps, for LangGraph's tool node and for LangChain's agents."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import uuid
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Any, Final, cast
+
+from langchain_core.messages import ToolMessage
+from langchain_core.tools import BaseTool
+from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
+from langgraph.errors import GraphBubbleUp
+from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
+from langgraph.types import Command
+
+from taskquorum import Context, current_or_none
+
+ToolResult = ToolMessage | Command[Any]
+
+_SERDE: Final = JsonPlusSerializer()
+
+
+class DurableToolNode(ToolNode):
+    """A `ToolNode` that records each tool call as a step. Outside a task, it works like the original.
+
+    Args:
+        tools: The tools that the model can call.
+        **options: The options of `ToolNode`, except for `wrap_tool_call` and `awrap_tool_call`.
+    """
+
+    def __init__(self, tools: Sequence[BaseTool | Callable[..., Any]], **options: Any) -> None:
+        super().__init__(tools, wrap_tool_call=call_tool_sync, awrap_tool_call=call_tool, **options)
+
+
+async def call_tool(request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[ToolResult]]) -> ToolResult:
+    """Calls a tool as a step, or returns its recorded result."""
+    if (ctx := current_or_none()) is None or request.tool is None:
+        return await handler(request)
+    call = request.tool_call
+    with _around_step(ctx):
+        return _decode(await ctx.step(call["name"], _AsyncTool(request, handler), call["args"], key=call["id"]))
+
+
+def call_tool_sync(request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult]) -> ToolResult:
+    """Works like `call_tool` for a plain function."""
+    if (ctx := current_or_none()) is None or request.tool is None:
+        return handler(request)
+    call = request.tool_call
+    with _around_step(ctx):
+        return _decode(ctx.step(call["name"], _SyncTool(request, handler), call["args"], key=call["id"]))
+
+
+class _ControlFlow(BaseException):
+    """Wraps a LangGraph interrupt so that it can leave a step without being recorded.
+
+    An ordinary exception would be recorded as the step's result. Every replay would raise it again, and the tool could never
+    resume.
+    """
+
+
+class _Tool:
+    """The callable that a tool's step runs.
+
+    It is an object instead of a closure, because a replay would compare a closure's variables as well as the tool's arguments.
+    """
+
+    def __init__(self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], Any]) -> None:
+        self._request, self._handler = request, handler
+
+
+class _AsyncTool(_Tool):
+    async def __call__(self, _arguments: Any) -> dict[str, Any]:
+        try:
+            return _encode(await self._handler(self._request))
+        except GraphBubbleUp as signal:
+            raise _ControlFlow(signal) from None
+
+
+class _SyncTool(_Tool):
+    def __call__(self, _arguments: Any) -> dict[str, Any]:
+        try:
+            return _encode(self._handler(self._request))
+        except GraphBubbleUp as signal:
+            raise _ControlFlow(signal) from None
+
+
+@contextlib.contextmanager
+def _around_step(ctx: Context) -> Iterator[None]:
+    try:
+        with ctx.enforce_budget():
+            yield
+    except _ControlFlow as carrier:
+        raise carrier.args[0] from None
+
+
+def _encode(result: Any) -> dict[str, Any]:
+    """Converts a tool's result to JSON for the journal.
+
+    A plain message stays readable. Commands and messages with artifacts can hold arbitrary objects, so they go through
+    LangGraph's serializer.
+    """
+    if isinstance(result, ToolMessage):
+        result.id = result.id or str(uuid.uuid4())
+    if type(result) is ToolMessage and result.artifact is None:
+        return {"message": result.model_dump(exclude_defaults=True)}
+    kind, data = _SERDE.dumps_typed(result)
+    return {"format": kind, "data": base64.b64encode(data).decode()}
+
+
+def _decode(record: Any) -> ToolResult:
+    if "message" in record:
+        return ToolMessage(**record["message"])
+    return cast(ToolResult, _SERDE.loads_typed((record["format"], base64.b64decode(record["data"]))))

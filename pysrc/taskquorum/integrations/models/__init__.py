@@ -1,0 +1,26 @@
+"""Runs model calls as steps that count against a quota and a budget. All client wrappers and framework adapters share this."""
+
+from taskquorum.integrations.models.calls import (
+    LiveCall,
+    ModelCalls,
+    ModelOptions,
+    is_inside_model_call,
+    without_retries,
+)
+from taskquorum.integrations.models.prices import Price
+from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
+from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
+
+__all__ = [
+    "LiveCall",
+    "ModelCalls",
+    "ModelOptions",
+    "ModelRequest",
+    "ModelResult",
+    "ModelStream",
+    "Price",
+    "SyncModelStream",
+    "Usage",
+    "is_inside_model_call",
+    "without_retries",
+]

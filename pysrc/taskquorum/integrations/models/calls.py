@@ -1,0 +1,394 @@
+"""Runs or replays one model call as a step, with an estimate from its request and a cost from its reported usage."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import functools
+import itertools
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextvars import ContextVar
+from typing import Any, Final, TypedDict, TypeVar
+
+from taskquorum import Context, Retry, TaskFailed, current, step
+from taskquorum.agent.callers import run_in_thread
+from taskquorum.agent.steps import provider_errors
+from taskquorum.agent.steps.call import Default
+from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
+from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
+from taskquorum.integrations.models.streams import Channel, ModelStream, SyncModelStream
+
+C = TypeVar("C")
+
+RETRY: Final = Retry(attempts=3, backoff_s=0.5)
+"""The default retry policy of a model call. It replaces the two retries that the providers' clients would make themselves."""
+
+_is_inside: ContextVar[bool] = ContextVar("taskquorum_model_call", default=False)
+
+
+class ModelOptions(TypedDict, total=False):
+    """The keyword arguments of `ModelCalls`, which every client wrapper and framework adapter accepts."""
+
+    quota: str | None
+    prices: Mapping[str, Price] | None
+    emit_tokens: bool
+    output_tokens: int
+    retry: Retry | int
+    match: Callable[[ModelRequest], Any] | Default | None
+    record_inputs: bool | None
+
+
+class ModelCalls:
+    """Runs model calls as steps (see docs/guides/model-calls.md). Thread-safe, and usable by any number of tasks.
+
+    Args:
+        quota: The name of the quota that each call waits for.
+        prices: Your own prices by model name. They take precedence over those of genai-prices.
+        emit_tokens: Whether to stream the generated text to the clients that are watching the task.
+        output_tokens: The number of generated tokens to reserve for a request that sets no limit.
+        retry: The maximum number of requests for a call that meets connection errors or server errors, or a `Retry` policy.
+            Rate limits and overload are waited out and do not count.
+        match: A function that takes a `ModelRequest` and returns the value that identifies the call in a replay. With None, a
+            call is identified only by its position. By default, it is identified by its model and content.
+        record_inputs: Whether to record each request's model and content. By default, the agent's setting applies.
+
+    Raises:
+        TypeError: A value in `prices` is not a `Price`.
+    """
+
+    def __init__(
+        self,
+        *,
+        quota: str | None = None,
+        prices: Mapping[str, Price] | None = None,
+        emit_tokens: bool = True,
+        output_tokens: int = 2_048,
+        retry: Retry | int = RETRY,
+        match: Callable[[ModelRequest], Any] | Default | None = Default.AUTO,
+        record_inputs: bool | None = None,
+    ) -> None:
+        self.quota, self.prices, self.emit_tokens = quota, dict(prices or {}), emit_tokens
+        self.output_tokens, self.match, self.record_inputs = output_tokens, match, record_inputs
+        self.retry = retry if isinstance(retry, Retry) else dataclasses.replace(RETRY, attempts=retry)
+        for model, price in self.prices.items():
+            if not isinstance(price, Price):
+                raise TypeError(f"the price of {model!r} must be a Price, such as Price(input=2.5, output=10), got {price!r}")
+        # The first lookup loads the price list. That takes long enough to stall an agent's event loop.
+        cost_of(Usage(), ModelRequest("gpt-4o", None), None, {}, LISTED_CURRENCY)
+
+    def run(
+        self,
+        request: ModelRequest,
+        function: Callable[[LiveCall], Awaitable[ModelResult]],
+        *,
+        name: str = "model",
+        key: str | int | None = None,
+        match: Any = Default.AUTO,
+    ) -> Awaitable[ModelResult]:
+        """Makes a model call as a step of the current task, or returns its recorded result.
+
+        Args:
+            request: The request, from which the cost is estimated.
+            function: An async function that sends one request, without retries. It is called again after a rate limit.
+            name: The name of the step.
+            key: The key of the step.
+            match: A value that identifies this call, as in `Context.step`. It overrides the option of the same name.
+
+        Returns:
+            The function's result after a round trip through JSON.
+
+        Raises:
+            LookupError: The caller is not in a task.
+            BudgetExhausted: The estimate can never fit in the task's budget.
+            TaskFailed: The budget limits money, and the model has no price. The code is `unknown_model_price`.
+        """
+        return self._start(_AsyncWork, request, function, name, key, match, None)  # type: ignore[no-any-return]
+
+    def run_sync(
+        self,
+        request: ModelRequest,
+        function: Callable[[LiveCall], ModelResult],
+        *,
+        name: str = "model",
+        key: str | int | None = None,
+        match: Any = Default.AUTO,
+    ) -> ModelResult:
+        """Works like `run` for a plain function, and blocks until the result is available."""
+        _check_may_block()
+        return self._start(_SyncWork, request, function, name, key, match, None)  # type: ignore[no-any-return]
+
+    def stream(
+        self,
+        request: ModelRequest,
+        function: Callable[[LiveCall], Awaitable[ModelResult]],
+        *,
+        name: str = "model",
+        key: str | int | None = None,
+        match: Any = Default.AUTO,
+    ) -> ModelStream:
+        """Starts a call like `run`, and returns an iterator over the items that the function passes to `LiveCall.send`."""
+        return ModelStream(functools.partial(self._start, _AsyncWork, request, function, name, key, match))
+
+    def stream_sync(
+        self,
+        request: ModelRequest,
+        function: Callable[[LiveCall], ModelResult],
+        *,
+        name: str = "model",
+        key: str | int | None = None,
+        match: Any = Default.AUTO,
+    ) -> SyncModelStream:
+        """Works like `stream` for a plain function."""
+        _check_may_block()
+        return SyncModelStream(functools.partial(self._start, _ThreadWork, request, function, name, key, match))
+
+    def _start(
+        self,
+        kind: type[_AsyncWork | _SyncWork | _ThreadWork],
+        request: ModelRequest,
+        function: Callable[[LiveCall], Any],
+        name: str,
+        key: str | int | None,
+        match: Any,
+        channel: Channel | None,
+    ) -> Any:
+        work = kind(self, current(), request, function, channel)
+        if match is Default.AUTO:
+            match = self.match(request) if callable(self.match) else self.match
+        # A `@step` blocks if its function is a plain one. `ctx.step` would decide that by the kind of thread that calls it.
+        as_step = step(
+            name,
+            key=None if key is None else lambda *_: key,
+            quota=self.quota,
+            estimate=work.estimate,
+            match=lambda *_: match,
+            record_inputs=self.record_inputs,
+            retry=dataclasses.replace(
+                self.retry, when=self.retry.when or provider_errors.is_transient, is_repeatable=work.is_repeatable
+            ),
+        )
+        recorded: Any = as_step(work)(request.model, request.content)
+        return _decoded(recorded) if kind is _SyncWork else _decoded_later(recorded)
+
+
+class LiveCall:
+    """The handle through which a function that sends a model request streams its output. A replay does not call that function."""
+
+    def __init__(self, ctx: Context, emits_tokens: bool, channel: Channel | None) -> None:
+        self._ctx, self._emits_tokens, self._channel = ctx, emits_tokens, channel
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the stream's reader has closed it. The function may then stop and return the response so far."""
+        return self._channel is not None and self._channel.is_closed
+
+    @contextlib.asynccontextmanager
+    async def until_closed(self, unless: Callable[[], bool] = bool) -> AsyncIterator[None]:
+        """Leaves an `async with` block as soon as the reader closes the stream, even if the block is waiting for the provider.
+
+        Args:
+            unless: A function that returns True if the block should run to its end anyway, because only the usage is left.
+        """
+        channel = self._channel or Channel(lambda _: None)
+        try:
+            async with asyncio.timeout(None) as limit:
+                channel.on_close = lambda: None if unless() else limit.reschedule(0)
+                try:
+                    yield
+                finally:
+                    channel.on_close = None
+        except TimeoutError:
+            if not limit.expired():
+                raise
+
+    def emit(self, text: str) -> None:
+        """Streams generated text to the task's watchers, unless `emit_tokens` is off."""
+        if text and self._emits_tokens:
+            self._ctx.emit(text)
+
+    def send(self, item: Any) -> None:
+        """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
+        if self._channel is not None:
+            self._channel.has_sent = True
+            self._channel.put(item)
+
+
+def is_inside_model_call() -> bool:
+    """Returns whether the caller runs inside a model call that is already being recorded, and so must not record another step."""
+    return _is_inside.get()
+
+
+def without_retries(client: C) -> C:
+    """Returns a copy of an `openai` or `anthropic` client that never retries, because a quota cannot count those retries.
+
+    The copy shares the connections of the original. Any other object is returned unchanged.
+    """
+    copy = getattr(client, "with_options", None)
+    retries = getattr(client, "max_retries", 0)
+    return copy(max_retries=0) if copy is not None and retries else client
+
+
+class _Work:
+    """The callable that a model call's step runs.
+
+    It is an object instead of a closure, because a replay would compare a closure's variables as well as the step's arguments.
+    """
+
+    INPUT_NAMES = ("model", "content")
+
+    def __init__(
+        self, calls: ModelCalls, ctx: Context, request: ModelRequest, function: Callable[[LiveCall], Any], channel: Channel | None
+    ) -> None:
+        self._calls, self._ctx, self._request, self._function, self._channel = calls, ctx, request, function, channel
+        self._live = LiveCall(ctx, calls.emit_tokens, channel)
+        output_tokens = calls.output_tokens if request.max_output_tokens is None else request.max_output_tokens
+        self.estimate = self._amounts(Usage(request.estimate_input_tokens(), max(0, output_tokens)), request, None)
+
+    def is_repeatable(self) -> bool:
+        """Returns false once the reader has received an item, because another request would send it again."""
+        own = self._calls.retry.is_repeatable
+        return (self._channel is None or not self._channel.has_sent) and (own is None or own())
+
+    def _amounts(self, usage: Usage, request: ModelRequest, model: str | None) -> dict[str, int]:
+        money = cost_of(usage, request, model, self._calls.prices, self._ctx.currency)
+        return {"tokens": usage.input_tokens + usage.output_tokens} | ({} if money is None else {"money": money})
+
+    @contextlib.contextmanager
+    def _sending(self) -> Iterator[None]:
+        request = self._request
+        self._note(request.model)
+        if "money" not in self.estimate and "money" in self._ctx.budget_units:
+            self._ctx.add_cost(tokens=0, money=0)
+            raise TaskFailed(
+                "unknown_model_price",
+                f"the task's budget limits money, but the model {request.model!r} has no known price in {self._ctx.currency}. "
+                f"Pass its price for a million tokens, as in prices={{{request.model!r}: Price(input=2.5, output=10)}}.",
+                retryable=False,
+            )
+        attributes = {
+            "gen_ai.operation.name": request.operation,
+            "gen_ai.provider.name": request.provider,
+            "gen_ai.request.model": request.model,
+            "gen_ai.request.max_tokens": request.max_output_tokens or None,
+        }
+        _describe_span(attributes, f"{request.operation} {request.model}")
+        if self._channel is not None and self._calls.emit_tokens and self._ctx.attempt > 1:
+            # An earlier attempt may have streamed part of a response. Emit an empty string so that watching clients discard that
+            # text, even if the new response has no text.
+            self._ctx.emit("")
+        token = _is_inside.set(True)
+        try:
+            yield
+        finally:
+            _is_inside.reset(token)
+
+    def _note(self, model: str, usage: Usage | None = None) -> None:
+        """Stores the model and its tokens in the step's notes, where the dashboard and the metrics read them."""
+        if usage is None:
+            self._ctx.note_model(model)
+        else:
+            self._ctx.note_model(model, input_tokens=usage.input_tokens, output_tokens=usage.output_tokens)
+
+    def _pause_s(self, error: Exception, refused: int) -> float:
+        """Returns the seconds to wait before retrying a rate-limited request, or raises `error` if it is not to be retried here.
+
+        A call that has a quota always raises, because the step then does the waiting.
+        """
+        pause_ms = provider_errors.rate_limited_ms(error, refused)
+        may_wait = self.is_repeatable() and self._calls.quota is None
+        if pause_ms is None or not may_wait or refused >= provider_errors.RATE_LIMITED_MAX:
+            raise error
+        self._ctx.note_retry(waited_ms=pause_ms)
+        return pause_ms / 1000
+
+    def _settle(self, result: ModelResult, started: float) -> dict[str, Any]:
+        request = result.request or self._request
+        model, usage = result.model or request.model, result.usage
+        self._ctx.add_cost(**(self.estimate if usage is None else self._amounts(usage, request, model)))
+        self._note(model, usage)
+        response_id = result.response.get("id") if isinstance(result.response, dict) else None
+        attributes = {
+            "gen_ai.response.model": model,
+            "gen_ai.response.id": response_id,
+            "gen_ai.usage.input_tokens": usage and usage.input_tokens,
+            "gen_ai.usage.output_tokens": usage and usage.output_tokens,
+            "gen_ai.usage.cache_read.input_tokens": usage and usage.cache_read_tokens,
+            "gen_ai.usage.cache_creation.input_tokens": usage and usage.cache_write_tokens,
+        }
+        _describe_span(attributes)
+        return {
+            "model": model,
+            "usage": usage and {name: count for name, count in dataclasses.asdict(usage).items() if count},
+            "duration_ms": round((time.monotonic() - started) * 1000),
+            "request_id": result.request_id,
+            "response": result.response,
+        }
+
+
+class _AsyncWork(_Work):
+    async def __call__(self, *_identity: Any) -> dict[str, Any]:
+        refusals = itertools.count()
+        with self._sending():
+            while True:
+                started = time.monotonic()
+                try:
+                    result = await self._function(self._live)
+                except Exception as error:  # noqa: BLE001 — `_pause_s` raises it again unless it is a rate limit.
+                    await asyncio.sleep(self._pause_s(error, next(refusals)))
+                else:
+                    return self._settle(result, started)
+
+
+class _BlockingWork(_Work):
+    def _send(self) -> dict[str, Any]:
+        refusals = itertools.count()
+        with self._sending():
+            while True:
+                started = time.monotonic()
+                try:
+                    result = self._function(self._live)
+                except Exception as error:  # noqa: BLE001 — `_pause_s` raises it again unless it is a rate limit.
+                    self._ctx.wait(self._pause_s(error, next(refusals)))
+                else:
+                    return self._settle(result, started)
+
+
+class _SyncWork(_BlockingWork):
+    def __call__(self, *_identity: Any) -> dict[str, Any]:
+        return self._send()
+
+
+class _ThreadWork(_BlockingWork):
+    """A blocking call whose step does not block the caller, so that the caller can read its stream."""
+
+    async def __call__(self, *_identity: Any) -> dict[str, Any]:
+        return await run_in_thread(self._send)
+
+
+def _decoded(record: Mapping[str, Any]) -> ModelResult:
+    usage = None if record["usage"] is None else Usage(**record["usage"])
+    return ModelResult(record["response"], usage, record["model"], record["duration_ms"], record["request_id"])
+
+
+async def _decoded_later(recorded: Awaitable[Mapping[str, Any]]) -> ModelResult:
+    return _decoded(await recorded)
+
+
+def _check_may_block() -> None:
+    if current().is_on_event_loop:
+        raise RuntimeError(
+            "a blocking model call cannot be made from an async task function, because it would block the agent's event loop. "
+            "Use the async client, or make the task function a plain function."
+        )
+
+
+def _describe_span(attributes: Mapping[str, Any], name: str | None = None) -> None:
+    """Adds attributes to the step's tracing span. Does nothing unless OpenTelemetry has been imported."""
+    if (trace := sys.modules.get("opentelemetry.trace")) is not None:
+        span = trace.get_current_span()
+        span.set_attributes({attribute: value for attribute, value in attributes.items() if value is not None})
+        if name is not None:
+            span.update_name(name)

@@ -1,0 +1,275 @@
+"""Makes the model calls of an `openai` or `anthropic` client durable.
+
+Both libraries send everything through the client's `request` method, including their `stream`, `parse` and raw response helpers.
+A subclass overrides that method. It records the JSON that the provider sent, and passes that JSON to the library's own parser, so
+that the first attempt and every replay get the same types.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from datetime import timedelta
+from typing import Any, ClassVar, Final, TypeVar, cast
+
+import httpx2
+import orjson
+
+from taskquorum import current_or_none
+from taskquorum.agent.steps.error_keys import KeyMask
+from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call
+from taskquorum.integrations.models.endpoints import Endpoint, Json
+from taskquorum.integrations.models.records import ModelRequest, ModelResult
+from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
+
+C = TypeVar("C")
+
+_RAW_RESPONSE_HEADER: Final = "X-Stainless-Raw-Response"
+_REQUEST_ID_HEADERS: Final = ("x-request-id", "request-id")
+
+
+@dataclasses.dataclass(frozen=True)
+class Library:
+    """Describes a client library.
+
+    Attributes:
+        module: The library's top-level module.
+        endpoints: The endpoints whose calls are recorded, by path.
+    """
+
+    module: Any
+    endpoints: Mapping[str, Callable[[Json], Endpoint]]
+
+
+def wrap(client: C, library: Library, calls: ModelCalls) -> C:
+    """Returns a copy of the client whose model calls are steps. Clients that are copied from the result behave in the same way.
+
+    Raises:
+        TypeError: `client` is not a client of the library.
+    """
+    name, bases = library.module.__name__, library.module._base_client
+    if not isinstance(client, bases.SyncAPIClient | bases.AsyncAPIClient):
+        raise TypeError(f"durable() takes a client of the {name} package, got {client!r:.100}. Create the client first.")
+    original = getattr(client, "_original_class", type(client))
+    mixin = _AsyncClient if isinstance(client, bases.AsyncAPIClient) else _SyncClient
+    copy = client.copy()
+    attributes = {"_original_class": original, "_library": library, "_model_calls": calls, "request": mixin.request}
+    # Assigning `__class__` requires the original class to be the first base. Its `request` would then hide the mixin's, so
+    # `request` is set directly on the new class.
+    copy.__class__ = type(original.__name__, (original, mixin), attributes)
+    return cast(C, copy)
+
+
+class _Client:
+    _original_class: ClassVar[Any]
+    _library: ClassVar[Library]
+    _model_calls: ClassVar[ModelCalls]
+
+    def _endpoint_of(self, options: Any) -> Callable[[Json], Endpoint] | None:
+        """Returns the endpoint if the request is to be recorded."""
+        endpoint = self._library.endpoints.get(options.url.partition("?")[0]) if options.method.lower() == "post" else None
+        if endpoint is None or not isinstance(options.json_data, Mapping) or current_or_none() is None:
+            return None
+        if is_inside_model_call():  # An adapter is already recording this call.
+            options.max_retries = 0
+            return None
+        return endpoint
+
+
+class _AsyncClient(_Client):
+    async def request(self: Any, cast_to: Any, options: Any, *, stream: bool = False, stream_cls: Any = None) -> Any:
+        send = self._original_class.request
+        if (endpoint := self._endpoint_of(options)) is None:
+            return await send(self, cast_to, options, stream=stream, stream_cls=stream_cls)
+        if hasattr(self, "_copy_and_prepare"):  # anthropic converts files and iterators to JSON only at this point.
+            options = await self._copy_and_prepare(options)
+        call = _Call(self, endpoint, cast_to, options, stream, stream_cls)
+
+        async def whole(live: LiveCall) -> ModelResult:
+            return call.read(live, (await send(self, cast_to, call.options_to_send())).http_response)
+
+        async def streamed(live: LiveCall) -> ModelResult:
+            kind = self._library.module.AsyncStream[object]
+            events = await send(self, cast_to, call.options_to_send(), stream=True, stream_cls=kind)
+            async with events, live.until_closed(unless=lambda: call.endpoint.is_finishing):
+                async for event in events:
+                    if not call.forward(live, event):
+                        break
+            return call.result(call.endpoint.response, events.response)
+
+        if not stream:
+            return await call.parse(await self._model_calls.run(call.request, whole))
+        items = self._model_calls.stream(call.request, streamed)
+        # Wait for the first event now, so that an HTTP error is raised by this call and not during iteration, as with a plain
+        # client.
+        return await call.parse(_AsyncBody(call, items, await anext(items, None)))
+
+
+class _SyncClient(_Client):
+    def request(self: Any, cast_to: Any, options: Any, *, stream: bool = False, stream_cls: Any = None) -> Any:
+        send = self._original_class.request
+        if (endpoint := self._endpoint_of(options)) is None:
+            return send(self, cast_to, options, stream=stream, stream_cls=stream_cls)
+        if hasattr(self, "_copy_and_prepare"):
+            options = self._copy_and_prepare(options)
+        call = _Call(self, endpoint, cast_to, options, stream, stream_cls)
+
+        def whole(live: LiveCall) -> ModelResult:
+            return call.read(live, send(self, cast_to, call.options_to_send()).http_response)
+
+        def streamed(live: LiveCall) -> ModelResult:
+            kind = self._library.module.Stream[object]
+            with send(self, cast_to, call.options_to_send(), stream=True, stream_cls=kind) as events:
+                for event in events:
+                    if not call.forward(live, event):
+                        break
+            return call.result(call.endpoint.response, events.response)
+
+        if not stream:
+            return call.parse(self._model_calls.run_sync(call.request, whole))
+        items = self._model_calls.stream_sync(call.request, streamed)
+        return call.parse(_SyncBody(call, items, next(items, None)))
+
+
+class _Call:
+    """The parts of one call that are the same for async and blocking clients."""
+
+    def __init__(
+        self, client: Any, endpoint: Callable[[Json], Endpoint], cast_to: Any, options: Any, is_stream: bool, stream_cls: Any
+    ) -> None:
+        self._client, self._new_endpoint, self._is_stream, self._stream_cls = client, endpoint, is_stream, stream_cls
+        self._cast_to, self._options = client._maybe_override_cast_to(cast_to, options), options
+        body = _without_blanks({**options.json_data, **(options.extra_json or {})})
+        self.endpoint = endpoint(body)
+        self.request = ModelRequest(
+            model=str(body.get("model", "")),
+            content=body,
+            provider=client._library.module.__name__,
+            max_output_tokens=self.endpoint.max_output_tokens(client._model_calls.output_tokens),
+            base_url=str(client.base_url),
+            operation=self.endpoint.operation,
+        )
+
+    def options_to_send(self) -> Any:
+        """Resets the collected response, and returns request options that ask for raw JSON and turn off retries."""
+        self.endpoint = self._new_endpoint(self.endpoint.body)
+        options = self._options.model_copy()
+        options.max_retries, options.post_parser = 0, self._client._library.module.NOT_GIVEN
+        options.headers = {name: value for name, value in (options.headers or {}).items() if name != _RAW_RESPONSE_HEADER}
+        if self._is_stream:
+            options.extra_json = {**(options.extra_json or {}), **self.endpoint.stream_additions()} or None
+        else:
+            options.headers[_RAW_RESPONSE_HEADER] = "raw"
+        return options
+
+    def read(self, live: LiveCall, received: httpx2.Response) -> ModelResult:
+        response = received.json()
+        if not isinstance(response, dict):
+            raise ValueError(f"the provider's response is not a JSON object, got {received.text[:200]!r}. Check base_url.")
+        live.emit(self.endpoint.text(response))
+        return self.result(response, received)
+
+    def forward(self, live: LiveCall, event: Json) -> bool:
+        """Passes a stream event to the caller, and its text to the clients that are watching the task.
+
+        Returns False if the rest of the stream is not needed.
+        """
+        live.emit(self.endpoint.add(event))
+        if self.endpoint.is_visible(event):
+            live.send((_encoded(event), self.endpoint.is_finishing))
+        return self.endpoint.is_finishing or not live.is_closed
+
+    def result(self, response: Json, received: httpx2.Response) -> ModelResult:
+        request_id = next(filter(None, map(received.headers.get, _REQUEST_ID_HEADERS)), None)
+        model = response.get("model")
+        if response.get("error"):  # The Responses API reports some failures in the response instead of raising them.
+            response = response | {"error": KeyMask([received]).apply(response["error"])}
+        return ModelResult(response, self.endpoint.usage(response), model if isinstance(model, str) else None, 0, request_id)
+
+    def replayed(self, result: ModelResult) -> bytes:
+        return b"".join(_encoded(event) for event in self.endpoint.events(result.response) if self.endpoint.is_visible(event))
+
+    def parse(self, source: ModelResult | _AsyncBody | _SyncBody) -> Any:
+        """Returns the value that the library would have returned for this response. For an async client, it is awaitable."""
+        raw = (self._options.headers or {}).get(_RAW_RESPONSE_HEADER)
+        url = self._client._prepare_url(self._options.url)
+        request = httpx2.Request("POST", url, headers={_RAW_RESPONSE_HEADER: raw} if raw else None)
+        if isinstance(source, ModelResult):
+            headers = dict.fromkeys(_REQUEST_ID_HEADERS if source.request_id else (), source.request_id or "")
+            headers["content-type"] = "application/json"
+            response = httpx2.Response(200, headers=headers, content=json.dumps(source.response), request=request)
+            response.elapsed = timedelta(milliseconds=source.duration_ms)
+        else:
+            response = httpx2.Response(200, headers={"content-type": "text/event-stream"}, stream=source, request=request)
+        return self._client._process_response(
+            cast_to=self._cast_to, options=self._options, response=response, stream=self._is_stream, stream_cls=self._stream_cls
+        )
+
+
+class _AsyncBody(httpx2.AsyncByteStream):
+    """The body of a streamed response: the live events, or events that are rebuilt from the recorded response."""
+
+    def __init__(self, call: _Call, items: ModelStream, first: tuple[bytes, bool] | None) -> None:
+        self._call, self._items, self._first = call, items, first
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        item = self._first
+        if item is None:
+            yield self._call.replayed(await self._items.result())
+        while item is not None:
+            event, is_finishing = item
+            # The caller may stop reading at this event and finish the task, so wait until the call has been recorded.
+            if is_finishing:
+                await self._items.result()
+            yield event
+            item = await anext(self._items, None)
+
+    async def aclose(self) -> None:
+        await self._items.aclose()
+
+
+class _SyncBody(httpx2.SyncByteStream):
+    """The blocking form of `_AsyncBody`."""
+
+    def __init__(self, call: _Call, items: SyncModelStream, first: tuple[bytes, bool] | None) -> None:
+        self._call, self._items, self._first = call, items, first
+
+    def __iter__(self) -> Iterator[bytes]:
+        item = self._first
+        if item is None:
+            yield self._call.replayed(self._items.result())
+        while item is not None:
+            event, is_finishing = item
+            if is_finishing:
+                self._items.result()
+            yield event
+            item = next(self._items, None)
+
+    def close(self) -> None:
+        self._items.close()
+
+
+def _encoded(event: Json) -> bytes:
+    name = f"event: {event['type']}\n" if "type" in event else ""
+    try:
+        data = orjson.dumps(event)
+    except TypeError:  # A provider can split a surrogate pair between two events, which only the slower encoder accepts.
+        data = json.dumps(event).encode()
+    return b"%bdata: %b\n\n" % (name.encode(), data)
+
+
+def _without_blanks(value: Any) -> Any:
+    """Returns a copy of a request as plain data, without its empty fields.
+
+    A message from a live stream and the same message from a replay can differ in their empty fields. If the message is sent back
+    to the model in a later request, that request must still match the recorded one.
+    """
+    if isinstance(value, dict):
+        fields = ((name, one if type(one) is str else _without_blanks(one)) for name, one in value.items())
+        return {name: one for name, one in fields if one or isinstance(one, int | float)}
+    if isinstance(value, list | tuple):
+        return [_without_blanks(one) for one in value]
+    if hasattr(value, "model_dump") and not isinstance(value, type):
+        return _without_blanks(value.model_dump(mode="json", exclude_unset=True, warnings=False))
+    return value

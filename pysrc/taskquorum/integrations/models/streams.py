@@ -1,0 +1,139 @@
+"""Passes the items of a streaming model call from its step to the code that iterates over them.
+
+The step runs concurrently with that code, so it finishes even if the code stops iterating early.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import queue
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, Final, Self
+
+from taskquorum.integrations.models.records import ModelResult
+
+_END: Final = object()
+
+
+class Channel:
+    """The connection from a step's function to the reader of its stream."""
+
+    def __init__(self, put: Callable[[Any], None]) -> None:
+        self.put = put
+        self.has_sent = self.is_closed = False
+        self.on_close: Callable[[], None] | None = None
+
+
+class ModelStream:
+    """An async iterator over the items that a call passes to `LiveCall.send`. It is empty if the call is replayed."""
+
+    def __init__(self, run: Callable[[Channel], Awaitable[ModelResult]]) -> None:
+        self._items: asyncio.Queue[Any] = asyncio.Queue()
+        self._channel = Channel(self._items.put_nowait)
+        self._step = asyncio.ensure_future(run(self._channel))
+        self._step.add_done_callback(self._on_done)
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the call has streamed any item. A replayed call streams none, so the caller must then use `result()`."""
+        return self._channel.has_sent
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        try:
+            has_waited = self._items.empty()
+            item = await self._items.get()
+            if has_waited:
+                # If the response has just ended, its record is sent first. The reader then works while the record is written.
+                await asyncio.sleep(0)
+        except asyncio.CancelledError:
+            if not self._channel.is_closed:
+                self._step.cancel()
+            raise
+        if item is not _END:
+            return item
+        self._items.put_nowait(_END)
+        self._step.result()
+        raise StopAsyncIteration
+
+    async def result(self) -> ModelResult:
+        """Waits until the call has been recorded, and returns its result or raises its error."""
+        return await self._step
+
+    def stop(self) -> None:
+        """Sets `LiveCall.is_closed`. The call then records its response so far, even if the reader is cancelled."""
+        was_closed, self._channel.is_closed = self._channel.is_closed, True
+        if not was_closed and self._channel.on_close is not None:
+            self._channel.on_close()
+
+    async def aclose(self) -> None:
+        """Calls `stop`, and waits until the call has been recorded.
+
+        If the reader is being cancelled, the call is cancelled too. If it is raising an error, the call runs to its end. In both
+        cases, the next attempt would take a partial response for the whole one.
+        """
+        if isinstance(sys.exception(), asyncio.CancelledError) and not self._channel.is_closed:
+            self._step.cancel()
+            await asyncio.wait([self._step])
+            return
+        if not isinstance(sys.exception(), Exception):
+            self.stop()
+        if not self._step.done():
+            await self._step
+
+    def _on_done(self, step: asyncio.Future[ModelResult]) -> None:
+        if not step.cancelled():
+            # Retrieve the exception. Otherwise asyncio logs it as never retrieved if the caller has stopped reading the stream.
+            step.exception()
+        self._items.put_nowait(_END)
+
+
+class SyncModelStream:
+    """The blocking form of `ModelStream`. The call runs in a thread of its own."""
+
+    def __init__(self, run: Callable[[Channel], Coroutine[Any, Any, ModelResult]]) -> None:
+        self._items: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._channel = Channel(self._items.put)
+        self._step: Future[ModelResult] = Future()
+        # Call `run` before starting the new thread. A replay matches a step by the thread that created it, so the step must be
+        # created in the caller's thread.
+        context, step = contextvars.copy_context(), run(self._channel)
+        threading.Thread(target=context.run, args=(self._run, step), name="taskquorum-model-stream", daemon=True).start()
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the call has streamed any item. A replayed call streams none, so the caller must then use `result()`."""
+        return self._channel.has_sent
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        if (item := self._items.get()) is not _END:
+            return item
+        self._items.put(_END)
+        self._step.result()
+        raise StopIteration
+
+    def result(self) -> ModelResult:
+        """Waits until the call has been recorded, and returns its result or raises its error."""
+        return self._step.result()
+
+    def close(self) -> None:
+        """Sets `LiveCall.is_closed` unless the reader is raising an error, and waits until the call has been recorded."""
+        self._channel.is_closed |= not isinstance(sys.exception(), Exception)
+        if not self._step.done():
+            self._step.result()
+
+    def _run(self, step: Coroutine[Any, Any, ModelResult]) -> None:
+        try:
+            self._step.set_result(asyncio.run(step))
+        except BaseException as error:  # noqa: BLE001 — the reader receives it.
+            self._step.set_exception(error)
+        self._items.put(_END)

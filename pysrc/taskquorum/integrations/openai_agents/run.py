@@ -1,0 +1,186 @@
+"""Prepares an Agents SDK run inside a task, by copying its agents, configuration and session so that their calls are steps."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import functools
+from typing import Any, cast
+
+from agents import (
+    Agent,
+    Handoff,
+    Model,
+    ModelProvider,
+    RunConfig,
+    RunContextWrapper,
+    RunResult,
+    RunResultStreaming,
+    RunState,
+    Session,
+    Tool,
+    TResponseInputItem,
+    UserError,
+    handoff,
+)
+from agents.run import RunOptions
+
+from taskquorum import Context
+from taskquorum.integrations.agent_runs import begin_run, is_approved
+from taskquorum.integrations.models import ModelCalls
+from taskquorum.integrations.openai_agents.model import recorded_model
+from taskquorum.integrations.openai_agents.reader import Reader
+from taskquorum.integrations.openai_agents.tools import recorded_tool
+
+_ORIGINAL = "_taskquorum_original"
+"""The attribute in which a recording copy of an agent, model or provider keeps the original object.
+
+If a later or nested run is given the copy, it uses the original, so that calls are not recorded twice.
+"""
+
+
+class DurableRun:
+    """The state of one run in one attempt. The user's objects are never changed, because other tasks share them.
+
+    Attributes:
+        id: The recorded id of the run.
+        agent: The copy of the starting agent.
+        options: The keyword arguments for the SDK's runner.
+        own_provider: The model provider that was created for this run and must be closed after it, if there is one.
+        reader: The reader of the run's events. Only a streamed run uses it.
+    """
+
+    def __init__(
+        self,
+        ctx: Context,
+        calls: ModelCalls,
+        agent: Agent[Any],
+        given: str | list[TResponseInputItem],
+        options: RunOptions[Any],
+        *,
+        is_streamed: bool = False,
+    ) -> None:
+        self.reader = Reader(ctx)
+        self._ctx, self._calls, self._turn = ctx, calls, 0
+        self._copies: dict[int, Agent[Any]] = {}
+        self._agent_name = agent.name
+        self.agent = self._copy_of(agent)
+
+        asked = options.get("run_config") or {}
+        config = RunConfig(**asked) if isinstance(asked, dict) else copy.copy(asked)
+        if config.sandbox is not None:
+            raise UserError(
+                "a sandbox cannot be used inside a task, because a replay would repeat its commands. Remove sandbox=."
+            )
+        self.own_provider = config.model_provider if isinstance(asked, dict) and "model_provider" not in asked else None
+        config.model_provider = _Provider(self, _original(config.model_provider))
+        if isinstance(config.model, Model):
+            config.model = self.model(config.model)
+        self.options: RunOptions[Any] = {**options, "run_config": config}
+        if (session := options.get("session")) is not None:
+            self.options["session"] = cast(Session, _RecordedSession(ctx, self, session))
+
+        context = options.get("context")
+        context = context.context if isinstance(context, RunContextWrapper) else context
+        # `run_streamed` is not async and cannot await the run's id. The id is therefore a future, which each step awaits.
+        self.id = asyncio.ensure_future(begin_run(ctx, agent.name, given, context, is_unique=is_streamed))
+
+    @property
+    def options_to_resume(self) -> RunOptions[Any]:
+        """The runner options for resuming from a `RunState`. Options that the state already contains are left out."""
+        carried = ("context", "previous_response_id", "conversation_id", "auto_previous_response_id")
+        return cast(RunOptions[Any], {name: value for name, value in self.options.items() if name not in carried})
+
+    async def decide(self, result: RunResult | RunResultStreaming) -> RunState[Any]:
+        """Asks a person about all tool calls that have interrupted the run, and returns the state from which it continues."""
+        state, items = result.to_state(), result.interruptions
+        keys = [await self._key(item.call_id or str(index)) for index, item in enumerate(items)]
+        answers = await asyncio.gather(
+            *(is_approved(self._ctx, item.name or "a tool", item.arguments, key) for item, key in zip(items, keys, strict=True))
+        )
+        for item, answer in zip(items, answers, strict=True):
+            if answer:
+                state.approve(item)
+            else:
+                state.reject(item)
+        return state
+
+    def model(self, model: Model) -> Model:
+        """Returns a copy of the model whose calls are steps of this run."""
+        recorded = recorded_model(_original(model), self._calls, self._next_turn, self.reader)
+        setattr(recorded, _ORIGINAL, _original(model))
+        return recorded
+
+    async def _next_turn(self) -> tuple[str, str]:
+        self._turn += 1
+        return f"{self._agent_name}.model", f"{await asyncio.shield(self.id)}/{self._turn}"
+
+    async def _key(self, call_id: str) -> str:
+        return f"{await asyncio.shield(self.id)}/{self._turn}/{call_id}"
+
+    def _copy_of(self, given: Agent[Any]) -> Agent[Any]:
+        agent = _original(given)
+        if (known := self._copies.get(id(agent))) is not None:
+            return known
+        copied = self._copies[id(agent)] = copy.copy(agent)
+
+        async def get_all_tools(run_context: RunContextWrapper[Any]) -> list[Tool]:
+            self._agent_name = agent.name
+            tools = await type(agent).get_all_tools(copied, run_context)
+            return [recorded_tool(self._ctx, tool, agent.name, self._key) for tool in tools]
+
+        vars(copied).update({"get_all_tools": get_all_tools, _ORIGINAL: agent})
+        if isinstance(agent.model, Model):
+            copied.model = self.model(agent.model)
+        copied.handoffs = [self._handoff(one if isinstance(one, Handoff) else handoff(one)) for one in agent.handoffs]
+        return copied
+
+    def _handoff(self, original: Handoff[Any, Any]) -> Handoff[Any, Any]:
+        async def on_invoke_handoff(run_context: RunContextWrapper[Any], arguments: str) -> Agent[Any]:
+            return self._copy_of(await original.on_invoke_handoff(run_context, arguments))
+
+        copied = copy.copy(original)
+        copied.on_invoke_handoff = on_invoke_handoff
+        return copied
+
+
+class _Provider(ModelProvider):
+    """Resolves the models that are given by name."""
+
+    def __init__(self, run: DurableRun, provider: ModelProvider) -> None:
+        self._run, self._provider = run, provider
+        setattr(self, _ORIGINAL, provider)
+
+    def get_model(self, model_name: str | None) -> Model:
+        return self._run.model(self._provider.get_model(model_name))
+
+
+class _RecordedSession:
+    """Wraps an Agents SDK session so that its reads and writes are steps.
+
+    Without this, a replay would read the messages that the earlier attempt added to the session, and would add them a second
+    time.
+    """
+
+    def __init__(self, ctx: Context, run: DurableRun, session: Session) -> None:
+        self._ctx, self._run, self._session = ctx, run, session
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[Session]:  # type: ignore[override]
+        return type(self._session)
+
+    def __getattr__(self, name: str) -> Any:
+        method = getattr(self._session, name)
+        if name not in ("get_items", "add_items", "pop_item", "clear_session", "run_compaction"):
+            return method
+
+        @functools.wraps(method)
+        async def recorded(*arguments: Any, **keywords: Any) -> Any:
+            key = await asyncio.shield(self._run.id)
+            return await self._ctx.step(f"session.{name}", method, *arguments, kwargs=keywords, key=key, match=None)
+
+        return recorded
+
+
+def _original(value: Any) -> Any:
+    return getattr(value, _ORIGINAL, value)

@@ -1,0 +1,147 @@
+"""Runs the tool calls of the Agents SDK as steps, and converts their results to JSON and back."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import inspect
+import json
+import logging
+import typing
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from agents import (
+    ApplyPatchTool,
+    ComputerTool,
+    CustomTool,
+    FunctionTool,
+    LocalShellTool,
+    RunContextWrapper,
+    ShellTool,
+    Tool,
+    ToolOriginType,
+    ToolOutputFileContent,
+    ToolOutputImage,
+    ToolOutputText,
+    UserError,
+)
+from agents.tool import (
+    get_function_tool_origin,
+    maybe_invoke_function_tool_failure_error_function,
+    set_function_tool_failure_error_function,
+    with_function_tool_failure_error_handler,
+)
+from agents.tool_context import ToolContext
+from pydantic import TypeAdapter
+from pydantic_core import to_jsonable_python
+
+from taskquorum import Cancelled, Context, LeaseLost, StepFailed, TaskFailed
+
+KeyOf = Callable[[str], Awaitable[str]]
+"""Returns the key of the step for the tool call with the given id."""
+
+log = logging.getLogger("taskquorum.agent")
+
+
+def recorded_tool(ctx: Context, tool: Tool, agent_name: str, key_of: KeyOf) -> Tool:
+    """Returns a copy of the tool whose calls are steps. A tool that runs at the provider is returned unchanged.
+
+    Raises:
+        UserError: The tool runs locally, and its calls cannot be recorded.
+    """
+    name = f"{agent_name}.tool.{tool.name}"
+    if isinstance(tool, FunctionTool):
+        return _recorded_function_tool(ctx, tool, name, key_of)
+    if isinstance(tool, CustomTool):
+        return _recorded_custom_tool(ctx, tool, name, key_of)
+    if isinstance(tool, ApplyPatchTool | ComputerTool | LocalShellTool) or (isinstance(tool, ShellTool) and tool.executor):
+        raise UserError(
+            f"the {type(tool).__name__} of the agent {agent_name!r} cannot be used inside a task, because a replay would repeat "
+            "its actions. Offer them as a function tool instead."
+        )
+    return tool
+
+
+def stops_run(error: BaseException) -> bool:
+    """Returns whether a tool's error, such as a cancellation, must stop the run instead of being reported to the model."""
+    is_failed_child = isinstance(error, StepFailed) and error.child_id is not None
+    return isinstance(error, TaskFailed | Cancelled | LeaseLost) and not is_failed_child
+
+
+def _recorded_function_tool(ctx: Context, tool: FunctionTool, name: str, key_of: KeyOf) -> FunctionTool:
+    # Remove the tool's error handler here, and apply it outside the step instead. The step then records the exception itself, and
+    # the handler turns it into a message for the model in every replay.
+    raising = set_function_tool_failure_error_function(copy.copy(tool), None)
+    reports_errors = hasattr(tool.on_invoke_tool, "__agents_bind_function_tool__")
+    origin = get_function_tool_origin(tool)
+
+    async def call(context: ToolContext[Any], arguments: str) -> dict[str, Any]:
+        return _encode(await raising.on_invoke_tool(context, arguments), tool)
+
+    async def invoke(context: ToolContext[Any], arguments: str) -> Any:
+        key = await key_of(context.tool_call_id)
+        with ctx.enforce_budget():
+            if origin is not None and origin.type == ToolOriginType.AGENT_AS_TOOL:
+                with ctx.scope(key):  # The nested run records its own steps.
+                    return await raising.on_invoke_tool(context, arguments)
+            return _decode(await ctx.step(name, call, context, arguments, key=key, match=None), tool)
+
+    async def report(context: RunContextWrapper[Any], error: Exception) -> Any:
+        if stops_run(error) or not reports_errors:
+            return None  # The SDK then raises the error.
+        return await maybe_invoke_function_tool_failure_error_function(function_tool=tool, context=context, error=error)
+
+    def on_reported(_tool: FunctionTool, error: Exception, _arguments: str) -> None:
+        if not ctx.is_replaying:
+            log.warning("the step %r raised %s, and the model was told that the tool has failed", name, type(error).__name__)
+
+    if (prepare := getattr(raising.on_invoke_tool, "prepare_arguments", None)) is not None:
+        # With this hook, the SDK checks that a `needs_approval` function sees the arguments that the tool will get.
+        vars(invoke)["__agents_prepare_arguments__"] = prepare
+    recorded = copy.copy(tool)
+    recorded.on_invoke_tool = with_function_tool_failure_error_handler(invoke, on_reported)
+    # The Agents SDK binds the error handler to a tool when the tool is copied, so the tool is copied once more.
+    return set_function_tool_failure_error_function(copy.copy(recorded), report)
+
+
+def _recorded_custom_tool(ctx: Context, tool: CustomTool, name: str, key_of: KeyOf) -> CustomTool:
+    async def call(context: ToolContext[Any], text: str) -> str:
+        result = tool.on_invoke_tool(context, text)
+        return str(await result if inspect.isawaitable(result) else result)
+
+    async def invoke(context: ToolContext[Any], text: str) -> str:
+        key = await key_of(context.tool_call_id)
+        with ctx.enforce_budget():
+            return await ctx.step(name, call, context, text, key=key, match=None)
+
+    recorded = copy.copy(tool)
+    recorded.on_invoke_tool = invoke
+    return recorded
+
+
+def _encode(result: Any, tool: FunctionTool) -> dict[str, Any]:
+    """Converts a tool's result to JSON for the journal, in such a way that the model sees the same output after decoding.
+
+    The model usually sees `str(result)`.
+    """
+    with contextlib.suppress(TypeError, ValueError):
+        if repr(json.loads(json.dumps(result, allow_nan=False))) == repr(result):
+            return {"value": result}
+    with contextlib.suppress(Exception):  # The return annotation may be missing, or may be any type.
+        typed = {"typed": _return_type(tool).dump_python(result, mode="json", by_alias=True, warnings="error")}
+        if repr(_decode(typed, tool)) == repr(result):
+            return typed
+    parts = result if isinstance(result, list | tuple) else [result]
+    is_content = any(isinstance(part, ToolOutputText | ToolOutputImage | ToolOutputFileContent) for part in parts)
+    if is_content or tool.output_json_schema is not None:
+        return {"value": to_jsonable_python(result)}
+    return {"value": str(result)}
+
+
+def _decode(record: dict[str, Any], tool: FunctionTool) -> Any:
+    return _return_type(tool).validate_json(json.dumps(record["typed"])) if "typed" in record else record["value"]
+
+
+def _return_type(tool: FunctionTool) -> TypeAdapter[Any]:
+    return TypeAdapter(typing.get_type_hints(tool.__wrapped__)["return"])

@@ -1,0 +1,177 @@
+"""The capability that connects a Pydantic AI agent to the task in which it runs."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
+from datetime import datetime, timedelta
+from typing import Any, ClassVar, Unpack
+
+from pydantic import JsonValue
+from pydantic_ai import AgentRunResult, DeferredToolRequests, DeferredToolResults, RunContext
+from pydantic_ai.agent import AbstractAgent, EventStreamHandler
+from pydantic_ai.capabilities import AbstractCapability, WrapRunHandler
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    BaseDurabilityCapability,
+    DurabilityEngineSpec,
+    ExternalEventError,
+    ExternalEventWaiter,
+    durable_unit_scope,
+    replay_scope,
+)
+from pydantic_ai.messages import AgentStreamEvent, PartDeltaEvent, PartStartEvent, TextPart, TextPartDelta, UserPromptPart
+from pydantic_ai.models import Model
+
+from taskquorum import Suspended, TaskFailed, current, current_or_none
+from taskquorum.integrations.agent_runs import begin_run, is_approved
+from taskquorum.integrations.models import ModelCalls, ModelOptions
+from taskquorum.integrations.pydantic_ai.operations import StepBackend
+
+
+def _not_json(error: Exception) -> BaseException:
+    return TaskFailed("step_not_json", f"{error}. Return a value that Pydantic can serialize.", retryable=False)
+
+
+class TaskquorumDurability(BaseDurabilityCapability[Any]):
+    """A capability that records an agent's model requests and tool calls as steps of the current task.
+
+    Outside a task, the agent works as if it did not have the capability.
+
+    Example:
+        ```python
+        agent = Agent("openai:gpt-4o", capabilities=[TaskquorumDurability(quota="openai")])
+        ```
+
+    Args:
+        name: The prefix of the steps' names. It defaults to the agent's name, or to `"agent"`.
+        models: Further `Model` instances that a run may use, by id. A model that is given as a string needs no entry.
+        event_stream_handler: A handler for the run's events. It runs inside steps, so a replay does not call it again.
+        stream: Whether `run` and `run_sync` stream their model requests, so that watchers get each token as it is generated.
+        ask_approvals: Whether a tool call that requires approval becomes a question of the task. Turn this off if the task
+            function handles `DeferredToolRequests` itself.
+        **options: The quota, prices and other options of the model calls, as in `ModelCalls`.
+    """
+
+    engine_spec: ClassVar[DurabilityEngineSpec] = DurabilityEngineSpec(
+        engine_name="taskquorum",
+        durable_unit_noun="step",
+        durable_container_noun="task",
+        codec=JSON_CODEC,
+        serialization_failure=_not_json,
+        toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
+        control_flow_error_types=(Suspended,),
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+    )
+    _records_wrapper_toolset_leaves: ClassVar[bool] = True
+
+    def __init__(
+        self,
+        *,
+        name: str | None = None,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[Any] | None = None,
+        stream: bool = False,
+        ask_approvals: bool = True,
+        **options: Unpack[ModelOptions],
+    ) -> None:
+        super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
+        options.setdefault("match", None)
+        self._calls, self._streams, self._asks_approvals = ModelCalls(**options), stream, ask_approvals
+
+    @property
+    def in_durable_context(self) -> bool:
+        return current_or_none() is not None
+
+    @property
+    def has_wrap_run_event_stream(self) -> bool:
+        # Pydantic AI streams its requests whenever a capability listens for events.
+        return (self._streams and self.in_durable_context) or super().has_wrap_run_event_stream
+
+    def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
+        named = copy.copy(self)
+        named.name = self.name or agent.name or "agent"
+        return super(TaskquorumDurability, named).for_agent(agent)
+
+    def get_durable_operation_backend(self) -> StepBackend:
+        return StepBackend(self.name, self._calls)
+
+    async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        if (task := current_or_none()) is None:
+            return await super().wrap_run(ctx, handler=handler)
+        history = [
+            part.content for message in ctx.messages for part in message.parts if isinstance(part, UserPromptPart | TextPart)
+        ]
+        run_id = await begin_run(task, self.name, ctx.prompt, history, ctx.deps)
+        with task.scope(run_id), task.enforce_budget(), replay_scope():
+            return await super().wrap_run(ctx, handler=handler)
+
+    async def handle_deferred_tool_calls(
+        self, ctx: RunContext[Any], *, requests: DeferredToolRequests
+    ) -> DeferredToolResults | None:
+        if (task := current_or_none()) is None or not self._asks_approvals or not requests.approvals:
+            return None
+        calls = requests.approvals
+        answers = await asyncio.gather(
+            *(is_approved(task, call.tool_name, call.args_as_json_str(), f"{ctx.run_step}/{call.tool_call_id}") for call in calls)
+        )
+        return requests.build_results(approvals={call.tool_call_id: answer for call, answer in zip(calls, answers, strict=True)})
+
+    async def get_run_start_time(self, run_id: str) -> datetime | None:
+        return await current().now() if self.in_durable_context else None
+
+    async def durable_sleep(self, seconds: float) -> None:
+        await current().sleep(seconds)
+
+    def external_event_waiter(self) -> ExternalEventWaiter:
+        return _SignalWaiter()
+
+    def _model_stream_event_handler(self) -> EventStreamHandler[Any] | None:
+        """Returns the consumer of a live model stream, which also passes the text to the task's watchers."""
+        handler = super()._model_stream_event_handler()
+        if not self._calls.emit_tokens:
+            return handler
+
+        async def emit_and_handle(ctx: RunContext[Any], events: AsyncIterable[AgentStreamEvent]) -> None:
+            emitted = _emitting(events)
+            if handler is not None:
+                await handler(ctx, emitted)
+            async for _ in emitted:
+                pass
+
+        return emit_and_handle
+
+
+async def _emitting(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterator[AgentStreamEvent]:
+    async for event in events:
+        if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart):
+            current().emit(event.part.content)
+        elif isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta):
+            current().emit(event.delta.content_delta)
+        yield event
+
+
+class _SignalWaiter(ExternalEventWaiter):
+    """Implements Pydantic AI's external events by waiting for a task signal. The signal's name serves as the resume token."""
+
+    async def wait(self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None) -> JsonValue:
+        task = current()
+
+        async def hand_over(token: str) -> JsonValue:
+            with durable_unit_scope():
+                return await ask(token)
+
+        token = f"resume-{await task.uuid()}"
+        answer: JsonValue = await task.step(name, hand_over, token)
+        if answer is not None:
+            return answer
+        if timeout is None:
+            answer = await task.wait_for_signal(token)
+            return answer
+        try:
+            async with task.timeout(timeout, key=token):
+                answer = await task.wait_for_signal(token)
+        except TimeoutError:
+            raise ExternalEventError(f"the signal {token!r} did not arrive within {timeout}") from None
+        return answer

@@ -1,0 +1,162 @@
+"""Runs each durable operation of Pydantic AI, such as a model request or a tool call, as a step."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from pydantic_ai import RunContext
+from pydantic_ai.durable_exec import (
+    BoundDurableOperation,
+    DurableOperation,
+    DurableOperationBackend,
+    JournalOperationNamer,
+    ModelCompactMessagesId,
+    ModelCompactMessagesParams,
+    ModelRequestId,
+    ModelRequestParams,
+    ToolsetCallToolId,
+    durable_unit_scope,
+    record_durable_unit,
+)
+from pydantic_ai.messages import ModelResponse
+from pydantic_ai.models import Model
+from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.models.wrapper import WrapperModel
+
+from taskquorum import current
+from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage
+
+_PRICED_DETAILS: Final = ("input_audio_tokens", "cache_audio_read_tokens", "output_audio_tokens", "cache_write_1h_tokens")
+
+
+class StepBackend(DurableOperationBackend[dict[str, Any]]):
+    """Binds the operations of one agent to steps. Steps take no configuration from Pydantic AI."""
+
+    def __init__(self, agent_name: str, calls: ModelCalls) -> None:
+        self._agent_name, self._calls = agent_name, calls
+
+    def bind(self, operation: DurableOperation[Any, Any, Any]) -> BoundDurableOperation[Any, Any, Any]:
+        return _StepOperation(operation, self._agent_name, self._calls)
+
+    def config_for_tool(
+        self, operation: DurableOperation[Any, Any, Any], *, tool: object | None, tool_name: str
+    ) -> dict[str, Any]:
+        return {}
+
+    def registrations(self) -> Sequence[Callable[..., object]]:
+        return ()
+
+    def execution_attempt(self) -> int:
+        return current().attempt
+
+
+class _StepOperation(BoundDurableOperation[Any, Any, Any]):
+    def __init__(self, operation: DurableOperation[Any, Any, Any], agent_name: str, calls: ModelCalls) -> None:
+        self._operation, self._agent_name, self._calls = operation, agent_name, calls
+
+    @property
+    def operation(self) -> DurableOperation[Any, Any, Any]:
+        return self._operation
+
+    async def __call__(self, params: Any, *, config: object | None = None) -> Any:
+        operation, identity, has_run = self._operation, self._operation.operation_id, False
+
+        async def execute(given: Any) -> Any:
+            nonlocal has_run
+            has_run = True
+            with durable_unit_scope():
+                return await operation.handler(given)
+
+        async def run_step() -> object:
+            return operation.result_codec.dump(await execute(params))
+
+        async def call_model(live: LiveCall) -> ModelResult:
+            result = await execute(_without_retries(params, models) if isinstance(params, ModelRequestParams) else params)
+            response = result if isinstance(result, ModelResponse) else result.response
+            if isinstance(identity, ModelRequestId) and not identity.streaming:
+                live.emit(response.text or "")
+            served = _served_by_fallback(response, models)
+            return ModelResult(operation.result_codec.dump(result), _usage(response), response.model_name, request=served)
+
+        name, key = self._name(params), _key(params)
+        if isinstance(identity, ModelRequestId | ModelCompactMessagesId):
+            # Another Pydantic AI capability may have redirected the request to a different model. In that case only that model's
+            # name is available, not its `Model` object.
+            is_run_model = params.run_context.model.model_name == identity.model_name
+            models = _candidates(params.run_context.model) if is_run_model else []
+            request = _request(params, models[0] if models else None, identity.model_name)
+            payload = (await self._calls.run(request, call_model, name=name, key=key)).response
+        else:
+            payload = await current().step(name, run_step, key=key, match=None)
+        record_durable_unit(executed=has_run)
+        return operation.result_codec.load(payload)
+
+    def _name(self, params: Any) -> str:
+        identity = self._operation.operation_id
+        if isinstance(identity, ModelRequestId):
+            return f"{self._agent_name}.model"
+        if isinstance(identity, ToolsetCallToolId):
+            return f"{self._agent_name}.tool.{params.name}"
+        return f"{self._agent_name}.{JournalOperationNamer('').operation_name(identity).removeprefix('__')}"
+
+
+def _key(params: Any) -> str | None:
+    """Returns the step key of an operation, made of its turn number and its tool call id.
+
+    With this key, a replay matches concurrent operations correctly even if they start in a different order.
+    """
+    run: RunContext[Any] | None = getattr(params, "run_context", None) or getattr(params, "ctx", None)
+    if run is None:
+        return None
+    return f"{run.run_step}/{run.tool_call_id}" if run.tool_call_id else str(run.run_step)
+
+
+def _candidates(model: Model) -> list[Model]:
+    """Returns the models that may get a request, in the order in which they are tried."""
+    if isinstance(model, FallbackModel):
+        return [candidate for one in model.models for candidate in _candidates(one)]
+    return _candidates(model.wrapped) if isinstance(model, WrapperModel) else [model]
+
+
+def _served_by_fallback(response: ModelResponse, models: list[Model]) -> ModelRequest | None:
+    """Returns the request by which to price the response of a `FallbackModel`, or None for any other model."""
+    if len(models) < 2 or (name := response.model_name) is None:
+        return None
+    # Find the configured model by prefix, because the model name in a response often has a date appended.
+    requested = max((one.model_name for one in models if name.startswith(one.model_name)), key=len, default=name)
+    return ModelRequest(requested, None, response.provider_name, base_url=response.provider_url)
+
+
+def _request(params: ModelRequestParams | ModelCompactMessagesParams, model: Model | None, model_name: str) -> ModelRequest:
+    sent = params if isinstance(params, ModelRequestParams) else params.request_context
+    offered = sent.model_request_parameters
+    content = [
+        [getattr(part, "content", None) or getattr(part, "args", None) for message in sent.messages for part in message.parts],
+        getattr(sent.messages[-1], "instructions", None) if sent.messages else None,
+        [(tool.name, tool.description, tool.parameters_json_schema) for tool in (*offered.function_tools, *offered.output_tools)],
+        offered.output_object,
+    ]
+    limit = (sent.model_settings or {}).get("max_tokens")
+    if model is None:
+        return ModelRequest(model_name, content, max_output_tokens=limit)
+    return ModelRequest(model.model_name, content, model.system, limit, model.base_url)
+
+
+def _without_retries(params: ModelRequestParams, models: list[Model]) -> ModelRequestParams:
+    """Turns off the retries of the provider's client, because the quota cannot count them."""
+    if models and all("max_retries" in model.unsupported_settings for model in models):
+        return params
+    return dataclasses.replace(params, model_settings={**(params.model_settings or {}), "max_retries": 0})
+
+
+def _usage(response: ModelResponse) -> Usage | None:
+    usage = response.usage
+    # A "suspended" response belongs to a job that is still running at the provider. It counts as zero tokens here, because the
+    # final poll reports the tokens of the whole job.
+    if not (usage.input_tokens or usage.output_tokens or response.state == "suspended"):
+        return None
+    details = {name: count for name in _PRICED_DETAILS if (count := getattr(usage, name, 0))}
+    counts = (usage.input_tokens, usage.output_tokens, usage.cache_read_tokens, usage.cache_write_tokens)
+    return Usage(*counts, details or None, (response.provider_details or {}).get("service_tier"))

@@ -1,0 +1,136 @@
+// @ts-check
+// Shows a task's question with a form for the answer, and sends the answer.
+
+import { say } from "./actions.js";
+import { Problem, request } from "./api.js";
+import { h } from "./dom.js";
+import { clearErrors, controlAt, InputError, jsonControl, schemaControl, showError } from "./forms.js";
+import { ago, button } from "./parts.js";
+import { reload } from "./route.js";
+
+/** @typedef {{id?: number, prompt: string, schema: unknown, asked_at: string, deadline: string | null, otherwise?: unknown}} Question */
+/** @typedef {{name: string | null, token: string | null}} Answerer */
+
+const NAME = "taskquorum.name";
+
+/** @param {Answerer | null | undefined} by */
+export function answerer(by) {
+  if (!by?.name) return by?.token ? `token ${by.token}` : "";
+  return by.token ? `${by.name} (token ${by.token})` : by.name;
+}
+
+/** @type {(taskId: string, question: Question) => string} */
+export const questionKey = (taskId, question) => `${taskId} ${question.id} ${question.asked_at}`;
+
+/**
+ * Returns whether the user has begun to answer a question on this page, and has not succeeded yet.
+ * @param {string} key
+ */
+export const hasDraft = (key) => document.querySelector(`form[data-key="${key}"][data-draft]`) !== null;
+
+/**
+ * Returns the prompt, the deadline and the form. Drawing it again keeps what the user has entered.
+ * @param {string} taskId
+ * @param {Question} question
+ * @param {number} [epoch] Identifies a question that has no id.
+ */
+export function questionForm(taskId, question, epoch) {
+  const key = questionKey(taskId, question);
+  const fallback =
+    "otherwise" in question ? ["the answer is ", h("code", null, JSON.stringify(question.otherwise))] : "the task fails";
+  return h(
+    "div.question",
+    { key },
+    h("p.prompt", { dir: "auto", tabindex: question.prompt.length > 500 ? 0 : null }, question.prompt),
+    question.deadline && h("p.note", null, "The deadline is ", ago(question.deadline), ". Without an answer, ", fallback, "."),
+    answerForm(key, question.schema, (text, by) => {
+      const query = question.id === undefined ? { epoch, by } : { question: question.id, by };
+      return request("POST", `/tasks/${taskId}/input`, { text, query });
+    }),
+  );
+}
+
+/**
+ * @param {string} key
+ * @param {unknown} schema
+ * @param {(json: string, by: string) => Promise<unknown>} post
+ */
+function answerForm(key, schema, post) {
+  const fields = schemaControl(schema, "Answer");
+  let shown = fields;
+  const name = h("input", { maxlength: 60, autocomplete: "name", dir: "auto", value: localStorage.getItem(NAME) ?? "" });
+  const send = h("button.main", { type: "submit" }, "Send answer");
+  const toggle = button("Edit as JSON", switchEditor, { class: "plain" });
+  const footer = h("div.form-footer", null, h("label.form-field", null, "Your name", name), send, schema !== null && toggle);
+  const form = h(
+    "form.form-fields",
+    { key, "data-keep": true, "aria-label": "Answer the question", onsubmit, onkeydown, oninput },
+    fields.node,
+    footer,
+  );
+
+  function switchEditor() {
+    clearErrors(form);
+    try {
+      const next = shown === fields ? jsonControl("Answer as JSON", fields.read() ?? "") : fields;
+      shown.node.replaceWith(next.node);
+      shown = next;
+      toggle.textContent = shown === fields ? "Edit as JSON" : "Discard the JSON and use the form";
+    } catch (error) {
+      report(error);
+    }
+  }
+
+  /** @param {Event} event */
+  function oninput({ target }) {
+    if (target !== name) return form.toggleAttribute("data-draft", true);
+    localStorage.setItem(NAME, name.value);
+    for (const other of document.querySelectorAll(".form-footer input")) {
+      if (other !== name && other instanceof HTMLInputElement) other.value = name.value;
+    }
+  }
+
+  /** @param {KeyboardEvent} event */
+  function onkeydown(event) {
+    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
+  }
+
+  /** @param {Event} event */
+  async function onsubmit(event) {
+    event.preventDefault();
+    if (send.hasAttribute("aria-disabled")) return;
+    clearErrors(form);
+    send.setAttribute("aria-disabled", "true");
+    form.toggleAttribute("data-draft", true);
+    try {
+      const json = shown.read();
+      if (json === undefined) throw new InputError("The answer is empty. Enter or select one.", shown.node);
+      await post(json, name.value.trim());
+      form.removeAttribute("data-draft");
+      say("Your answer was sent.");
+      reload();
+    } catch (error) {
+      send.removeAttribute("aria-disabled");
+      report(error);
+    }
+  }
+
+  /** @param {unknown} error */
+  function report(error) {
+    if (error instanceof InputError) return showError(error.node, error.message);
+    if (!(error instanceof Problem)) throw error;
+    if (error.status === 422) {
+      const message =
+        error.code === "missing_field" ? "This field is required." : error.message.replace(/\bthe body\b/, "the answer");
+      return showError(controlAt(shown, error.document.field ?? "").node, message);
+    }
+    if (error.status !== 409) return form.append(h("p.bad.form-error", { role: "alert" }, `Sending failed: ${error.message}`));
+    const winner = answerer(error.document.answered_by);
+    const cause = winner ? [h("bdi", null, winner), " answered first"] : "The question was already answered or withdrawn";
+    say([cause, ", so your answer was not used."], true);
+    form.removeAttribute("data-draft");
+    reload();
+  }
+
+  return form;
+}

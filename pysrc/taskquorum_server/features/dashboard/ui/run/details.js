@@ -1,0 +1,210 @@
+// @ts-check
+// Draws the details of the selected step or task.
+
+import { h } from "../dom.js";
+import { clock, duration, level, moment, number } from "../format.js";
+import { answerer } from "../forms_question.js";
+import { now } from "../live.js";
+import { agentLink, ago, button, facts, marks, state, taskLink } from "../parts.js";
+import { href } from "../route.js";
+import { drawOutput } from "./output.js";
+import { rewind } from "./rewind.js";
+import { keyOf, ownerOf } from "./rows.js";
+import { noted } from "./steps.js";
+import { hasStopped } from "./store.js";
+import { costText, errorSection, section, valueSection } from "./values.js";
+
+/** @import { Row } from "./rows.js" */
+/** @import { Focus, Run } from "./store.js" */
+
+const RETRYABLE = new Set(["parked", "failed", "cancelled", "completed"]);
+
+/**
+ * @param {Run} run
+ * @param {Row} row
+ */
+export function drawDetails(run, row) {
+  const focus = run.focus?.id === row.task.id ? run.focus : null;
+  const isCause = run.cause !== null && keyOf(run.cause) === row.key;
+  return h(
+    "section.run-details",
+    { key: row.key, tabindex: -1, "aria-label": "Details" },
+    h(
+      "header",
+      { key: "title" },
+      h("h2", null, h("bdi", null, row.name.slice(0, 200)), h("bdi.muted", null, row.suffix)),
+      state(row.status, row.tone),
+      isCause && row.parent && h("span.run-tag", null, "root cause"),
+    ),
+    actions(run, row),
+    row.label === null ? taskDetails(run, row, focus) : stepDetails(run, row, focus),
+  );
+}
+
+/**
+ * @param {Run} run
+ * @param {Row} row
+ */
+function actions(run, row) {
+  const owner = ownerOf(row);
+  if (!owner) return null;
+  // An awaited child cannot be retried by itself, so the retry starts at its parent's call.
+  let [from, retried] = [row, owner];
+  while (retried.step) [from, retried] = [retried, /** @type {Row} */ (ownerOf(retried))];
+  return h(
+    "p.tools",
+    { key: "actions" },
+    row.step && button("Fork from here…", () => rewind(owner.task, row.step, true, run.currency)),
+    from.step &&
+      RETRYABLE.has(retried.task.status) &&
+      button(from === row ? "Retry from here…" : "Retry from this child…", () =>
+        rewind(retried.task, from.step, false, run.currency),
+      ),
+    row.label === null && h("a.button", { href: `#/tasks/${row.task.id}` }, "Open task"),
+  );
+}
+
+/** @param {Focus | null} focus */
+const loggedTraceback = (focus) =>
+  focus?.log.findLast((line) => line.level === "error" && /^\s*(\| )?\s*File "/m.test(line.text))?.text;
+
+/**
+ * @param {Run} run
+ * @param {Row} row
+ * @param {Focus | null} focus
+ */
+function stepDetails(run, row, focus) {
+  const { step, task } = row;
+  const output = section("Output", drawOutput(task, row.label));
+  if (!step) return output;
+  const { notes = {}, question, error } = step;
+  const input = notes.input ?? run.tasks.get(task.id)?.journal?.inputs.get(notes.input_key);
+  const [tokensIn, tokensOut, waited] = ["input_tokens", "output_tokens", "waited_ms"].map((name) => noted(step, name));
+  const attempt = ownerOf(row)?.attempts.findLast((one) => one.epoch <= step.epoch);
+  const isReused = task.forked_from && row.end !== null && row.end < Date.parse(task.created_at);
+  const isWork = row.kind === "step" || row.kind === "effect";
+  return [
+    error && errorSection(error, error.details?.traceback ?? (step.ended_attempt && loggedTraceback(focus))),
+    facts([
+      ["Model", typeof notes.model === "string" ? h("bdi", null, notes.model) : null],
+      ["Tokens", tokensIn === null && tokensOut === null ? null : `${number(tokensIn ?? 0)} in, ${number(tokensOut ?? 0)} out`],
+      ["Cost", costText(step.cost, run.currency)],
+      ["Cost with nested steps", row.children.length ? costText(row.cost, run.currency) : null],
+      [
+        "Duration",
+        `${duration(Math.max(0, (row.end ?? now()) - row.start))}${waited ? `, ${duration(waited)} of it waiting` : ""}`,
+      ],
+      ["Retries", isWork ? number(noted(step, "retries") ?? 0) : null],
+      ["Started", h("time", { title: moment(row.start) }, clock(row.start))],
+      ["Until", row.status === "sleeping" ? moment(step.until_ms) : null],
+      ["Deadline", question?.deadline && moment(question.deadline)],
+      ["Answered by", step.answered_by && h("bdi", null, answerer(step.answered_by))],
+      ["Number", `${step.number} (${row.kind})`],
+      isReused ? ["Reused from", taskLink(task.forked_from)] : ["Attempt", attempt && isWork ? number(attempt.number) : null],
+      ["Child", step.child_id && taskLink(step.child_id)],
+    ]),
+    question?.prompt && valueSection("Question", question.prompt, task.tenant),
+    notes.replaced && h("p.note", { key: "replaced" }, "This result was supplied in a retry or fork. The function did not run."),
+    step.status === "completed" && row.kind !== "sleep" && valueSection(question ? "Answer" : "Result", step.result, task.tenant),
+    input !== undefined && valueSection(notes.input_cut ? "Input (shortened)" : "Input", input, task.tenant),
+    output,
+  ];
+}
+
+/**
+ * @param {Run} run
+ * @param {Row} row
+ * @param {Focus | null} focus
+ */
+function taskDetails(run, row, focus) {
+  const { task } = row;
+  const why = focus?.why;
+  /** @type {(given: object, write?: any) => unknown} */
+  const listed = (given, write) => (Object.keys(given).length ? marks(given, write) : null);
+  /** @type {[string, any][]} */
+  const capabilities = Object.entries(task.requirements.capabilities);
+  const traceback = task.error && !focus?.attempt ? loggedTraceback(focus) : undefined;
+  const predicted = why?.predicted;
+  return [
+    row.parent && why && !hasStopped(task) && h("p.why", { key: "why" }, why.why),
+    task.error && errorSection(task.error, traceback),
+    section("Output", drawOutput(task, null)),
+    task.status === "completed" && valueSection("Result", task.result, task.tenant),
+    "task_data" in task && valueSection("Data", task.task_data, task.tenant),
+    focus?.log.some((line) => line.text !== traceback) || focus?.attempt ? log(row, focus, traceback) : null,
+    attempts(run, row, focus),
+    section(
+      "Task",
+      facts([
+        ["Type", h("bdi", null, task.task_type)],
+        ["Cost", row.parent && costText(row.cost, run.currency)],
+        ["Cost without children", task.children?.length ? costText(run.costs.get(task.id)?.own, run.currency) : null],
+        ["Cost limit", costText(task.max_cost, run.currency)],
+        ["Budget", task.budget],
+        ["Priority", number(task.priority)],
+        ["Expected", predicted?.p50_ms ? `${duration(predicted.p50_ms)} (90 % within ${duration(predicted.p90_ms)})` : null],
+        ["Expected start", why?.predicted_start && task.status === "ready" ? ago(why.predicted_start) : null],
+        ["Deadline", task.deadline && moment(task.deadline)],
+        ["Needs", listed(Object.fromEntries(capabilities.map(([name, need]) => [name, need.min])), level)],
+        ["Resources", listed(task.requirements.resources)],
+        ["Labels", row.parent && listed(task.labels)],
+        ["Writes", task.writes?.join(", ")],
+        ["Reads", task.reads?.join(", ")],
+      ]),
+    ),
+  ];
+}
+
+/**
+ * @param {Run} run
+ * @param {Row} row
+ * @param {Focus | null} focus
+ */
+function attempts(run, row, focus) {
+  const current = Number(focus?.attempt ?? row.task.attempts);
+  const items = row.attempts.map((one) =>
+    h(
+      "li",
+      { key: one.number },
+      h(
+        "a",
+        {
+          href: href(`tasks/${run.id}`, { task: row.task.id, attempt: one.number }),
+          title: "Show this attempt's log",
+          "aria-current": one.number === current ? "true" : null,
+        },
+        `Attempt ${one.number}`,
+      ),
+      one.isReplay && h("span.run-tag", null, "replay"),
+      h("bdi", { class: one.hasFailed && "bad" }, one.outcome),
+      h("span.muted.num", null, duration(Math.max(0, (one.end ?? now()) - one.start))),
+      agentLink(one.agent),
+    ),
+  );
+  return section("Attempts", items.length > 0 && h("ol.run-attempts", { tabindex: 0 }, items));
+}
+
+/**
+ * @param {Row} row
+ * @param {Focus} focus
+ * @param {string | undefined} traceback It is shown with the error already.
+ */
+function log({ task }, focus, traceback) {
+  const lines = focus.log
+    .filter((line) => line.text !== traceback)
+    .map((line, index) =>
+      h(
+        "li",
+        { key: index, class: line.level === "error" && "bad" },
+        h("span.num", null, line.t ? clock(Date.parse(line.t)) : ""),
+        ` ${line.level ?? ""} `,
+        h("bdi", null, line.text),
+      ),
+    );
+  return section(
+    task.attempts > 1 ? `Log of attempt ${focus.attempt ?? task.attempts}` : "Log",
+    lines.length
+      ? h("ol.log", { tabindex: 0, "data-follow": !hasStopped(task) }, lines)
+      : h("p.empty", null, "This attempt logged nothing."),
+  );
+}

@@ -1,0 +1,1 @@
+"""The endpoint for clients of the Model Context Protocol (docs/integrations/mcp.md)."""

@@ -1,0 +1,194 @@
+"""Turns published task types into tools, and the arguments of such a tool into task data. This module does no I/O.
+
+A tool's arguments must be an object, and one of them is `key`. If the task's data is an object with named fields, those fields
+are the other arguments. Any other data is passed in the argument `data`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from hashlib import blake2b
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET, Raw, UnsetType
+
+from taskquorum.errors import InvalidError
+from taskquorum_server.features.mcp.arguments import KEY_DESCRIPTION, Arguments, Data, Key, TaskArguments
+from taskquorum_server.http import json_schema
+from taskquorum_server.http.bodies import decode
+from taskquorum_server.http.field_types import empty_object
+
+NAME_LENGTH_MAX: Final = 47
+"""Model providers allow 64 characters in a tool's name, and clients add a prefix such as `mcp__taskquorum__`."""
+CHECKED_PARTS_MAX: Final = 200
+"""Maximum number of subschemas that the data is checked against. References can make a small schema expand exponentially."""
+_FORBIDDEN: Final = re.compile(r"[^A-Za-z0-9_-]")
+_SUFFIX: Final = re.compile(r"_[0-9a-f]{8}\Z")
+_KEY_SCHEMA: Final = {"type": "string", "minLength": 1, "maxLength": 255, "description": KEY_DESCRIPTION}
+_DEFINITIONS: Final = ("$defs", "definitions")
+_FLAT_KEYWORDS: Final = frozenset(
+    {"type", "properties", "required", "additionalProperties", "title", "description", "$schema", "$comment", *_DEFINITIONS}
+)
+"""The keywords whose meaning does not change when the property `key` is added to a schema."""
+_BOUNDS: Final = ("minLength", "maxLength", "minItems", "maxItems", "minimum", "maximum")
+
+
+class _Wrapped(Arguments):
+    data: Data = msgspec.field(default_factory=empty_object)
+    key: Key | UnsetType = UNSET
+
+
+_wrapped: Final = msgspec.json.Decoder(_Wrapped)
+_fields: Final = msgspec.json.Decoder(dict[str, Raw])
+
+
+# ---- names ----
+
+
+def tool_names(task_types: Iterable[str], reserved: Collection[str]) -> dict[str, str]:
+    """Maps tool names to task types.
+
+    A task type keeps its name if that is valid and not reserved. Otherwise, its name gets a suffix that depends only on the task
+    type, so a tool's name does not change when other types are published.
+    """
+    names: dict[str, str] = {}
+    for task_type in sorted(task_types, key=lambda name: (_is_usable(name, reserved), name)):
+        name = task_type
+        while name in names or not _is_usable(name, reserved):
+            suffix = blake2b(name.encode(), digest_size=4).hexdigest()
+            name = f"{_FORBIDDEN.sub('_', task_type)[: NAME_LENGTH_MAX - len(suffix) - 1]}_{suffix}"
+        names[name] = task_type
+    return names
+
+
+def may_be_generated(name: str) -> bool:
+    """Returns whether a tool's name may differ from that of its task type."""
+    return _SUFFIX.search(name) is not None
+
+
+def _is_usable(name: str, reserved: Collection[str]) -> bool:
+    return len(name) <= NAME_LENGTH_MAX and not _FORBIDDEN.search(name) and name not in reserved
+
+
+# ---- schemas ----
+
+
+def input_schema(schema: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Returns the input schema of the tool for a task type whose data has this schema."""
+    if schema is not None and _is_flat(schema):
+        # The legacy versions do not allow `true` or `false` as the schema of an argument.
+        fields = {name: {} if part is True else part for name, part in schema["properties"].items()}
+        return {**schema, "properties": {**fields, "key": _KEY_SCHEMA}}
+    if not schema:
+        data = {"description": "The task's input. It can be any JSON value."}
+        return {"type": "object", "properties": {"data": data, "key": _KEY_SCHEMA}, "additionalProperties": False}
+    data = dict(schema) if "$id" in schema else _moved(schema)  # References in a schema with an `$id` are relative to it.
+    hoisted = {name: data.pop(name) for name in ("$schema", *_DEFINITIONS) if name in data and "$id" not in schema}
+    if not isinstance(hoisted.get("$schema", ""), str):
+        del hoisted["$schema"]
+    properties = {"data": data, "key": _KEY_SCHEMA}
+    return {"type": "object", "properties": properties, "required": ["data"], "additionalProperties": False, **hoisted}
+
+
+def _is_flat(schema: Mapping[str, Any]) -> bool:
+    """Returns whether the data's fields can be the tool's arguments."""
+    fields, required = schema.get("properties"), schema.get("required", [])
+    return (
+        schema.get("type") == "object"
+        and _FLAT_KEYWORDS.issuperset(schema)
+        and isinstance(schema.get("$schema", ""), str)
+        and isinstance(fields, dict)
+        and all(part is True or isinstance(part, dict) for part in fields.values())
+        and isinstance(required, list)
+        and all(isinstance(name, str) for name in required)
+        and "key" not in (*fields, *required)
+        and _moved(schema) == schema
+    )
+
+
+def _moved(part: Any) -> Any:
+    """Rewrites the references in a schema that becomes the property `data`. Its definitions stay at the root."""
+    if isinstance(part, list):
+        return [_moved(item) for item in part]
+    if not isinstance(part, Mapping):
+        return part
+    moved = {name: _moved(value) for name, value in part.items()}
+    target = part.get("$ref")
+    if isinstance(target, str) and target[:2] in ("#", "#/") and f"{target}/".split("/")[1] not in _DEFINITIONS:
+        moved["$ref"] = f"#/properties/data{target[1:]}"
+    return moved
+
+
+# ---- arguments ----
+
+
+def task_arguments(task_type: str, schema: Mapping[str, Any] | None, arguments: bytes) -> TaskArguments:
+    """Converts a tool's arguments to those of `run_task`. Raises InvalidError if they do not match the schema."""
+    fields, pointer = decode(_fields, arguments), "/data"
+    if schema is not None and _is_flat(schema):
+        key = {"key": fields.pop("key")} if "key" in fields else {}
+        arguments, pointer = msgspec.json.encode({"data": fields, **key}), ""
+    elif schema and "data" not in fields:
+        raise InvalidError("the argument 'data' is missing. Pass the task's input in it", code="missing_field", field="/data")
+    given = decode(_wrapped, arguments)
+    if schema:
+        _check(schema, bytes(given.data), pointer)
+    return TaskArguments(task_type, given.data, given.key)
+
+
+def _check(schema: Mapping[str, Any], data: bytes, pointer: str) -> None:
+    """Checks the data against those parts of the schema that the node can evaluate in bounded time.
+
+    The model then learns of a usual mistake at once, and no task is started. An agent with typed input checks the rest.
+    """
+    subset = msgspec.json.encode(_Subset(schema).of(schema))
+    try:
+        json_schema.check_size(subset, "")
+        decoder = json_schema.decoder(subset)
+    except InvalidError:
+        return  # The schema is too large or malformed, which is not the caller's mistake.
+    try:
+        decoder.decode(data)
+    except msgspec.ValidationError as error:
+        if "got `float`" not in str(error) or not _has_whole_floats(data):
+            json_schema.check(subset, data, pointer)
+
+
+def _has_whole_floats(data: bytes) -> bool:
+    """Returns whether the data has a number such as `5.0`, which JSON Schema counts as an integer and msgspec does not."""
+    floats: list[str] = []
+    msgspec.json.Decoder(float_hook=floats.append).decode(data)
+    return any(float(text).is_integer() for text in floats)
+
+
+class _Subset:
+    """Reduces a schema to keywords that `json_schema` supports. The result accepts every value that the original accepts."""
+
+    def __init__(self, root: Mapping[str, Any]) -> None:
+        self._root = root
+        self._parts_left = CHECKED_PARTS_MAX
+
+    def of(self, part: Any, depth_left: int = 8) -> dict[str, Any]:
+        self._parts_left -= 1
+        if not isinstance(part, Mapping) or self._parts_left < 0 or not depth_left:
+            return {}
+        if "$ref" in part:
+            holder, _, name = str(part["$ref"]).removeprefix("#/").partition("/")
+            definitions = self._root.get(holder) if holder in _DEFINITIONS else None
+            return self.of(definitions.get(name), depth_left - 1) if isinstance(definitions, Mapping) else {}
+        choices = part.get("enum")
+        if isinstance(choices, list) and all(isinstance(choice, str) for choice in choices):
+            return {"enum": choices}
+        kinds = part.get("type")
+        if kinds is None or part.get("nullable") or (isinstance(kinds, list) and "integer" in kinds and "number" in kinds):
+            return {}
+        subset = {name: part[name] for name in ("type", "required", *_BOUNDS) if name in part}
+        if "items" in part and "prefixItems" not in part:
+            subset["items"] = self.of(part["items"], depth_left - 1)
+        if isinstance(fields := part.get("properties"), Mapping):
+            subset["properties"] = {name: self.of(field, depth_left - 1) for name, field in fields.items()}
+        if part.get("additionalProperties") is False and "patternProperties" not in part:
+            subset["additionalProperties"] = False
+        return subset

@@ -1,0 +1,133 @@
+"""Shows what a retry or a fork would do to each of a task's steps, without changing anything."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from taskquorum.common import rewind
+from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.protocol import SETTLED_STATUSES
+from taskquorum.errors import ConflictError, InvalidError
+from taskquorum_server.features.steps.schema import Preview, PreviewedStep
+from taskquorum_server.features.tasks.wait import unknown_task
+from taskquorum_server.http import reads
+from taskquorum_server.http.call import Call
+
+
+class _Page(msgspec.Struct):
+    generation: int
+    items: list[dict[str, msgspec.Raw]]
+    next_after: int | None
+
+
+class _Task(msgspec.Struct):
+    status: str
+
+
+_page: Final = msgspec.json.Decoder(_Page)
+_UNREAD: Final = ("result", "error", "question")
+"""The fields of a row that can be large. A retry does not depend on them, so they are not decoded."""
+
+
+class Recorded(NamedTuple):
+    """A task's status and steps."""
+
+    revision: int
+    status: str
+    generation: int
+    rows: dict[rewind.EntryId, dict[str, Any]]
+
+    def check_retry(self, has_step: bool) -> None:
+        """Raises ConflictError if the task's status does not allow a retry."""
+        if self.status not in SETTLED_STATUSES or (self.status == "completed" and self.rows and not has_step):
+            advice = "Retry it from a step" if self.status == "completed" else "Cancel it first"
+            detail = f"the task is {self.status}, so it cannot be retried. {advice}, or fork it"
+            raise ConflictError(detail, code="wrong_state", task_status=self.status)
+
+    def replaceable(self, number: int, field: str, step_field: str = "/from_step") -> rewind.EntryId:
+        """Returns the step with this number. Raises InvalidError if its result cannot be replaced."""
+        entry = rewind.numbered(self.rows, number, step_field)
+        if not rewind.can_replace(self.rows, entry):
+            raise InvalidError(
+                f"the result of step {number} ({entry[0]!r}) cannot be replaced. Choose a step, or an effect that has not "
+                "completed. A completed effect keeps its result, and children, questions and sleeps run again",
+                field=field,
+            )
+        return entry
+
+
+def read_recorded(call: Call, task_id: str, then: Callable[[Recorded], None]) -> None:
+    """Reads a task's status and all its steps, and passes them to `then`."""
+    raw, state = uuid_bytes(task_id), call.state
+
+    def read() -> Recorded:
+        revision, task = state.task(raw, False, False)
+        rows: dict[rewind.EntryId, dict[str, Any]] = {}
+        after: int | None = 0
+        generation = 0
+        while after is not None and task is not None:
+            if (text := state.task_steps(raw, after)[1]) is None:
+                raise unknown_task()
+            page = _page.decode(text)
+            for item in page.items:
+                row = {name: msgspec.json.decode(value) for name, value in item.items() if name not in _UNREAD}
+                rows[rewind.entry_id(row)] = row
+            generation, after = page.generation, page.next_after
+        if task is None:
+            raise unknown_task()
+        return Recorded(revision, msgspec.json.decode(task, type=_Task).status, generation, rows)
+
+    call.read(lambda: reads.run(call, read, then))
+
+
+def preview(call: Call) -> None:
+    """Lists the steps that a retry or a fork would keep, and those that it would run again."""
+    number, is_fork, replaces = call.query.get("from_step"), call.query.get("fork", False), call.query.get("replace", False)
+    if number is None and (is_fork or replaces):
+        raise InvalidError("a fork or a replaced result needs a step. Add from_step with the step's number", field="from_step")
+
+    def show(recorded: Recorded) -> None:
+        rows = recorded.rows
+        start = None if number is None else rewind.numbered(rows, number, "from_step")
+        if not is_fork:
+            recorded.check_retry(start is not None)
+        actions = rewind.actions(
+            rows, start, has_returned=recorded.status == "completed", keeps_waits=recorded.status == "parked" and not is_fork
+        )
+        if replaces and number is not None:
+            replaced = recorded.replaceable(number, "replace", "from_step")
+            actions |= dict.fromkeys(rows.keys() & rewind.with_nested(rows, [replaced]), "keep")
+            actions[replaced] = "replace"
+        undone = set() if start is None else set(rewind.rewound(rows, start))
+        call.object(_summary(recorded, actions, undone), recorded.revision)
+
+    read_recorded(call, call.task_id(), show)
+
+
+def _summary(recorded: Recorded, actions: dict[rewind.EntryId, rewind.Action], undone: set[rewind.EntryId]) -> Preview:
+    steps: list[PreviewedStep] = []
+    cost_kept: Counter[str] = Counter()
+    cost_run_again: Counter[str] = Counter()
+    effects_kept, replaceable = 0, rewind.replaceable(recorded.rows)
+    for entry, row in sorted(recorded.rows.items(), key=lambda item: rewind.position(item[1])):
+        if rewind.is_input_row(row):
+            continue
+        action, kind = actions[entry], row.get("kind")
+        steps.append(PreviewedStep(row["number"], *entry, kind, row["status"], action, entry in replaceable))
+        (cost_kept if action in ("keep", "replace") else cost_run_again).update(row.get("cost", {}))
+        effects_kept += kind == "effect" and action == "keep" and entry in undone
+    again = [step for step in steps if step.action in ("run_again", "verify")]
+    return Preview(
+        steps=steps,
+        kept=sum(step.action == "keep" for step in steps),
+        run_again=len(again),
+        effects_run_again=sum(step.kind == "effect" for step in again),
+        effects_kept=effects_kept,
+        cost_kept=dict(cost_kept),
+        cost_run_again=dict(cost_run_again),
+        revision=recorded.revision,
+    )

@@ -1,0 +1,101 @@
+"""Validates the step records in a request and converts them to the parts of a command."""
+
+from __future__ import annotations
+
+from typing import Final, get_args
+
+from msgspec import UNSET, Raw, UnsetType
+
+from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server._native import ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, TASK_NOTES_BYTES_MAX
+from taskquorum_server.features.agents.commands import bounded
+from taskquorum_server.features.human_input.questions import checked_question
+from taskquorum_server.features.steps.schema import EntryFields, OldStatus, StepIdentity, StepRecord
+from taskquorum_server.node import commands as cmd
+from taskquorum_server.node.units import wall_us
+
+_OLD_STATUSES: Final = frozenset(get_args(OldStatus))
+
+
+def record_of(step: StepRecord, at: str) -> cmd.StepRecord:
+    """Converts a step record, keeping only the fields that its status uses. `at` is the record's JSON pointer in the request."""
+    if (step.error is UNSET) == (step.status == "failed"):
+        raise InvalidError(
+            "a step must have an error if its status is 'failed', and must not have one otherwise. Its status is "
+            f"{step.status!r}",
+            field=f"{at}/error",
+        )
+    if (step.question is UNSET) == (step.status == "asked"):
+        raise InvalidError(
+            "a step must have a question if its status is 'asked', and must not have one otherwise. Its status is "
+            f"{step.status!r}",
+            field=f"{at}/question",
+        )
+    identity = cmd.StepId(step.name, step.key, step.n)
+    record = cmd.StepRecord(identity, step.status, step.round, cost=step.cost, entry=entry_of(step, at))
+    if step.status == "completed":
+        record.result, record.advances = bounded(step.result, f"{at}/result"), step.advances
+    elif step.error is not UNSET:
+        record.code, record.message = step.error.code, step.error.message
+        record.error_details = _sized(step.error.details, ERROR_DETAILS_BYTES_MAX, f"{at}/error/details")
+    elif step.question is not UNSET:
+        record.question = checked_question(step.question, f"{at}/question")
+    elif step.status == "sleeping" and step.until is not UNSET:
+        record.until_wall_us = wall_us(step.until)
+    elif step.status == "sleeping":
+        record.sleep_ms = step.sleep_ms
+    elif step.status == "abandoned":
+        record.retry_after_ms = step.retry_after_ms
+    elif step.status == "cancel":
+        record.cancelled_after, record.cancel_child = step.cancelled_after, step.cancel_child
+    return record
+
+
+def entry_of(fields: EntryFields, at: str) -> cmd.Entry | None:
+    """Returns the journal metadata of a step (kind, order, parent and notes), or None if the request has none."""
+    parent = fields.parent if isinstance(fields.parent, StepIdentity) else None
+    if fields.kind is UNSET and fields.called_after is UNSET and parent is None and fields.notes is UNSET:
+        return None
+    return cmd.Entry(
+        "unspecified" if fields.kind is UNSET else fields.kind,
+        None if fields.called_after is UNSET else fields.called_after,
+        None if parent is None else cmd.StepId(parent.name, parent.key, parent.n),
+        _notes(fields.notes, ENTRY_NOTES_BYTES_MAX, f"{at}/notes"),
+    )
+
+
+def task_notes(notes: Raw | UnsetType) -> Raw | None:
+    """Returns the notes that replace the task's current notes, or None if the request has none."""
+    return _notes(notes, TASK_NOTES_BYTES_MAX, "/notes")
+
+
+def needs_journal(command: cmd.RecordSteps) -> bool:
+    """Returns whether the command uses a step feature that needs state machine version 7 or later.
+
+    See `Body::machine_version` in the codec.
+    """
+    if command.sequence or command.warnings or command.notes is not None or not command.steps:
+        return True
+    return any(
+        step.state not in _OLD_STATUSES
+        or step.entry is not None
+        or step.error_details is not None
+        or step.advances
+        or step.until_wall_us
+        for step in command.steps
+    )
+
+
+def _notes(notes: Raw | UnsetType, bytes_max: int, field: str) -> Raw | None:
+    if notes is not UNSET and not bytes(notes).startswith(b"{"):
+        raise InvalidError("the field 'notes' must be a JSON object", field=field)
+    return _sized(notes, bytes_max, field)
+
+
+def _sized(value: Raw | UnsetType, bytes_max: int, field: str) -> Raw | None:
+    if value is UNSET:
+        return None
+    if len(value) > bytes_max:
+        detail = f"{field.rpartition('/')[2]} must have at most {bytes_max} bytes, got {len(value)}"
+        raise ProblemError(detail, status=413, code="payload_too_large", field=field)
+    return value

@@ -1,0 +1,157 @@
+"""Runs a task again: a retry of the task itself, or a fork into a new task. Both can start from one of its steps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+from msgspec import UNSET, Raw, UnsetType
+
+from taskquorum.common.ids import new_task_id, uuid_bytes, uuid_text
+from taskquorum.common.protocol import STATUSES
+from taskquorum.common.rewind import REPLACEMENT_BYTES_MAX, REPLACEMENT_SIGNAL
+from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server.features.agents.commands import bounded
+from taskquorum_server.features.steps.preview import Recorded, read_recorded
+from taskquorum_server.features.steps.schema import ForkBody
+from taskquorum_server.features.tasks import idempotency
+from taskquorum_server.features.tasks.answers import KeptEffect, Retried
+from taskquorum_server.features.tasks.schema import RetryBody
+from taskquorum_server.features.tasks.specs import cost_limits
+from taskquorum_server.features.tasks.transitions import change
+from taskquorum_server.features.tasks.wait import unknown_task
+from taskquorum_server.http import problems
+from taskquorum_server.http.call import Call
+from taskquorum_server.http.disk import Disk
+from taskquorum_server.http.journal_gate import when_supported
+from taskquorum_server.http.routing import Router
+from taskquorum_server.node import commands as cmd
+from taskquorum_server.node.node import Outcome, StepOutcome
+
+_retry: Final = msgspec.json.Decoder(RetryBody)
+_fork: Final = msgspec.json.Decoder(ForkBody)
+
+
+def retry(call: Call, router: Router) -> None:
+    """Requeues a parked or failed task, or the unfinished tasks of a graph that has ended."""
+    task_id, body = call.task_id(), call.decode(_retry)
+    if body.budget:
+        router.permissions["put_budget"].check(call.principal)
+        call.is_audited = True
+    if body.max_cost is UNSET:
+        _retry_with(call, task_id, body, body.budget)
+    elif body.budget:
+        raise InvalidError("a retry can change either budget or max_cost, but not both. Remove one of them", field="/max_cost")
+    else:
+        call.node.await_read_index(lambda: _retry_with(call, task_id, body, _new_max_cost(call, task_id, body)), call.fail)
+
+
+class _Limited(msgspec.Struct):
+    max_cost: dict[str, int] = {}
+
+
+def _new_max_cost(call: Call, task_id: str, body: RetryBody) -> Mapping[str, int]:
+    """Returns the cost limits that a retry request sets, after checking that the task has its own `max_cost` for each unit.
+
+    Without that check, the command would change the limits of a budget that the task shares with other tasks.
+    """
+    _, text = call.state.task(uuid_bytes(task_id), False, False)
+    if text is None:
+        raise unknown_task()
+    limits, current = cost_limits(body.max_cost), msgspec.json.decode(text, type=_Limited).max_cost
+    for unit in limits:
+        if unit not in current:
+            raise InvalidError(
+                f"the task was not submitted with a max_cost for {unit[:100]!r}, so there is no limit to change. If an "
+                "ancestor has the limit, retry that task",
+                field="/max_cost",
+            )
+    return limits
+
+
+def _retry_with(call: Call, task_id: str, body: RetryBody, limits: Mapping[str, int]) -> None:
+    command = cmd.Retry(task_id, _new_data(body.task_data), limits)
+    if body.from_step is UNSET:
+        if body.result is not UNSET:
+            raise InvalidError("result replaces the result of a step. Add from_step with that step's number", field="/result")
+        change(call, task_id, command)
+        return
+    command.from_step = body.from_step
+
+    def propose(signals: Sequence[cmd.Command]) -> None:
+        call.propose_all((command, *signals), lambda outcomes: _show(call, task_id, _checked(outcomes), 200), call.fail)
+
+    when_supported(call, True, lambda: _with_replacement(call, command, body.result, propose))
+
+
+def fork(call: Call, disk: Disk) -> None:
+    """Creates a task that continues from one of this task's steps."""
+    task_id, text, body, key = call.task_id(), call.request.body, call.decode(_fork), idempotency.idempotency_key(call)
+    disk.check()
+    context = b"fork %b " % task_id.encode()
+    command = cmd.Fork(
+        task_id, new_task_id(), body.from_step, _new_data(body.task_data), key, idempotency.body_hash(text, context)
+    )
+
+    def applied(outcome: Outcome) -> None:
+        _show(call, uuid_text(outcome.ids[0]), outcome, 202)
+
+    def propose(signals: Sequence[cmd.Command]) -> None:
+        hashed = idempotency.Hashed(command, text, context)
+        send = idempotency.with_both_hashes(call.node, call.propose_all, lambda at: () if at or not key else (hashed,))
+        send((command, *signals), lambda outcomes: applied(_checked(outcomes)), call.fail)
+
+    when_supported(call, True, lambda: _with_replacement(call, command, body.result, propose))
+
+
+def _with_replacement(
+    call: Call, command: cmd.Retry | cmd.Fork, result: Raw | UnsetType, then: Callable[[Sequence[cmd.Command]], None]
+) -> None:
+    """Passes to `then` the signal that carries a replaced result, if the request has one.
+
+    The signal is proposed together with the retry or fork, so it is queued before any agent gets the task. The agent reads it
+    with the task's steps, and records the result instead of calling the step's function.
+    """
+    if result is UNSET:
+        then(())
+        return
+    if len(result) > REPLACEMENT_BYTES_MAX:
+        detail = f"result must have at most {REPLACEMENT_BYTES_MAX} bytes, got {len(result)}"
+        advice = "Use the SDK or the command line, which store a larger result as a blob"
+        raise ProblemError(f"{detail}. {advice}", status=413, code="payload_too_large", field="/result")
+    value = bounded(result, "/result")
+
+    def on_read(recorded: Recorded) -> None:
+        name, key, n = recorded.replaceable(command.from_step, "/result")
+        if isinstance(command, cmd.Fork):
+            target, generation = command.fork_id, 0
+        else:
+            recorded.check_retry(has_step=True)
+            target, generation = command.task_id, recorded.generation
+        signal = {"name": name, "key": key, "n": n, "generation": generation, "result": value}
+        # The step is deleted, so another call may get its id. These notes identify the call that the result is meant for.
+        notes = recorded.rows[name, key, n].get("notes") or {}
+        signal |= {"fingerprint": notes.get("fingerprint"), "position": notes.get("position", 0)}
+        then((cmd.SignalTask(target, REPLACEMENT_SIGNAL, Raw(msgspec.json.encode(signal))),))
+
+    read_recorded(call, command.task_id, on_read)
+
+
+def _checked(outcomes: Sequence[Outcome]) -> Outcome:
+    """Returns the outcome of a retry or fork, or raises its error. A repeated fork creates no task that could take a signal."""
+    for outcome in outcomes[:1] if outcomes[0].replayed else outcomes:
+        if outcome.refusal:
+            raise problems.from_outcome(outcome)
+    return outcomes[0]
+
+
+def _new_data(task_data: Raw | UnsetType) -> Raw | None:
+    return None if task_data is UNSET else bounded(task_data, "/task_data")
+
+
+def _show(call: Call, task_id: str, outcome: Outcome, status: int) -> None:
+    step = StepOutcome.of(outcome)
+    kept = [KeptEffect(*effect) for effect in step.kept]
+    shown = Retried(task_id, STATUSES[outcome.status], outcome.epoch, outcome.revision, kept=kept, kept_count=step.kept_count)
+    call.object(shown, outcome.revision, status)

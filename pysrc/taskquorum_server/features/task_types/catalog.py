@@ -1,0 +1,140 @@
+"""Reads a tenant's task types from this node's state. The functions use only the native node, so any thread may call them.
+
+A publication is stored as a document of the kind `template`, which the state machine keeps without parsing it. It is filed under
+a tenant name that starts with NUL. No request can name such a tenant, so publications and templates never meet.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from taskquorum.common.protocol import LIST_LIMIT_MAX
+from taskquorum_server.auth.access import ALL_TENANTS
+from taskquorum_server.features.task_types.schema import Publication, TaskTypeList, TaskTypeShown
+from taskquorum_server.node.protocol import Native
+
+DOCUMENT_KIND: Final = "template"
+PUBLISHED_MAX: Final = 256
+"""Maximum number of types that are published for one tenant, and also of those published for all tenants."""
+UNPUBLISHED_MAX: Final = 1_000
+"""Maximum number of types in a list that are only known from live agents."""
+PAGES_MAX: Final = 10
+"""Maximum number of pages of agents or publications that one list reads."""
+
+
+class _Stored(Struct):
+    name: str
+    description: str = ""
+    input_schema: dict[str, Any] | None = None
+    output_schema: dict[str, Any] | None = None
+
+    def publication(self) -> Publication:
+        return Publication(self.description, self.input_schema, self.output_schema)
+
+
+class _Agent(Struct):
+    task_types: list[str] = []
+
+
+class _History(Struct):
+    runs: list[tuple[int, int]] = []
+
+
+class Durations(NamedTuple):
+    p50_ms: float
+    p90_ms: float
+
+
+_stored: Final = msgspec.json.Decoder(_Stored).decode
+_stored_list: Final = msgspec.json.Decoder(list[_Stored]).decode
+_agents: Final = msgspec.json.Decoder(list[_Agent]).decode
+_histories: Final = msgspec.json.Decoder(list[_History]).decode
+
+
+def filed_under(tenant: str) -> str:
+    """Returns the tenant name under which a tenant's publications are stored. Hashing keeps it within the limit on names."""
+    return "\0task-types/" + hashlib.sha256(tenant.encode()).hexdigest()[:32]
+
+
+def stored_publication(native: Native, tenant: str, name: str) -> tuple[int, Publication | None]:
+    """Returns the revision, and the type's publication for exactly this tenant or for `ALL_TENANTS`."""
+    revision, text, _ = native.document(DOCUMENT_KIND, filed_under(tenant), name)
+    return revision, None if text is None else _stored(text).publication()
+
+
+def published_count(native: Native, tenant: str) -> int:
+    query = {"kind": DOCUMENT_KIND, "tenant": filed_under(tenant), "limit": 1, "count": True}
+    return native.documents(msgspec.json.encode(query))[3] or 0
+
+
+def published_type(native: Native, tenant: str, name: str) -> Publication | None:
+    """Returns the tenant's own publication of a type, or else the one for all tenants."""
+    return stored_publication(native, tenant, name)[1] or stored_publication(native, ALL_TENANTS, name)[1]
+
+
+def published_types(native: Native, tenant: str) -> dict[str, Publication]:
+    """Returns all publications that a tenant sees, sorted by name."""
+    found: dict[str, Publication] = {}
+    for owner in (ALL_TENANTS, tenant):
+        pages, _ = _pages(native.documents, {"kind": DOCUMENT_KIND, "tenant": filed_under(owner)})
+        found |= {stored.name: stored.publication() for page in pages for stored in _stored_list(page)}
+    return dict(sorted(found.items()))
+
+
+def list_task_types(native: Native, tenant: str, only: str | None = None) -> TaskTypeList:
+    """Returns the types that are published for a tenant or that its live agents accept by name, or just the type `only`."""
+    pages, is_complete = _pages(native.agents, {"status": "up", "types_for": tenant})
+    agents = [agent.task_types for page in pages for agent in _agents(page)]
+    accepting = Counter(name for names in agents for name in names if only in (None, name))
+    if only is None:
+        published = published_types(native, tenant)
+    else:
+        published = {only: found} if (found := published_type(native, tenant, only)) else {}
+    unpublished = [name for name, _ in accepting.most_common() if name not in published]
+    names = sorted([*published, *unpublished[:UNPUBLISHED_MAX]])
+    any_type, durations = agents.count([]), usual_durations(native, tenant, names)
+    items = []
+    for name in names:
+        publication, usual = published.get(name) or Publication(), durations.get(name)
+        items.append(
+            TaskTypeShown(
+                name=name,
+                published=name in published,
+                description=publication.description,
+                input_schema=publication.input_schema,
+                output_schema=publication.output_schema,
+                agents=accepting[name] + any_type,
+                p50_ms=None if usual is None else usual.p50_ms,
+                p90_ms=None if usual is None else usual.p90_ms,
+            )
+        )
+    return TaskTypeList(items, any_type, is_complete and len(unpublished) <= UNPUBLISHED_MAX)
+
+
+def usual_durations(native: Native, tenant: str, task_types: Sequence[str]) -> dict[str, Durations]:
+    """Returns the durations of the tenant's latest completed tasks, for each of the types that has any."""
+    if not task_types:
+        return {}
+    _, text = native.outlook(tenant, msgspec.json.encode([(name, {}) for name in task_types]))
+    found = {}
+    for name, history in zip(task_types, _histories(text), strict=True):
+        if runs_ms := sorted(run_us / 1000 for run_us, _ in history.runs):
+            found[name] = Durations(runs_ms[(len(runs_ms) - 1) // 2], runs_ms[(len(runs_ms) * 9 - 1) // 10])
+    return found
+
+
+def _pages(read: Callable[[bytes], tuple[int, bytes, str | None, int | None]], query: dict[str, Any]) -> tuple[list[bytes], bool]:
+    """Returns the pages of a native list, and whether they are all of them."""
+    pages, query = [], {**query, "limit": LIST_LIMIT_MAX}
+    for _ in range(PAGES_MAX):
+        _, items, query["cursor"], _ = read(msgspec.json.encode(query))
+        pages.append(items)
+        if query["cursor"] is None:
+            return pages, True
+    return pages, False

@@ -1,0 +1,36 @@
+"""Tracks the work of requests that must be kept alive while a node runs, and ended when it stops."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Endable(Protocol):
+    """An open stream that the node ends when it stops."""
+
+    def end(self) -> None: ...
+
+
+class Lifetime:
+    """The open streams and background tasks of one node. Use it only from the event loop's thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.is_stopping = False
+        self.streams: set[Endable] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Runs a coroutine as an asyncio task, and keeps a reference to it so that it is not garbage-collected."""
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def end_streams(self) -> None:
+        for stream in list(self.streams):
+            stream.end()

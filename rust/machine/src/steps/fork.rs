@@ -1,0 +1,171 @@
+//! Forks. A fork is a new task that starts with a copy of another task's recorded steps, up to a chosen step.
+//!
+//! The original task does not change, and the two tasks share only blobs, budgets and quotas. A fork has no parent, deadline or
+//! queued signals. It is charged only for the steps that it runs itself. It gets a fresh copy of the original's `max_cost`, and
+//! stays under the `max_cost` limits of the original's ancestors.
+
+use codec::command::{Fork, StartRules, StepState, TaskSpec};
+use codec::row::{BudgetId, Dialogue, StepRow, Steps, TaskRow, ValueKind, key};
+use codec::{Outcome, Refusal, TaskId};
+
+use crate::admission::budget::Funding;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
+use crate::steps::marks::without_outcome;
+use crate::steps::rows::count_new_data;
+use crate::tasks::reopen::has_returned;
+use crate::tasks::submit::{Shape, row_of};
+use crate::tasks::task::dependencies_of;
+
+/// Builds the spec of a standalone task that does the same work as `row`.
+fn spec_of(row: &TaskRow, payload: Vec<u8>) -> TaskSpec {
+    let start = row.start.as_deref().map(|rules| StartRules { gang: None, ..rules.clone() });
+    TaskSpec {
+        task_type: row.task_type.clone(),
+        payload,
+        priority: row.priority,
+        requirements: row.requirements.clone(),
+        dependencies: row.dependencies.clone(),
+        on_dependency_failure: row.on_dependency_failure,
+        queue_ms: row.queue_ms,
+        run_ms: row.run_ms,
+        total_ms: row.total_ms,
+        retry: row.retry.clone(),
+        idempotent: row.idempotent,
+        preemptible: row.preemptible,
+        size_hint: row.size_hint,
+        labels: row.labels.clone(),
+        cost_estimate: row.cost_estimate.clone(),
+        start: start.filter(|rules| *rules != StartRules::default()).map(Box::new),
+        consumes: row.consumes.clone(),
+        produces: row.produces.clone(),
+        expected_ms: row.expected_ms,
+        sharing: row.sharing.clone(),
+        releases_while_waiting: row.releases_while_waiting,
+        ..TaskSpec::default()
+    }
+}
+
+/// Adapts a step's row for copying into a fork. Unfinished child tasks and unanswered questions belong to the original task, so
+/// they are reset and the fork issues them again.
+fn copied(row: StepRow) -> StepRow {
+    let row = match row.state() {
+        StepState::Called if row.is_old() => without_outcome(row, StepState::Retried),
+        StepState::Called | StepState::Asked => StepRow { reopened: true, ..without_outcome(row, StepState::Open) },
+        _ => row,
+    };
+    StepRow { cost: Vec::new(), ..row }
+}
+
+impl ApplyContext<'_> {
+    pub(crate) fn fork(&mut self, command: &Fork) -> ApplyResult<Outcome> {
+        let (original_id, original) = self.named_task(&command.task_id)?;
+        let original = original.clone();
+        if let Some(outcome) = self.state.replay_of_key(&original.tenant, &command.idempotency_key, &command.body_hash)? {
+            return Ok(outcome);
+        }
+        let original_payload = self.state.payload_of(original_id, &original)?.unwrap_or_default();
+        let new_payload = command.payload.clone().filter(|payload| *payload != original_payload);
+        let has_new_data = new_payload.is_some();
+        let mut spec = spec_of(&original, new_payload.unwrap_or(original_payload));
+        let mut funding = Funding::of(&original);
+        if let Some(sharing) = spec.sharing.as_mut().filter(|_| original.has_max_cost()) {
+            // Read the current `max_cost` from the original task's budget, because a retry may have changed it since the task was
+            // submitted.
+            let own = BudgetId::of_task(original_id);
+            sharing.max_cost = self.state.budget(&original.tenant, &own)?.unwrap_or_default().limits();
+            funding.cost_limits.retain(|id| *id != own);
+        }
+        let id = self.check_fork(command, &original, &spec, &funding)?;
+        let mut row = TaskRow {
+            tenant: original.tenant.clone(),
+            forked_from: original_id.to_vec(),
+            body_hash: command.body_hash.clone(),
+            ..row_of(&spec)
+        };
+        funding.pass_to(&mut row);
+        self.insert(id, row, &spec.payload)?;
+        self.copy_journal(original_id, &original, id)?;
+        if has_new_data {
+            count_new_data(self.task(id)?);
+        }
+        let kept = self.rewind(id, command.from_step, has_returned(&original))?;
+        self.prepare_steps_for_retry(id)?;
+        self.check_own_results(id)?;
+        self.place(id)?;
+        self.cascade()?;
+        let outcome = Outcome { task_ids: vec![id.to_vec()], step: Some(kept.into()), ..self.answer(id)? };
+        self.state.save_key(&original.tenant, &command.idempotency_key, &command.body_hash, &outcome);
+        Ok(outcome)
+    }
+
+    /// Applies the same checks to a fork as to a newly submitted task, and returns the fork's id.
+    fn check_fork(&mut self, command: &Fork, original: &TaskRow, spec: &TaskSpec, funding: &Funding) -> ApplyResult<TaskId> {
+        let Ok(id) = TaskId::from_slice(&command.fork_id) else {
+            return refuse(Refusal::Invalid, "/id", "a task id has 16 bytes");
+        };
+        if self.find_task(id)?.is_some() {
+            return refuse(Refusal::Exists, "/id", format!("the id {id} is taken"));
+        }
+        if original.plans {
+            return refuse(Refusal::Invalid, "", "a task that plans a graph cannot be forked: submit the graph again");
+        }
+        for dependency in dependencies_of(original) {
+            if self.find_task(dependency)?.is_none_or(|edit| edit.row.tenant != original.tenant) {
+                let detail =
+                    format!("retention has deleted the task {dependency}, whose result the fork needs: submit both again");
+                return refuse(Refusal::PartForgotten, "", detail);
+            }
+        }
+        let specs = std::slice::from_ref(spec);
+        self.check_room(&original.tenant, 1, spec.payload.len() as u64)?;
+        self.state.check_budgets(Shape::Single, specs, &original.tenant, funding)?;
+        self.state.check_quotas(Shape::Single, specs, &original.tenant)?;
+        Ok(id)
+    }
+
+    /// Copies the original task's recorded steps, checkpoint, answers and related data to the forked task. The steps keep their
+    /// numbers, because they refer to each other by number.
+    fn copy_journal(&mut self, original_id: TaskId, original: &TaskRow, id: TaskId) -> ApplyResult {
+        let Some(steps) = &original.steps else { return Ok(()) };
+        *self.steps_of(id)? = Steps {
+            last_number: steps.last_number,
+            reads_from_number: steps.reads_from_number,
+            first_entry_number: steps.first_entry_number,
+            called_after_max: steps.called_after_max,
+            checkpoint_number: steps.checkpoint_number,
+            data_version: steps.data_version,
+            ..Steps::default()
+        };
+        for index in self.all_steps(original_id)? {
+            self.check_effort()?;
+            self.write_step(id, index.number, None, &copied(self.step_row(original_id, index.number)?))?;
+        }
+        for kind in [ValueKind::Checkpoint, ValueKind::Answers, ValueKind::Notes, ValueKind::Heard] {
+            for (row_key, value) in self.state.scan_values(&key::value(original_id, kind, 0))? {
+                self.state.write_value([&id.0[..], &row_key[id.0.len()..]].concat(), None, Some(value));
+            }
+        }
+        let row = self.task(id)?;
+        row.has_checkpoint = original.has_checkpoint;
+        row.dialogue = original.dialogue.as_deref().map(|Dialogue { answers, heard, last_sequence, .. }| {
+            Dialogue { answers: *answers, heard: heard.clone(), last_sequence: *last_sequence, ..Dialogue::default() }.into()
+        });
+        Ok(())
+    }
+
+    /// Rejects a fork if one of its copied steps called a graph of tasks. The result of such a step is not stored in the step,
+    /// but is assembled from the original task's descendants. Those may be deleted along with the original while the fork still
+    /// needs them.
+    fn check_own_results(&mut self, id: TaskId) -> ApplyResult {
+        for index in self.all_steps(id)?.into_iter().filter(|index| index.state() == StepState::Completed) {
+            if self.step_row(id, index.number)?.result.is_empty() {
+                let detail = format!(
+                    "the result of step {} is composed of a graph's results, which a fork cannot copy: fork from that step, or retry the task",
+                    index.number
+                );
+                return refuse(Refusal::Invalid, "/from_step", detail);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! Recorded steps in which a task waits for a person's answer or for a signal. Both kinds are called questions here.
+//!
+//! A question is open from the command that records it until it is answered or cancelled, or the task's function ends. The task's
+//! status does not matter in between. An answer is stored in the step of the question whose id it names, and a task never reuses
+//! a question id
+//! (invariants.md: answer-reaches-its-question).
+
+use codec::command::{Ask, GiveInput, StepState};
+use codec::row::{AskedQuestion, EventKind, OpenQuestion, Status, StepIndexRow, StepRow};
+use codec::{Message, Outcome, Refusal, TaskId};
+
+use crate::agents::human_input::{From, check_answer, check_ask, input_timeout};
+use crate::core::apply_context::{ApplyContext, ApplyResult, broken, refuse};
+use crate::core::limits::OPEN_QUESTIONS_MAX;
+use crate::steps::record::Deferred;
+use crate::steps::rows::{ROW_OVERHEAD_BYTES, in_state};
+use crate::steps::suspension::awaits_answers;
+
+impl ApplyContext<'_> {
+    /// Validates a new question and adds it to the task's open questions, under the number of the step that is about to be
+    /// recorded. `at` is the step's JSON pointer within the request.
+    pub(super) fn open_question(
+        &mut self,
+        id: TaskId,
+        ask: Option<&Ask>,
+        deferred: &mut Deferred,
+        at: &str,
+    ) -> ApplyResult<AskedQuestion> {
+        let at = format!("{at}/question");
+        let Some(ask) = ask else { return refuse(Refusal::Invalid, at, "a record with the status asked needs a question") };
+        check_ask(ask, &at)?;
+        let number = self.next_number(id)?;
+        let open = &mut self.dialogue_of(id)?.open;
+        if open.len() >= OPEN_QUESTIONS_MAX {
+            let detail = format!(
+                "a task has at most {OPEN_QUESTIONS_MAX} open questions and signal waits: await some before you ask more"
+            );
+            return self.refuse_task(id, Refusal::TooManySteps, detail);
+        }
+        open.push(OpenQuestion { id: number, number, signal: ask.signal.clone(), deadline_wall_us: ask.deadline_wall_us });
+        if !ask.signal.is_empty() {
+            deferred.signals.insert(ask.signal.clone());
+        }
+        self.state.signals.push(crate::Signal::Asked { task: id });
+        self.emit_event(id, EventKind::TaskProgressed)?;
+        Ok(AskedQuestion { id: number, ask: Some(ask.clone()), asked_wall_us: self.state.wall_us, ..AskedQuestion::default() })
+    }
+
+    /// Updates the task's list of open questions when a question's step is renumbered or deleted. `to` is the step's new number,
+    /// or `None` if the question is no longer open.
+    pub(super) fn move_question(&mut self, id: TaskId, from: StepIndexRow, to: Option<u32>) -> ApplyResult {
+        if from.state() != StepState::Asked {
+            return Ok(());
+        }
+        let open = &mut self.dialogue_of(id)?.open;
+        match (open.iter().position(|question| question.number == from.number), to) {
+            (Some(at), Some(number)) => open[at].number = number,
+            (Some(at), None) => drop(open.remove(at)),
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
+    /// Suspends a task that has open questions. Clients see the oldest of them in the task's `waits_for` field.
+    pub(super) fn show_oldest_question(&mut self, id: TaskId) -> ApplyResult {
+        let epoch = self.task(id)?.epoch;
+        let dialogue = self.dialogue_of(id)?;
+        let Some(oldest) = dialogue.open.first() else {
+            return broken(format!("task {id} waits for an answer without a question"));
+        };
+        let reason = if oldest.signal.is_empty() { "input" } else { "signal" };
+        if dialogue.shown_id != oldest.id {
+            (dialogue.shown_id, dialogue.shown_epoch) = (oldest.id, epoch);
+        }
+        self.transition(id, Status::InputRequired, EventKind::TaskSuspended, reason)
+    }
+
+    /// Applies a person's answer to the question whose id the command names.
+    pub(crate) fn answer_by_id(&mut self, id: TaskId, command: &GiveInput) -> ApplyResult<Outcome> {
+        check_answer("an answer", &command.value)?;
+        let dialogue = self.dialogue_of(id)?;
+        let named = Some(command.question).filter(|_| !mutant::active("answer-to-oldest-question"));
+        let Some(number) = dialogue.open.iter().find(|open| named.is_none_or(|id| open.id == id)).map(|open| open.number) else {
+            let detail = format!(
+                "the task has no open question {}: it was answered or withdrawn, so read the task again",
+                command.question
+            );
+            return self.refuse_task(id, Refusal::WrongState, detail);
+        };
+        if command.is_unnamed && dialogue.shown_id == 0 {
+            // The answer named no question id, so remember which question it was applied to. If the same answer is sent again, it
+            // is then rejected instead of being applied to the next question, which nobody has seen yet.
+            dialogue.shown_id = command.question;
+        }
+        self.answer_question(id, number, &command.value, From::Input, 0)?;
+        self.answer(id)
+    }
+
+    /// Delivers a signal to the task's oldest wait for it. `sequence` is the signal's number in the task's own queue, or 0 if the
+    /// signal was broadcast to the whole tenant.
+    pub(crate) fn answer_signal_wait(&mut self, id: TaskId, signal: &str, value: &[u8], sequence: u64) -> ApplyResult {
+        match self.dialogue_of(id)?.open.iter().find(|open| open.signal == signal).map(|open| open.number) {
+            Some(number) => self.answer_question(id, number, value, From::Signal, sequence),
+            None => broken(format!("task {id} gets the signal {signal} without waiting for it")),
+        }
+    }
+
+    /// Handles questions whose deadline has passed, earliest first. Each gets its default answer, or fails the task if it has
+    /// none.
+    pub(crate) fn expire_open_questions(&mut self, id: TaskId) -> ApplyResult {
+        let passed = 1..=self.state.wall_us;
+        let open = self.dialogue_of(id)?.open.iter().filter(|open| passed.contains(&open.deadline_wall_us));
+        let mut due: Vec<(u64, u32)> = open.map(|open| (open.deadline_wall_us, open.number)).collect();
+        due.sort_unstable();
+        for (_, number) in due {
+            // Waking the task may have ended it, for example because its budget is exhausted.
+            if self.has_answered_enough() || self.task(id)?.status().ended() {
+                break;
+            }
+            match self.step_row(id, number)?.question.and_then(|question| question.ask?.otherwise) {
+                Some(otherwise) => self.answer_question(id, number, &otherwise, From::Otherwise, 0)?,
+                None => return self.fail_for_time(id, input_timeout(&self.state)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores an answer as the result of the step with this number, and wakes the task if it is suspended. The answer is stored
+    /// even if that exceeds the size limit on the task's steps. The excess is small, because the number of open questions is
+    /// limited.
+    fn answer_question(&mut self, id: TaskId, number: u32, value: &[u8], from: From, sequence: u64) -> ApplyResult {
+        let asked = self.step_row(id, number)?;
+        let before = asked.index(number);
+        let mut row = StepRow { result: value.to_vec(), ..in_state(asked, StepState::Completed) };
+        if let Some(question) = &mut row.question {
+            question.signal_sequence = sequence;
+        }
+        self.effort.add_answer(row.encoded_len() + ROW_OVERHEAD_BYTES as usize);
+        self.dialogue_of(id)?.answered_number = self.next_number(id)?;
+        self.put_step(id, Some(before), row)?;
+        if awaits_answers(self.task(id)?) {
+            self.make_ready(id, from.name())
+        } else {
+            self.emit_event(id, EventKind::TaskProgressed)
+        }
+    }
+}

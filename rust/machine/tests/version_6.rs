@@ -1,0 +1,42 @@
+//! Replays logs written by the last release of machine version 6. This release must reach the same state after every entry.
+//!
+//! Commit b6dcb7e wrote the files in `tests/version_6` from the random histories of its property test. Never regenerate them.
+//! Each file is a sequence of records that consist of an entry's length (four bytes), the entry, and the state hash after it. The
+//! hash covers all rows, events and outcomes.
+
+mod common;
+
+use codec::row::{self, Cf, MetaRow};
+use codec::{EntryPayload, Message};
+use machine::Machine;
+
+/// Replays one log, and returns the names of its commands.
+fn replay(name: &str, mut bytes: &[u8]) -> Vec<&'static str> {
+    let mut rows = common::first_rows();
+    let stored = rows.0.get_mut(&(Cf::Meta, Vec::new())).expect("the meta row");
+    *stored = row::encode(&MetaRow { machine_version: 6, ..row::decode(stored).expect("a row") });
+    let mut machine = Machine::load(&rows).expect("the first rows load");
+    let mut commands = Vec::new();
+    while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
+        let (entry, rest) = rest.split_at(u32::from_be_bytes(*length) as usize);
+        let (hash, rest) = rest.split_first_chunk::<16>().expect("a hash");
+        let (payload, index) = (EntryPayload::decode(entry).expect("an entry"), machine.applied_index() + 1);
+        rows.write(&machine.apply(&rows, index, 1, &payload).expect("memory can be read").changes);
+        assert_eq!(machine.hash(), *hash, "entry {index} of {name} has a different effect than in version 6: {payload:?}");
+        commands.extend(payload.commands.iter().filter_map(|command| Some(command.body.as_ref()?.name())));
+        bytes = rest;
+    }
+    assert_eq!(machine.difference(&Machine::load(&rows).expect("the rows load")), None, "{name}");
+    commands
+}
+
+#[test]
+fn version_6_logs_replay_to_the_same_state() {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/version_6");
+    let paths = std::fs::read_dir(folder).expect("the folder").map(|entry| entry.expect("an entry").path());
+    let commands: Vec<_> =
+        paths.flat_map(|path| replay(&path.to_string_lossy(), &std::fs::read(&path).expect("a log"))).collect();
+    for name in ["record_steps", "call_tasks", "await_steps", "forget_steps", "suspend", "give_input", "send_signal", "retry"] {
+        assert!(commands.contains(&name), "no log has the command {name}");
+    }
+}

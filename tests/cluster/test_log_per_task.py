@@ -1,0 +1,51 @@
+"""Counts the log entries and log bytes that a trivial task takes through the SDK. The counts do not depend on the machine."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from bench.sdk.on_taskquorum import metric
+from taskquorum import Agent, AsyncClient, Context, Task
+from tests.support.cluster import LONG_LEASES, Cluster, Node
+
+pytestmark = pytest.mark.cluster
+
+TASKS = 2_000
+ENTRIES_PER_TASK_MAX = 0.05
+"""Submits, assignments and results all travel in batches, and a busy machine only makes those batches larger."""
+SUBMIT_BYTES_MAX = 120
+TASK_BYTES_MAX = 420
+"""This allows for a slow machine, on which both a report and a heartbeat mark the start of every task."""
+
+
+def _log(node: Node) -> tuple[float, float]:
+    """Returns the number of entries and of bytes that the node has written to its log."""
+    page = node.call("GET", "/metrics").raw.decode()
+    return metric(page, "entries_applied_total"), metric(page, "log_batch_bytes_sum")
+
+
+async def empty(ctx: Context, data: Any) -> int:
+    return 1
+
+
+async def test_a_trivial_task_takes_a_small_share_of_an_entry_and_few_bytes() -> None:
+    with Cluster(1, settings=LONG_LEASES) as cluster:
+        node, stop = cluster.leader(), asyncio.Event()
+        agent = Agent(node.url, id="agent-1", slots=TASKS)
+        agent.add("empty", empty)
+        async with AsyncClient(node.url) as client:
+            entries_before, bytes_before = _log(node)
+            submitted = await client.submit_many([Task("empty") for _ in range(TASKS)])
+            _, bytes_submitted = _log(node)
+            serving = asyncio.create_task(agent.serve(stop))
+            try:
+                finished = await client.wait_many([item.id for item in submitted], timeout_s=100)
+                entries, bytes_finished = _log(node)
+            finally:
+                stop.set()
+                await serving
+    assert [task.result for task in finished] == [1] * TASKS
+    assert 0 < (entries - entries_before) / TASKS <= ENTRIES_PER_TASK_MAX
+    assert 0 < (bytes_submitted - bytes_before) / TASKS <= SUBMIT_BYTES_MAX
+    assert (bytes_finished - bytes_before) / TASKS <= TASK_BYTES_MAX

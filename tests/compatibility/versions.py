@@ -1,0 +1,64 @@
+"""Runs nodes and agents of this version or of an earlier one that `make earlier` has installed."""
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.process import Process
+from tools.earlier_versions import INSTALLED
+
+CURRENT = "current"
+# Compiling the placement kernels of an earlier build would take minutes, so both earlier builds run them as plain Python.
+_INTERPRETED = {"eb07f9e": {"NUMBA_DISABLE_JIT": "1"}}
+_NODE = {"TASKQUORUM_SMALL": "1", "TASKQUORUM_ALLOW_SKIP_TIME": "1"}
+
+
+def environment_of(version: str) -> dict[str, str]:
+    """Returns the variables that make a Python process import that version. Skips the test if it is not installed."""
+    if version == CURRENT:
+        return {}
+    if not (INSTALLED / version).exists():
+        message = f"{version} is not installed in {INSTALLED}. Run `make test-compatibility`."
+        assert "CI" not in os.environ, message
+        pytest.skip(message)
+    return {"PYTHONPATH": str(INSTALLED / version), **_INTERPRETED.get(version, {})}
+
+
+def cluster_of(version: str, nodes: int = 1) -> Cluster:
+    """Returns a cluster that is not started yet. Its leases are long, so that agents keep their attempts across node restarts."""
+    environment = _NODE | environment_of(version)
+    cluster = Cluster(nodes, settings=LONG_LEASES)
+    for node in cluster.nodes.values():
+        node.environment = dict(environment)
+    return cluster
+
+
+def agent_of(version: str, program: str, cluster: Cluster, *arguments: str) -> Process:
+    """Returns an agent that has not started. It runs a program of this folder with the SDK of that version."""
+    command = [sys.executable, str(Path(__file__).with_name(program)), cluster.servers, *arguments]
+    return Process(command, environment=environment_of(version))
+
+
+def upgrade(cluster: Cluster, node: Node) -> None:
+    """Stops a node and starts the current version on its data."""
+    node.kill(signal.SIGTERM)
+    node.environment = dict(_NODE)
+    cluster.restart(node)
+
+
+def machine_version(cluster: Cluster) -> int:
+    """Returns the cluster's state machine version, or 0 if the leader is too old to report it."""
+    return int(cluster.leader().call("GET", "/cluster/status").body.get("machine_version", 0))
+
+
+def assert_replicas_agree(cluster: Cluster) -> None:
+    """Compares all rows on all nodes. A node that encodes a row differently either fails this check or is already fenced."""
+    report = cluster.leader().call("POST", "/cluster/verify", {"timeout_ms": 30_000}, timeout_s=60).body
+    assert report["complete"] and report["agrees"], report
+    for node in cluster.nodes.values():
+        status = node.call("GET", "/cluster/status").body
+        assert not (status["fenced"] or status["writes_stopped"] or status["kept_aside"]), status

@@ -1,0 +1,113 @@
+"""Runs the wrapped clients against a real server and model: `python -m tests.integrations.real_model`.
+
+The first run installs llama.cpp from conda-forge with `micromamba`, and downloads and converts SmolLM2-135M-Instruct. Both are
+kept in the project's cache. The checks then run in a network namespace that has only loopback. They compare the settled cost with
+the server's own counters.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from anthropic import AsyncAnthropic
+from openai import AsyncOpenAI
+
+from taskquorum import Agent, Task
+from taskquorum.integrations import anthropic, openai
+from taskquorum.testing import LocalCluster
+from tests.support.cluster import until
+from tests.support.process import Process
+from tests.support.seaweedfs import is_isolated, isolated
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "taskquorum" / "real-model"
+SERVER, MODEL = CACHE / "llama" / "bin" / "llama-server", CACHE / "smollm2.gguf"
+PORT = 8099
+URL = f"http://127.0.0.1:{PORT}"
+INSTALL_S = 1_200
+QUESTION: Any = [{"role": "user", "content": "What is the capital of France?"}]
+
+
+def prepare() -> None:
+    commands: list[list[Any]] = []
+    if not SERVER.exists():
+        commands.append(["micromamba", "create", "-qy", "-p", CACHE / "llama", "-c", "conda-forge", "llama.cpp=*=cpu*"])
+    if not MODEL.exists():
+        python = CACHE / "converter" / "bin" / "python"
+        commands.append([sys.executable, "-m", "venv", CACHE / "converter"])
+        commands.append([python, "-m", "pip", "install", "-q", "--no-compile", "gguf", "huggingface_hub"])
+        commands.append([python, "-I", Path(__file__).with_name("convert_model.py"), MODEL])
+    CACHE.mkdir(parents=True, exist_ok=True)
+    for command in commands:
+        subprocess.run(command, check=True, timeout=INSTALL_S)
+
+
+def generated_tokens() -> int | None:
+    """Returns the server's count of generated tokens, or None while it is starting."""
+    try:
+        with urllib.request.urlopen(f"{URL}/metrics", timeout=10) as response:
+            return int(re.findall(r"\nllamacpp:tokens_predicted_total (\d+)", response.read().decode())[0])
+    except OSError:
+        return None
+
+
+async def converse(ctx: Any, client: AsyncOpenAI, other: AsyncAnthropic, seen: list[dict[str, str]]) -> None:
+    """Asks the question in every way, and adds the replies to `seen` in each attempt."""
+    common: Any = {"model": "smol", "extra_body": {"temperature": 0}}
+    chat, respond = {**common, "messages": QUESTION, "max_tokens": 12}, {**common, "input": QUESTION, "max_output_tokens": 12}
+    replies = {"chat": (await client.chat.completions.create(**chat)).choices[0].message.content}
+    chunks = await client.chat.completions.create(**chat, stream=True)
+    replies["chat, streamed"] = "".join([chunk.choices[0].delta.content or "" async for chunk in chunks])
+    async with client.chat.completions.stream(**chat) as stream:
+        replies["chat, stream helper"] = (await stream.get_final_completion()).choices[0].message.content
+    replies["responses"] = (await client.responses.create(**respond)).output_text
+    events = await client.responses.create(**respond, stream=True)
+    replies["responses, streamed"] = "".join([one.delta async for one in events if one.type == "response.output_text.delta"])
+    chunks = await client.completions.create(**common, prompt="The capital of France is", max_tokens=4, stream=True)
+    replies["completions, streamed"] = "".join([chunk.choices[0].text async for chunk in chunks])
+    replies["messages"] = (await other.messages.create(**chat)).content[0].text
+    async with other.messages.stream(**chat) as stream:
+        replies["messages, stream helper"] = await stream.get_final_text()
+    seen.append(replies)
+    await ctx.ask("Replay?")
+
+
+def check() -> None:
+    seen: list[dict[str, str]] = []
+    options: Any = {"quota": "llama", "prices": {"smol": openai.Price(input=0, output=1)}}
+    client = openai.durable(AsyncOpenAI(base_url=f"{URL}/v1", api_key="none"), **options)
+    other = anthropic.durable(AsyncAnthropic(base_url=URL, api_key="none"), **options)
+    agent = Agent(strict_replay=True)
+    agent.add("converse", lambda ctx, _: converse(ctx, client, other, seen))
+    command = [str(SERVER), "-m", str(MODEL), "--host", "127.0.0.1", "--port", str(PORT), "-c", "1024", "-t", "1", "--metrics"]
+    with Process(command, CACHE / "server.log"), LocalCluster() as cluster:
+        until(lambda: generated_tokens() is not None, f"llama-server is ready (see {CACHE / 'server.log'})", 120)
+        cluster.client.put_quota("llama", concurrency=1)
+        cluster.client.put_budget("llama", {"money": 1_000})
+        cluster.start_agent(agent)
+        task = cluster.client.submit(Task("converse", budget="llama", cost_estimate={"money": 1}))
+        cluster.wait_for(task.id, "input_required", timeout_s=300)
+        cluster.client.give_input(task.id, True)
+        settled = cluster.wait_for(task.id, "completed", timeout_s=120)["steps"]["cost"]["money"]
+        generated = generated_tokens()
+    live, replayed = seen
+    for way, reply in live.items():
+        print(f"{way}: {reply!r}")
+    print(f"The server generated {generated} tokens. At a millionth for each, the task was charged {settled}.")
+    assert all("Paris" in reply for reply in live.values()), "a reply does not name Paris"
+    assert live == replayed, f"the replay got other replies: {replayed}"
+    assert settled == generated, "the settled cost differs from the server's count"
+    print("PASSED")
+
+
+if __name__ == "__main__":
+    if is_isolated():
+        for variable in [name for name in os.environ if name.lower().endswith("_proxy")]:
+            del os.environ[variable]
+        check()
+    else:
+        prepare()
+        sys.exit(subprocess.run(isolated([sys.executable, "-m", __spec__.name]), check=False).returncode)

@@ -1,0 +1,31 @@
+"""The node and the variables with which the manual's examples run."""
+
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from tests.manual.pages import TIMEOUT_S
+from tests.support.cluster import Cluster, Node, until
+from tests.support.process import Process
+
+SETTINGS = "[node]\nlease_ms = 10000\n"
+"""On a busy machine, an expired lease would add an attempt to an example's output. The tutorial waits for one lease."""
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Node]:
+    """Starts one node and one of the built-in agents of `taskquorum dev`."""
+    cluster = Cluster(1, settings=SETTINGS)
+    (node,) = cluster.nodes.values()
+    node.environment["TASKQUORUM_SMALL"] = "1"
+    agent = [sys.executable, "-m", "taskquorum", "agent", "taskquorum.demo.basic:agent", "--id", "agent-1", "--slots", "8"]
+    with cluster, Process([*agent, "--server", node.url]):
+        until(lambda: node.call("GET", "/agents/agent-1").status == 200, "the agent is registered", TIMEOUT_S)
+        yield node
+
+
+@pytest.fixture(scope="session")
+def bytecode_cache(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """Returns the variables for a shared bytecode cache, which keeps the many short processes cheap."""
+    return {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(tmp_path_factory.mktemp("bytecode"))}

@@ -1,0 +1,177 @@
+"""Runs each generated program under all of its fault plans, and counts the verdicts over many programs."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import multiprocessing
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, TypeVar
+
+from tests.replay.driver import Plan, Run
+from tests.replay.oracle import Allowed, allowed_outcomes
+from tests.replay.programs import Mix, Program, generate
+from tests.replay.sdks import CurrentSdk, EarlierSdk, Sdk
+from tests.replay.verdicts import KINDS, RIGHT, Verdict, judge
+from tests.replay.virtual_loop import abandoning_coroutines
+
+T = TypeVar("T")
+
+MODES: Final = {
+    "strict": "this SDK with strict replay",
+    "default": "this SDK in the default mode",
+    "earlier": "the SDK of b6dcb7e",
+    "upgraded": "the SDK of b6dcb7e, upgraded to this SDK after each attempt in turn",
+}
+RUNS_WITH_SEVERAL_CRASHES: Final = 3
+EXAMPLES_SHOWN: Final = 8
+
+
+@dataclass(frozen=True)
+class Setup:
+    mode: str
+    mix: Mix
+    earlier: Path | None = None
+    """Folder that contains the `taskquorum` package of commit b6dcb7e."""
+
+    def finish(self, run: Run) -> Run:
+        if self.mode in ("strict", "default"):
+            return run.finish(_current_sdk(self.mode == "strict"))
+        if self.earlier is None:
+            raise ValueError(f"The mode {self.mode!r} needs the SDK of b6dcb7e. Name its folder with --earlier.")
+        earlier = _earlier_sdk(self.earlier)
+        return run.finish(earlier if self.mode == "earlier" else _current_sdk(False), earlier)
+
+
+_current_sdk: Callable[[bool], Sdk] = functools.cache(CurrentSdk)
+_earlier_sdk: Callable[[Path], Sdk] = functools.cache(EarlierSdk)
+
+
+def runs_of(program: Program, setup: Setup) -> Iterator[Run]:
+    """Yields the run without faults, followed by one run for each fault plan."""
+    if setup.mode == "upgraded":
+        yield from _upgraded_runs(program, setup)
+        return
+    undisturbed = _with_snapshots(program, Plan(), setup)
+    yield undisturbed
+    for plan in _plans(program, undisturbed.points):
+        first = min(plan.events)
+        has_snapshot = plan.events[first] == "crash" and first <= undisturbed.points
+        yield setup.finish(undisturbed.crashed_at(first, plan) if has_snapshot else Run(program, plan))
+
+
+def _with_snapshots(program: Program, plan: Plan, setup: Setup) -> Run:
+    run = Run(program, plan)
+    run.snapshots = []
+    return setup.finish(run)
+
+
+def _plans(program: Program, points: int) -> Iterator[Plan]:
+    chance = random.Random(program.seed)
+    events = ["crash", *["cancel"] * ("cancels" in program.features), *["outage", "resend"] * ("outages" in program.features)]
+    for event in events:
+        yield from (Plan({point: event}) for point in range(1, points + 1))
+    for _ in range(RUNS_WITH_SEVERAL_CRASHES):
+        yield Plan(dict.fromkeys(chance.sample(range(1, points + 9), 3), "crash"))
+        if len(events) > 1:
+            # A crash after a cancellation ends the task without running its cleanup, so the crash comes first.
+            first, second = sorted(chance.sample(range(1, points + 9), 2))
+            yield Plan({first: "crash", second: chance.choice(events[1:])})
+
+
+def _upgraded_runs(program: Program, setup: Setup) -> Iterator[Run]:
+    """Yields runs in which the SDK is upgraded between two attempts.
+
+    The upgrade follows each attempt in turn in runs without a crash. For a crash at each point, it follows the crashed attempt
+    and one random attempt.
+    """
+    never = _with_snapshots(program, Plan(upgrade_after=1_000), setup)
+    for attempt in range(1, never.world.task.attempt):
+        yield setup.finish(Run(program, Plan(upgrade_after=attempt)))
+    chance = random.Random(program.seed)
+    for point in range(1, never.points + 1):
+        crashed = never.attempt_at_point[point - 1]
+        for attempt in sorted({crashed, chance.randint(1, never.world.task.attempt)}):
+            plan = Plan({point: "crash"}, attempt)
+            yield setup.finish(never.crashed_at(point, plan) if attempt >= crashed else Run(program, plan))
+
+
+@dataclass
+class Tally:
+    """The verdicts of the runs of one or more programs."""
+
+    runs: Counter[Verdict] = field(default_factory=Counter)
+    programs: int = 0
+    skipped: int = 0
+    """Number of programs that were skipped because they have too many schedules for the oracle."""
+    seeds: dict[Verdict, list[tuple[int, int]]] = field(default_factory=dict)
+    """For each verdict, the size and seed of every program that received it."""
+    undisturbed: Counter[str] = field(default_factory=Counter)
+    """Number of runs without faults, by kind of verdict."""
+
+    def add(self, other: Tally) -> None:
+        self.runs += other.runs
+        self.undisturbed += other.undisturbed
+        self.programs += other.programs
+        self.skipped += other.skipped
+        for verdict, seeds in other.seeds.items():
+            self.seeds.setdefault(verdict, []).extend(seeds)
+
+    def count(self, *kinds: str) -> int:
+        return sum(count for verdict, count in self.runs.items() if verdict.kind in kinds)
+
+    def __str__(self) -> str:
+        total = self.runs.total()
+        lines = [f"{total:,} runs of {self.programs:,} programs ({self.skipped:,} more had too many schedules for the oracle)"]
+        for kind in KINDS:
+            verdicts = sorted(verdict for verdict in self.runs if verdict.kind == kind)
+            programs = len({seed for verdict in verdicts for seed in self.seeds[verdict]})
+            share = f"{self.count(kind):8,} runs {self.count(kind) / max(1, total):7.2%}"
+            lines.append(f"{share}  {kind}, in {programs:,} programs ({self.undisturbed[kind]:,} without any disturbance)")
+            for verdict in verdicts if kind != RIGHT else ():
+                examples = " ".join(str(seed) for _, seed in sorted(self.seeds[verdict])[:EXAMPLES_SHOWN])
+                lines.append(f"{self.runs[verdict]:26,}  {verdict.detail or 'runs'}; the smallest programs are {examples}")
+        return "\n".join(lines)
+
+
+def prepare(seed: int, mix: Mix) -> tuple[Program, Allowed | None]:
+    program = generate(seed, mix)
+    gc.collect()
+    return program, allowed_outcomes(program)
+
+
+def check_seed(setup: Setup, seed: int) -> Tally:
+    with abandoning_coroutines():
+        program, allowed = prepare(seed, setup.mix)
+        if allowed is None:
+            return Tally(skipped=1)
+        tally, size = Tally(programs=1), len(list(program.root.walk()))
+        for run in runs_of(program, setup):
+            verdict = judge(run.observed, allowed)
+            tally.runs[verdict] += 1
+            tally.seeds[verdict] = [(size, seed)]
+            tally.undisturbed[verdict.kind] += not run.plan.events
+        return tally
+
+
+def for_each_seed(check: Callable[[int], T], seeds: range, processes: int) -> Iterator[T]:
+    """Yields the results in the order of the seeds, so that the figures do not depend on the number of processes."""
+    if processes == 1:
+        yield from map(check, seeds)
+        return
+    with multiprocessing.Pool(processes) as pool:
+        yield from pool.imap(check, seeds, chunksize=4)
+
+
+def run_campaign(setup: Setup, seeds: range, runs: int | None = None, processes: int = 1) -> Tally:
+    """Checks the seeds in order, and stops early once at least `runs` runs have been counted."""
+    total = Tally()
+    for tally in for_each_seed(functools.partial(check_seed, setup), seeds, processes):
+        total.add(tally)
+        if runs is not None and total.runs.total() >= runs:
+            break
+    return total

@@ -1,0 +1,96 @@
+"""Finds programs that run correctly on commit b6dcb7e but fail or misbehave on this SDK in the default mode.
+
+Runs that are upgraded midway are included. The two SDKs write at different points, so their runs cannot be paired, and whole
+programs are compared instead. If a program's run without faults is correct on b6dcb7e, that run must be correct now. If all of a
+program's runs are correct on b6dcb7e, all of them must be correct now.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+
+from tests.replay.campaign import Setup, for_each_seed, prepare, runs_of
+from tests.replay.driver import Plan, Run
+from tests.replay.oracle import FAILED, Allowed
+from tests.replay.verdicts import RIGHT, STEP_FAILED, judge
+from tests.replay.virtual_loop import abandoning_coroutines
+
+
+@dataclass
+class Comparison:
+    programs: int = 0
+    right_undisturbed: int = 0
+    always_right: int = 0
+    runs: int = 0
+    """Number of runs on this SDK that were compared."""
+    regressions: list[str] = field(default_factory=list)
+    other_races: list[int] = field(default_factory=list)
+    """Seeds of programs that completed on b6dcb7e but now fail legitimately, because a different order of events reaches a call
+    that always fails.
+    """
+
+    def add(self, other: Comparison) -> None:
+        for name, value in vars(other).items():
+            setattr(self, name, getattr(self, name) + value)
+
+    def __str__(self) -> str:
+        return "\n".join(
+            [
+                f"Of {self.programs:,} programs, {self.right_undisturbed:,} are right on b6dcb7e without a disturbance, and "
+                f"{self.always_right:,} of those in every run. They ran {self.runs:,} times on this SDK.",
+                f"{len(self.other_races):,} programs now lose a race and fail in a way that the oracle allows: "
+                f"{self.other_races[:20]}",
+                f"{len(self.regressions):,} programs are right on b6dcb7e, but fail or are wrong now.",
+                *self.regressions[:30],
+            ]
+        )
+
+
+def compare_seed(setup: Setup, seed: int) -> Comparison:
+    with abandoning_coroutines():
+        program, allowed = prepare(seed, setup.mix)
+        if allowed is None:
+            return Comparison()
+        before = _right_runs(runs_of(program, replace(setup, mode="earlier")), allowed)
+        if before is None:
+            return Comparison(programs=1)
+        has_failed, is_always_right = before
+        found = Comparison(programs=1, right_undisturbed=1, always_right=is_always_right)
+        for mode in ("default", "upgraded"):
+            for run in runs_of(program, replace(setup, mode=mode)):
+                if run.plan.events and not is_always_right:
+                    break
+                found.runs += 1
+                verdict = judge(run.observed, allowed)
+                fails_anew = run.result == FAILED and not has_failed
+                if verdict.kind not in (RIGHT, STEP_FAILED) or (fails_anew and not allowed.fails_without_bad_luck):
+                    what = f"fails with {run.error['code']}" if verdict.kind == RIGHT else " ".join(verdict)
+                    found.regressions.append(f"  seed {seed}, --mode {mode}, {run.plan}: {what}")
+                    return found
+                if fails_anew:
+                    found.other_races = [seed]
+        return found
+
+
+def _right_runs(runs: Iterable[Run], allowed: Allowed) -> tuple[bool, bool] | None:
+    """Returns whether any compared run failed, and whether all runs are correct.
+
+    Returns None if the run without faults is wrong. If any other run is wrong, only the run without faults is compared.
+    """
+    failed: list[bool] = []
+    for run in runs:
+        if judge(run.observed, allowed).kind != RIGHT:
+            return None if run.plan == Plan() else (failed[0], False)
+        failed.append(run.result == FAILED)
+    return any(failed), True
+
+
+def compare(setup: Setup, seeds: range, runs: int | None = None, processes: int = 1) -> Comparison:
+    total = Comparison()
+    for found in for_each_seed(functools.partial(compare_seed, setup), seeds, processes):
+        total.add(found)
+        if runs is not None and total.runs >= runs:
+            break
+    return total

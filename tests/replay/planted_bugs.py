@@ -1,0 +1,251 @@
+"""Bugs that are planted in the SDK on purpose, to show that the generated programs would detect them.
+
+`python -m tests.replay.planted_bugs` checks the recorded seed of each bug. After a change to the generator or the replay engine,
+`--search` finds new seeds. A bug is detected if a program that always runs correctly without it goes wrong, hangs or is refused.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import Any, Final
+from unittest import mock
+
+from taskquorum.agent import persistence
+from taskquorum.agent.attempt_state import AttemptState
+from taskquorum.agent.steps import entries, failures, reopening
+from taskquorum.agent.steps.cancellations import Cancellations
+from taskquorum.agent.steps.delivery import Delivery, Event
+from taskquorum.agent.steps.journal import Journal
+from taskquorum.agent.steps.matching import Matcher
+from taskquorum.agent.steps.replay import Replay
+from taskquorum.agent.steps.waits import Waits
+from taskquorum.client.lock_hold import Hold
+from tests.replay.campaign import Setup, prepare, runs_of
+from tests.replay.driver import Plan
+from tests.replay.programs import Mix, generate
+from tests.replay.verdicts import RIGHT, STEP_FAILED, judge
+from tests.replay.virtual_loop import abandoning_coroutines
+
+SEARCHED_SEEDS: Final = 20_000
+SEARCHED_NODES_MAX: Final = 7
+
+
+@dataclass(frozen=True)
+class Bug:
+    rule: str
+    description: str
+    target: object
+    name: str
+    replacement: Callable[..., Any]
+    """Called with the original function, followed by the arguments of the call."""
+    features: tuple[str, ...]
+    needs: tuple[str, ...]
+    """Space-separated lists of node kinds. A search only tries small programs that contain a node from each list."""
+    seed: int
+
+    def planted(self) -> AbstractContextManager[Any]:
+        original = getattr(self.target, self.name)
+
+        def replacement(*arguments: Any, **keywords: Any) -> Any:
+            return self.replacement(original, *arguments, **keywords)
+
+        return mock.patch.object(self.target, self.name, replacement)
+
+
+def _question_outside_its_step(draw: Any, state: AttemptState, kind: str, name: str, key: object, *rest: Any) -> Any:
+    if kind != "question":
+        return draw(state, kind, name, key, *rest)
+    with mock.patch.object(AttemptState, "step", None):
+        call = draw(state, kind, name, key, None, None)
+    call.outer = state.step
+    return call
+
+
+def _deliver_in_order_of_calls(offer: Any, delivery: Delivery, entry: Any) -> None:
+    replay = delivery._replay
+    if entry.number <= replay.recorded_until:
+        replay.deliver(replay.matcher.claims[entry.id], entry)
+    else:
+        offer(delivery, entry)
+
+
+def _decode_without_details(decode: Any, error: dict[str, Any], *rest: Any) -> Any:
+    return decode({name: value for name, value in error.items() if name != "details"}, *rest)
+
+
+def _ignore_cancel_marks(push: Any, delivery: Delivery, order: int, event: Event, entry: Any) -> None:
+    if event is Event.CANCEL:
+        entry.cancelled_after = None
+    else:
+        push(delivery, order, event, entry)
+
+
+def _reopen_every_error(decide: Any, decided: reopening.Reopening, outcome: Any) -> bool:
+    decided.entries[decided.entry_of(outcome.call)] = None
+    return True
+
+
+def _start_after_the_end(register: Any, replay: Replay, calls: Any) -> Any:
+    if not replay.is_closed:
+        replay.ending = None
+    return register(replay, calls)
+
+
+def _without_borrowing(begin: Any, own: Journal, fields: dict[str, Any], wait_ms: int) -> Any:
+    return begin(own, {**fields, "borrows": False}, wait_ms)
+
+
+def _for_one_attempt(acquire: Any, hold: Hold, *rest: Any) -> Any:
+    hold._body["keep"] = "attempt"
+    return acquire(hold, *rest)
+
+
+def _returning(value: object) -> Callable[..., Any]:
+    return lambda *arguments, **keywords: value
+
+
+_WAITS: Final = "ask sleep child"
+BUGS: Final = (
+    Bug(
+        "1",
+        "A question does not belong to its step",
+        entries,
+        "draw",
+        _question_outside_its_step,
+        ("no-keys",),
+        ("sequence", "nested", "ask", "ask"),
+        2716,
+    ),
+    Bug(
+        "2",
+        "A replay delivers outcomes in the order of the calls",
+        Delivery,
+        "offer",
+        _deliver_in_order_of_calls,
+        (),
+        ("race race_and_keep as_completed",),
+        8,
+    ),
+    Bug(
+        "2",
+        "A replayed error loses its attributes",
+        failures,
+        "decode_error",
+        _decode_without_details,
+        ("attributes",),
+        ("fallback", "flaky bad"),
+        22,
+    ),
+    Bug(
+        "3",
+        "A cancellation is not recorded",
+        Cancellations,
+        "_mark_cancelled",
+        _returning(None),
+        ("timers",),
+        ("wait_for timeout",),
+        162,
+    ),
+    Bug(
+        "3",
+        "A replay ignores recorded cancellations",
+        Delivery,
+        "_push",
+        _ignore_cancel_marks,
+        ("timers",),
+        ("wait_for timeout",),
+        288,
+    ),
+    Bug("4", "A record matches a call with any arguments", Matcher, "_has_inputs", _returning(True), ("checkpoints",), (), 1),
+    Bug(
+        "5", "A failed attempt reopens every error", reopening.Reopening, "_decide_error", _reopen_every_error, (), ("flaky",), 14
+    ),
+    Bug("6", "Entries start while the attempt is ending", Replay, "register", _start_after_the_end, (), ("finally", _WAITS), 112),
+    Bug("6", "A record is dropped during an outage", persistence, "_may_pass", _returning(False), ("outages",), (), 0),
+    Bug(
+        "7",
+        "A suspension does not wait for working branches",
+        Waits,
+        "_awake_s",
+        _returning(0.0),
+        ("timers",),
+        ("pause", "sleep child"),
+        173,
+    ),
+    Bug(
+        "8",
+        "A suspension releases the task's locks",
+        Hold,
+        "_acquire",
+        _for_one_attempt,
+        ("locks",),
+        ("lock", _WAITS),
+        0,
+    ),
+    Bug(
+        "8",
+        "An inner step needs its own quota slot",
+        Journal,
+        "begin",
+        _without_borrowing,
+        ("quotas",),
+        ("nested_quota", "quota"),
+        32,
+    ),
+)
+
+
+def first_fault(features: tuple[str, ...], seed: int) -> str | None:
+    """Describes the program's first incorrect run under strict replay, or returns None if all runs are correct."""
+    setup = Setup("strict", Mix(frozenset(features)))
+    with abandoning_coroutines():
+        program, allowed = prepare(seed, setup.mix)
+        for run in runs_of(program, setup) if allowed is not None else ():
+            assert allowed is not None
+            verdict = judge(run.observed, allowed)
+            # `lock_interrupted` is the correct result if the agent crashes while a replay reacquires the task's lock.
+            is_expected = verdict.detail == "lock_interrupted" and run.plan != Plan()
+            if verdict.kind not in (RIGHT, STEP_FAILED) and not is_expected:
+                return f"{verdict.kind}{verdict.detail and f' ({verdict.detail})'}, {run.plan}"
+    return None
+
+
+def finding(bug: Bug, seed: int) -> str | None:
+    """Describes how the program detects the bug. Returns None if it does not, or if it also goes wrong without the bug."""
+    with bug.planted():
+        fault = first_fault(bug.features, seed)
+    return fault if fault is not None and first_fault(bug.features, seed) is None else None
+
+
+def _is_promising(bug: Bug, seed: int) -> bool:
+    kinds = [node.kind for node in generate(seed, Mix(frozenset(bug.features))).root.children[0].walk()]
+    has_needs = all(sum(kind in need.split() for kind in kinds) >= bug.needs.count(need) for need in bug.needs)
+    return has_needs and len(kinds) <= SEARCHED_NODES_MAX
+
+
+def search(bug: Bug, seeds: range) -> tuple[int, str | None]:
+    """Returns the first seed whose program detects the bug, with a description of the wrong run."""
+    for seed in (seed for seed in seeds if _is_promising(bug, seed)):
+        if (fault := finding(bug, seed)) is not None:
+            return seed, fault
+    return bug.seed, None
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.replay.planted_bugs", description=__doc__)
+    parser.add_argument("--search", type=int, nargs="?", const=SEARCHED_SEEDS, metavar="SEEDS", help="look for new seeds")
+    parser.add_argument("--rule", nargs="+", help="check only the bugs of these rules")
+    options, missed = parser.parse_args(), 0
+    for bug in (bug for bug in BUGS if options.rule is None or bug.rule in options.rule):
+        seed, fault = search(bug, range(options.search)) if options.search else (bug.seed, finding(bug, bug.seed))
+        missed += fault is None
+        print(f"Rule {bug.rule}: {bug.description}. " + (f"Seed {seed}: {fault}." if fault else "NOT FOUND."), flush=True)
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

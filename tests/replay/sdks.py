@@ -1,0 +1,231 @@
+"""Adapters that run one attempt on either the current SDK or the SDK of commit b6dcb7e, loaded into the same process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import importlib
+import inspect
+import math
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Protocol
+from unittest import mock
+
+from taskquorum.errors import ProblemError, ServerUnreachableError
+
+TaskFunction = Callable[[Any, Any], Any]
+
+
+class Connection(Protocol):
+    """The simulated connection from an agent to the cluster."""
+
+    loop: Any
+
+    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any: ...
+    async def call(self, method: str, path: str, json: Any = None, **options: Any) -> Any: ...
+
+
+def _lock_link(call: Callable[..., Any], loop: asyncio.AbstractEventLoop) -> tuple[Any, Callable[..., Any]]:
+    """Returns the two dependencies of a lock: a fake `Link`, and a function that runs a coroutine from another thread."""
+    link = SimpleNamespace(call=call, timeout_s=30.0, clean_up=loop.create_task, closings=0, wait_ms_max=60_000)
+    return link, lambda work: asyncio.run_coroutine_threadsafe(work, loop).result()
+
+
+def _modules(*names: str) -> SimpleNamespace:
+    return SimpleNamespace(**{name.rpartition(".")[2]: importlib.import_module(f"taskquorum.{name}") for name in names})
+
+
+_SHARED = (
+    "errors",
+    "client.task",
+    "common.lease",
+    "agent.attempt",
+    "agent.context",
+    "agent.exit_guard",
+    "agent.steps.history",
+)
+
+
+class Sdk:
+    """The interface through which the driver uses either release of the SDK."""
+
+    def __init__(self, modules: SimpleNamespace) -> None:
+        self.modules = modules
+        held = modules.lease.LeaseState.HELD
+        self.lease = SimpleNamespace(state=lambda key, now: held, remaining_s=lambda now: math.inf)
+
+    @property
+    def caller_module(self) -> Any:
+        """The module that starts threads for plain functions."""
+        raise NotImplementedError
+
+    def new_context(self, assignment: Mapping[str, Any], wake: Callable[[], None], link: Connection, histories: Any) -> Any:
+        raise NotImplementedError
+
+    def forget(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Drops the SDK's references to an abandoned event loop, so that the loop can be garbage collected."""
+
+    def cancel(self, context: Any, running: asyncio.Task[Any]) -> None:
+        """Delivers a cancellation to a running attempt, as the agent does."""
+        raise NotImplementedError
+
+    def is_suspended_for_wait(self, context: Any) -> bool:
+        """Returns True if the attempt is being suspended to wait for a sleep or a child task.
+
+        Always False for the earlier release, which does not guarantee that suspension waits for other branches.
+        """
+        return False
+
+    def keeping_every_function(self) -> contextlib.AbstractContextManager[Any]:
+        """Returns a context in which every waiting function is kept in memory, even if its journal is short."""
+        return contextlib.nullcontext()
+
+    def recording_reproducibly(self) -> contextlib.AbstractContextManager[Any]:
+        """Returns a context in which steps record the virtual time, and no traceback, which would be slow to format."""
+        return contextlib.nullcontext()
+
+    def state_of(self, context: Any) -> Any:
+        """Returns the object that has `journal`, `ask_to_stop` and `lose`."""
+        raise NotImplementedError
+
+    def run(self, context: Any, function: TaskFunction) -> Awaitable[Any]:
+        """Runs the task function and returns its result, or raises the exception that ends the attempt."""
+        raise NotImplementedError
+
+
+class CurrentSdk(Sdk):
+    def __init__(self, strict: bool) -> None:
+        steps = ("agent.steps.failures", "agent.steps.replay", "agent.steps.waits")
+        super().__init__(_modules(*_SHARED, "agent.invocation", "agent.callers", "agent.locks", *steps))
+        self._strict = strict
+
+    @property
+    def caller_module(self) -> Any:
+        return self.modules.callers
+
+    def forget(self, loop: asyncio.AbstractEventLoop) -> None:
+        tasks = self.modules.callers._background
+        tasks -= {task for task in tasks if task.get_loop() is loop}
+        contexts = self.modules.invocation.running
+        contexts -= {context for context in contexts if context._state.calls.loop is loop}
+
+    def cancel(self, context: Any, running: asyncio.Task[Any]) -> None:
+        context._state.ask_to_stop()
+
+    def is_suspended_for_wait(self, context: Any) -> bool:
+        conditions = getattr(getattr(context._state.replay, "ending", None), "question", {}).get("await", {})
+        return "until_cluster_us" in conditions or "calls_ended" in conditions
+
+    def keeping_every_function(self) -> contextlib.AbstractContextManager[Any]:
+        return mock.patch.object(self.modules.waits, "KEEP_FROM_ENTRIES", 0)
+
+    def recording_reproducibly(self) -> contextlib.AbstractContextManager[Any]:
+        patches, modules = contextlib.ExitStack(), self.modules
+        patches.enter_context(mock.patch.object(modules.replay.Replay, "wall_ms", lambda one: round(one.loop.time() * 1000)))
+        patches.enter_context(mock.patch.object(modules.failures, "with_traceback", lambda recorded, error: recorded))
+        return patches
+
+    def new_context(self, assignment: Mapping[str, Any], wake: Callable[[], None], link: Connection, histories: Any) -> Any:
+        calls = SimpleNamespace(
+            loop=link.loop, agent_id="agent", histories=histories, has_free_slot=lambda: True, request=link.request
+        )
+        lock_link = _lock_link(link.call, link.loop)
+        calls.lock = functools.partial(self.modules.locks.attempt_lock, *lock_link)
+        calls.emit = lambda *event: None  # Steps report their waits to followers.
+        return self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._strict)
+
+    def state_of(self, context: Any) -> Any:
+        return context._state
+
+    async def run(self, context: Any, function: TaskFunction) -> Any:
+        return await self.modules.invocation.invoke(context, function, None)
+
+
+class EarlierSdk(Sdk):
+    """The SDK of commit b6dcb7e, imported from the `taskquorum` package in `folder`."""
+
+    def __init__(self, folder: Path) -> None:
+        if not (folder / "taskquorum/agent/steps/runner.py").is_file():
+            raise FileNotFoundError(
+                f"{folder} does not contain the package taskquorum of b6dcb7e. Name its folder with --earlier."
+            )
+        with _importing_from(folder):
+            super().__init__(
+                _modules(*_SHARED, "agent.attempt_calls", "agent.exceptions", "agent.steps.journal", "agent.steps.plans")
+            )
+
+    @property
+    def caller_module(self) -> Any:
+        return self.modules.plans
+
+    def cancel(self, context: Any, running: asyncio.Task[Any]) -> None:
+        context.ask_to_stop()
+        running.cancel()
+
+    def new_context(self, assignment: Mapping[str, Any], wake: Callable[[], None], link: Connection, histories: Any) -> Any:
+        self.modules.journal.time = SimpleNamespace(monotonic=link.loop.time)
+        request = functools.partial(self._with_own_errors, link.request)
+        calls = SimpleNamespace(
+            step_journal=lambda key: self.modules.journal.StepJournal(request, link.loop, "agent", key, histories)
+        )
+        calls._link, calls._run = _lock_link(functools.partial(self._with_own_errors, link.call), link.loop)
+        calls.lock = functools.partial(self.modules.attempt_calls.Calls.lock, calls)
+        return self.modules.context.Context(assignment, {}, self.lease, wake, calls)
+
+    async def _with_own_errors(self, send: Callable[..., Awaitable[Any]], *request: Any, **options: Any) -> Any:
+        """Sends a request and converts its errors to the earlier release's own exception classes."""
+        try:
+            return await send(*request, **options)
+        except ProblemError as error:
+            raise getattr(self.modules.errors, type(error).__name__)(error.detail, code=error.code, **error.extra) from None
+        except ServerUnreachableError as error:
+            raise self.modules.errors.ServerUnreachableError(str(error)) from None
+
+    def state_of(self, context: Any) -> Any:
+        return context
+
+    async def run(self, context: Any, function: TaskFunction) -> Any:
+        """Runs the task function and ends the attempt in the same way as the earlier release's executor."""
+        self.modules.context.current.set(context)
+        result, raised = None, None
+        try:
+            call = self.modules.plans.Invoke(function, (context, None))
+            result = await (
+                function(context, None) if inspect.iscoroutinefunction(function) else self.modules.plans._in_thread(call)
+            )
+        except GeneratorExit:
+            raise
+        except BaseException as error:  # noqa: BLE001 — it is raised below, unless a suspension takes its place.
+            raised = error
+        if (steps := context.step_runner) is not None:
+            is_stopped = context.is_stopping()
+            has_question = raised is not None and self.modules.attempt.ended_by(raised).question is not None
+            if steps.waits.suspension is not None and not has_question and not is_stopped:
+                raised = self.modules.exceptions.Suspended({"await": steps.waits.suspension})
+            if (settled := steps.close()) is not None and raised is not None and not is_stopped:
+                await asyncio.wrap_future(settled)
+            steps.cancel()
+        if raised is not None:
+            raise raised
+        return result
+
+
+@contextlib.contextmanager
+def _importing_from(folder: Path) -> Iterator[None]:
+    """Imports `taskquorum` from the given folder inside the block, and restores `sys.modules` afterwards."""
+
+    def take_out() -> dict[str, Any]:
+        return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] == "taskquorum"}
+
+    own = take_out()
+    sys.path.insert(0, str(folder))
+    try:
+        yield
+    finally:
+        sys.path.remove(str(folder))
+        take_out()
+        sys.modules.update(own)

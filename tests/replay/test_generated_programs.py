@@ -1,0 +1,56 @@
+"""Runs a fixed sample of the generated programs that is fast enough for every commit. `make test-replay` runs many more."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.replay.campaign import Setup, run_campaign, runs_of
+from tests.replay.driver import Run
+from tests.replay.explain import explain
+from tests.replay.planted_bugs import BUGS, Bug, finding
+from tests.replay.programs import FEATURES, MIXES, Mix, generate
+from tests.replay.verdicts import REFUSED, RIGHT, SILENTLY_WRONG, STUCK, WARNED
+from tests.replay.virtual_loop import abandoning_coroutines
+
+
+@pytest.mark.parametrize(("position", "feature"), list(enumerate(FEATURES)), ids=list(FEATURES))
+def test_no_run_is_wrong_under_strict_replay(position: int, feature: str) -> None:
+    tally = run_campaign(Setup("strict", Mix(frozenset({feature}))), range(100 * position, 100 * position + 20), runs=60)
+    assert tally.runs.total() >= 60 and tally.count(SILENTLY_WRONG, WARNED, STUCK) == 0, (
+        f"--mix basic --features {feature}\n{tally}"
+    )
+
+
+def test_strict_replay_refuses_no_program_without_timers_or_varying_arguments() -> None:
+    tally = run_campaign(Setup("strict", MIXES["basic"]), range(20), runs=200)
+    assert tally.count(RIGHT) >= 150 and tally.count(REFUSED, SILENTLY_WRONG, WARNED, STUCK) == 0, f"--mix basic\n{tally}"
+
+
+def test_the_default_mode_refuses_nothing_and_is_never_wrong_without_a_warning() -> None:
+    tally = run_campaign(Setup("default", MIXES["prototype"]), range(20), runs=300)
+    assert tally.count(RIGHT) >= 200 and tally.count(REFUSED, SILENTLY_WRONG, STUCK) == 0, f"--mode default\n{tally}"
+
+
+@pytest.mark.parametrize("bug", BUGS, ids=[f"rule {bug.rule}: {bug.description}" for bug in BUGS])
+def test_the_generator_finds_a_planted_bug(bug: Bug) -> None:
+    assert finding(bug, bug.seed), "Look for a new seed with `python -m tests.replay.planted_bugs --search`."
+
+
+def test_every_rule_has_a_planted_bug() -> None:
+    assert {bug.rule for bug in BUGS} >= set("1234567")
+
+
+def test_a_run_from_a_snapshot_equals_the_run_from_the_beginning() -> None:
+    """`--explain` runs a program from the start, and must reproduce the run that was judged from a snapshot."""
+    setup = Setup("strict", MIXES["prototype"])
+    with abandoning_coroutines():
+        program = generate(3, setup.mix)
+        for run in runs_of(program, setup):
+            again = setup.finish(Run(program, run.plan))
+            assert (again.observed, again.world.task.store.rows) == (run.observed, run.world.task.store.rows), run.plan
+
+
+def test_an_explanation_shows_the_program_the_attempts_and_the_verdict() -> None:
+    text = explain(Setup("strict", MIXES["basic"]), 2)
+    for part in ("async def sequence_", "attempt 2 begins", "== Journal", "== Allowed outcomes", "== Verdict: right"):
+        assert part in text

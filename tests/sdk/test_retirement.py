@@ -1,0 +1,116 @@
+"""Tests an agent's task and idle limits against a fake server, and the environment variables that set them."""
+
+import asyncio
+
+import pytest
+
+from taskquorum import Agent, AsyncClient, Task
+from taskquorum.agent import departure, loop
+from taskquorum.agent.config import AgentConfig
+from taskquorum.agent.environment import agent_environment, apply_environment
+from taskquorum.agent.retirement import Retirement
+from taskquorum.errors import ServerUnreachableError
+
+from .fake import fake_servers
+
+WAIT_S = 60
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_further_assignments_are_not_started(is_old: bool) -> None:
+    async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
+        cluster.is_old, ran = is_old, []
+        agent = Agent(servers[0].url, slots=2, max_tasks=3)
+        agent.add("work", lambda ctx, data: ran.append(data))
+        for number in range(8):
+            await client.submit(Task("work", number))
+        counts = await asyncio.wait_for(agent.serve(), WAIT_S)
+        assert (len(ran), counts.completed, cluster.left) == (3, 3, [agent.config.id])
+
+
+async def test_the_idle_time_does_not_run_during_a_task() -> None:
+    retirement = Retirement(AgentConfig(max_idle_s=0.01))
+    retirement.note_idle()
+    retirement.note_start()
+    await asyncio.sleep(0.05)
+    assert not retirement.due.is_set()
+    retirement.note_idle()
+    await asyncio.wait_for(retirement.due.wait(), WAIT_S)
+
+
+@pytest.mark.parametrize("max_tasks", [None, 1])
+async def test_an_agent_stays_through_an_outage_until_its_result_is_delivered(max_tasks: int | None, monkeypatch) -> None:
+    monkeypatch.setattr(departure, "CLOSE_S", 0.01)
+    async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
+        cluster.lease_ms = 600_000
+        agent, has_returned = Agent(servers[0].url, max_tasks=max_tasks, drain_grace_s=0), asyncio.Event()
+
+        @agent.task
+        async def work(ctx, data):
+            agent.config.max_idle_s = 0.01  # Set only now, so that the agent cannot leave before the task arrives.
+            servers[0].down = True
+            has_returned.set()
+            return "kept"
+
+        task = await client.submit(Task("work"))
+        serving = asyncio.create_task(agent.serve())
+        await asyncio.wait_for(has_returned.wait(), WAIT_S)
+        assert not (await asyncio.wait({serving}, timeout=0.3))[0]
+        servers[0].down = False
+        await asyncio.wait_for(serving, WAIT_S)
+        assert ((await client.get(task.id)).result, cluster.left) == ("kept", [agent.config.id])
+
+
+@pytest.mark.parametrize("has_registered", [False, True])
+async def test_an_idle_agent_gives_up_on_an_unreachable_cluster(has_registered: bool, monkeypatch) -> None:
+    async with fake_servers() as (_, servers):
+        agent = Agent(servers[0].url, max_idle_s=0.2)
+        agent.add("work", lambda ctx, data: None)
+
+        def go_down(*_: object) -> None:
+            monkeypatch.setattr(departure, "UNREACHABLE_S", 0.2)
+            servers[0].down = True
+
+        if has_registered:
+            monkeypatch.setattr(loop, "announce", go_down)
+        else:
+            go_down()
+        with pytest.raises(ServerUnreachableError, match="was idle" if has_registered else "could not register"):
+            await asyncio.wait_for(agent.serve(), WAIT_S)
+
+
+@pytest.mark.parametrize("limit", [{"max_tasks": 0}, {"max_tasks": "1"}, {"max_idle_s": 0}, {"max_idle_s": float("nan")}])
+def test_a_wrong_limit_is_refused(limit) -> None:
+    with pytest.raises(ValueError, match=next(iter(limit))):
+        Agent(**limit)
+
+
+def test_variables_carry_every_setting(monkeypatch) -> None:
+    settings = {"id": "job-1", "slots": 2, "max_tasks": 3, "max_idle_s": 0.5, "drain_grace_s": 0}
+    settings |= {"capabilities": {"a=b": 1e-05}, "labels": {"zone": 'é,"="'}, "resources": {"gpus": 2}}
+    for name, value in agent_environment(**settings).items():
+        monkeypatch.setenv(name, value)
+    apply_environment(config := AgentConfig())
+    assert config == AgentConfig(**settings)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("TASKS", "one"),
+        ("TASKS", "0"),
+        ("IDLE", "5m"),
+        ("IDLE", "inf"),
+        ("GRACE", "-1"),
+        ("SLOTS", "0"),
+        ("LABELS", "zone"),
+        ("LABELS", '{"zone": null}'),
+        ("CAPABILITIES", "gpu=2"),
+        ("RESOURCES", '{"gpus": 1.5}'),
+        ("RESOURCES", '{"gpus"'),
+    ],
+)
+def test_a_wrong_variable_is_refused_by_name(name: str, value: str, monkeypatch) -> None:
+    monkeypatch.setenv(f"TASKQUORUM_AGENT_{name}", value)
+    with pytest.raises(ValueError, match=f"^TASKQUORUM_AGENT_{name} "):
+        apply_environment(AgentConfig())

@@ -1,0 +1,62 @@
+"""Task functions for `isolation="process"`, which must be importable. Each one logs its actions to a file."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+from taskquorum import Cancelled, Context, Retry, Task
+from tests.support.replaying import HOUR
+
+
+def note(path: str, word: str) -> str:
+    with Path(path).open("a") as file:
+        file.write(word + " ")
+    return word
+
+
+def decline(path: str) -> None:
+    note(path, "card")
+    raise OSError(5, "declined")
+
+
+async def echo(ctx: Context, data: Any) -> Any:
+    return data
+
+
+async def checkout(ctx: Context, path: str) -> list[Any]:
+    async def approve(amount: int) -> Any:
+        return await ctx.ask(f"Pay {amount}?", name="approval")
+
+    try:
+        await ctx.step("card", decline, path, retry=Retry(2, backoff_s=0))
+    except OSError as error:
+        await ctx.effect("wallet", note, path, f"wallet-{error.errno}")
+    ctx.add_cost(tokens=10)
+    async with ctx.open_step("block") as block:
+        if not block.is_recorded:
+            block.result = note(path, "block")
+    child = Task(ctx.task_type[:9] + "echo", "child", cost_estimate={"tokens": 0})
+    found = await asyncio.gather(ctx.step("approve", approve, 5), ctx.call(child))
+    return [block.result, *found]
+
+
+def vary(ctx: Context, path: str) -> None:
+    ctx.step("send", note, path, f"attempt-{ctx.attempt}")
+    ctx.sleep(HOUR)
+
+
+async def rent(ctx: Context, path: str) -> None:
+    await ctx.step("create", note, path, "create")
+    try:
+        await ctx.sleep(HOUR)
+    finally:
+        await ctx.step("destroy", note, path, "destroy")
+
+
+def rent_plainly(ctx: Context, path: str) -> None:
+    ctx.step("create", note, path, "create")
+    try:
+        ctx.sleep(HOUR)
+    except Cancelled:
+        ctx.step("destroy", note, path, "destroy")
+        raise

@@ -1,0 +1,50 @@
+"""Runs individual steps of the build backend for the Makefile: `python -m tools.build_backend COMMAND`."""
+
+import argparse
+import tempfile
+from pathlib import Path
+
+from tools.build_backend import archives, kernels, toolchain, wheel
+from tools.build_backend.progress import Progress
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tools.build_backend", description=__doc__)
+    commands = parser.add_subparsers(dest="command", required=True)
+    commands.add_parser("env", help="print cargo's environment as NAME=VALUE")
+    commands.add_parser("check", help="report any build tools that are missing")
+    commands.add_parser("prepare", help="install libclang and RocksDB at the paths that `env` prints")
+    commands.add_parser("kernels", help="install the compiled kernels next to their sources")
+    commands.add_parser("copy-target", help="copy cargo's target directory").add_argument("out", type=Path)
+    commands.add_parser("editable", help="build a wheel that imports the checkout's sources").add_argument("out", type=Path)
+    build = commands.add_parser("wheel", help="build a wheel for this interpreter")
+    build.add_argument("out", type=Path)
+    build.add_argument("--kernels", action="store_true", help="include the precompiled placement kernels")
+    build.add_argument("--failpoints", action="store_true")
+    build.add_argument("--server-only", action="store_true", help="build only the server, with a dependency on taskquorum-client")
+    build.add_argument("--manylinux", metavar="TAG")
+    given, progress = parser.parse_args(), Progress()
+    match given.command:
+        case "env":
+            print("\n".join(f"{name}={value}" for name, value in wheel.cargo_environment().items()))
+        case "check":
+            toolchain.check()
+        case "prepare":
+            with toolchain.cache_lock(progress):
+                wheel.prepare(progress)
+        case "kernels":
+            with toolchain.cache_lock(progress):
+                kernels.install(toolchain.ROOT, progress)
+        case "copy-target":
+            progress.say(f"copying the build cache to {given.out}")
+            toolchain.copy_target(Path(wheel.cargo_environment()["CARGO_TARGET_DIR"]), given.out)
+        case "editable":
+            given.out.mkdir(parents=True, exist_ok=True)
+            with tempfile.TemporaryDirectory() as scratch:
+                whole = wheel.build(Path(scratch), wheel.Options(kernels=True), progress)
+                archives.editable(whole, toolchain.ROOT / "pysrc", given.out)
+        case "wheel":
+            wheel.build(given.out, wheel.Options(given.kernels, given.failpoints, given.server_only, given.manylinux), progress)
+
+
+main()

@@ -1,0 +1,154 @@
+"""Generates the Python reference from the signatures and docstrings of all exported names, with griffe2md."""
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import griffe
+import griffe2md
+
+import taskquorum
+import taskquorum.testing
+from tools.docs import ROOT
+from tools.docs.markdown import linked, table, wrapped
+
+INTRODUCTION: Final = """# Python reference
+
+This page describes every name that you can import from `taskquorum` and `taskquorum.testing`. For an introduction, read the
+guides to [tasks](../guides/tasks.md), [agents](../guides/agents.md) and [steps](../guides/steps.md). Durations whose names end in
+`_s` are in seconds, and those that end in `_ms` are in milliseconds.
+"""
+FIRST: Final = {
+    "Clients": ("Client", "AsyncClient"),
+    "Agents": ("Agent", "Context", "SyncContext", "step", "current", "current_or_none", "Retry", "OpenStep"),
+    "Tasks and results": ("Task", "Dag", "TaskState", "Submitted", "Blob"),
+}
+"""The names that open the page, by heading. All other exported names follow in alphabetical order."""
+SAME_METHODS: Final = {
+    "AsyncClient": "It has the same methods as [`Client`](#client). Call them with `await`, `async for` or `async with`.",
+    "SyncContext": "It has the same attributes and methods as [`Context`](#context).",
+}
+"""Classes that mirror another class, with the sentence that replaces the list of their members."""
+CLIENT_TOPICS: Final = {
+    "async_client": "Tasks, agents and events",
+    "batches": "Many tasks at once",
+    "steps": "Steps, retries and forks",
+    "search": "Search and bulk actions",
+    "reports": "Reports",
+    "human_input": "Questions, signals and bids",
+    "budgets": "Budgets and quotas",
+    "blobs": "Blobs",
+    "state": "Keys, leases and transactions",
+    "lock_calls": "Locks",
+    "demand": "Demand and pools",
+    "task_types": "Published task types",
+    "operations": "Administration",
+}
+"""Groups the client's methods by the module that defines them for `AsyncClient`."""
+CREATED_BY_SDK: Final = {
+    "Call", "Context", "Counts", "Lock", "OpenStep", "OutputChunk", "Page", "Submitted", "SyncContext", "SyncTransaction",
+    "TaskState", "Transaction", "Value", "WatchEvent",
+}  # fmt: skip
+"""Classes that programs receive but never create. Their constructors are not shown."""
+INTERNAL: Final = re.compile(r"\(the (?:agent|client) (?:reads|calls) this\)")
+"""Marks the docstring of a member that programs should not use."""
+UNMARKED_INTERNAL: Final = {"from_wire", "is_from_node", "saved_checkpoint", "submit_raw", "to_wire", "validate"}
+OPTIONS: Final[Any] = {
+    **griffe2md.default_config,
+    "filters": ["!."],
+    "show_bases": False,
+    "show_object_full_path": False,
+    "show_root_full_path": False,
+    "show_root_members_full_path": False,
+    "show_signature_annotations": True,
+    "summary": False,
+}
+
+
+def _render(item: Any, **options: Any) -> str:
+    """Returns the signature and the docstring of a class or function, without a heading and without members."""
+    text = griffe2md.render_object_docs(item, OPTIONS | options, format_md=True)
+    # griffe2md links every type name to an anchor on this page, although most types are not described here.
+    text = re.sub(r"\[([^\[\]]+)\]\(#[^)]*\)", r"\1", text.partition("\n")[2])
+    text = re.sub(r"<code>(.*?)</code>", lambda code: "`" + code[1].replace("\\", "") + "`", text)
+    text = re.sub(r"(?s)<details[^>]*>\s*<summary>(.*?)</summary>(.*?)\s*</details>", r"**\1:**\2", text)
+    return linked(text.replace("**Parameters:**", "**Arguments:**")).strip()
+
+
+def _docstring(member: Any) -> str:
+    return str(member.docstring.value) if member.docstring else ""
+
+
+def _members(item: Any) -> dict[str, Any]:
+    """Returns the attributes and methods of a class that programs may use, including inherited ones."""
+    return {
+        name: member
+        for name, member in item.all_members.items()
+        if not name.startswith("_") and name not in UNMARKED_INTERNAL and not INTERNAL.search(_docstring(member))
+    }
+
+
+def _attributes(item: Any) -> Iterator[str]:
+    """Yields a table of the fields, properties and documented instance attributes of a class."""
+    rows = [
+        (f"`{name}`", f"`{member.annotation}`" if member.annotation else "", linked(_docstring(member)))
+        for name, member in _members(item).items()
+        if member.is_attribute and (member.docstring or "property" in member.labels or "dataclass" in item.labels)
+    ]
+    if any(row[2] for row in rows):
+        yield table(("Attribute", "Type", "Description"), rows)
+    elif rows:
+        yield table(("Attribute", "Type"), [row[:2] for row in rows])
+
+
+def _methods(item: Any) -> Iterator[str]:
+    """Yields a section for each method of a class, after an index if there are many."""
+    methods = {name: member for name, member in _members(item).items() if member.is_function}
+    topics = {"Methods": list(methods)}
+    if item.name == "Client":
+        modules = {name: getattr(taskquorum.AsyncClient, name).__module__.rpartition(".")[2] for name in methods}
+        topics = {title: [] for title in CLIENT_TOPICS.values()}
+        for name, module in modules.items():
+            topics[CLIENT_TOPICS.get(module, CLIENT_TOPICS["async_client"])].append(name)
+    if len(methods) > 8:
+        for title, names in topics.items():
+            yield wrapped(f"**{title}:** " + ", ".join(f"[`{name}`](#{item.name.lower()}{name})" for name in names))
+    for names in topics.values():
+        for name in names:
+            yield f"#### `{item.name}.{name}`"
+            yield _render(methods[name])
+
+
+def _section(item: Any) -> Iterator[str]:
+    """Yields the paragraphs that describe one exported name."""
+    yield f"### `{item.name}`"
+    yield _render(item, merge_init_into_class=item.name not in CREATED_BY_SDK, show_bases=_is_exception(item))
+    if item.name in SAME_METHODS:
+        yield SAME_METHODS[item.name]
+    elif item.is_class:
+        if item.name != "Agent":  # Its attributes are internal, and are set through the constructor and `task`.
+            yield from _attributes(item)
+        yield from _methods(item)
+
+
+def _is_exception(item: Any) -> bool:
+    value = getattr(taskquorum, item.name, None) or getattr(taskquorum.testing, item.name)
+    return isinstance(value, type) and issubclass(value, BaseException)
+
+
+def page() -> str:
+    package = griffe.load("taskquorum", search_paths=[ROOT / "pysrc"], docstring_parser="google", resolve_aliases=True)
+    others = sorted(set(taskquorum.__all__) - {"__version__", *(name for names in FIRST.values() for name in names)})
+    exceptions = [name for name in others if _is_exception(package[name])]
+    sections = {
+        **FIRST,
+        "Other classes": [name for name in others if name not in exceptions],
+        "Exceptions": exceptions,
+        "Testing": [f"testing.{name}" for name in taskquorum.testing.__all__],
+    }
+    parts = [INTRODUCTION.rstrip("\n")]
+    for heading, names in sections.items():
+        parts.append(f"## {heading}")
+        for name in names:
+            parts += _section(package[name])
+    return "\n\n".join(parts) + "\n"

@@ -1,1 +1,0 @@
-"""The suites of docs/testing.md: faults run against the real thing, counted, resumable."""
