@@ -318,6 +318,30 @@ def test_blobs_are_shown_and_downloaded_with_and_without_a_token(node: Node, cli
     assert request.value.headers["authorization"] == "Bearer secret"
 
 
+LONG_TEXTS = {"words": "word " * 60_000, "lines": "a short line\n" * 20_000, "emoji": "x" + "😀" * 50_000}
+
+
+@pytest.mark.parametrize("kind", LONG_TEXTS)
+def test_a_long_text_is_drawn_whole_in_short_blocks(node: Node, client: Client, page: Watched, kind: str) -> None:
+    """The time to lay out one paragraph grows with the square of its length, so no block may be long."""
+    text = LONG_TEXTS[kind]
+
+    def write(ctx: Context, data: None) -> None:
+        ctx.step("plain", lambda: text)
+        ctx.step("field", lambda: {"answer": text})
+
+    with serving(node, write):
+        task = client.submit(Task("write"), wait=True, timeout_s=60)
+    page.open(f"tasks/{task.id}")
+    for step in ("field", "plain"):
+        blocks = select(page, step).locator("[data-key=Result] .text-block")
+        blocks.last.wait_for()
+        assert "".join(blocks.all_text_contents()) == text
+        assert blocks.evaluate_all("(all) => all.every(({textContent: text}) => text.length <= 8000 && text.isWellFormed())")
+    page.page.get_by_role("button", name="Fork from here…").click()
+    assert page.page.get_by_role("dialog").locator("textarea[name=result]").input_value() == text
+
+
 # ---- retry and fork ------------------------------------------------------------------------------
 
 

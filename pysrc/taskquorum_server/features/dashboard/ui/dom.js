@@ -3,6 +3,8 @@
 //
 // Texts only ever become text nodes and attribute values, so nothing that a user wrote can turn into markup.
 
+import { blocksOf, WHOLE_LENGTH_MAX } from "./long_text.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(["svg", "g", "path", "line", "rect", "circle", "text", "title"]);
 const HANDLERS = [
@@ -34,9 +36,14 @@ export function h(name, given, ...children) {
 function append(element, children) {
   for (const child of children) {
     if (Array.isArray(child)) append(element, child);
+    else if (needsBlocks(element, child)) append(element, blocksOf(child).map((block) => h("span.text-block", null, block)));
     else if (child !== null && child !== undefined && child !== false) element.append(child);
   }
 }
+
+// A text area and a drawing cannot contain blocks.
+const needsBlocks = (parent, child) =>
+  typeof child === "string" && child.length > WHOLE_LENGTH_MAX && parent.nodeName !== "TEXTAREA" && parent.namespaceURI !== SVG;
 
 const keyOf = (node) => (node.nodeType === 1 ? node.getAttribute("data-key") : null);
 
