@@ -25,7 +25,7 @@ from bench.agent import at_work
 from bench.cluster import WarmCluster
 from bench.harness import commit, machine
 from bench.scheduling.azure import read
-from bench.working import Ledger, WorkingAgent
+from bench.working import Ledger, Run, WorkingAgent
 from taskquorum.cli.wfformat import read_workflow
 from tests.support.cluster import Cluster
 from tests.support.wire import Connection, Pool
@@ -213,6 +213,22 @@ async def flood(cluster: Cluster) -> Figures:
     }
 
 
+async def look_up_results(connection: Connection, runs: list[Run]) -> None:
+    """Waits until the runs' tasks have completed, and notes which of the runs supplied the result.
+
+    An agent that is removed while it reports a result never receives the response, although the cluster may accept the result.
+    """
+    until = time.perf_counter() + END_S
+    for run in runs:
+        while time.perf_counter() < until:
+            _, raw = await connection.call("GET", f"/tasks/distributed/{run.task_id}")
+            task = orjson.loads(raw)
+            if task["status"] == "completed":
+                run.accepted = task["epoch"] == run.epoch
+                break
+            await asyncio.sleep(0.05)
+
+
 async def pool_changes(cluster: Cluster) -> Figures:
     """Replaces half of the agents under load, some without deregistering. Every task must complete exactly once."""
     ledger, count = Ledger(), 3000
@@ -236,7 +252,9 @@ async def pool_changes(cluster: Cluster) -> Figures:
         await asyncio.gather(*(agent.leave() for agent in leaving))
         for agent in vanishing:
             agent.close()
+        departed = {agent.name for agent in itertools.chain(leaving, vanishing)}
         async with at_work(workers(cluster, ledger, 20, "late")):
+            await look_up_results(connection, [run for run in ledger.runs if run.agent in departed and not run.accepted])
             whole = await ended(cluster, ledger, count)
         took = time.perf_counter() - began
     connection.close()
