@@ -127,8 +127,8 @@ fn last_answerer(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task
     revision.map_or(Ok(()), |revision| answered_by(object, rows, revision))
 }
 
-/// Returns a task's open questions for the inbox, as `{"task_type","name","epoch","questions"?,...}`, or `None` if the task is
-/// unknown or has ended.
+/// Returns a JSON object for the inbox, with a task's type, name, epoch and open questions. Returns `None` if the task is unknown
+/// or has ended.
 pub fn task_questions(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)?.filter(|task| !task.status().ended()) else { return Ok(None) };
     let mut out = Vec::new();
@@ -141,8 +141,8 @@ pub fn task_questions(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>
     Ok(Some(out))
 }
 
-/// Returns the question that an answer refers to, as `{"epoch","status","waits_for"?,"first_epoch"?}`, or `None` if the task is
-/// unknown.
+/// Looks up the question that a client wants to answer. Returns a JSON object with the task's `epoch` and `status`, and with the
+/// question in `waits_for`. Returns `None` if the task is unknown.
 ///
 /// `named` is the question id given with the answer, if any. `waits_for` is absent if that question is not open. `first_epoch` is
 /// present only for a question that was recorded as a step, and is the earliest epoch in which the client could have read it.
