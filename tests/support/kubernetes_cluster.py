@@ -100,7 +100,7 @@ class KubernetesCluster:
             "--service-account-issuer=https://127.0.0.1",
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
-            # This plugin taints a new machine until the node controller has seen that it is ready.
+            # With this plugin, no pod could be scheduled on a new machine until the node controller had seen it become ready.
             "--disable-admission-plugins=TaintNodesByCondition",
         )
         self.wait_until_ready()
