@@ -1,6 +1,7 @@
 """Defines the cluster that benchmarks run against."""
 
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 
 class WarmCluster(Cluster):

@@ -50,11 +50,8 @@ from bench.load import TurnaroundAgent, open_loop, submits
 from bench.processes import cpu_seconds, memory
 from bench.system import END_S, Figures, doubled, ports_of, workers
 from bench.working import Ledger
-from tests.support.cluster import (
-    Cluster,
-    Node,
-    until,
-)
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 from tests.support.wire import Pool
 
 SERVED_S = 5.0

@@ -24,9 +24,10 @@ from typing import Any, Final
 
 from taskquorum import Client
 from tests.manual.pages import ROOT, Command, matches, read_blocks
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.process import Process
 from tests.support.seaweedfs import is_isolated, isolated
+from tests.support.waiting import until
 
 Figures = dict[str, Any]
 CALLS: Final = 1_000

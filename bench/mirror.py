@@ -17,9 +17,10 @@ import uvloop
 
 from bench.cluster import WarmCluster
 from bench.load import TurnaroundAgent, submits
-from tests.support.cluster import POLL_S, Cluster, cpu_seconds
+from tests.support.cluster import Cluster, cpu_seconds
 from tests.support.postgres import Postgres
 from tests.support.process import Process
+from tests.support.waiting import POLL_S
 from tests.support.wire import Connection
 
 TASKS_PER_S: Final = 5_000

@@ -21,13 +21,9 @@ from typing import Any
 from bench.cluster import WarmCluster
 from bench.load import Outcome, submits
 from bench.processes import cpu_seconds
-from tests.support.cluster import (
-    Cluster,
-    Node,
-    disk_directory,
-    until,
-)
+from tests.support.cluster import Cluster, Node, disk_directory
 from tests.support.process import Process
+from tests.support.waiting import until
 
 LAG_P99_MAX_MS = 50.0
 LEADER_CPU_FACTOR_MAX = 1.3

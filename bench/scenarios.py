@@ -23,11 +23,8 @@ from bench.load import TASK, TurnaroundAgent, open_loop, submits
 from bench.processes import cpu_seconds, memory
 from bench.sdk import trial
 from bench.sdk.systems import SYSTEMS
-from tests.support.cluster import (
-    Cluster,
-    Node,
-    until,
-)
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 from tests.support.wire import Connection, Pool, events
 
 Figures = dict[str, Any]

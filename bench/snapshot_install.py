@@ -17,8 +17,9 @@ from typing import Any
 from bench.cluster import WarmCluster
 from bench.load import submits
 from taskquorum.common.process import child_environment
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.filling import fill
+from tests.support.waiting import until
 
 BEFORE_S = 30.0
 # Write-back and compaction from filling the cluster must finish before the baseline is measured.

@@ -29,7 +29,8 @@ import taskquorum
 from bench.cluster import WarmCluster
 from taskquorum import Agent, AsyncClient, Client, Context, Task
 from taskquorum.common.process import child_environment
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 from tests.support.wire import Connection
 
 Figures = dict[str, Any]

@@ -6,10 +6,18 @@ from collections.abc import Generator, Iterator
 
 import pytest
 
+from tests.support.waiting import PATIENCE
+
 # The fault suites use fixed ports. Each worker gets its own range, above the range of suites that run beside the tests.
 os.environ["TASKQUORUM_TRUST_PORTS"] = str(25_500 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
 INSTALLED_BY_CI = re.compile(r"postgres|chromium|playwright|promtool|nginx|\bnode\b", re.IGNORECASE)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in items if PATIENCE != 1 else ():
+        own = item.get_closest_marker("timeout")
+        item.add_marker(pytest.mark.timeout(PATIENCE * float(own.args[0] if own else config.getini("timeout"))), append=False)
 
 
 @pytest.fixture(autouse=True)

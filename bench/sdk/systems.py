@@ -17,10 +17,11 @@ from typing import Final, NamedTuple
 
 from bench.cluster import WarmCluster
 from tests.support.checkout import describe_commit
-from tests.support.cluster import disk_directory, until
+from tests.support.cluster import disk_directory
 from tests.support.ports import held_ports
 from tests.support.postgres import Postgres, programs
 from tests.support.process import Process
+from tests.support.waiting import until
 from tools.earlier_versions import BASELINE, BASELINE_INSTALLED
 
 NATS_VERSION_MIN: Final = (2, 11)

@@ -17,6 +17,7 @@ from taskquorum.common.ids import uuid_bytes, uuid_text
 from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
 from taskquorum_server._native import Busy
 from taskquorum_server.features.schedules.runner import SCHEDULES_FIRED_MAX
+from tests.support.waiting import TIMEOUT_S
 
 from . import contract
 
@@ -96,7 +97,7 @@ class FakeNative:
 
     async def until(self, wanted: Callable[[], object]) -> None:
         """Waits until `wanted` returns true, checking it again after each call to this fake node."""
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(TIMEOUT_S):
             while not wanted():
                 self._called.clear()
                 await self._called.wait()

@@ -21,6 +21,7 @@ import pytest
 from taskquorum_server import _native
 from taskquorum_server._native import Notice, ProposalEnd, Refusal, TaskStatus
 from taskquorum_server.node import commands as cmd
+from tests.support.waiting import TIMEOUT_S, until
 
 
 class Running:
@@ -32,12 +33,12 @@ class Running:
         self.seen: list[tuple[Any, ...]] = []
         self.until(lambda notice: notice[0] == Notice.LEADER and notice[3])
 
-    def until(self, wanted: Callable[[tuple[Any, ...]], bool], seconds: float = 10) -> tuple[Any, ...]:
+    def until(self, wanted: Callable[[tuple[Any, ...]], bool]) -> tuple[Any, ...]:
         """Waits for the first notification that matches `wanted`. Other notifications are kept in `seen` for later calls."""
         for at, notice in enumerate(self.seen):
             if wanted(notice):
                 return self.seen.pop(at)
-        end = time.monotonic() + seconds
+        end = time.monotonic() + TIMEOUT_S
         while time.monotonic() < end:
             select.select([self.native.notify_fd()], [], [], 0.2)
             taken = self.native.drain(1)
@@ -152,12 +153,9 @@ def test_an_agent_stream_sends_the_changes_named_in_notifications(node: Running)
         stream.note(False, b"x")
 
 
-def until_status(node: Running, wanted: Callable[[dict[str, Any]], bool], seconds: float = 10) -> dict[str, Any]:
+def until_status(node: Running, wanted: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
     """Polls the node's status, which is refreshed every 50 ms, until `wanted` returns true."""
-    end = time.monotonic() + seconds
-    while not wanted(status := json.loads(node.native.status())):
-        assert time.monotonic() < end, status
-    return dict(status)
+    return until(lambda: wanted(status := json.loads(node.native.status())) and status, "the node has the expected status")
 
 
 def test_a_task_is_submitted_assigned_and_completed(node: Running) -> None:

@@ -1,13 +1,9 @@
 """Clusters of real processes for the tests in this folder."""
 
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from taskquorum import Agent
 from tests.support.cluster import Cluster

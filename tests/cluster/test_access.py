@@ -19,7 +19,8 @@ from taskquorum.common.tls import trusting
 from taskquorum.errors import ForbiddenError, InvalidError, NotFoundError, UnauthorizedError
 from taskquorum_server.auth.authenticator import FRESH_S
 from taskquorum_server.tools.certificates import init
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 ADMIN = "0123456789abcdef" * 4
 

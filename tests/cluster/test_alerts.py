@@ -22,8 +22,9 @@ from taskquorum import Agent, Client, Task
 from taskquorum_server.alerts.rules import NAMES, NODE_TWIN
 from taskquorum_server.alerts.webhook import signature
 from taskquorum_server.metrics import PREFIX, RENAMED
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.proxy import DelayProxy
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

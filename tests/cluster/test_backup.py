@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from taskquorum.common.process import child_environment
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -12,8 +12,9 @@ from taskquorum import Agent, Client, ServerUnreachableError, Task
 from taskquorum_server.tools.backup import restore_backup, save_backup
 from tests.support import seaweedfs
 from tests.support.blobs import files, listed, replace, skip_hours
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.skip import Skip
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

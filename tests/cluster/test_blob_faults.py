@@ -15,7 +15,8 @@ from bench.observers import observer_node
 from taskquorum import Blob, Client, GoneError, ServerUnreachableError, Task
 from taskquorum_server.tools.backup import BackupFailedError, restore_backup, save_backup, verify_backup
 from tests.support.blobs import files, forget_the_past, listed, replace, skip_hours, wait_copied
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -11,8 +11,9 @@ from taskquorum.errors import ConfigError
 from taskquorum_server.features.blobs.bucket import check_settings
 from taskquorum_server.tools import backup
 from tests.support.blobs import listed
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.mock_bucket import MockBucket
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, Client, Context, Task, TaskFailed
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.ports import free_ports
+from tests.support.waiting import until
 
 KEYS = 30
 

@@ -18,7 +18,8 @@ from taskquorum import Agent, Client, Context
 from taskquorum.errors import ConflictError, ForbiddenError, NotFoundError, ProblemError
 from taskquorum_server.features.task_types.catalog import PUBLISHED_MAX
 from tests.support.by_hand import NO_HEARTBEATS, HandAgent, bearer
-from tests.support.cluster import Answer, Cluster, until
+from tests.support.cluster import Answer, Cluster
+from tests.support.waiting import until
 
 ADMIN = "0123456789abcdef" * 4
 SCHEMA = {"type": "object", "properties": {"text": {"type": "string"}, "words": {"type": "integer"}}, "required": ["text"]}

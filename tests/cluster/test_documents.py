@@ -16,8 +16,9 @@ from pathlib import Path
 import pytest
 
 from taskquorum_server.alerts.webhook import signature
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -12,8 +12,9 @@ from functools import partial
 
 import pytest
 
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -14,9 +14,10 @@ import pytest
 from taskquorum import AsyncClient, Client, Context, ForbiddenError, InvalidError, NotFoundError, Task, TaskEvent, TaskFailed
 from taskquorum.agent import output as sender
 from tests.cluster.test_task_output import ADMIN, at, counter, held_by_hand, roles, write
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.fleet import double, fleet_of, sibling
 from tests.support.following import converse, die_once
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import LONG_LEASES, Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

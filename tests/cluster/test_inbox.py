@@ -13,8 +13,9 @@ from taskquorum import Agent, Client, Context, Task
 from taskquorum.cli.application import app
 from taskquorum.errors import ConflictError, InvalidError, NotFoundError, ProblemError
 from tests.support.by_hand import NO_HEARTBEATS, HandAgent
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.fleet import agent_in_thread
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

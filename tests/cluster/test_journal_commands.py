@@ -13,8 +13,9 @@ from typer.testing import CliRunner
 
 from taskquorum import AsyncClient, Client, ConflictError, Context, InvalidError, Task, TaskState
 from taskquorum.cli.application import app
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.fleet import Fleet, fleet_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

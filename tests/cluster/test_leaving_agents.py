@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from tests.support.agent_commands import WAIT_S, Commands, commands, patient_node  # noqa: F401 — they are fixtures.
-from tests.support.cluster import until
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 # ruff: noqa: F811

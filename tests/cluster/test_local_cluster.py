@@ -17,8 +17,9 @@ from taskquorum import Agent, Client, ForbiddenError, InvalidError, NotFoundErro
 from taskquorum.testing import LocalCluster, local_cluster
 from taskquorum_server._native import SKIP_MS_MAX
 from tests.manual.pages import read_blocks
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

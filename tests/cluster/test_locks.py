@@ -12,12 +12,8 @@ import pytest
 
 from taskquorum import Agent, AsyncClient, Client, Context, Task
 from taskquorum.errors import ConflictError
-from tests.support.cluster import (
-    Answer,
-    Cluster,
-    Node,
-    until,
-)
+from tests.support.cluster import Answer, Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

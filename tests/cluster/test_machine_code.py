@@ -3,7 +3,8 @@
 import psutil
 import pytest
 
-from tests.support.cluster import LONG_LEASES, Cluster, until
+from tests.support.cluster import LONG_LEASES, Cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -6,8 +6,9 @@ import uuid
 import pytest
 
 from taskquorum import AsyncClient, Client, Dag, InvalidError, Task
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.fleet import fleet_of, sibling
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -13,7 +13,8 @@ import pytest
 
 from taskquorum.common.process import child_environment
 from tests.fault_suites.verify import Load, verify
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 REMOVED_CODE = 3

@@ -14,9 +14,10 @@ import pytest
 
 from taskquorum import Agent, Client, ConflictError, Context, Dag, ProblemError, Task
 from tests.support import nginx
-from tests.support.cluster import LONG_LEASES, Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.skip import Skip
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

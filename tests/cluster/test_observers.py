@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from bench.observers import observer_node
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

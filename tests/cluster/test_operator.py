@@ -7,7 +7,8 @@ import pytest
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.scheduling.constants import WEIGHTS
-from tests.support.cluster import LONG_LEASES, Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

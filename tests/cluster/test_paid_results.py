@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 from taskquorum import Client, Task
-from tests.support.cluster import LONG_LEASES, Cluster, until
+from tests.support.cluster import LONG_LEASES, Cluster
 from tests.support.http_proxy import Fault, HttpProxy
 from tests.support.paid_work import KINDS, bill
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 

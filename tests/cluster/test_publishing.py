@@ -8,8 +8,9 @@ import pytest
 from taskquorum import Agent, AsyncClient, Client, Task
 from tests.sdk.fake import fake_servers
 from tests.support.agent_commands import WAIT_S, patient_node  # noqa: F401 — it is a fixture.
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
 from tests.support.fleet import agent_in_thread
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 # ruff: noqa: F811

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, Context
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.ports import held_ports
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -11,7 +11,8 @@ import pytest
 
 import taskquorum
 from taskquorum import Retry, TaskFailed
-from tests.support.replaying import HOUR, assert_failed, eventually, flaky, in_both_modes, result_of
+from tests.support.replaying import HOUR, assert_failed, flaky, in_both_modes, result_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -100,7 +101,7 @@ def test_a_cancel_does_not_wait_for_the_backoff_of_a_plain_function(site):
         ctx.step("fetch", fetch, retry=Retry(backoff_s=60))
 
     task_id = site.submit(work)
-    eventually(lambda: fetch.calls, "the first call")
+    until(lambda: fetch.calls, "the first call")
     site.client.cancel(task_id)
     assert site.finish(task_id, patience_s=10).status == "cancelled" and fetch.calls == 1
 
@@ -282,7 +283,7 @@ def test_a_durable_time_limit_expires_while_the_task_is_suspended(site, waits_fo
     task_id = site.submit(work)
     site.reach(task_id, {"child": "waiting", "sleep": "delayed"}.get(waits_for, "input_required"))
     site.cluster.skip_time(61)
-    eventually(lambda: [one["prompt"] for one in site.client.get(task_id).questions] == ["Escalate?"], "the next question")
+    until(lambda: [one["prompt"] for one in site.client.get(task_id).questions] == ["Escalate?"], "the next question")
     assert result_of(site.finish(task_id, {"Escalate?": "yes"})) == "yes"
 
 

@@ -9,7 +9,8 @@ import pytest
 
 import taskquorum
 from taskquorum import Suspended
-from tests.support.replaying import HOUR, assert_failed, assert_warned, eventually, in_both_modes, result_of
+from tests.support.replaying import HOUR, assert_failed, assert_warned, in_both_modes, result_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -173,7 +174,7 @@ def test_reminders_are_sent_while_a_question_is_open(site):
     for count in (1, 2):
         site.reach(task_id, "input_required")
         site.cluster.skip_time(HOUR)
-        eventually(lambda count=count: len(reminders) == count, "a reminder")
+        until(lambda count=count: len(reminders) == count, "a reminder")
     assert result_of(site.finish(task_id, {"Go?": "yes"})) == "yes" and reminders == [0, 1]
 
 
@@ -270,6 +271,6 @@ def test_a_signal_is_not_lost_to_a_wait_that_has_timed_out(site):
     task_id = site.submit(work)
     site.reach(task_id, "input_required")
     site.cluster.skip_time(61)
-    eventually(lambda: [one.get("prompt") for one in site.client.get(task_id).questions] == ["Go on?"], "the question")
+    until(lambda: [one.get("prompt") for one in site.client.get(task_id).questions] == ["Go on?"], "the question")
     site.client.signal("message", "late", task_id=task_id)
     assert result_of(site.finish(task_id, {"Go on?": "timed out"})) == ["timed out", "late"]

@@ -14,7 +14,8 @@ from taskquorum import Cancelled, StepFailed, TaskFailed
 from taskquorum.agent import kept_functions
 from taskquorum.agent.steps.waits import KEEP_FROM_ENTRIES
 from tests.support import isolated_programs
-from tests.support.replaying import HOUR, PATIENCE_S, assert_failed, assert_warned, eventually, in_both_modes, result_of
+from tests.support.replaying import HOUR, assert_failed, assert_warned, in_both_modes, result_of
+from tests.support.waiting import TIMEOUT_S, until
 
 pytestmark = pytest.mark.cluster
 
@@ -141,13 +142,13 @@ def test_a_child_that_ends_after_its_task_group_has_failed_does_not_run_again(si
     def child(ctx, data):
         children.append(ctx.task_id)
         has_started.set()
-        assert may_end.wait(PATIENCE_S)
+        assert may_end.wait(TIMEOUT_S)
         if child_fails:
             raise TaskFailed("child_is_down", retryable=False)
         return "done"
 
     def fails_once():
-        assert has_started.wait(PATIENCE_S)
+        assert has_started.wait(TIMEOUT_S)
         if not may_end.is_set():
             raise OSError("down")
 
@@ -164,7 +165,7 @@ def test_a_child_that_ends_after_its_task_group_has_failed_does_not_run_again(si
                 called = group.create_task(outcome_of_child(ctx))
         except* OSError:
             may_end.set()
-            await asyncio.to_thread(site.client.wait, children[0], timeout_s=PATIENCE_S)
+            await asyncio.to_thread(site.client.wait, children[0], timeout_s=TIMEOUT_S)
             raise
         return called.result()
 
@@ -329,9 +330,9 @@ def test_a_cancel_reaches_a_plain_function_that_waits_for_a_quota(site):
         ctx.step("model", hold, name, quota=quota)
 
     site.submit(work, "first")
-    eventually(lambda: "first" in log, "the first call")
+    until(lambda: "first" in log, "the first call")
     task_id = site.submit(work, "second")
-    eventually(lambda: "second waits" in log, "the second task")
+    until(lambda: "second waits" in log, "the second task")
     site.client.cancel(task_id)
     assert site.finish(task_id, patience_s=10).status == "cancelled" and "second" not in log
     release.set()
@@ -376,7 +377,7 @@ def test_the_children_of_a_cancelled_task_clean_up_too(site):
         site.reach(step["child_id"], "delayed")
     site.client.cancel(task_id)
     assert site.finish(task_id, patience_s=10).status == "cancelled"
-    eventually(lambda: sorted(log) == ["a", "b", "parent"], "all three cleanups", 5)
+    until(lambda: sorted(log) == ["a", "b", "parent"], "all three cleanups", 5)
 
 
 # ---- functions that stay in memory ---------------------------------------------------------------
@@ -460,7 +461,7 @@ def test_a_kept_function_is_replayed_when_it_cannot_continue(site, event, monkey
         site.client.drain_agent(agent.config.id)
     else:
         site.stop_agents() if event == "agent stops" else None
-        eventually(lambda: unwound, "the kept function to unwind")
+        until(lambda: unwound, "the kept function to unwind")
     site.serve(work)
     result_of(site.finish(task_id, {"Go?": "use"}))
     site.stop_agents()

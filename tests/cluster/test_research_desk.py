@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from taskquorum import Client
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

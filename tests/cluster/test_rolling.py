@@ -10,7 +10,8 @@ from contextlib import AbstractContextManager
 import pytest
 
 from taskquorum import Agent, AsyncClient, Context, Task, TaskquorumError
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

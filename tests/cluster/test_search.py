@@ -13,7 +13,8 @@ from taskquorum import Client
 from taskquorum.cli.application import app
 from taskquorum.errors import ForbiddenError, InvalidError
 from tests.support.by_hand import NO_HEARTBEATS, HandAgent, bearer
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 ADMIN = "0123456789abcdef" * 4
 

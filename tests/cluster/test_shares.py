@@ -8,7 +8,8 @@ import pytest
 
 from taskquorum import Agent, Client, Task
 from taskquorum.errors import ProblemError
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 LABELS = {f"{number:03}" + "k" * 248: "v" * 255 for number in range(64)}
 """Labels that add up to 32 KiB, which is close to the maximum for a task."""

@@ -12,7 +12,8 @@ from taskquorum import Agent, AsyncClient, Client, Context, Task, TaskFailed, Ta
 from taskquorum.client.sync_client import SyncTransaction
 from taskquorum.errors import GoneError, NotFoundError, ProblemError
 from taskquorum.testing import LocalCluster
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

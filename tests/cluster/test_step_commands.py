@@ -10,8 +10,9 @@ from typer.testing import CliRunner, Result
 
 from taskquorum import Context, Dag, TaskFailed
 from taskquorum.cli.application import app
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.fleet import fleet_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

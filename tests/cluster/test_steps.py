@@ -12,8 +12,9 @@ import pytest
 import taskquorum
 from taskquorum import Dag, StepFailed, TaskFailed
 from taskquorum.agent.steps import values
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.fleet import double, fleet_of, sibling, supervise
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

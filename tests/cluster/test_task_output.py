@@ -21,9 +21,10 @@ from taskquorum.client.output import OutputChunk
 from taskquorum.common.output import OUTPUT_BYTES_MAX
 from taskquorum.common.tls import trusting
 from taskquorum_server.tools.certificates import init
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.emitting import count_aloud, die, flood
 from tests.support.fleet import fleet_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -9,7 +9,8 @@ from typing import Any, ClassVar
 import pytest
 
 from tests.support.by_hand import NO_HEARTBEATS, HandAgent, bearer
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

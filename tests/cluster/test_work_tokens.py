@@ -11,8 +11,9 @@ import pytest
 from taskquorum import Agent, Client, Task
 from taskquorum.errors import ForbiddenError, InvalidError
 from taskquorum_server.routes import ROUTES
-from tests.support.cluster import LONG_LEASES, Answer, Cluster, until
+from tests.support.cluster import LONG_LEASES, Answer, Cluster
 from tests.support.fleet import agent_in_thread
+from tests.support.waiting import until
 
 ADMIN = "0123456789abcdef" * 4
 

@@ -15,8 +15,9 @@ from pathlib import Path
 
 from taskquorum import AsyncClient, NotFoundError, Task, TaskquorumError
 from tests.compatibility.versions import CURRENT, agent_of, assert_replicas_agree, environment_of, machine_version
-from tests.support.cluster import LONG_LEASES, Cluster, until
+from tests.support.cluster import LONG_LEASES, Cluster
 from tests.support.process import Process
+from tests.support.waiting import until
 
 EARLIER = "b6dcb7e"
 LOAD_S_MAX = 600

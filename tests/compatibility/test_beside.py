@@ -4,7 +4,8 @@ import pytest
 
 from taskquorum import Client, Dag, Task
 from tests.compatibility.versions import CURRENT, agent_of, assert_replicas_agree, cluster_of, machine_version, upgrade
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 from tools.earlier_versions import COMMITS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.parametrize("earlier", COMMITS)]

@@ -13,8 +13,9 @@ import pytest
 
 from taskquorum import Client, Task
 from tests.compatibility.versions import CURRENT, agent_of, assert_replicas_agree, cluster_of, machine_version, upgrade
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.timeout(300)]
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.compatibility.interface import describe, metrics, node_that_has_worked
-from tests.support.cluster import until
+from tests.support.waiting import until
 
 VERSIONS = sorted(Path(__file__).parent.glob("*.json"))
 

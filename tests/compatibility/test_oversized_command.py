@@ -7,7 +7,7 @@ import pytest
 
 from taskquorum import Client, Task
 from tests.compatibility.versions import cluster_of
-from tests.support.cluster import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility]
 

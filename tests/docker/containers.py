@@ -5,7 +5,8 @@ import time
 from pathlib import Path
 
 from tests.fault_suites.docker import Container, docker
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 TAG = f"taskquorum-test-{os.getpid()}"
 IMAGE = os.environ.get("TASKQUORUM_IMAGE", "task-coordinator:latest")

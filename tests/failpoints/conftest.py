@@ -1,13 +1,10 @@
 """Fixtures for clusters that run the build with failpoints. Without `make build-failpoints`, their tests are skipped."""
 
 import shutil
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.fault_suites.cluster import BUSY
 from tests.fault_suites.failpoints import FailpointCluster, build

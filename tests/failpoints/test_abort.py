@@ -9,7 +9,7 @@ import pytest
 
 from tests.fault_suites.failpoints import FailpointCluster
 from tests.fault_suites.verify import Load, converged, verify
-from tests.support.cluster import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

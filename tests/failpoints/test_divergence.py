@@ -8,7 +8,8 @@ import pytest
 
 from tests.fault_suites.failpoints import FailpointCluster
 from tests.fault_suites.verify import Load, status_of, verify
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
 

@@ -10,7 +10,7 @@ import pytest
 from tests.fault_suites.crashes import CASES, Reach, behind, cut_off
 from tests.fault_suites.failpoints import CRASH, FailpointCluster
 from tests.fault_suites.verify import Load
-from tests.support.cluster import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 

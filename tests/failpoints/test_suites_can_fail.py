@@ -12,7 +12,8 @@ from tests.fault_suites.lossy import LossyDisk, binary
 from tests.fault_suites.suite import Skip, Violation
 from tests.fault_suites.suites import power
 from tests.fault_suites.verify import status_of
-from tests.support.cluster import disk_directory, until
+from tests.support.cluster import disk_directory
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 

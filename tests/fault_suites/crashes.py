@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 from tests.fault_suites.failpoints import CRASH, FailpointCluster
 from tests.fault_suites.verify import Load, status_of
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
+from tests.support.waiting import until
 
 # For a failpoint that is hit many times a second under load, the crash happens at one of this many first hits.
 HOT = 100

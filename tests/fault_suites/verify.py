@@ -21,7 +21,8 @@ import orjson
 from tests.fault_suites.ledger import OP_LABEL, Ack, Ledger, complaint, judge
 from tests.fault_suites.suite import Counts, Violation
 from tests.fault_suites.writers import Writers
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 from tests.support.wire import Connection
 
 # Timeout of one request, after which it is retried on a random node.

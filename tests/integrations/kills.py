@@ -28,8 +28,9 @@ from taskquorum import Agent, Client, Task
 from taskquorum.client.task import TaskState
 from tests.integrations import fake_provider, programs
 from tests.integrations.fake_provider import FakeProvider, Reply, Request
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.seaweedfs import is_isolated, isolated
+from tests.support.waiting import until
 
 MODEL_S = 0.08
 WAIT_S = 180.0

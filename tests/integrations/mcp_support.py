@@ -19,8 +19,9 @@ import jsonschema
 from taskquorum import Agent, Context, Task
 from taskquorum.common.process import child_environment
 from tests.support.checkout import ROOT
-from tests.support.cluster import Answer, Cluster, Node, until
+from tests.support.cluster import Answer, Cluster, Node
 from tests.support.fleet import agent_in_thread
+from tests.support.waiting import until
 
 CURRENT = "2026-07-28"
 VERSIONS = [CURRENT, "2025-11-25", "2025-06-18"]

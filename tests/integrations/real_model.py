@@ -19,9 +19,9 @@ from openai import AsyncOpenAI
 from taskquorum import Agent, Task
 from taskquorum.integrations import anthropic, openai
 from taskquorum.testing import LocalCluster
-from tests.support.cluster import until
 from tests.support.process import Process
 from tests.support.seaweedfs import is_isolated, isolated
+from tests.support.waiting import until
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "taskquorum" / "real-model"
 SERVER, MODEL = CACHE / "llama" / "bin" / "llama-server", CACHE / "smollm2.gguf"

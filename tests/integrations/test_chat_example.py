@@ -10,9 +10,9 @@ from taskquorum.testing import LocalCluster
 from tests.integrations.fake_provider import FakeProvider, Request
 from tests.integrations.wire_formats import Reply
 from tests.support import browser
-from tests.support.cluster import until
 from tests.support.ports import held_ports
 from tests.support.process import Process
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(browser.missing()), reason=browser.missing())]
 

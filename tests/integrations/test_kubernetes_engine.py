@@ -16,12 +16,12 @@ import yaml
 from taskquorum.pools.engine import Engine, EngineError, Job, Launch
 from taskquorum.pools.pool_file import read_pool_file
 from taskquorum.pools.yaml_section import PoolFileError
-from tests.support.cluster import until
 from tests.support.kubernetes_api import Item, RefusedError
 from tests.support.kubernetes_kubelet import Container
 from tests.support.kubernetes_pool import IMAGE, NAMESPACE, POOL_MANIFESTS, KubernetesSite
 from tests.support.ports import held_ports
 from tests.support.skip import Skip
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(400)
 WAIT_S = 120.0

@@ -12,12 +12,13 @@ from taskquorum import Client, Task
 from taskquorum.pools.pool_file import read_pool_file
 from taskquorum_server.tools import certificates
 from tests.manual.pages import ROOT, read_blocks
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.kubernetes_api import Item
 from tests.support.kubernetes_cluster import MANIFESTS, KubernetesCluster
 from tests.support.kubernetes_kubelet import Image
 from tests.support.kubernetes_pool import IMAGE, NAMESPACE, POOL_MANIFESTS
 from tests.support.skip import Skip
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(600)
 WAIT_S = 180.0

@@ -26,7 +26,7 @@ from taskquorum.integrations.langgraph import TaskCheckpointer, durable, durable
 from taskquorum.testing import Crashed, InputRequired, LocalCluster, TaskEnvironment
 from tests.integrations.fake_provider import TEXT, FakeProvider
 from tests.integrations.programs import langgraph as tool_loop
-from tests.support.cluster import until
+from tests.support.waiting import until
 
 WAIT_S = 60
 THREAD: Any = {"configurable": {"thread_id": "chat"}}

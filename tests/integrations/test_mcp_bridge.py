@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from tests.integrations.mcp_support import FORMS, TIMEOUT_S, HttpClient, StdioClient, running_cluster, validate
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
 from tests.support.ports import held_ports
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 ADMIN = "0123456789abcdef" * 4

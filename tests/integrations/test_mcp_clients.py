@@ -8,7 +8,8 @@ from typing import Any, Literal
 import pytest
 
 from tests.integrations.mcp_support import CURRENT, TASKS, TIMEOUT_S, HttpClient, StdioClient, running_cluster
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -22,7 +22,8 @@ from tests.integrations.mcp_support import (
     check_response,
     running_cluster,
 )
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 ADMIN = "0123456789abcdef" * 4

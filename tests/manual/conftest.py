@@ -6,8 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.manual.pages import TIMEOUT_S
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.process import Process
+from tests.support.waiting import until
 
 SETTINGS = "[node]\nlease_ms = 10000\n"
 """On a busy machine, an expired lease would add an attempt to an example's output. The tutorial waits for one lease."""

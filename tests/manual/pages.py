@@ -31,7 +31,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 MODEL_PAGES = [

@@ -1,21 +1,14 @@
 """Provides a PostgreSQL server for the tests in this folder."""
 
-import asyncio
 import itertools
-import sys
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from pathlib import Path
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-
-from tests.support.cluster import POLL_S
 from tests.support.postgres import Postgres, programs
+from tests.support.waiting import eventually
 
-T = TypeVar("T")
 _numbers = itertools.count(1)
 
 
@@ -54,14 +47,6 @@ class Database:
     async def shows(self, query: str, expected: list[tuple[Any, ...]], timeout_s: float = 45.0) -> None:
         """Waits until the query returns the expected rows."""
         await eventually(lambda: self.rows(query), expected, timeout_s)
-
-
-async def eventually(read: Callable[[], Awaitable[T]], expected: T, timeout_s: float) -> None:
-    """Waits until `read` returns the expected value. On timeout, fails with the last value that it returned."""
-    deadline = time.monotonic() + timeout_s
-    while (found := await read()) != expected and time.monotonic() < deadline:
-        await asyncio.sleep(POLL_S)
-    assert found == expected
 
 
 @pytest.fixture

@@ -18,8 +18,9 @@ from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.common.process import child_environment
 from tests.support.cluster import Cluster, Node
 from tests.support.postgres import Postgres
+from tests.support.waiting import eventually
 
-from .conftest import Database, eventually
+from .conftest import Database
 
 pytestmark = pytest.mark.cluster
 

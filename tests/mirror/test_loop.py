@@ -13,8 +13,9 @@ import pytest
 
 from taskquorum.errors import GoneError
 from taskquorum_server.features.tasks.rows import ForgottenTask, LogRow, TaskRow
+from tests.support.waiting import eventually
 
-from .conftest import Database, eventually
+from .conftest import Database
 
 pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 
@@ -129,7 +130,7 @@ async def test_a_log_that_was_compacted_leaves_a_gap(database: Database, monkeyp
             """The rows become visible before the mirror receives the response to its commit."""
             return place.log_index
 
-        await eventually(log_index, 8, 30)
+        await eventually(log_index, 8)
     assert await database.rows(GAPS) == [("raft_log", 4, 6)]
 
 

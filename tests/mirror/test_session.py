@@ -7,7 +7,9 @@ import traceback
 
 import pytest
 
-from .conftest import Database, eventually
+from tests.support.waiting import eventually
+
+from .conftest import Database
 
 asyncpg = pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 
@@ -32,7 +34,7 @@ async def logged(caplog: pytest.LogCaptureFixture, text: str) -> None:
     async def has_text() -> bool:
         return text in caplog.text
 
-    await eventually(has_text, True, 30)
+    await eventually(has_text, True)
 
 
 async def test_a_database_that_turns_read_only_is_waited_for(

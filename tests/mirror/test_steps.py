@@ -12,8 +12,9 @@ import pytest
 from taskquorum import Context, TaskFailed
 from tests.support.cluster import Cluster
 from tests.support.fleet import Fleet, double, fleet_of, sibling
+from tests.support.waiting import eventually
 
-from .conftest import Database, eventually
+from .conftest import Database
 
 pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 
@@ -65,7 +66,7 @@ async def equals_api(database: Database, fleet: Fleet, task_id: str) -> None:
     for step in shown:
         step.get("error", {}).pop("details", None)
     assert shown
-    await eventually(read, shown, 20)
+    await eventually(read, shown)
 
 
 @pytest.mark.cluster
@@ -225,7 +226,7 @@ async def test_an_interrupted_read_of_steps_is_resumed_after_a_restart(
     """The mirror stops between writing a task and reading its steps. The next run reads them, though the task never changes."""
     cluster.answers_steps.clear()
     async with mirroring(database, cluster, monkeypatch):
-        await eventually(lambda: steps_were_asked_for(cluster), True, 10)
+        await eventually(lambda: steps_were_asked_for(cluster), True)
     cluster.answers_steps.set()
     async with mirroring(database, cluster, monkeypatch):
         await database.shows(STEPS, [("a", "completed", "1")])
@@ -234,7 +235,7 @@ async def test_an_interrupted_read_of_steps_is_resumed_after_a_restart(
 async def test_a_change_during_a_read_is_read_too(database: Database, cluster: Scripted, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.answers_steps.clear()
     async with mirroring(database, cluster, monkeypatch):
-        await eventually(lambda: steps_were_asked_for(cluster), True, 10)
+        await eventually(lambda: steps_were_asked_for(cluster), True)
         cluster.recorded["1"] = recorded(("a", "1"), ("b", "2"))
         cluster.told = [(1, [task(1, "completed", steps={"count": 2})], [])]
         cluster.go()

@@ -13,8 +13,9 @@ from taskquorum.errors import UnauthorizedError
 from taskquorum.pools import loop as loop_module
 from taskquorum.pools.engine import EngineError, Job, JobState, Launch
 from taskquorum.pools.loop import PoolLoop, remove_jobs
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.process import Process, stop_all
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 ADMIN = "0123456789abcdef" * 4

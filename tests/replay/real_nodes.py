@@ -25,8 +25,9 @@ from tests.replay.programs import MIXES, Program
 from tests.replay.real_agent import Ledger
 from tests.replay.verdicts import HUNG, SILENTLY_WRONG, STUCK, WARNED, Observed, Verdict, judge
 from tests.replay.virtual_loop import abandoning_coroutines
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.process import Process
+from tests.support.waiting import until
 
 AGENTS: Final = 2
 RUN_S_MAX: Final = 240.0

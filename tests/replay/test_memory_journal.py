@@ -19,7 +19,8 @@ from taskquorum.errors import ProblemError
 from taskquorum.testing.memory_task import ENDED, SUSPENDED, MemoryTask
 from taskquorum.testing.step_store import entry_id
 from tests.fault_suites.raw_agent import RawAgent
-from tests.support.cluster import LONG_LEASES, Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -8,6 +8,8 @@ from collections import Counter
 from typing import Any
 from uuid import uuid4
 
+from tests.support.waiting import TIMEOUT_S
+
 REFUSED = "no server takes this"
 """A value that the fake server rejects as a result or checkpoint. A poll that contains it is rejected entirely."""
 ENDED = {"completed", "failed", "skipped", "cancelled"}
@@ -60,7 +62,7 @@ class FakeCluster:
         async with self.changed:
             self.changed.notify_all()
 
-    async def until(self, condition: Any, timeout_s: float = 10.0) -> None:
+    async def until(self, condition: Any, timeout_s: float = TIMEOUT_S) -> None:
         """Waits until `condition()` is true, checking it after every change."""
         async with asyncio.timeout(timeout_s):
             async with self.changed:

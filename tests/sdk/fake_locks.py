@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from aiohttp import web
 
 from taskquorum.client.lock_hold import OWNER
+from tests.support.waiting import TIMEOUT_S
 
 T = TypeVar("T")
 
@@ -28,7 +29,7 @@ class FakeLocks:
         """If false, renewal requests never get a response."""
 
     async def until(self, condition: Any) -> None:
-        async with asyncio.timeout(10), self.changed:
+        async with asyncio.timeout(TIMEOUT_S), self.changed:
             await self.changed.wait_for(condition)
 
     async def tell(self) -> None:

@@ -34,7 +34,7 @@ async def test_the_agent_command_runs_a_task_from_the_submit_command() -> None:
             *("--server", servers[0].url, "--capability", "nlp=0.8", "--label", "zone=a", "--slots", "3", "--json"),
             stdout=asyncio.subprocess.PIPE,
         )
-        await cluster.until(lambda: "worker" in cluster.agents, 20)
+        await cluster.until(lambda: "worker" in cluster.agents)
         shown = cluster.agents["worker"]
         assert shown["capabilities"] == {"nlp": 0.8}
         assert shown["labels"] == {"zone": "a", "taskquorum.steps": "true", "taskquorum.journal": "true"}

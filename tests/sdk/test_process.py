@@ -67,7 +67,7 @@ async def test_a_cancel_reaches_the_process_and_a_timeout_kills_it(monkeypatch: 
         agent.add("hold", isolated.hold_interpreter)
         async with running(agent):
             sleeping = (await client.submit(Task("sleep"))).id
-            await cluster.until(lambda: cluster.progress, 20)
+            await cluster.until(lambda: cluster.progress)
             await client.cancel(sleeping)
             assert (await client.wait(sleeping, timeout_s=10)).status == "cancelled"
             assert cluster.progress[-1]["log"][-1]["text"] == "interrupted"

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from taskquorum import Client, Task
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.process import Process, stop_all
+from tests.support.waiting import until
 
 WAIT_S = 60.0
 PLAIN_CLIENT = [

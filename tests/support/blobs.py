@@ -4,7 +4,8 @@ from pathlib import Path
 from typing import Any
 
 from taskquorum import Blob, Context
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 
 def listed(node: Node, tenant: str = "default") -> dict[str, dict[str, Any]]:

@@ -12,20 +12,18 @@ import shutil
 import ssl
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from tests.support.ports import held_ports
 from tests.support.process import Process, stop_all
+from tests.support.waiting import until
 
 READY_S = 60.0
-POLL_S = 0.01
 LONG_LEASES = "[node]\nlease_ms = 60000\n"
 """Settings for tests whose agents send no heartbeats and would otherwise lose their tasks on a slow machine."""
-T = TypeVar("T")
 
 
 def is_tmpfs(directory: Path) -> bool:
@@ -47,18 +45,6 @@ def disk_directory(prefix: str) -> Path:
         if not is_tmpfs(base):
             return Path(tempfile.mkdtemp(prefix=prefix, dir=base))
     raise RuntimeError("all temporary directories are in memory. Set TMPDIR to a directory on a real disk.")
-
-
-def until(condition: Callable[[], T | None], what: str, timeout_s: float = 30.0) -> T:
-    """Polls `condition` until it returns a true value, and returns that value. On a timeout, the error mentions `what`."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        value = condition()
-        if value:
-            return value
-        if time.monotonic() >= deadline:
-            raise TimeoutError(f"timed out after {timeout_s:g} s waiting for: {what}")
-        time.sleep(POLL_S)
 
 
 class Answer:

@@ -20,12 +20,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.cluster import until
 from tests.support.kubernetes_api import Api
 from tests.support.kubernetes_kubelet import WITH_PARENT, Kubelet
 from tests.support.ports import held_ports
 from tests.support.process import Process
 from tests.support.skip import Skip
+from tests.support.waiting import until
 
 MANIFESTS = Path(__file__).resolve().parents[2] / "docker"
 START_S = 180.0

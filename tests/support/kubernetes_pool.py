@@ -6,9 +6,9 @@ from typing import Any, Self
 
 import yaml
 
-from tests.support.cluster import until
 from tests.support.kubernetes_cluster import MANIFESTS, START_S, KubernetesCluster
 from tests.support.kubernetes_kubelet import Image
+from tests.support.waiting import until
 
 POOL_MANIFESTS = MANIFESTS / "kubernetes-pool"
 NAMESPACE = "taskquorum-agents"

@@ -7,10 +7,11 @@ import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
 from tests.support.ports import free_ports
 from tests.support.process import Process
 from tests.support.skip import Skip
+from tests.support.waiting import until
 
 MANUAL = Path(__file__).resolve().parents[2] / "docs" / "operations" / "deploy.md"
 LISTEN = "listen 80;"

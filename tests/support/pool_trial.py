@@ -15,8 +15,9 @@ from typing import Any, Protocol, Self
 import psutil
 
 from taskquorum import Client, Task
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
 from tests.support.process import Process, stop_all
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 WAIT_S = 240.0

@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from taskquorum.common.process import end_with_parent
-from tests.support.cluster import disk_directory, until
+from tests.support.cluster import disk_directory
+from tests.support.waiting import until
 
 START_S = 30.0
 

@@ -17,9 +17,9 @@ from typing import Any, Self
 import psutil
 
 from taskquorum.common.process import PARENT_VARIABLE
-from tests.support.cluster import until
 from tests.support.ports import free_ports
 from tests.support.process import Process
+from tests.support.waiting import until
 
 START_S = 180.0
 _RAY = "from taskquorum.common.process import end_with_parent; end_with_parent(); from ray.scripts.scripts import main; main()"

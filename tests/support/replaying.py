@@ -5,30 +5,19 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
 from taskquorum import Agent, ConflictError, Task, TaskState
 from taskquorum.testing import LocalCluster
+from tests.support.waiting import POLL_S, TIMEOUT_S
 
-T = TypeVar("T")
 Answers = Callable[[str], Any] | Mapping[str, Any] | None
 
 HOUR = 3_600
 """A sleep of this length suspends the task, so the function is replayed after it."""
-PATIENCE_S = 20.0
-POLL_S = 0.01
 SKIPPED_FROM_S = 2.0
-
-
-def eventually(look: Callable[[], T], what: str, patience_s: float = PATIENCE_S) -> T:
-    """Polls `look` until it returns a true value, and returns that value."""
-    deadline = time.monotonic() + patience_s
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(POLL_S)
-    return found
 
 
 def warning_codes(task: TaskState) -> set[str]:
@@ -99,9 +88,9 @@ class Site:
         return self.finish(self.submit(function, data, **options), answers)
 
     def reach(self, task_id: str, status: str) -> TaskState:
-        return self.cluster.wait_for(task_id, status, timeout_s=PATIENCE_S)
+        return self.cluster.wait_for(task_id, status, timeout_s=TIMEOUT_S)
 
-    def finish(self, task_id: str, answers: Answers = None, patience_s: float = PATIENCE_S) -> TaskState:
+    def finish(self, task_id: str, answers: Answers = None, patience_s: float = TIMEOUT_S) -> TaskState:
         """Waits until the task finishes, skipping its long sleeps. `answers` provides the answer to each prompt."""
         deadline = time.monotonic() + patience_s
         while not (task := self.client.get(task_id)).ended:

@@ -11,9 +11,9 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster import until
 from tests.support.process import Process
 from tests.support.skip import Skip
+from tests.support.waiting import until
 
 BUCKET = "blobs"
 ENVIRONMENT = {

@@ -14,7 +14,8 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
-from tests.support.cluster import Answer, Node, until
+from tests.support.cluster import Answer, Node
+from tests.support.waiting import until
 
 # Time limit for retrying a request. A limit on tries would not work, because rejections during an election are instant.
 ANSWER_S = 20.0

@@ -1,13 +1,9 @@
 """Fixtures that give the dashboard tests a busy cluster and a browser."""
 
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from taskquorum import Client
 from tests.support.browser import browser, missing

@@ -8,8 +8,9 @@ import pytest
 
 from taskquorum import Agent, Client, Context, Task
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import LONG_LEASES, Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node
 from tests.support.fleet import agent_in_thread
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

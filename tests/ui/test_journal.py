@@ -7,7 +7,8 @@ import pytest
 
 from taskquorum import Client, Context, Task
 from tests.support.browser import Watched
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
+from tests.support.waiting import until
 
 from .test_steps_and_questions import MARKUP, chromium, client, fact, fits_a_phone, node, page, rows, select, serving  # noqa: F401
 

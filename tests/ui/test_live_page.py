@@ -11,7 +11,7 @@ import pytest
 
 from taskquorum import Agent, Client, Context, Task
 from tests.support.browser import Watched
-from tests.support.cluster import until
+from tests.support.waiting import until
 
 from .conftest import Stage
 

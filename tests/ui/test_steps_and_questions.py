@@ -15,8 +15,9 @@ from taskquorum import Agent, Client, Context, Retry, Task, TaskFailed
 from taskquorum.integrations.models import Usage
 from tests.support.blobs import skip_hours
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import LONG_LEASES, Cluster, Node, until
+from tests.support.cluster import LONG_LEASES, Cluster, Node
 from tests.support.fleet import agent_in_thread
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 

@@ -30,9 +30,10 @@ from tests.fault_suites.cluster import SuiteCluster
 from tests.fault_suites.ledger import OP_LABEL, Ack, Ledger
 from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
 from tests.fault_suites.verify import verify
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
 from tests.support.process import Process
 from tests.support.stream_agent import Attempt, StreamAgent
+from tests.support.waiting import until
 
 LEASE_S = 4.0
 # Time limit from an agent's last heartbeat until its tasks are reassigned. It covers the lease, a second lease granted by a new

@@ -16,7 +16,8 @@ from tests.fault_suites.history import History
 from tests.fault_suites.suite import Counts, Suite, Violation
 from tests.fault_suites.suites.linear import Clients, Faults, make_cluster
 from tests.fault_suites.verify import CONVERGE_S, converged
-from tests.support.cluster import Cluster, until
+from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 OPERATIONS = 20_000
 

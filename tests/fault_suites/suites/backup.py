@@ -20,7 +20,8 @@ from taskquorum_server.tools.backup import (
     verify_backup,
 )
 from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 WRITES_BEFORE, WRITES_AFTER = 60, 20
 WRITERS = 3

@@ -25,7 +25,8 @@ from tests.fault_suites import results
 from tests.fault_suites.cluster import SuiteCluster
 from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
 from tests.fault_suites.verify import Load, verify
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
+from tests.support.waiting import until
 
 # Number of bits to flip in one run.
 FLIPS = 12

@@ -42,8 +42,9 @@ from tests.fault_suites.suite import Counts, Skip, Suite, Violation
 from tests.fault_suites.task_clients import Tasks
 from tests.fault_suites.verify import CONVERGE_S, converged
 from tests.support import netns
-from tests.support.cluster import Cluster, Node, until
+from tests.support.cluster import Cluster, Node
 from tests.support.netns import NetnsCluster
+from tests.support.waiting import until
 
 OPERATIONS = 20_000
 # Time limit of a run. Exceeding it is an error of the suite, not a violation.

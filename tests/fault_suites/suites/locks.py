@@ -16,8 +16,9 @@ from typing import Any
 
 from tests.fault_suites.cluster import SuiteCluster
 from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
-from tests.support.cluster import Answer, until
+from tests.support.cluster import Answer
 from tests.support.process import Process
+from tests.support.waiting import until
 
 LOCK = "resource"
 HOLDERS = ("a", "b", "c")

@@ -18,7 +18,8 @@ from taskquorum.common.process import child_environment
 from tests.fault_suites.cluster import SuiteCluster
 from tests.fault_suites.suite import Counts, Suite, Violation
 from tests.fault_suites.verify import Load, verify
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
+from tests.support.waiting import until
 
 STEPS = 4
 REMOVED_CODE = 3

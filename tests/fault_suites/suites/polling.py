@@ -12,7 +12,7 @@ from tests.fault_suites.cluster import SuiteCluster
 from tests.fault_suites.raw_agent import RawAgent
 from tests.fault_suites.suite import Counts, Suite
 from tests.fault_suites.suites import agents
-from tests.support.cluster import until
+from tests.support.waiting import until
 
 TASKS = 24
 

@@ -27,8 +27,9 @@ from tests.fault_suites.provider import Call, Provider
 from tests.fault_suites.step_ledger import PLAIN, Ended, judge
 from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
 from tests.fault_suites.verify import CONVERGE_S, converged
-from tests.support.cluster import Node, until
+from tests.support.cluster import Node
 from tests.support.process import Process
+from tests.support.waiting import until
 
 AGENTS = 2
 TREES, DEPTH = 6, 2
