@@ -12,6 +12,7 @@ import pytest
 
 from taskquorum import Cancelled, StepFailed, TaskFailed
 from taskquorum.agent import kept_functions
+from taskquorum.agent.steps import waits
 from taskquorum.agent.steps.waits import KEEP_FROM_ENTRIES
 from tests.support import isolated_programs
 from tests.support.replaying import HOUR, assert_failed, assert_warned, in_both_modes, result_of
@@ -116,6 +117,39 @@ def test_a_sleep_holds_no_slot_and_lets_running_steps_finish(site):
     assert site.reach(task_id, "delayed").raw["steps"]["sleeps_until"] and ran == {"slow": 1, "next": 1}
     assert site.run(double, 2).result == 4
     assert site.finish(task_id).result == 2 and ran == {"slow": 1, "next": 1}
+
+
+@pytest.mark.parametrize("form", ["timeout", "wait_for", "wait"])
+@pytest.mark.parametrize("what", ["sleep", "question"])
+def test_a_short_asyncio_timeout_around_a_wait_expires(site, form, what):
+    async def work(ctx, data):
+        waiting = asyncio.ensure_future(ctx.sleep(HOUR) if what == "sleep" else ctx.ask("Go?"))
+        if form == "wait":
+            return "done" if (await asyncio.wait([waiting], timeout=0.2))[0] else waiting.cancel() and "timed out"
+        try:
+            async with asyncio.timeout(0.2 if form == "timeout" else None):
+                return await asyncio.wait_for(waiting, 0.2 if form == "wait_for" else None)
+        except TimeoutError:
+            return "timed out"
+
+    assert result_of(site.reach(site.submit(work), "completed")) == "timed out"
+
+
+def test_a_long_asyncio_timeout_around_a_wait_gets_a_warning(site):
+    async def work(ctx, data):
+        async with asyncio.timeout(HOUR):
+            await ctx.sleep(2 * HOUR)
+
+    assert_warned(site.reach(site.submit(work), "delayed"), "timeout_not_durable", "ctx.timeout")
+
+
+def test_a_task_that_waits_on_an_unknown_python_gets_a_warning(site, monkeypatch):
+    monkeypatch.setattr(waits, "broken_probes", lambda: ("asyncio timeouts",))
+
+    async def work(ctx, data):
+        await ctx.sleep(HOUR)
+
+    assert_warned(site.reach(site.submit(work), "delayed"), "python_unsupported", "cannot see asyncio timeouts")
 
 
 def test_a_polling_branch_in_a_task_group_is_not_mistaken_for_a_heartbeat(site):
@@ -377,7 +411,7 @@ def test_the_children_of_a_cancelled_task_clean_up_too(site):
         site.reach(step["child_id"], "delayed")
     site.client.cancel(task_id)
     assert site.finish(task_id, patience_s=10).status == "cancelled"
-    until(lambda: sorted(log) == ["a", "b", "parent"], "all three cleanups", 5)
+    until(lambda: sorted(log) == ["a", "b", "parent"], "all three cleanups")
 
 
 # ---- functions that stay in memory ---------------------------------------------------------------
@@ -425,6 +459,23 @@ def test_a_kept_function_reports_to_its_current_attempt(site):
     assert result_of(task) == ["first", "second", "second?", 3] and starts == [1]
     assert fences[0] < fences[1] == task["epoch"]
     assert "after the first answer" in [line["text"] for line in site.client.logs(task.id, attempt=2)]
+
+
+def test_a_kept_function_releases_a_semaphore_that_its_child_needs(site, monkeypatch):
+    monkeypatch.setattr(kept_functions, "KEEP_S", HOUR)
+    browser = asyncio.Semaphore()
+
+    async def child(ctx, data):
+        async with browser:
+            return "page"
+
+    async def work(ctx, data):
+        await fill_journal(ctx)
+        async with browser:
+            return await ctx.call(site.task(child))
+
+    site.serve(work, child)
+    assert result_of(site.run(work)) == "page"
 
 
 def test_a_fence_that_was_read_before_a_wait_is_not_stale_after_it(site):

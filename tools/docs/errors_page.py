@@ -440,6 +440,10 @@ WARNINGS: Final = {
         "To resolve a deadlock, the task released its claims, its concurrency key or a lock while it waited. Another task may "
         "have changed the protected data."
     ),
+    "python_unsupported": (
+        "The SDK cannot see what the function is waiting for on this Python, so an asyncio timeout may not expire. Upgrade "
+        "taskquorum, or run the agent on a supported Python."
+    ),
     "timeout_not_durable": (
         "An asyncio timeout was active when the task was suspended, and did not run during the wait. Use `ctx.timeout` instead."
     ),

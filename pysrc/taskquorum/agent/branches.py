@@ -9,16 +9,17 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import gc
 import types
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
 from hashlib import blake2b
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from taskquorum.agent.callers import DeferredCall, EngineFuture, running_loop
+from taskquorum.agent import interpreter
+from taskquorum.agent.callers import EngineFuture, running_loop
 from taskquorum.agent.exceptions import Suspended, TaskFailed
+from taskquorum.agent.interpreter import Awaited
 from taskquorum.agent.mistakes import warn_about_blocking
 
 if TYPE_CHECKING:
@@ -37,10 +38,6 @@ The delay is short, because such a coroutine is often just waiting for another c
 
 BLOCKING_S: Final = 1.0
 """The agent logs a warning if a task's coroutine blocks the event loop for more than this many seconds."""
-_WAITS_FOR_BRANCHES: Final = frozenset(
-    {"TaskGroup.__aexit__", "TaskGroup._aexit", "_cancel_and_wait", "Semaphore.acquire", "Lock.acquire", "_wait", "wait_for"}
-)
-_WAITS_FOR_ANYTHING: Final = frozenset({"Event.wait", "Queue.get", "Queue.put", "Queue.join", "Condition.wait"})
 _LABEL_VALUES_MAX: Final = 8
 
 running_step: ContextVar[Call | None] = ContextVar("taskquorum_step", default=None)
@@ -80,7 +77,7 @@ class Branches:
     def root_frames(self) -> list[types.FrameType]:
         """Returns the stack frames of the task function's own coroutine. The list is empty for a plain function."""
         root = next(iter(self.live), None)
-        return [] if root is None else [frame for _, frame in _chain(root._inner)]
+        return [] if root is None else interpreter.frames_of(root._inner)
 
 
 class Branch(Coroutine[Any, Any, Any]):
@@ -188,7 +185,7 @@ class Branch(Coroutine[Any, Any, Any]):
 
         With `return_exceptions=True`, gather would otherwise return the exception that stops the attempt as if it were a result.
         """
-        if _is_gather(self.awaits) and not self.awaits.done() and (self.step is None or self.step.inner):
+        if interpreter.is_gather(self.awaits) and not self.awaits.done() and (self.step is None or self.step.inner):
             self._interruption = error
 
     def _end(self) -> None:
@@ -226,87 +223,26 @@ class Branch(Coroutine[Any, Any, Any]):
         """Whether this coroutine looks like a background loop: it wakes up without starting steps or waits, and nothing awaits
         it.
         """
-        if self.idle_in is None or not self._traps_exit:
-            return False
-        return all(_is_bookkeeping(callback) for callback, _ in getattr(self.idle_in, "_callbacks", None) or ())
+        return self.idle_in is not None and self._traps_exit and not interpreter.is_awaited(self.idle_in)
 
     @property
     def is_in_block(self) -> bool:
         """Whether the branch is inside a `with` block, and so may hold a resource that other tasks need."""
-        held = (one for coroutine, _ in _chain(self._inner) for one in gc.get_referents(coroutine))
-        exits = (one for one in held if isinstance(one, types.MethodType | types.BuiltinMethodType) and "exit__" in one.__name__)
-        return any(not isinstance(one.__self__, asyncio.TaskGroup | asyncio.Timeout) for one in exits)
+        return interpreter.is_in_block(self._inner)
 
     def blocked(self) -> Blocked:
-        """Classifies what the branch is awaiting by inspecting the asyncio frames at the end of its coroutine chain."""
+        """Returns how long the branch may delay a suspension, which depends on what it is awaiting."""
         awaits = self.awaits
         if awaits is None or awaits.done():
             return Blocked(WORKING_S)
-        names, wakes_at, limits = [], None, []
-        for coroutine, frame in _chain(self._inner):
-            if frame.f_globals.get("__package__") != "asyncio":
-                limits += _time_limits(coroutine)
-                continue
-            names.append(frame.f_code.co_qualname)
-            if names[-1] == "sleep" and (timer := frame.f_locals.get("h")) is not None:
-                wakes_at = timer.when()
-            elif names[-1] in ("_wait", "wait_for"):
-                timer = frame.f_locals.get("timeout_handle")
-                limits += _time_limits(coroutine) if timer is None else [timer.when()]
-        if isinstance(awaits, EngineFuture | asyncio.Task) or _is_gather(awaits):
+        wait = interpreter.wait_of(self._inner)
+        if isinstance(awaits, EngineFuture | asyncio.Task) or interpreter.is_gather(awaits) or wait.awaited is Awaited.BRANCHES:
             patience_s = 0.0
-        elif not names:
+        elif wait.awaited is Awaited.UNCLEAR or (wait.wakes_at is not None and self.is_heartbeat):
             patience_s = UNCLEAR_S
-        elif names[-1] in _WAITS_FOR_BRANCHES or "as_completed" in names[0] or "AsCompleted" in names[0]:
-            patience_s = 0.0
         else:
-            is_unclear = names[-1] in _WAITS_FOR_ANYTHING or (wakes_at is not None and self.is_heartbeat)
-            patience_s = UNCLEAR_S if is_unclear else WORKING_S
-        return Blocked(patience_s, wakes_at, min(limits, default=None))
-
-
-def _is_bookkeeping(callback: Any) -> bool:
-    """Returns whether an asyncio task's done callback only keeps track of the task, as opposed to waiting for it.
-
-    Examples are `set.discard` on a set of background tasks, and the callback of a task group that is not yet waiting for its
-    tasks.
-    """
-    if isinstance(group := getattr(callback, "__self__", None), asyncio.TaskGroup):
-        return not getattr(group, "_exiting", True)
-    return getattr(callback, "__name__", "") in ("discard", "remove")
-
-
-def _is_gather(future: Any) -> bool:
-    return type(future).__name__ == "_GatheringFuture"
-
-
-def _chain(at: Any) -> Iterator[tuple[Any, types.FrameType]]:
-    """Yields each coroutine in a chain of awaits together with its frame, outermost first."""
-    while at is not None:
-        if type(at) is types.CoroutineType:
-            frame, inner = at.cr_frame, at.cr_await
-        elif type(at) is types.AsyncGeneratorType:
-            frame, inner = at.ag_frame, at.ag_await
-        elif type(at) is DeferredCall:
-            return
-        else:
-            # The wrapper objects used by `async for` and `await` have no attribute for the generator or coroutine that they wrap.
-            kinds = (types.AsyncGeneratorType, types.CoroutineType)
-            is_wrapper = type(at).__name__ in ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper")
-            at = next((one for one in gc.get_referents(at) if type(one) in kinds), None) if is_wrapper else None
-            continue
-        if frame is not None:
-            yield at, frame
-        at = inner
-
-
-def _time_limits(coroutine: Any) -> list[float]:
-    """Returns the expiry times of the `asyncio.timeout` blocks that a coroutine is inside.
-
-    The blocks can only be found through the bound `__aexit__` methods on the coroutine's stack.
-    """
-    blocks = (one.__self__ for one in gc.get_referents(coroutine) if type(one) is types.MethodType)
-    return [when for block in blocks if type(block) is asyncio.Timeout and not block.expired() and (when := block.when())]
+            patience_s = WORKING_S
+        return Blocked(patience_s, wait.wakes_at, wait.expires_at)
 
 
 def _describe(coroutine: Any) -> str:

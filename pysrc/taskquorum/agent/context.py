@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import dis
 import functools
 import math
 import os
@@ -24,6 +23,7 @@ from taskquorum.agent.attempt_state import AttemptState, enforces_budget
 from taskquorum.agent.callers import Reply, await_or_block, running_loop
 from taskquorum.agent.emitting import custom_event
 from taskquorum.agent.exceptions import Suspended, TaskFailed
+from taskquorum.agent.interpreter import discards_result
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.steps import entries, recorded_inputs
 from taskquorum.agent.steps.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
@@ -861,7 +861,7 @@ class Context:
         state, replay = self._state, self._state.ensure_replay()
         call = entries.draw(state, kind, question["name"], key, question.get("prompt"), match)
         call.request = request
-        if running_loop() is replay.loop and replay.is_loaded and _discards_result(caller):
+        if running_loop() is replay.loop and replay.is_loaded and discards_result(caller):
             replay.waits.pass_or_suspend(call)
             return None  # type: ignore[return-value]
         return entries.perform_one(state, call)  # type: ignore[no-any-return]
@@ -1164,11 +1164,3 @@ def _short(prompt: str) -> str:
     """Returns the default name of a question: its prompt, or the prompt's digest if the prompt is too long."""
     text = prompt.encode()
     return prompt if len(text) <= NAME_BYTES_MAX else blake2b(text, digest_size=16).hexdigest()
-
-
-def _discards_result(frame: FrameType) -> bool:
-    """Returns whether the call that the frame is executing is a bare statement, whose result is neither awaited nor used."""
-    code, at = frame.f_code.co_code, frame.f_lasti + 2
-    while at < len(code) and dis.opname[code[at]] == "CACHE":
-        at += 2
-    return at < len(code) and dis.opname[code[at]] == "POP_TOP"

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import dis
 import functools
 import re
 import types
@@ -26,6 +25,7 @@ from uuid import UUID
 
 import orjson
 
+from taskquorum.agent.interpreter import assigned_cells
 from taskquorum.common.non_finite import has_non_finite
 
 _OPTIONS: Final = orjson.OPT_SORT_KEYS | orjson.OPT_NON_STR_KEYS | orjson.OPT_PASSTHROUGH_DATACLASS | orjson.OPT_SERIALIZE_NUMPY
@@ -89,7 +89,8 @@ class Inputs:
         values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
         is_local = "<" in function.__code__.co_qualname
         if function.__closure__:
-            assigned = _assigned_cells(function.__code__)
+            # A variable that the function assigns is an output, such as a call counter, rather than an input.
+            assigned = assigned_cells(function.__code__)
             for name, cell in zip(function.__code__.co_freevars, function.__closure__, strict=True):
                 if name not in assigned:
                     with contextlib.suppress(ValueError):  # The closure variable has not been assigned yet.
@@ -155,11 +156,3 @@ def _is_immutable(value: Any) -> bool:
     if isinstance(value, tuple | frozenset):
         return all(one is None or _is_immutable(one) for one in value)
     return isinstance(value, _IMMUTABLE) or getattr(getattr(type(value), "__dataclass_params__", None), "frozen", False)
-
-
-@functools.lru_cache(maxsize=1_024)
-def _assigned_cells(code: types.CodeType) -> frozenset[str]:
-    """Returns the variables that a function assigns with `nonlocal`. They are outputs, such as a call counter, rather than
-    inputs.
-    """
-    return frozenset(one.argval for one in dis.get_instructions(code) if one.opname in ("STORE_DEREF", "DELETE_DEREF"))

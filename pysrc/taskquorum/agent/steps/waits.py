@@ -7,10 +7,12 @@ something other than a durable call delay the suspension for a limited time.
 from __future__ import annotations
 
 import asyncio
+import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from taskquorum.agent.branches import UNCLEAR_S, WORKING_S
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
+from taskquorum.agent.interpreter import broken_probes
 from taskquorum.agent.persistence import persist
 from taskquorum.agent.steps import failures
 from taskquorum.agent.steps.call import THREAD, Call, Outcome
@@ -256,6 +258,12 @@ class Waits:
         elif limit_s is not None:
             reason = f"an asyncio timeout stops counting while the task is suspended to wait for {name}"
             self._state.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
+        if unseen := broken_probes():
+            self._state.warn(
+                "python_unsupported",
+                f"on {sys.implementation.name} {sys.version.split()[0]}, the SDK cannot see {', '.join(unseen)}, so it may "
+                "suspend the task at the wrong time. Upgrade taskquorum, or run the agent on a Python that it supports",
+            )
         if replay.journal.is_busy:
             return
         conditions: dict[str, Any] = {}

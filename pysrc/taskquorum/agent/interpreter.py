@@ -1,0 +1,282 @@
+"""Reads the state of coroutines and functions that CPython and asyncio do not offer through a public interface.
+
+These details change between Python versions, and a probe that no longer works finds nothing instead of failing. `broken_probes`
+therefore tries each probe on a small known example.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dis
+import enum
+import functools
+import gc
+import inspect
+import itertools
+import threading
+import types
+
+# These names are bound at import, because a user's test may replace `asyncio.sleep` while the probes are being checked.
+from asyncio import as_completed, gather, sleep, timeout, wait, wait_for
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+_WAITS_FOR_BRANCHES: Final = frozenset(
+    {"TaskGroup.__aexit__", "TaskGroup._aexit", "_cancel_and_wait", "Semaphore.acquire", "Lock.acquire", "_wait", "wait_for"}
+)
+_WAITS_FOR_ANYTHING: Final = frozenset({"Event.wait", "Queue.get", "Queue.put", "Queue.join", "Condition.wait"})
+_WRAPPERS: Final = ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper")
+_METHOD_TYPES: Final = (types.MethodType, types.BuiltinMethodType, types.FunctionType, types.MethodDescriptorType)
+_EXAMPLE_S: Final = 3_600.0
+"""The duration of the examples' timers. The examples are cancelled long before it is over."""
+
+
+class Awaited(enum.Enum):
+    """The kind of asyncio function in which a coroutine is blocked."""
+
+    BRANCHES = enum.auto()
+    """It waits for other coroutines, as `asyncio.wait`, a task group and a semaphore do."""
+    UNCLEAR = enum.auto()
+    """It waits for an event, a queue or a bare future, which another coroutine or outside work may complete."""
+    WORK = enum.auto()
+    """It waits for a timer, a thread or a stream."""
+
+
+class Wait(NamedTuple):
+    """Describes where a coroutine is blocked. The times are those of the event loop's clock."""
+
+    awaited: Awaited
+    wakes_at: float | None
+    """The end of the coroutine's `asyncio.sleep`."""
+    expires_at: float | None
+    """The end of the coroutine's earliest asyncio timeout."""
+
+
+def wait_of(coroutine: Any) -> Wait:
+    """Returns where a suspended coroutine is blocked."""
+    names, wakes_at, limits = [], None, []
+    for link, frame in _chain(coroutine):
+        timeouts = (block for block in _open_blocks(link) if type(block) is asyncio.Timeout and not block.expired())
+        limits += [when for block in timeouts if (when := block.when())]
+        if frame.f_globals.get("__package__") != "asyncio":
+            continue
+        names.append(frame.f_code.co_qualname)
+        if names[-1] == "sleep" and (timer := frame.f_locals.get("h")) is not None:
+            wakes_at = timer.when()
+        elif names[-1] in ("_wait", "wait_for") and (timer := frame.f_locals.get("timeout_handle")) is not None:
+            limits.append(timer.when())
+    if not names:
+        awaited = Awaited.UNCLEAR
+    elif names[-1] in _WAITS_FOR_BRANCHES or "as_completed" in names[0] or "AsCompleted" in names[0]:
+        awaited = Awaited.BRANCHES
+    else:
+        awaited = Awaited.UNCLEAR if names[-1] in _WAITS_FOR_ANYTHING else Awaited.WORK
+    return Wait(awaited, wakes_at, min(limits, default=None))
+
+
+def is_in_block(coroutine: Any) -> bool:
+    """Returns whether a suspended coroutine is inside a `with` block other than a task group or an asyncio timeout."""
+    blocks = (block for link, _ in _chain(coroutine) for block in _open_blocks(link))
+    return any(not isinstance(block, asyncio.TaskGroup | asyncio.Timeout) for block in blocks)
+
+
+def frames_of(coroutine: Any) -> list[types.FrameType]:
+    """Returns the frames of a coroutine and of the coroutines that it awaits, outermost first."""
+    return [frame for _, frame in _chain(coroutine)]
+
+
+def is_awaited(task: asyncio.Task[Any]) -> bool:
+    """Returns whether anything is waiting for the asyncio task to finish."""
+    return not all(_is_bookkeeping(callback) for callback, _ in getattr(task, "_callbacks", None) or ())
+
+
+def is_gather(future: Any) -> bool:
+    """Returns whether the future was made by `asyncio.gather`."""
+    return type(future).__name__ == "_GatheringFuture"
+
+
+def discards_result(frame: types.FrameType) -> bool:
+    """Returns whether the call that the frame is executing is a bare statement, whose result is neither awaited nor used."""
+    code, at = frame.f_code.co_code, frame.f_lasti + 2
+    while at < len(code) and dis.opname[code[at]] == "CACHE":
+        at += 2
+    return at < len(code) and dis.opname[code[at]] == "POP_TOP"
+
+
+@functools.lru_cache(maxsize=1_024)
+def assigned_cells(code: types.CodeType) -> frozenset[str]:
+    """Returns the variables that a function assigns with `nonlocal`."""
+    return frozenset(one.argval for one in dis.get_instructions(code) if one.opname in ("STORE_DEREF", "DELETE_DEREF"))
+
+
+def _chain(at: Any) -> Iterator[tuple[Any, types.FrameType]]:
+    """Yields each coroutine in a chain of awaits together with its frame, outermost first."""
+    while at is not None:
+        if type(at) is types.CoroutineType:
+            frame, inner = at.cr_frame, at.cr_await
+        elif type(at) is types.AsyncGeneratorType:
+            frame, inner = at.ag_frame, at.ag_await
+        else:
+            # The wrapper objects used by `async for` and `await` have no attribute for the generator or coroutine that they wrap.
+            wrapped = gc.get_referents(at) if type(at).__name__ in _WRAPPERS else ()
+            at = next((one for one in wrapped if type(one) in (types.AsyncGeneratorType, types.CoroutineType)), None)
+            continue
+        if frame is not None:
+            yield at, frame
+        at = inner
+
+
+def _open_blocks(coroutine: Any) -> Iterator[Any]:
+    """Yields the context managers of the `with` blocks that one coroutine has entered and not yet left.
+
+    They can only be found through the exit methods on the coroutine's stack. Up to Python 3.13, the stack holds a bound method.
+    From 3.14 on, it holds the plain function followed by its object.
+    """
+    for one, following in itertools.pairwise([*gc.get_referents(coroutine), None]):
+        if type(one) not in _METHOD_TYPES or "exit__" not in getattr(one, "__name__", ""):
+            continue
+        if hasattr(one, "__self__"):
+            yield one.__self__
+        elif any(getattr(type(following), name, None) is one for name in ("__exit__", "__aexit__")):
+            yield following
+
+
+def _is_bookkeeping(callback: Any) -> bool:
+    """Returns whether an asyncio task's done callback only keeps track of the task, as opposed to waiting for it.
+
+    Examples are `set.discard` on a set of background tasks, and the callback of a task group that is not yet waiting for its
+    tasks.
+    """
+    if isinstance(group := getattr(callback, "__self__", None), asyncio.TaskGroup):
+        return not getattr(group, "_exiting", True)
+    return getattr(callback, "__name__", "") in ("discard", "remove")
+
+
+# ---- checking the probes ------------------------------------------------------------------------
+
+
+@functools.cache
+def broken_probes() -> tuple[str, ...]:
+    """Returns what this module cannot see on the running interpreter, such as "asyncio timeouts". It is empty if all is well.
+
+    The first call takes a few milliseconds. The examples run in a thread, because the caller's event loop is busy with this call.
+    """
+    broken: list[str] = []
+
+    def check() -> None:
+        with asyncio.Runner(debug=False, loop_factory=asyncio.SelectorEventLoop) as runner:
+            for subject, example in _EXAMPLES.items():
+                try:
+                    is_seen = runner.run(example())
+                except Exception:  # noqa: BLE001 — a probe that raises is broken too.
+                    is_seen = False
+                broken.extend(() if is_seen else (subject,))
+
+    thread = threading.Thread(target=check, name="taskquorum-interpreter-check", daemon=True)
+    thread.start()
+    thread.join()
+    return tuple(broken)
+
+
+async def _blocked_in(awaitable: Callable[[], Awaitable[Any]], block: Any = None) -> Any:
+    """Starts a coroutine that awaits `awaitable()`, inside `block` if there is one, and returns it once it is blocked.
+
+    The coroutine awaits through an async generator, so that the probes have to follow the whole chain.
+    """
+
+    async def inner() -> AsyncIterator[None]:
+        if block is None:
+            await awaitable()
+        elif isinstance(block, contextlib.AbstractAsyncContextManager):
+            async with block:
+                await awaitable()
+        else:
+            with block:
+                await awaitable()
+        yield
+
+    async def outer() -> None:
+        async for _ in inner():
+            pass
+
+    _examples_running.add(task := asyncio.Task(coroutine := outer()))
+    task.add_done_callback(_examples_running.discard)
+    await sleep(0)
+    return coroutine
+
+
+def _unfinished() -> asyncio.Future[None]:
+    return asyncio.get_running_loop().create_future()
+
+
+async def _sees_timeouts() -> bool:
+    limited = [
+        await _blocked_in(_unfinished, timeout(_EXAMPLE_S)),
+        await _blocked_in(lambda: wait_for(_unfinished(), _EXAMPLE_S)),
+        await _blocked_in(lambda: wait([_unfinished()], timeout=_EXAMPLE_S)),
+    ]
+    return all(wait_of(one).expires_at for one in limited) and not wait_of(await _blocked_in(_unfinished)).expires_at
+
+
+async def _sees_sleeps() -> bool:
+    seen = wait_of(await _blocked_in(lambda: sleep(_EXAMPLE_S)))
+    return seen.awaited is Awaited.WORK and seen.wakes_at is not None
+
+
+async def _sees_blocks() -> bool:
+    blocks = [asyncio.Semaphore(), threading.Lock(), contextlib.ExitStack(), None, timeout(None), asyncio.TaskGroup()]
+    return [is_in_block(await _blocked_in(_unfinished, block)) for block in blocks] == [True] * 3 + [False] * 3
+
+
+async def _sees_waits_for_branches() -> bool:
+    waits: list[Callable[[], Awaitable[Any]]] = [
+        asyncio.Semaphore(0).acquire,
+        lambda: wait([_unfinished()]),
+        lambda: next(iter(as_completed([_unfinished()]))),
+        asyncio.Event().wait,
+        asyncio.Queue().get,
+    ]
+    seen = [wait_of(await _blocked_in(one)).awaited for one in waits]
+    return seen == [Awaited.BRANCHES] * 3 + [Awaited.UNCLEAR] * 2 and is_gather(gather(_unfinished()))
+
+
+async def _sees_awaited_tasks() -> bool:
+    members: list[asyncio.Task[None]] = []
+
+    async def group(stays_in_body: bool) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            members.append(tasks.create_task(sleep(_EXAMPLE_S)))
+            if stays_in_body:
+                await _unfinished()
+
+    await _blocked_in(lambda: group(True))
+    leaving = await _blocked_in(lambda: group(False))
+    return [is_awaited(one) for one in members] == [False, True] and wait_of(leaving).awaited is Awaited.BRANCHES
+
+
+async def _sees_bytecode() -> bool:
+    discarded: list[bool] = []
+    calls = 0
+
+    def note() -> None:
+        nonlocal calls
+        calls += 1
+        frame = inspect.currentframe()
+        discarded.append(frame is not None and frame.f_back is not None and discards_result(frame.f_back))
+
+    note()
+    str(note())  # type: ignore[func-returns-value]
+    return discarded == [True, False] and assigned_cells(note.__code__) == {"calls"}
+
+
+_examples_running: Final[set[asyncio.Task[None]]] = set()
+"""Strong references to the examples' tasks, because the event loop only keeps weak ones."""
+_EXAMPLES: Final = {
+    "asyncio timeouts": _sees_timeouts,
+    "asyncio.sleep": _sees_sleeps,
+    "`with` blocks": _sees_blocks,
+    "waits for other coroutines": _sees_waits_for_branches,
+    "whether an asyncio task is awaited": _sees_awaited_tasks,
+    "how a function uses its variables and results": _sees_bytecode,
+}
