@@ -1,6 +1,6 @@
 """Compares the Python encoding of each command, with every field set, with a golden file.
 
-`rust/codec/tests/commands_json.rs` reads the same file, so a change on either side fails a test. Run `UPDATE=1 pytest
+`rust/codec/tests/all/commands_json.rs` reads the same file, so a change on either side fails a test. Run `UPDATE=1 pytest
 tests/test_commands.py` to rewrite the file. The Rust test then shows what the state machine would receive.
 """
 

@@ -1,13 +1,12 @@
 //! Tests each tenant's share of the cluster-wide limits, and the reserve that is kept for operators and small tenants.
 
-mod common;
-
 use codec::command::*;
 use codec::document::DocumentKind;
 use codec::row::{TENANT_LABEL, key};
 use codec::{Outcome, Refusal};
-use common::{Cluster, id, spec};
 use machine::Machine;
+
+use crate::common::{Cluster, id, spec};
 
 fn document(kind: DocumentKind, tenant: &str, name: &str, value: &str) -> Body {
     let (tenant, name, value) = (tenant.into(), name.into(), value.into());

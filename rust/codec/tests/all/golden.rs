@@ -4,10 +4,10 @@
 //! Never rewrite a golden file. When a type gains a field, keep its file and the test that reads it, and add a sample under a new
 //! name. `UPDATE=1` only creates missing files.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+
+use crate::common;
 
 fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata")

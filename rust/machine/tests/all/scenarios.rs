@@ -1,13 +1,10 @@
 //! Runs the scripts in `tests/scenarios/*.txt`. Each line is one command, applied in its own log entry. The lines below it that
 //! start with `>` record its outcome and its events.
 //!
-//! To record the output again, run `UPDATE=1 cargo test -p machine --test scenarios` and review the diff. The syntax of each
+//! To record the output again, run `UPDATE=1 cargo test -p machine scenarios` and review the diff. The syntax of each
 //! command is documented in the `script` module. After every line, the state is checked against a full scan of its rows.
 
-mod common;
-mod script;
-
-use script::Scenario;
+use crate::script::Scenario;
 
 fn record(text: &str) -> String {
     let mut scenario = Scenario::new();

@@ -1,15 +1,14 @@
 //! Tests small commands that touch many rows or large rows. Each must be rejected or carried out in batches.
 
-mod common;
-
 use std::ops::Range;
 
 use codec::Refusal;
 use codec::command::*;
 use codec::row::Status;
-use common::{Cluster, id, register, spec, submit};
 use machine::limits::{EFFORT_PORTION, FAMILY_LABEL_BYTES_MAX, INHERITED_LABEL_BYTES_MAX};
 use machine::{Applied, Machine};
+
+use crate::common::{Cluster, id, register, spec, submit};
 
 /// Total size of the labels that [`labels`] returns.
 const LABEL_BYTES: u64 = 32 << 10;

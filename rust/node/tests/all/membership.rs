@@ -3,16 +3,15 @@
 //! A Raft id identifies a data directory. A replaced node keeps its name but gets a new directory, and so a new Raft id. The
 //! simulated network only delivers messages on connections that a driver has asked to dial.
 
-mod support;
-
 use std::collections::BTreeSet;
 
 use codec::Refusal;
 use codec::command::{BeginBlob, BlobId, Body, ReportBlob};
 use codec::row::{MemberRole, MemberState};
 use node::Event;
-use support::Cluster;
-use support::members::{accept, active, add, ask, begun, converged, grown, joint, put, remove, replace, row, voters};
+
+use crate::support::Cluster;
+use crate::support::members::{accept, active, add, ask, begun, converged, grown, joint, put, remove, replace, row, voters};
 
 #[test]
 fn a_cluster_grows_to_five_and_shrinks_to_three_while_accepting_writes() {

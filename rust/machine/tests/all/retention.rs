@@ -1,14 +1,13 @@
 //! Tests how the leader deletes a backlog of expired tasks in batches.
 
-mod common;
-
 use std::cell::RefCell;
 
 use codec::command::{BlobCopy, Body, Cancel, Join, JoinPolicy, PutKey, Submit, TaskSpec};
 use codec::document::Retention as Limits;
 use codec::row::{Cf, ReadError, StateRead, index};
-use common::{Cluster, Rows, blobs, id, spec, submit};
 use machine::RetentionCursor;
+
+use crate::common::{Cluster, Rows, blobs, id, spec, submit};
 
 /// Wraps the rows and records the start key of each scan over finished tasks.
 struct Noted<'a>(&'a Rows, RefCell<Vec<Vec<u8>>>);

@@ -1,8 +1,8 @@
 //! Tests the machine version that each command requires, and the fields that may be dropped for an older version.
 
-mod common;
-
 use codec::command::{Assign, Assignment, Body, DirectType, Progress, PutBudget, RegisterAgent, Retry};
+
+use crate::common;
 
 fn bodies() -> [Body; 3] {
     let register = RegisterAgent { agent_id: "a".into(), process: vec![1; 16], request: vec![2; 16], ..RegisterAgent::default() };

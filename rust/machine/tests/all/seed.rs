@@ -1,11 +1,10 @@
 //! Tests starting a new cluster from a restored state.
 
-mod common;
-
 use codec::Refusal;
 use codec::command::*;
 use codec::row::{AgentStatus, Cf, Status};
-use common::{Cluster, id, register, seeded, spec, submit};
+
+use crate::common::{Cluster, id, register, seeded, spec, submit};
 
 fn assign(cluster: &mut Cluster, task: u64, agent: &str) -> u32 {
     let row = cluster.row(id(task)).expect("submitted");

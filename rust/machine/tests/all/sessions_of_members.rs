@@ -1,12 +1,11 @@
 //! A node's session ends when the node is removed, so adding and removing many nodes does not exhaust the session limit.
 
-mod common;
-
 use codec::command::{AddMember, AdmitMember, Body, OpenSession, PutKey, RemoveMember, SettleMember};
 use codec::row::{Cf, MemberRole, MemberState};
 use codec::{Command, Refusal};
-use common::Cluster;
 use machine::limits::SESSIONS_MAX;
+
+use crate::common::Cluster;
 
 fn put() -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: "k".into(), value: b"1".to_vec(), ..PutKey::default() })

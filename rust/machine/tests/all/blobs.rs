@@ -1,13 +1,12 @@
 //! Tests the life cycle of blobs, their limits, and the copies that cluster members must hold.
 
-mod common;
-
 use codec::Refusal;
 use codec::command::*;
 use codec::document::DocumentKind;
-use common::blobs::{begin, blob, reference, report, store};
-use common::{Cluster, id, spec, submit};
 use machine::limits::{BLOB_BYTES_MAX, BLOB_UNUSED_KEPT_US, BLOB_UPLOAD_KEPT_US};
+
+use crate::common::blobs::{begin, blob, reference, report, store};
+use crate::common::{Cluster, id, spec, submit};
 
 fn refusal(cluster: &mut Cluster, body: Body) -> Refusal {
     cluster.run(vec![body]).outcomes[0].refusal()

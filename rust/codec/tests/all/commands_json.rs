@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use codec::command::{Body, Command};
 use codec::{Message, json};
 
-mod common;
+use crate::common;
 
 fn file(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)

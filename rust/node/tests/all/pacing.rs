@@ -1,10 +1,9 @@
 //! Tests when the leader holds back a small log entry so that several writers can share it.
 
-mod support;
-
 use codec::command::{Assign, Assignment, Body, PutKey};
 use node::{Event, Token};
-use support::Cluster;
+
+use crate::support::Cluster;
 
 /// A cluster with a leader, in which messages are only delivered when the test calls `settle`.
 struct Writers {

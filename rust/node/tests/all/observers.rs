@@ -1,15 +1,14 @@
 //! Tests observers in clusters of drivers. Observers join without an operator, follow the log through a tree of parents, switch
 //! parents, resume after a restart, fall back to a snapshot, and detect when their state has diverged.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use codec::command::{Amount, Body, PutKey, RegisterAgent};
 use codec::peer::{Beat, PeerBody};
 use codec::tail::Placement;
 use node::{CHILDREN_MAX, Event, ProposalEnd};
-use support::Cluster;
+
+use crate::support::Cluster;
 
 fn put(key: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: key.into(), value: b"1".to_vec(), ..PutKey::default() })

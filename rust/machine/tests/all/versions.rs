@@ -1,17 +1,16 @@
 //! Tests clusters on earlier machine versions. Their logs must replay with the old behaviour, and new behaviour starts only when
 //! the version is raised.
 
-mod common;
-
 use codec::command::{
     Assign, Assignment, Body, Cancel, DeleteKey, Expire, ExpiredAgent, Fail, Join, PutKey, PutQuota, RaiseVersion, Retry, Start,
     Submit, TaskSpec,
 };
 use codec::row::{self, Cf, MetaRow, QuotaRow, SharedKind, Status};
 use codec::{Outcome, Refusal};
-use common::{Cluster, budgets, id, register, spec, submit};
 use machine::limits::DEPENDENTS_TOLD_MAX;
 use machine::{LoadError, Machine};
+
+use crate::common::{Cluster, budgets, id, register, spec, submit};
 
 fn put(value: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: "k".into(), value: value.into(), ..PutKey::default() })

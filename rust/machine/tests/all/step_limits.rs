@@ -1,12 +1,12 @@
 //! Tests the limits on steps and child calls at their real sizes. A task at a limit keeps its steps, but cannot add more.
 
-mod common;
-
 use codec::Refusal;
 use codec::command::*;
 use codec::row::Status;
-use common::{Cluster, id, register, spec, submit};
 use machine::limits::{CALL_DEPTH_MAX, OPEN_STEPS_MAX, STEP_BYTES_MAX, STEP_RESULT_BYTES_MAX, STEPS_MAX};
+
+use crate::common;
+use crate::common::{Cluster, id, register, spec, submit};
 
 fn assign(cluster: &mut Cluster, task: u64) {
     let agent_epoch = cluster.machine.agent("a").expect("it has registered").row().agent_epoch;

@@ -1,12 +1,11 @@
 //! When many tasks wait for the same event, they are released in batches over several commands, so that no command takes long.
 
-mod common;
-
 use codec::TaskId;
 use codec::command::*;
 use codec::row::{HeldBack, Status};
-use common::{Cluster, id, register, spec, submit};
 use machine::limits::{ADMITTED_MAX, ANSWERED_BYTES_MAX, DEPENDENTS_TOLD_MAX};
+
+use crate::common::{Cluster, id, register, spec, submit};
 
 /// 2,500 readers wait for one writer. The writer's completion admits the first 1,000, and the next two commands admit the rest.
 #[test]

@@ -4,17 +4,15 @@
 //! rows. A state machine loaded from the rows must equal the running one, and replaying the log must produce the same bytes. A
 //! rejected command must not change anything.
 
-mod common;
-mod history;
-mod operations;
-
 use codec::Refusal;
 use codec::command::*;
 use codec::row::{Cf, Status};
-use common::{Cluster, id, spec, submit};
-use history::History;
-use operations::{Op, durable_op, journal_op, op};
 use proptest::prelude::*;
+
+use crate::common;
+use crate::common::{Cluster, id, spec, submit};
+use crate::history::History;
+use crate::operations::{Op, durable_op, journal_op, op};
 
 /// Applies the operations as one log entry, and checks the invariants that must hold after every entry.
 fn step(history: &mut History, ops: &[Op]) -> machine::Applied {

@@ -1,15 +1,14 @@
 //! Tests whole clusters of drivers in memory: bootstrap, writes through followers, reads, leases and the loss of a leader.
 
-mod support;
-
 use codec::TaskId;
 use codec::command::{Amount, Body, Cancel, PutDocument, PutKey, RegisterAgent, Submit, TaskSpec};
 use codec::document::DocumentKind;
 use codec::peer::Beat;
 use codec::row::{Cf, Status};
 use node::{Event, ProposalEnd};
-use support::members::accept;
-use support::{Cluster, WALL_US};
+
+use crate::support::members::accept;
+use crate::support::{Cluster, WALL_US};
 
 fn put(key: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: key.into(), value: b"1".to_vec(), ..PutKey::default() })

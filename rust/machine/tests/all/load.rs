@@ -1,9 +1,9 @@
 //! Loading rows that the state machine could never have written must return an error instead of looping.
 
-mod common;
-
 use codec::row::{Cf, Change, ReadError, index};
 use machine::{LoadError, LoadPath, Machine};
+
+use crate::common;
 
 fn with_index_key(key: Vec<u8>) -> Result<Machine, LoadError> {
     let mut rows = common::first_rows();

@@ -1,12 +1,11 @@
 //! Tests the parts of cost limits that scenarios cannot show: machine versions and shares.
 
-mod common;
-
 use codec::Refusal;
 use codec::command::*;
 use codec::document::DocumentKind;
-use common::budgets::{amounts, put_budget};
-use common::{Cluster, id, spec, submit};
+
+use crate::common::budgets::{amounts, put_budget};
+use crate::common::{Cluster, id, spec, submit};
 
 fn task(number: u64, budget: &str, max_cost: &str, estimate: &str) -> Body {
     let sharing = Sharing { budget: budget.into(), max_cost: amounts(max_cost), ..Sharing::default() };

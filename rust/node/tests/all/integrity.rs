@@ -4,13 +4,12 @@
 //! A test creates a divergence by changing one row directly in one node's store. As with a real disk, the state hash reveals it
 //! when that row is next written, or when all rows are verified.
 
-mod support;
-
 use codec::command::{Body, PutKey};
 use codec::peer::Beat;
 use codec::row::{Cf, KeyRow, decode, encode};
 use node::{Event, ProposalEnd};
-use support::Cluster;
+
+use crate::support::Cluster;
 
 fn put(key: &str, value: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: key.into(), value: value.into(), ..PutKey::default() })

@@ -1,12 +1,12 @@
 //! Tests the rows of machine version 10: small values, shared event rows, index groups and the ranges of live tasks.
 
-mod common;
-
 use codec::TaskId;
 use codec::command::{Assign, Assignment, Body, Cancel, Complete, Fail, RaiseVersion, Retention, Retry, TaskSpec};
 use codec::row::{self, Cf, EventKind, ValueKind, index};
-use common::{Cluster, id, register, spec, submit};
 use machine::GROUPS_VERSION;
+
+use crate::common;
+use crate::common::{Cluster, id, register, spec, submit};
 
 /// Applies one entry a millisecond later, and checks that every command succeeds and that all rows are consistent.
 #[track_caller]

@@ -1,14 +1,13 @@
 //! Tests the limits on questions, queued signals and kept effects, and the cost of a command on a long journal.
 
-mod common;
-
 use std::cell::Cell;
 
 use codec::command::*;
 use codec::row::{Cf, ReadError, StateRead, Status};
 use codec::{EntryPayload, Outcome, Refusal};
-use common::{Cluster, blobs, id, register, spec, steps, submit};
 use machine::limits::{KEPT_EFFECTS_LISTED_MAX, OPEN_QUESTIONS_MAX, QUEUED_SIGNALS_MAX, TOLD_MAX};
+
+use crate::common::{Cluster, blobs, id, register, spec, steps, submit};
 
 /// Returns a cluster in which agent `a` holds tasks 1 to `count` in epoch 1.
 fn holding(count: u64) -> Cluster {

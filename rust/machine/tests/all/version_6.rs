@@ -4,11 +4,11 @@
 //! Each file is a sequence of records that consist of an entry's length (four bytes), the entry, and the state hash after it. The
 //! hash covers all rows, events and outcomes.
 
-mod common;
-
 use codec::row::{self, Cf, MetaRow};
 use codec::{EntryPayload, Message};
 use machine::Machine;
+
+use crate::common;
 
 /// Replays one log, and returns the names of its commands.
 fn replay(name: &str, mut bytes: &[u8]) -> Vec<&'static str> {

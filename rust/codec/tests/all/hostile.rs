@@ -1,15 +1,13 @@
 //! Decodes corrupt bytes, such as a faulty disk or peer could produce. Decoding must never panic, and a truncated or corrupted
 //! frame must never be accepted.
 
-mod common;
-#[path = "common/decoders.rs"]
-mod decoders;
-
 use codec::frame::{DecodeError, HEADER_BYTES};
 use codec::row::{KeyRow, decode, encode};
 use codec::{Frame, FrameKind};
-use decoders::decode_all;
 use proptest::prelude::*;
+
+use crate::common;
+use crate::decoders::decode_all;
 
 fn framed() -> Vec<common::Sample> {
     [common::command_samples(), common::log_samples(), common::peer_samples()].into_iter().flatten().collect()

@@ -1,0 +1,24 @@
+//! The integration tests of this crate. They form one program, because each further program would compile the helpers again.
+
+#[path = "../common/mod.rs"]
+mod common;
+mod history;
+mod operations;
+mod script;
+
+mod admission_backlog;
+mod blobs;
+mod cost_limits;
+mod effort;
+mod groups;
+mod journal_limits;
+mod load;
+mod property;
+mod retention;
+mod scenarios;
+mod seed;
+mod sessions_of_members;
+mod shares;
+mod step_limits;
+mod version_6;
+mod versions;
