@@ -10,7 +10,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from taskquorum.cli.application import app
+from taskquorum.cli.application import app, application_for
 from taskquorum.cli.help import EXAMPLES, GUESSES, SECTIONS, examples, walk
 from taskquorum.cli.plain_parser import parse_agent
 from taskquorum_server.http.openapi import document
@@ -22,7 +22,7 @@ EVERY_COMMAND = pytest.mark.parametrize("path", COMMANDS, ids=lambda path: f"tas
 
 
 def help_of(path: str) -> str:
-    ended = CliRunner().invoke(app, [*path.split(), "--help"], catch_exceptions=False)
+    ended = CliRunner().invoke(application_for(path.partition(" ")[0]), [*path.split(), "--help"], catch_exceptions=False)
     assert ended.exit_code == 0 and "Usage" in ended.output
     return ended.output
 
@@ -50,6 +50,12 @@ def test_help_is_complete_and_shows_its_examples(path: str) -> None:
     assert all(parameter.help for parameter in command.params if parameter.param_type_name == "option")
     lines = examples(path, command)
     assert lines and set(lines) <= {line.strip() for line in shown.splitlines()}
+
+
+def test_a_command_is_run_without_building_the_others() -> None:
+    for name in ROOT.commands:
+        assert list(typer.main.get_command(application_for(name)).commands) == [name]
+    assert application_for("--server") is application_for("lsit") is app
 
 
 @EVERY_COMMAND

@@ -6,6 +6,7 @@ rejected or failed, and 2 for incorrect usage.
 
 from __future__ import annotations
 
+import gc
 import sys
 from importlib import import_module
 from importlib.util import find_spec
@@ -47,6 +48,10 @@ def _dispatch(arguments: list[str]) -> None:
 
         plain_parser.main(arguments)
     else:
-        from taskquorum.cli.application import app
+        # The imports create many objects and no garbage, so collecting in between would only delay the command.
+        gc.disable()
+        from taskquorum.cli.application import application_for
 
-        app()
+        gc.freeze()
+        gc.enable()
+        application_for(command)()

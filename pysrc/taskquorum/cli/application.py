@@ -5,6 +5,7 @@ The commands that need the server are defined in `taskquorum_server.cli`, and ar
 
 from __future__ import annotations
 
+import copy
 from importlib import import_module
 
 import typer
@@ -72,3 +73,16 @@ app.add_typer(budgets.budgets, name="budget")
 app.add_typer(budgets.quotas, name="quota")
 app.add_typer(tokens.tokens, name="token")
 app.callback()(root.options)
+
+
+def application_for(name: str) -> typer.Typer:
+    """Returns the application with only the command or group `name`, or the whole application if there is no such command.
+
+    Typer builds the parser of every command before it runs one, which takes longer than most commands do.
+    """
+    single = copy.copy(app)
+    single.registered_groups = [group for group in app.registered_groups if group.name == name]
+    single.registered_commands = [
+        command for command in app.registered_commands if (command.name or getattr(command.callback, "__name__", None)) == name
+    ]
+    return single if single.registered_groups or single.registered_commands else app
