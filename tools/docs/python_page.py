@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import griffe
 import griffe2md
+import mdformat
 
 import taskquorum
 import taskquorum.testing
@@ -63,11 +64,14 @@ OPTIONS: Final[Any] = {
     "show_signature_annotations": True,
     "summary": False,
 }
+_TEMPLATES: Final = griffe2md.prepare_env()
+"""`griffe2md.render_object_docs` would compile these templates again for every name."""
 
 
 def _render(item: Any, **options: Any) -> str:
     """Returns the signature and the docstring of a class or function, without a heading and without members."""
-    text = griffe2md.render_object_docs(item, OPTIONS | options, format_md=True)
+    template = _TEMPLATES.get_template(f"{item.kind.value}.md.jinja")
+    text = mdformat.text(template.render(**griffe2md.prepare_context(item, OPTIONS | options)))
     # griffe2md links every type name to an anchor on this page, although most types are not described here.
     text = re.sub(r"\[([^\[\]]+)\]\(#[^)]*\)", r"\1", text.partition("\n")[2])
     text = re.sub(r"<code>(.*?)</code>", lambda code: "`" + code[1].replace("\\", "") + "`", text)
