@@ -157,8 +157,8 @@ BUGS: Final = (
         "_push",
         _ignore_cancel_marks,
         ("timers",),
-        ("wait_for timeout",),
-        288,
+        ("wait_for timeout", "child", "pause"),
+        3263,
     ),
     Bug("4", "A record matches a call with any arguments", Matcher, "_has_inputs", _returning(True), ("checkpoints",), (), 1),
     Bug(
