@@ -35,6 +35,8 @@ TIMEOUT_S: Final = 60.0
 """Timeout in seconds for starting, stopping and skipping time. Exceeding it raises TimeoutError."""
 SKIP_MAX: Final = timedelta(days=366)
 """The most time that the server allows to be skipped in one request."""
+LEASE_S_MIN: Final = 2
+LEASE_S_MAX: Final = 86_400
 _MARKER_TTL_MS: Final = 100
 """The shortest TTL that the server allows for a lock."""
 _CONTAINER_VARIABLES: Final = ("NODE_ID", "CLUSTER_NODES", "CLUSTER_SIZE", "RAFT_PORT")
@@ -53,6 +55,10 @@ class LocalCluster:
             cluster.wait_for(task.id, "completed")
         ```
 
+    Args:
+        lease_s: The time after which a silent agent is lost and its tasks run again, in seconds. The default is the server's 4
+            seconds. With a longer lease, a task keeps its agent on a slow machine or at a breakpoint.
+
     Attributes:
         url: The URL of the node.
         client: A client that is connected to the node.
@@ -61,7 +67,10 @@ class LocalCluster:
     url: str
     client: Client
 
-    def __init__(self) -> None:
+    def __init__(self, *, lease_s: float | None = None) -> None:
+        if lease_s is not None and not LEASE_S_MIN <= lease_s <= LEASE_S_MAX:
+            raise ValueError(f"lease_s must be between {LEASE_S_MIN} and {LEASE_S_MAX} seconds, got {lease_s!r}")
+        self._settings = "" if lease_s is None else f"[node]\nlease_ms = {round(lease_s * 1000)}\n"
         self._agents: dict[Agent, _RunningAgent] = {}
         self._cleanup = contextlib.ExitStack()
 
@@ -78,7 +87,7 @@ class LocalCluster:
                 "TaskEnvironment, which does not need a server."
             )
         with contextlib.ExitStack() as cleanup:
-            node = _Node(Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="taskquorum-test-"))))
+            node = _Node(Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="taskquorum-test-"))), self._settings)
             cleanup.callback(node.kill)
             self.url = node.url.result(TIMEOUT_S)
             self.client = cleanup.enter_context(Client(self.url))
@@ -194,7 +203,8 @@ def _new_future() -> Future[Any]:
 class _Node:
     """The server process. A dedicated thread starts it and stays alive, because Linux kills it when that thread exits."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, settings: str) -> None:
+        (folder / "node.toml").write_text(settings)
         self.url: Future[str] = _new_future()
         self._process: Future[subprocess.Popen[bytes]] = _new_future()
         self._folder = folder
@@ -204,6 +214,7 @@ class _Node:
     def _run(self) -> None:
         command = [sys.executable, "-m", "taskquorum", "serve", "--small", "--allow-skip-time", "--json"]
         command += ["--http", "127.0.0.1:0", "--raft", "127.0.0.1:0", "--data-dir", str(self._folder / "data")]
+        command += ["--config", str(self._folder / "node.toml")]
         environment = {
             name: value
             for name, value in child_environment().items()
