@@ -24,7 +24,7 @@ import psutil
 
 from taskquorum import Blob, Client
 from tests.support.blobs import replace, wait_copied
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 
 FILE_BYTES: Final = 1_000_000_000
 SAMPLE_S: Final = 0.05
@@ -120,7 +120,7 @@ def main() -> int:
     count = parser.parse_args().gigabytes
     # Without this, nodes would load the compiled kernels during the run, which would count as memory growth.
     os.environ["TASKQUORUM_SMALL"] = "1"
-    with Cluster(3) as cluster:
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster:
         make_file(path := cluster.directory / "file")
         with peak_memory(cluster) as idle, small_writes(cluster) as alone:
             time.sleep(5)

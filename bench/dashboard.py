@@ -10,7 +10,7 @@ from typing import Any
 
 from taskquorum import Client
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.stage import at_work, fill
 
 
@@ -32,7 +32,7 @@ def main() -> None:
     loads = max(1, parser.parse_args().loads)
     if missing():
         sys.exit(missing())
-    with Cluster(3) as cluster, browser() as chromium:
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
             client.wait(fill(client, seconds=1)["graph"])

@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from taskquorum import Client
 from tests.manual.pages import ROOT, Command, matches, read_blocks
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node
 from tests.support.process import Process
 from tests.support.seaweedfs import is_isolated, isolated
 from tests.support.waiting import until
@@ -100,7 +100,7 @@ class _Calls:
 
 
 def failover(count: int = CALLS) -> Figures:
-    with Cluster(3) as cluster:
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster:
         agent = [sys.executable, "-m", "taskquorum", "agent", "taskquorum.demo.basic:agent", "--id", "agent-1", "--slots", "32"]
         with Process([*agent, "--server", cluster.servers], cluster.directory / "agent.log"):
             until(lambda: cluster.alive[0].call("GET", "/agents/agent-1").status == 200, "the agent is registered", TIMEOUT_S)

@@ -21,7 +21,7 @@ from typing import Any
 
 from taskquorum import Agent, AsyncClient, Context, Task, TaskState
 from tests.integrations.fake_provider import OPENAI_MODEL, FakeProvider
-from tests.support.cluster import LONG_LEASES, Cluster
+from tests.support.cluster import QUICK_ELECTIONS, Cluster
 from tests.support.seaweedfs import is_isolated, isolated
 
 AGENTS, REQUESTS_PER_MINUTE = 20, 60
@@ -147,7 +147,7 @@ def main() -> None:
         os.execvp(command[0], command)
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         del os.environ[name]
-    with FakeProvider() as provider, Cluster(options.nodes, settings=LONG_LEASES) as cluster:
+    with FakeProvider() as provider, Cluster(options.nodes, timers=QUICK_ELECTIONS) as cluster:
         asyncio.run(Bench(cluster.servers, provider, options).measure())
 
 

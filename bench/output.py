@@ -17,7 +17,7 @@ import uvloop
 
 from bench.processes import cpu_seconds
 from taskquorum import Agent, AsyncClient, Context, Task
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node
 
 
 async def speak(ctx: Context, plan: dict[str, float]) -> int:
@@ -82,7 +82,7 @@ def main() -> None:
         f"{options.tasks} tasks, 50 emits/s each": (options.tasks, {"burst": 1, "pause_s": 0.02}),
         "one task near its rate": (1, {"burst": 500, "pause_s": 0.01}),
     }
-    with Cluster(3) as cluster:
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster:
         leader = cluster.leader()
         first, second = (node for node in cluster.alive if node is not leader)
         for load, (tasks, plan) in loads.items():

@@ -11,7 +11,7 @@ from typing import Final
 from bench.example_run import finished_run
 from taskquorum import Client
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.stage import at_work, fill
 
 PICTURES: Final = {
@@ -33,7 +33,7 @@ STEP_S: Final = 30.0
 def take(folder: Path, names: list[str], work_s: float) -> None:
     """Takes the named screenshots. Raises RuntimeError if a file is too large or the page logged an error."""
     folder.mkdir(parents=True, exist_ok=True)
-    with Cluster(3) as cluster, browser() as chromium:
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
             ids = {"run": finished_run(urls, client), **fill(client, STEP_S)}

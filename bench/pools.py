@@ -18,7 +18,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from tests.support.cluster import Cluster, cpu_seconds, disk_directory
+from tests.support.cluster import PRODUCT_TIMERS, Cluster, cpu_seconds, disk_directory
 from tests.support.pool_trial import PoolTrial, Site
 from tests.support.process import Process
 from tests.support.seaweedfs import is_isolated, isolated
@@ -122,7 +122,7 @@ def main() -> int:
             command[0], command, {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
         )
     directory = disk_directory("taskquorum-pools-")
-    with Cluster(3) as cluster, open_site(options.engine, directory) as site:
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster, open_site(options.engine, directory) as site:
         print(f"{options.engine} on {os.cpu_count()} cores, load average {os.getloadavg()[0]:.1f}")
         is_fast = measure_start(site, cluster, directory, max(1, options.runs))
         is_correct = measure_kills(site, cluster, directory, options.tasks, options.agents)

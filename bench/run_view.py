@@ -11,7 +11,7 @@ from typing import Final
 
 from taskquorum import Agent, Client, Context, Task
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.fleet import agent_in_thread
 
 STEPS_AT_ONCE: Final = 250
@@ -31,7 +31,7 @@ async def many_steps(ctx: Context, data: dict[str, int]) -> None:
 def measure(steps: int, result_bytes: int, repeats: int) -> list[float]:
     """Returns the milliseconds from the start of each navigation until the run is on screen."""
     times = []
-    with Cluster(1) as cluster, browser() as chromium, Client(cluster.leader().url) as client:
+    with Cluster(1, timers=PRODUCT_TIMERS) as cluster, browser() as chromium, Client(cluster.leader().url) as client:
         agent = Agent(cluster.leader().url)
         agent.add("many_steps", many_steps)
         with agent_in_thread(agent):

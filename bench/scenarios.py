@@ -23,7 +23,7 @@ from bench.load import TASK, TurnaroundAgent, open_loop, submits
 from bench.processes import cpu_seconds, memory
 from bench.sdk import trial
 from bench.sdk.systems import SYSTEMS
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node
 from tests.support.waiting import until
 from tests.support.wire import Connection, Pool, events
 
@@ -314,7 +314,7 @@ async def new_leader(rounds: int = 3, rate: float = 200, seconds: float = 5) -> 
         return outcome.latency.quantile_ms(0.99) or 0.0
 
     for _ in range(rounds):
-        cluster = Cluster(3)
+        cluster = Cluster(3, timers=PRODUCT_TIMERS)
         try:
             # `Cluster.start` would wait until every node is ready, and so miss the leader's first moments.
             for node in cluster.nodes.values():

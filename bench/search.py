@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent
-from tests.support.cluster import Cluster, Node
+from tests.support.by_hand import HandAgent
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 
 GRAPH_TASKS = 1_000
 PAGE_ITEMS = 50
@@ -145,7 +145,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, help="the node's data directory, which is kept and reused")
     parser.add_argument("--rounds", type=int, default=3, help="number of times that each search runs (default: 3)")
     given = parser.parse_args()
-    with Cluster(1, data={"node-1": given.data.resolve()} if given.data else None, settings=NO_HEARTBEATS) as cluster:
+    with Cluster(1, data={"node-1": given.data.resolve()} if given.data else None, timers=QUICK_ELECTIONS) as cluster:
         fill(cluster.leader(), given.tasks)
         measure(cluster.leader(), max(1, given.rounds))
 

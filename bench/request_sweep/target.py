@@ -16,7 +16,7 @@ from bench.request_sweep.probed_node import TICK_S, open_probe
 from taskquorum.common.protocol import JOURNAL_LABEL, STEPS_LABEL
 from taskquorum_server._native import BUDGET_UNITS_MAX
 from tests.support.checkout import ROOT
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 
 CAP_BYTES: Final = 1536 << 20
 TIMEOUT_S: Final = 180.0
@@ -41,7 +41,7 @@ class Target:
     """Sends all requests to the leader, which also runs the scheduling policy."""
 
     def __init__(self, nodes: int) -> None:
-        self.cluster = Cluster(nodes, settings="[node]\nlease_ms = 600000\n")
+        self.cluster = Cluster(nodes, timers=QUICK_ELECTIONS)
         self.ended: list[str] = []
         self.peak_bytes = 0
         self._limit_bytes = 0

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 import pytest
 
 from taskquorum import Agent
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, QUICK_ELECTIONS, Cluster
 from tests.support.fleet import agent_in_thread
 from tests.support.replaying import local_node, site  # noqa: F401 — they are fixtures.
 
@@ -18,26 +18,26 @@ def node_settings(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def shared(node_settings: str) -> Iterator[Cluster]:
-    """A three-node cluster shared by all tests of a module. Tests that use it must not stop or damage a node."""
-    with Cluster(3, settings=node_settings) as cluster:
+def shared(node_settings: str, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """A cluster shared by all tests of a module. Tests that use it must not stop or damage a node.
+
+    It has one node, unless the module sets SHARED_NODES because it tests followers.
+    """
+    with Cluster(getattr(request.module, "SHARED_NODES", 1), settings=node_settings) as cluster:
         yield cluster
 
 
 @pytest.fixture(autouse=True)
 def small_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Starts single-test nodes in small mode, where the compiled kernels are loaded only under load.
-
-    Loading the kernels costs two seconds of CPU time for each start. The nodes of `shared` and of the fault suites always load
-    them.
-    """
+    """Starts single-test nodes in small mode, so that they do not compile the kernels if the build has not."""
     monkeypatch.setenv("TASKQUORUM_SMALL", "1")
 
 
 @pytest.fixture
-def cluster(node_settings: str) -> Iterator[Cluster]:
-    """A new three-node cluster, for a test that kills nodes or leaves state behind that would disturb other tests."""
-    with Cluster(3, settings=node_settings) as cluster:
+def cluster(node_settings: str, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """A new three-node cluster, for a test that kills nodes. Its leases are long unless the test is marked `short_leases`."""
+    timers = PRODUCT_TIMERS if request.node.get_closest_marker("short_leases") else QUICK_ELECTIONS
+    with Cluster(3, settings=node_settings, timers=timers) as cluster:
         yield cluster
 
 

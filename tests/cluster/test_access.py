@@ -19,7 +19,7 @@ from taskquorum.common.tls import trusting
 from taskquorum.errors import ForbiddenError, InvalidError, NotFoundError, UnauthorizedError
 from taskquorum_server.auth.authenticator import FRESH_S
 from taskquorum_server.tools.certificates import init
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.waiting import until
 
 ADMIN = "0123456789abcdef" * 4
@@ -174,7 +174,7 @@ def test_tokens_and_certificates_are_rotated_without_downtime(tmp_path: Path) ->
     While the token file holds both tokens, both are accepted. After the old token is removed, only the new token is accepted. All
     nodes then get certificates from a new CA, and a restarted node can still connect to a node that kept running.
     """
-    cluster, old, new = Cluster(2), tmp_path / "old", tmp_path / "new"
+    cluster, old, new = Cluster(2, timers=QUICK_ELECTIONS), tmp_path / "old", tmp_path / "new"
     names, tokens, other = list(cluster.nodes), tmp_path / "admin-token", ADMIN[::-1]
     init(old, names)
     init(new, names)

@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 
 from tests.fault_suites.raw_agent import RawAgent
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
-NODE_SETTINGS = LONG_LEASES + "heartbeat_ms = 20000\n"
+NODE_SETTINGS = "[node]\nheartbeat_ms = 20000\n"
 """With the default interval, an agent is suspected and gets no new tasks 1.4 s after its last heartbeat."""
 
 

@@ -22,7 +22,7 @@ from taskquorum import Agent, Client, Task
 from taskquorum_server.alerts.rules import NAMES, NODE_TWIN
 from taskquorum_server.alerts.webhook import signature
 from taskquorum_server.metrics import PREFIX, RENAMED
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.proxy import DelayProxy
 from tests.support.waiting import until
 
@@ -103,7 +103,7 @@ def alerts(node: Node) -> dict[str, Any]:
 def watched() -> Iterator[Watched]:
     hook, links = ThreadingHTTPServer(("127.0.0.1", 0), Hook), DelayProxy(0)
     threading.Thread(target=hook.serve_forever, daemon=True).start()
-    cluster = Cluster(3, raft_address=lambda name, port: f"127.0.0.1:{links.front(port)}")
+    cluster = Cluster(3, raft_address=lambda name, port: f"127.0.0.1:{links.front(port)}", timers=QUICK_ELECTIONS)
     cluster.configure(SETTINGS.format(port=hook.server_port))
     for node in cluster.nodes.values():
         node.environment["TASKQUORUM_ALERT_SECRET"] = SECRET

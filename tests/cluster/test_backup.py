@@ -4,7 +4,6 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 
@@ -57,12 +56,7 @@ def backed_up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluste
             "id"
         ]
         assert node.call("PUT", "/state/key", {"value": [1, 2]}).status == 201
-        with ThreadPoolExecutor(1) as pool:
-            backup = pool.submit(done, "backup", file, "--server", cluster.follower().url)
-            # Send heartbeats meanwhile, because on a busy machine the backup takes longer than the agent's lease.
-            while wait([backup], timeout=0.25).not_done:
-                node.call("POST", "/agents/worker/heartbeat", {"agent_epoch": epoch})
-        manifest = backup.result()
+        manifest = done("backup", file, "--server", cluster.follower().url)
         tasks["later"] = node.call("POST", "/tasks/distributed", {"task_type": "x"}).body["id"]
         yield cluster, file, manifest, tasks
 

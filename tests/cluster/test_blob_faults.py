@@ -15,7 +15,7 @@ from bench.observers import observer_node
 from taskquorum import Blob, Client, GoneError, ServerUnreachableError, Task
 from taskquorum_server.tools.backup import BackupFailedError, restore_backup, save_backup, verify_backup
 from tests.support.blobs import files, forget_the_past, listed, replace, skip_hours, wait_copied
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -75,7 +75,7 @@ def test_blobs_survive_replacing_every_node_in_turn(cluster: Cluster) -> None:
 
 
 def test_a_node_that_catches_up_from_a_snapshot_gets_the_current_blobs() -> None:
-    cluster = Cluster(3)
+    cluster = Cluster(3, timers=QUICK_ELECTIONS)
     cluster.configure("[node]\nkeep_entries = 10\nflush_log_bytes = 65536\nflush_dirty_ms = 100\n")
     with cluster, Client(cluster.servers) as client:
         wait_copied(cluster, unused := client.upload_blob(b"nothing refers to it"))

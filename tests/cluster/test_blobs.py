@@ -21,6 +21,7 @@ from tests.support.cluster import Cluster
 from tests.support.fleet import fleet_of, sibling
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 MIB = 1 << 20
 OCTETS = {"Content-Type": "application/octet-stream"}

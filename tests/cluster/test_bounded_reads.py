@@ -7,7 +7,7 @@ import pytest
 
 from taskquorum import Client
 from taskquorum_server import _native
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent
+from tests.support.by_hand import HandAgent
 from tests.support.cluster import Cluster, Node
 
 pytestmark = pytest.mark.cluster
@@ -18,7 +18,7 @@ MIB = 1 << 20
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Node]:
-    with Cluster(1, settings="small = true\n" + NO_HEARTBEATS) as cluster:
+    with Cluster(1, settings="small = true\n") as cluster:
         yield cluster.leader()
 
 

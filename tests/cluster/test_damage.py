@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.ports import free_ports
 from tests.support.waiting import until
 
@@ -46,7 +46,7 @@ def fenced_or_waiting(node: Node) -> str:
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     """A cluster with ports below the ephemeral range, so that no other process takes the port of a stopped node."""
-    with Cluster(3, ports=free_ports(6, preferred=24_400)) as running:
+    with Cluster(3, ports=free_ports(6, preferred=24_400), timers=QUICK_ELECTIONS) as running:
         yield running
 
 

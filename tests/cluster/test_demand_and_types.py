@@ -17,8 +17,8 @@ import pytest
 from taskquorum import Agent, Client, Context
 from taskquorum.errors import ConflictError, ForbiddenError, NotFoundError, ProblemError
 from taskquorum_server.features.task_types.catalog import PUBLISHED_MAX
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent, bearer
-from tests.support.cluster import Answer, Cluster
+from tests.support.by_hand import HandAgent, bearer
+from tests.support.cluster import QUICK_ELECTIONS, Answer, Cluster
 from tests.support.waiting import until
 
 ADMIN = "0123456789abcdef" * 4
@@ -27,7 +27,7 @@ SCHEMA = {"type": "object", "properties": {"text": {"type": "string"}, "words": 
 
 @pytest.fixture(scope="module")
 def guarded() -> Iterator[Cluster]:
-    cluster = Cluster(3, settings=NO_HEARTBEATS)
+    cluster = Cluster(3, timers=QUICK_ELECTIONS)
     for node in cluster.nodes.values():
         node.environment, node.token = {"TASKQUORUM_ADMIN_TOKEN": ADMIN, "TASKQUORUM_SMALL": "1"}, ADMIN
     with cluster:

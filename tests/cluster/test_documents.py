@@ -21,6 +21,7 @@ from tests.support.process import Process
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 DOCS = Path(__file__).parents[2] / "docs"
 SECTIONS = ("concepts", "operations", "reference", "internals")

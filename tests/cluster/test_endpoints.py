@@ -11,6 +11,7 @@ from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 COLUMNS = {
     "id",

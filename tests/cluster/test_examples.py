@@ -12,6 +12,7 @@ import pytest
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 END_S = 120

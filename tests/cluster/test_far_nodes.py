@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 import pytest
 
 from taskquorum import Agent, Client, Context, Task
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.proxy import DelayProxy
 
 pytestmark = pytest.mark.cluster
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.cluster
 def far() -> Iterator[Cluster]:
     links = DelayProxy(0)
     try:
-        with Cluster(3, raft_address=lambda name, port: f"127.0.0.1:{links.front(port)}") as cluster:
+        with Cluster(3, raft_address=lambda name, port: f"127.0.0.1:{links.front(port)}", timers=PRODUCT_TIMERS) as cluster:
             links.delay_s = 0.08
             yield cluster
             links.delay_s = 0

@@ -17,6 +17,7 @@ from tests.support.process import Process
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 
 class Writer:
@@ -164,6 +165,7 @@ def agent_process(cluster: Cluster, name: str) -> Process:
     return Process(command, cluster.directory / f"{name}.log")
 
 
+@pytest.mark.short_leases
 def test_a_killed_agents_task_runs_elsewhere(cluster: Cluster) -> None:
     """The agent running a long task is killed. After its lease expires, the other agent runs the task with a higher epoch."""
     node = cluster.follower()

@@ -14,7 +14,7 @@ import pytest
 from taskquorum import AsyncClient, Client, Context, ForbiddenError, InvalidError, NotFoundError, Task, TaskEvent, TaskFailed
 from taskquorum.agent import output as sender
 from tests.cluster.test_task_output import ADMIN, at, counter, held_by_hand, roles, write
-from tests.support.cluster import Cluster
+from tests.support.cluster import QUICK_ELECTIONS, Cluster
 from tests.support.fleet import double, fleet_of, sibling
 from tests.support.following import converse, die_once
 from tests.support.waiting import until
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.cluster
 
 
 def small_cluster(size: int, **environment: str) -> Cluster:
-    cluster = Cluster(size, settings="[node]\nlease_ms = 60000\n")
+    cluster = Cluster(size, timers=QUICK_ELECTIONS)
     for node in cluster.nodes.values():
         node.environment |= {"TASKQUORUM_SMALL": "1", **environment}
     return cluster

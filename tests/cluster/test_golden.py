@@ -43,7 +43,7 @@ def test_a_directory_of_an_earlier_release_is_served(release: Path, kind: str) -
             now = answer.body
             assert answer.status == 200, now
             if was["status"] in HELD or was["status"] == "ready":
-                # The original agents no longer exist, so the task can return to `ready` at any moment when its lease expires.
+                # The original agents no longer exist, so the task can be taken from them at any moment.
                 assert now["status"] in (*HELD, "ready", "cancelled"), task
                 assert (now["task_data"], now["task_type"]) == (was["task_data"], was["task_type"])
             else:
@@ -81,7 +81,7 @@ def test_old_and_new_tasks_are_listed_and_expire_together(release: Path) -> None
         new = [task["id"] for task in _listed(node) if task["id"] not in old]
         assert len(new) == 7
         assert node.call("POST", f"/tasks/{new[3]}/cancel", {}).body["status"] == "cancelled"
-        # The old agents' leases expire meanwhile, which changes their tasks, so a single comparison can fail.
+        # Tasks may be taken from the old agents meanwhile, so a single comparison can fail.
         until(lambda: _filters_agree(node), "every filter finds its tasks")
         node.kill()
         cluster.restart(node)

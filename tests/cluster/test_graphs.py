@@ -6,12 +6,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
-
-NODE_SETTINGS = LONG_LEASES
+SHARED_NODES = 3
 
 
 class Worker:

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from taskquorum import Agent, Client, Context, Task
 from taskquorum.cli.application import app
 from taskquorum.errors import ConflictError, InvalidError, NotFoundError, ProblemError
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent
+from tests.support.by_hand import HandAgent
 from tests.support.cluster import Cluster
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
@@ -32,7 +32,7 @@ async def listen(ctx: Context, _: None) -> Any:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    started = Cluster(1, settings=NO_HEARTBEATS)
+    started = Cluster(1)
     node = started.nodes["node-1"]
     node.environment, node.token = {"TASKQUORUM_ADMIN_TOKEN": ADMIN}, ADMIN
     with started:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -24,7 +24,7 @@ def lose(node: Node, agent: dict) -> None:
 
 def test_a_task_that_was_lost_twice_runs_alone_even_on_a_new_agent() -> None:
     """Each attempt uses a new agent id, because by default a restarted agent process gets a new id."""
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         node = cluster.leader()
         task = node.call("POST", "/tasks/distributed", {"task_type": "poison"}).body["id"]
         for number in range(3):
@@ -39,7 +39,7 @@ def test_a_task_that_was_lost_twice_runs_alone_even_on_a_new_agent() -> None:
 
 
 def test_new_data_for_a_parked_task_counts_against_its_tenants_bytes() -> None:
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         node = cluster.leader()
         assert node.call("PUT", "/tenants/default", {"max_bytes": 100}).status == 201
         task = node.call("POST", "/tasks/distributed", {"task_type": "poison", "task_data": "x" * 60}).body["id"]

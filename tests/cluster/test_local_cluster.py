@@ -17,7 +17,7 @@ from taskquorum import Agent, Client, ForbiddenError, InvalidError, NotFoundErro
 from taskquorum.testing import LocalCluster, local_cluster
 from taskquorum_server._native import SKIP_MS_MAX
 from tests.manual.pages import read_blocks
-from tests.support.cluster import Cluster
+from tests.support.cluster import LONG_LEASE_S, Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
 
@@ -55,12 +55,25 @@ class Bill(msgspec.Struct):
 @pytest.fixture
 def local():
     """Each test has its own cluster, so that no agent, task or skipped time is left over from an earlier test."""
-    with LocalCluster() as cluster:
+    with LocalCluster(lease_s=LONG_LEASE_S) as cluster:
         yield cluster
 
 
 def skip(client, skip_ms):
     return client._run(client.aio.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms}, safe=False)).body
+
+
+@pytest.mark.parametrize(("lease_s", "told_ms"), [(None, 4_000), (2, 2_000), (600, 600_000)])
+def test_the_lease_can_be_chosen(lease_s, told_ms):
+    with LocalCluster(lease_s=lease_s) as cluster:
+        registered = cluster.client._run(cluster.client.aio.link.call("POST", "/agents", json={"id": "a"}, safe=False))
+    assert registered.body["lease_ms"] == told_ms
+
+
+@pytest.mark.parametrize("lease_s", [0, 1.5, 86_401, float("nan")])
+def test_an_impossible_lease_is_refused(lease_s):
+    with pytest.raises(ValueError, match="lease_s must be between 2 and 86400 seconds"):
+        LocalCluster(lease_s=lease_s)
 
 
 def test_sleeps_end_one_by_one_with_their_skips(local):

@@ -16,6 +16,7 @@ from tests.support.cluster import Answer, Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 
 def acquire(node: Node, name: str, owner: str, **more: object) -> Answer:

@@ -7,7 +7,7 @@ import pytest
 
 from bench.sdk.on_taskquorum import metric
 from taskquorum import Agent, AsyncClient, Context, Task
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 
 pytestmark = pytest.mark.cluster
 
@@ -30,7 +30,7 @@ async def empty(ctx: Context, data: Any) -> int:
 
 
 async def test_a_trivial_task_takes_a_small_share_of_an_entry_and_few_bytes() -> None:
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         node, stop = cluster.leader(), asyncio.Event()
         agent = Agent(node.url, id="agent-1", slots=TASKS)
         agent.add("empty", empty)

@@ -3,7 +3,7 @@
 import psutil
 import pytest
 
-from tests.support.cluster import LONG_LEASES, Cluster
+from tests.support.cluster import Cluster
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.cluster
 @pytest.mark.parametrize("small", ["0", "1"])
 def test_every_node_has_compiled_kernels_without_loading_llvm(small: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TASKQUORUM_SMALL", small)
-    with Cluster(3, settings=LONG_LEASES) as cluster:
+    with Cluster(3) as cluster:
         leader = cluster.leader()
         leader.call("POST", "/agents", {"id": "a", "task_types": ["t"], "resources": {"slots": 1}})
         task = leader.call("POST", "/tasks/distributed", {"task_type": "t"}).body["id"]
@@ -26,7 +26,7 @@ def test_every_node_has_compiled_kernels_without_loading_llvm(small: str, monkey
 
 def test_explain_and_statistics_work_with_interpreted_kernels(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NUMBA_DISABLE_JIT", "1")
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         node = cluster.leader()
         node.call("POST", "/agents", {"id": "a", "task_types": ["t"], "resources": {"slots": 1}})
         tasks = [node.call("POST", "/tasks/distributed", {"task_type": kind}).body["id"] for kind in ("t", "t", "other")]

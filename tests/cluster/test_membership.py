@@ -13,7 +13,7 @@ import pytest
 
 from taskquorum.common.process import child_environment
 from tests.fault_suites.verify import Load, verify
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -23,7 +23,7 @@ REMOVED_CODE = 3
 @pytest.fixture
 def grown() -> Iterator[Cluster]:
     """A new three-node cluster for each test, because these tests change the membership."""
-    with Cluster(3) as cluster:
+    with Cluster(3, timers=QUICK_ELECTIONS) as cluster:
         yield cluster
 
 
@@ -130,7 +130,7 @@ def test_the_leader_can_be_removed_and_invalid_changes_are_rejected(grown: Clust
 
 @pytest.mark.timeout(300)
 def test_a_spare_takes_the_place_of_a_voter_that_was_killed() -> None:
-    cluster = Cluster(3)
+    cluster = Cluster(3, timers=QUICK_ELECTIONS)
     cluster.configure("[node]\nreplace_dead_ms = 4000\n")
     with cluster:
         spare = cluster.join("node-4")

@@ -14,7 +14,7 @@ import pytest
 
 from taskquorum import Agent, Client, ConflictError, Context, Dag, ProblemError, Task
 from tests.support import nginx
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.skip import Skip
 from tests.support.waiting import until
@@ -30,7 +30,7 @@ def node() -> Iterator[Node]:
         nginx.program()
     except Skip as missing:
         pytest.skip(str(missing))
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         yield cluster.leader()
 
 
@@ -168,7 +168,7 @@ def test_the_documented_proxy_serves_again_as_soon_as_the_nodes_do(node: Node, t
         return await ctx.step("model", call_model)
 
     with (
-        Cluster(3, settings=LONG_LEASES) as cluster,
+        Cluster(3, timers=QUICK_ELECTIONS) as cluster,
         nginx.nginx(nginx.documented_site(list(cluster.nodes.values())), tmp_path) as url,
         Client(url) as client,
     ):

@@ -40,6 +40,7 @@ def submit(node: Node) -> str | None:
     return task if answer is not None and answer.status == 202 else None
 
 
+@pytest.mark.short_leases
 def test_an_observer_serves_clients_and_agents(cluster: Cluster) -> None:
     with observing(cluster, "observer-1") as observer:
         shown = until(lambda: seen(cluster, "observer-1"), "the leader lists the observer")

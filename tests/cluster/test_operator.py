@@ -7,12 +7,11 @@ import pytest
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.scheduling.constants import WEIGHTS
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
-
-NODE_SETTINGS = LONG_LEASES
+SHARED_NODES = 3
 
 
 def submit(node: Node, **fields: object) -> str:

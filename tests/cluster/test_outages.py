@@ -11,7 +11,7 @@ import pytest
 from taskquorum import Agent, AsyncClient, Context, ServerUnreachableError, Task
 from taskquorum.agent import loop
 from taskquorum.client import transport
-from tests.support.cluster import LONG_LEASES, Cluster
+from tests.support.cluster import Cluster
 from tests.support.http_proxy import Fault, HttpProxy
 from tests.support.ports import held_ports
 
@@ -23,7 +23,7 @@ OUTAGE_S = 2.0
 
 @pytest.fixture(scope="module")
 def single() -> Iterator[Cluster]:
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         yield cluster
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from taskquorum import Client, Task
-from tests.support.cluster import LONG_LEASES, Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.http_proxy import Fault, HttpProxy
 from tests.support.paid_work import KINDS, bill
 from tests.support.process import Process
@@ -84,7 +84,7 @@ def working(cluster: Cluster, servers: str, folder: Path) -> Iterator[Work]:
 
 @contextmanager
 def behind_a_proxy(folder: Path) -> Iterator[tuple[Work, HttpProxy]]:
-    cluster = Cluster(1, settings=LONG_LEASES)
+    cluster = Cluster(1)
     cluster.nodes["node-1"].environment |= running_first(FULL_DISK.format(marker=str(folder / "full")), folder / "node")
     proxy = HttpProxy(cluster.servers)
     with cluster, proxy.serving(), working(cluster, proxy.url, folder) as work:
@@ -104,7 +104,7 @@ def wait_beyond_the_timeout(proxy: HttpProxy, *parts_of_paths: str) -> None:
 
 def test_a_result_survives_an_outage_longer_than_the_timeout_and_the_lease(tmp_path: Path) -> None:
     """Steps and effects end during the outage. Other functions call `ctx.check()` or `ctx.wait()` on the suspended lease."""
-    with Cluster(1) as cluster, working(cluster, cluster.servers, tmp_path) as work:
+    with Cluster(1, timers=PRODUCT_TIMERS) as cluster, working(cluster, cluster.servers, tmp_path) as work:
         work.start("step")
         work.start("effect")
         work.start("check")

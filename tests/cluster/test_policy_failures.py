@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent
-from tests.support.cluster import Cluster, Node
+from tests.support.by_hand import HandAgent
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
 SUBMIT = "/tasks/distributed"
-SETTINGS = "[alerts]\nclear_s = 0\n" + NO_HEARTBEATS
+SETTINGS = "[alerts]\nclear_s = 0\n"
 FAULTY_NODE = """
 import pathlib, runpy, sys
 from taskquorum_server.scheduling.fleet import Fleet
@@ -62,7 +62,7 @@ def test_a_tenant_whose_tasks_break_the_policy_does_not_stop_the_others(tmp_path
 
 
 def test_a_node_whose_policy_cannot_run_hands_over_and_keeps_serving(tmp_path: Path) -> None:
-    with with_faults(Cluster(3, settings=SETTINGS), tmp_path) as cluster:
+    with with_faults(Cluster(3, settings=SETTINGS, timers=QUICK_ELECTIONS), tmp_path) as cluster:
         broken = cluster.leader()
         (tmp_path / broken.name).write_text("")
         task = broken.call("POST", SUBMIT, {"task_type": "t"}).body["id"]

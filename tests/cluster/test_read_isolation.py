@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent, bearer
+from tests.support.by_hand import HandAgent, bearer
 from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
@@ -22,7 +22,7 @@ def token(node: Node, tenant: str, *scopes: str, **more: str) -> str:
 @pytest.fixture(scope="module")
 def node() -> Iterator[Node]:
     """Tenant `a` has an agent for `payroll`, and one agent for `shared_work` serves all tenants."""
-    cluster = Cluster(1, settings=NO_HEARTBEATS)
+    cluster = Cluster(1)
     [node] = cluster.nodes.values()
     node.environment, node.token = {"TASKQUORUM_ADMIN_TOKEN": ADMIN, "TASKQUORUM_SMALL": "1"}, ADMIN
     with cluster:

@@ -17,6 +17,7 @@ from tests.support.ports import held_ports
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 LEASE_US = 4_000_000
 POLL_MS = 1_000
@@ -41,6 +42,7 @@ def counted(node: Node, step: str) -> dict[str, Any]:
     )
 
 
+@pytest.mark.short_leases
 def test_every_step_from_a_fault_to_its_recovery_is_measured(cluster: Cluster) -> None:
     """First an agent stops responding and its task moves to another agent. Then the leader is killed and replaced."""
     leader = cluster.leader()

@@ -80,6 +80,7 @@ def restart(cluster: Cluster, node: Node) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
+@pytest.mark.short_leases
 async def test_a_rolling_restart_fails_no_request_and_loses_no_task(
     cluster: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]
 ) -> None:

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from taskquorum import Client
 from taskquorum.cli.application import app
 from taskquorum.errors import ForbiddenError, InvalidError
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent, bearer
+from tests.support.by_hand import HandAgent, bearer
 from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
@@ -21,7 +21,7 @@ ADMIN = "0123456789abcdef" * 4
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Node]:
-    cluster = Cluster(1, settings=NO_HEARTBEATS)
+    cluster = Cluster(1)
     [only] = cluster.nodes.values()
     only.environment, only.token = {"TASKQUORUM_ADMIN_TOKEN": ADMIN, "TASKQUORUM_SMALL": "1"}, ADMIN
     with cluster:

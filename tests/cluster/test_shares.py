@@ -23,22 +23,22 @@ ADDITIONS: dict[str, tuple[str, str, dict[str, Any]]] = {
 }
 
 
-def test_a_full_share_blocks_only_its_own_tenant_even_after_a_leader_change(shared: Cluster) -> None:
+def test_a_full_share_blocks_only_its_own_tenant_even_after_a_leader_change(cluster: Cluster) -> None:
     def add(share: str, tenant: str, name: str) -> tuple[int, str]:
         method, path, body = ADDITIONS[share]
-        response = shared.leader().call(method, f"{path.format(name)}?tenant={tenant}", body)
+        response = cluster.leader().call(method, f"{path.format(name)}?tenant={tenant}", body)
         if response.status < 300:
             return 200, ""
         assert f"shares.{share}" in response.body["detail"], response.raw
         return response.status, response.body["code"]
 
-    with Client(shared.servers) as operator:
+    with Client(cluster.servers) as operator:
         operator.put_document("settings", "", {"shares": dict.fromkeys(ADDITIONS, 1)})
         assert {add(share, "a", "first") for share in ADDITIONS} == {(200, "")}
-        leader = shared.leader()
+        leader = cluster.leader()
         leader.kill()
-        shared.restart(leader)
-        shared.wait_ready()
+        cluster.restart(leader)
+        cluster.wait_ready()
         for share in ADDITIONS:
             assert add(share, "a", "second") == (429, "tenant_limit")
             assert add(share, "a", "first") == add(share, "b", "first") == (200, "")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.filling import fill
 from tests.support.waiting import until
 
@@ -24,7 +24,7 @@ keep_bytes = 1048576
 @pytest.fixture
 def slow() -> Iterator[Cluster]:
     """Three nodes that keep only a short log and send snapshots slowly."""
-    cluster = Cluster(3)
+    cluster = Cluster(3, timers=QUICK_ELECTIONS)
     cluster.configure(SETTINGS)
     with cluster:
         yield cluster

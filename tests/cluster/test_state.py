@@ -12,10 +12,11 @@ from taskquorum import Agent, AsyncClient, Client, Context, Task, TaskFailed, Ta
 from taskquorum.client.sync_client import SyncTransaction
 from taskquorum.errors import GoneError, NotFoundError, ProblemError
 from taskquorum.testing import LocalCluster
-from tests.support.cluster import Cluster
+from tests.support.cluster import LONG_LEASE_S, Cluster
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 
 def test_earlier_revisions_can_be_read_on_any_node(shared: Cluster) -> None:
@@ -113,7 +114,7 @@ def test_lists_are_counted(shared: Cluster) -> None:
 
 
 def test_keys_expire_with_their_lease_and_watchers_are_notified() -> None:
-    with LocalCluster() as local:
+    with LocalCluster(lease_s=LONG_LEASE_S) as local:
         client = local.client
         lease = client.grant_lease(600_000)
         revision = client.kv_put("l/1", 1, lease=lease)["revision"]

@@ -17,6 +17,7 @@ from tests.support.fleet import double, fleet_of, sibling, supervise
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 
 # ---- steps ---------------------------------------------------------------------------------------

@@ -29,25 +29,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.cluster
 
 ADMIN = "0123456789abcdef" * 4
-
-
-def with_long_leases() -> Cluster:
-    """Returns a cluster with long leases, so that an agent keeps its task without heartbeats and while nodes are killed."""
-    cluster = Cluster(3)
-    cluster.configure("[node]\nlease_ms = 60000\n")
-    return cluster
-
-
-@pytest.fixture(scope="module")
-def shared() -> Iterator[Cluster]:
-    with with_long_leases() as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    with with_long_leases() as cluster:
-        yield cluster
+SHARED_NODES = 3
 
 
 @pytest.fixture(autouse=True)
@@ -309,7 +291,7 @@ async def test_an_observer_forwards_output_writes_and_streams(shared: Cluster) -
 
 @pytest.fixture
 def guarded(tmp_path: Path) -> Iterator[Cluster]:
-    cluster = with_long_leases()
+    cluster = Cluster(3)
     init(tmp_path, list(cluster.nodes))
     for name, node in cluster.nodes.items():
         files = {"CERT": f"{name}.pem", "KEY": f"{name}.key", "CA": "ca.pem"}

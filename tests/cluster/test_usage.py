@@ -11,8 +11,8 @@ from typer.testing import CliRunner
 
 from taskquorum import Client, Task
 from taskquorum.cli.application import app
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent
-from tests.support.cluster import Cluster, Node
+from tests.support.by_hand import HandAgent
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 
 # The timeout includes the fixture `one_day`, which can wait for two minutes.
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -62,7 +62,7 @@ def run_one(node: Node, name: str) -> None:
 
 
 def test_everything_is_counted_once_across_nodes_replays_and_leaders() -> None:
-    with Cluster(3, settings=NO_HEARTBEATS) as cluster:
+    with Cluster(3, timers=QUICK_ELECTIONS) as cluster:
         nodes, old_leader = list(cluster.nodes.values()), cluster.leader()
         run_one(cluster.follower(), "first")
         before = [today(node) for node in nodes]

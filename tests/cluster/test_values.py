@@ -13,6 +13,7 @@ from taskquorum import Agent, Client
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
+SHARED_NODES = 3
 
 texts = st.text(st.characters(exclude_categories=["Cs"]))
 values = st.recursive(

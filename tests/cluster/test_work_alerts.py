@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from tests.support.by_hand import NO_HEARTBEATS, HandAgent, bearer
+from tests.support.by_hand import HandAgent, bearer
 from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
@@ -47,7 +47,7 @@ class Receiver(BaseHTTPRequestHandler):
 def node() -> Iterator[Node]:
     with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        cluster = Cluster(1, settings=SETTINGS.format(port=server.server_port) + NO_HEARTBEATS)
+        cluster = Cluster(1, settings=SETTINGS.format(port=server.server_port))
         [node] = cluster.nodes.values()
         node.environment |= {"TASKQUORUM_ADMIN_TOKEN": ADMIN, "TASKQUORUM_ALERT_SECRET": "s" * 32, "TASKQUORUM_SMALL": "1"}
         node.token = ADMIN

@@ -11,7 +11,7 @@ import pytest
 from taskquorum import Agent, Client, Task
 from taskquorum.errors import ForbiddenError, InvalidError
 from taskquorum_server.routes import ROUTES
-from tests.support.cluster import LONG_LEASES, Answer, Cluster
+from tests.support.cluster import Answer, Cluster
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
 
@@ -20,7 +20,7 @@ ADMIN = "0123456789abcdef" * 4
 
 @pytest.fixture(scope="module")
 def guarded() -> Iterator[Cluster]:
-    cluster = Cluster(3, settings=LONG_LEASES)
+    cluster = Cluster(3)
     for node in cluster.nodes.values():
         node.environment, node.token = {"TASKQUORUM_ADMIN_TOKEN": ADMIN, "TASKQUORUM_SMALL": "1"}, ADMIN
     with cluster:

@@ -14,8 +14,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from taskquorum import AsyncClient, NotFoundError, Task, TaskquorumError
-from tests.compatibility.versions import CURRENT, agent_of, assert_replicas_agree, environment_of, machine_version
-from tests.support.cluster import LONG_LEASES, Cluster
+from tests.compatibility.versions import CURRENT, PATIENT_TIMERS, agent_of, assert_replicas_agree, environment_of, machine_version
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
 
@@ -147,7 +147,7 @@ async def rolling_upgrade(rate: int, steps_between: int, *, is_small: bool = Fal
         logs: An empty folder that keeps the nodes' data and logs.
     """
     counts, environment = Counts(), environment_of(EARLIER)
-    cluster = Cluster(3, settings=LONG_LEASES if is_small else "", directory=logs, keep=logs is not None)
+    cluster = Cluster(3, timers=PATIENT_TIMERS if is_small else PRODUCT_TIMERS, directory=logs, keep=logs is not None)
     for node in cluster.nodes.values():
         node.environment = environment | ({"TASKQUORUM_SMALL": "1"} if is_small else {})
     (bill := cluster.directory / "bill").touch()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.process import Process
 from tools.earlier_versions import INSTALLED
 
@@ -15,6 +15,8 @@ CURRENT = "current"
 # Compiling the placement kernels of an earlier build would take minutes, so both earlier builds run them as plain Python.
 _INTERPRETED = {"eb07f9e": {"NUMBA_DISABLE_JIT": "1"}}
 _NODE = {"TASKQUORUM_SMALL": "1", "TASKQUORUM_ALLOW_SKIP_TIME": "1"}
+PATIENT_TIMERS = {"lease_ms": 20_000}
+"""With a much longer lease, the nodes of earlier versions give no tasks to an agent that has been idle for 10 seconds."""
 
 
 def environment_of(version: str) -> dict[str, str]:
@@ -31,7 +33,7 @@ def environment_of(version: str) -> dict[str, str]:
 def cluster_of(version: str, nodes: int = 1) -> Cluster:
     """Returns a cluster that is not started yet. Its leases are long, so that agents keep their attempts across node restarts."""
     environment = _NODE | environment_of(version)
-    cluster = Cluster(nodes, settings=LONG_LEASES)
+    cluster = Cluster(nodes, timers=PATIENT_TIMERS)
     for node in cluster.nodes.values():
         node.environment = dict(environment)
     return cluster

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.fault_suites.frame_proxy import FrameProxy
 from tests.fault_suites.suite import Violation
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node
 from tests.support.ports import free_ports
 
 # The first port to try. Give each suite a different value when several run at the same time.
@@ -48,7 +48,7 @@ class SuiteCluster(Cluster):
     ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         free = free_ports(2 * nodes, preferred=ports)
-        super().__init__(nodes, raft_address, keep=True, directory=directory, ports=free, data=data)
+        super().__init__(nodes, raft_address, keep=True, directory=directory, ports=free, data=data, timers=PRODUCT_TIMERS)
         self.configure("[node]\n" + "".join(f"{name} = {value}\n" for name, value in (settings or {}).items()))
         self.preferred_port = ports + 2 * nodes
         for node in self.nodes.values():

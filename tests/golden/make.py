@@ -16,7 +16,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
-from tests.support.cluster import Cluster, Node, until  # noqa: E402
+from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node, until  # noqa: E402
 from tests.support.compact_json import compact_json  # noqa: E402
 
 KINDS = ("clean", "killed")
@@ -251,7 +251,7 @@ class Maker:
 
 
 def make(kind: str, folder: Path) -> dict[str, Any]:
-    with Cluster(1) as cluster:
+    with Cluster(1, timers=PRODUCT_TIMERS) as cluster:
         node = cluster.leader()
         maker = Maker(node)
         maker.fill()

@@ -12,6 +12,7 @@ import pytest
 
 from taskquorum.testing import LocalCluster
 from tests.integrations.fake_provider import FakeProvider
+from tests.support.cluster import LONG_LEASE_S
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -37,5 +38,5 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeProvider]:
 @pytest.fixture(scope="module")
 def cluster(only_loopback: None) -> Iterator[LocalCluster]:
     """One node inside the namespace, shared by the tests of a module."""
-    with LocalCluster() as local:
+    with LocalCluster(lease_s=LONG_LEASE_S) as local:
         yield local

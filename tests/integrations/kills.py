@@ -28,7 +28,7 @@ from taskquorum import Agent, Client, Task
 from taskquorum.client.task import TaskState
 from tests.integrations import fake_provider, programs
 from tests.integrations.fake_provider import FakeProvider, Reply, Request
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.seaweedfs import is_isolated, isolated
 from tests.support.waiting import until
 
@@ -190,7 +190,11 @@ def main() -> int:
     options = parser.parse_args()
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         del os.environ[name]
-    with FakeProvider(delay_s=MODEL_S) as provider, Cluster(options.nodes) as cluster, Client(cluster.servers) as client:
+    with (
+        FakeProvider(delay_s=MODEL_S) as provider,
+        Cluster(options.nodes, timers=PRODUCT_TIMERS) as cluster,
+        Client(cluster.servers) as client,
+    ):
         os.environ.update(provider.environment, OPENAI_AGENTS_DISABLE_TRACING="1")
         campaign = Campaign(options, cluster, client, provider)
         is_right = report(campaign, campaign.run())

@@ -19,7 +19,7 @@ import jsonschema
 from taskquorum import Agent, Context, Task
 from taskquorum.common.process import child_environment
 from tests.support.checkout import ROOT
-from tests.support.cluster import Answer, Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Answer, Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
 
@@ -31,7 +31,6 @@ FOLLOWS_TASKS = {"extensions": {TASKS: {}}}
 SCHEMAS = ROOT.parent / "shared" / "data" / "mcp"
 """The folder with `schema-VERSION.json` from the MCP specification. Without it, responses are not checked against them."""
 TIMEOUT_S = 90
-SETTINGS = "[node]\nlease_ms = 60000\n"
 
 _RESULTS = {
     "initialize": "InitializeResult",
@@ -103,7 +102,7 @@ def example_agent(servers: str, **options: Any) -> Agent:
 @contextlib.contextmanager
 def running_cluster(nodes: int = 1, admin_token: str = "") -> Iterator[Cluster]:
     """Starts a cluster and the example agent, and waits until the agent has published its task types."""
-    cluster = Cluster(nodes, settings=SETTINGS)
+    cluster = Cluster(nodes, timers=QUICK_ELECTIONS)
     for node in cluster.nodes.values():
         node.token = admin_token
         node.environment |= {"TASKQUORUM_SMALL": "1"} | ({"TASKQUORUM_ADMIN_TOKEN": admin_token} if admin_token else {})

@@ -14,7 +14,7 @@ from tests.support.ports import held_ports
 from tests.support.process import Process
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(browser.missing()), reason=browser.missing())]
+pytestmark = [pytest.mark.cluster, pytest.mark.external, pytest.mark.skipif(bool(browser.missing()), reason=browser.missing())]
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "chat"
 MARKUP = "<img src=x onerror=alert(1)>"

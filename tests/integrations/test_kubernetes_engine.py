@@ -23,7 +23,7 @@ from tests.support.ports import held_ports
 from tests.support.skip import Skip
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.external, pytest.mark.timeout(400)]
 WAIT_S = 120.0
 RULES = next(each for each in yaml.safe_load_all((POOL_MANIFESTS / "access.yaml").read_text()) if each["kind"] == "Role")["rules"]
 GRANTED = [(verb, resource) for rule in RULES for resource in rule["resources"] for verb in rule["verbs"]]

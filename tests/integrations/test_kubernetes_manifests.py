@@ -20,7 +20,7 @@ from tests.support.kubernetes_pool import IMAGE, NAMESPACE, POOL_MANIFESTS
 from tests.support.skip import Skip
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.external, pytest.mark.timeout(600)]
 WAIT_S = 180.0
 ADMIN_TOKEN = "0123456789abcdef" * 4
 BLOCKS = read_blocks(ROOT / "docs/integrations/kubernetes.md")

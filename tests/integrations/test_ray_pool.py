@@ -14,7 +14,7 @@ from tests.support.cluster import Cluster
 from tests.support.pool_trial import WAIT_S, PoolTrial
 from tests.support.ray_pool import RaySite
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.cluster, pytest.mark.external, pytest.mark.timeout(900)]
 ADMIN = "0123456789abcdef" * 4
 EXAMPLE = ROOT / "examples" / "ray"
 

@@ -16,7 +16,7 @@ import pytest
 from taskquorum import Agent, AsyncClient, Dag, Task
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.common.process import child_environment
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.postgres import Postgres
 from tests.support.waiting import eventually
 
@@ -143,7 +143,7 @@ async def test_the_tables_match_the_api_after_crashes(database: Database, postgr
 
     Afterwards the task, log and node tables must match the API row by row, without duplicates.
     """
-    with Cluster(3) as cluster:
+    with Cluster(3, timers=QUICK_ELECTIONS) as cluster:
         servers = ",".join(node.url for node in cluster.nodes.values())
         async with AsyncClient(servers) as client, working(servers):
             with mirror(database, cluster):

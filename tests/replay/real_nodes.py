@@ -25,7 +25,7 @@ from tests.replay.programs import MIXES, Program
 from tests.replay.real_agent import Ledger
 from tests.replay.verdicts import HUNG, SILENTLY_WRONG, STUCK, WARNED, Observed, Verdict, judge
 from tests.replay.virtual_loop import abandoning_coroutines
-from tests.support.cluster import Cluster
+from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
 
@@ -51,7 +51,7 @@ def run_on_real_nodes(seeds: range, kills: int) -> tuple[dict[int, tuple[Verdict
     """
     with abandoning_coroutines():
         prepared = [prepare(seed, MIXES["real-time"]) for seed in seeds]
-    with Cluster(3) as cluster, Client(cluster.servers) as client, _agents(cluster) as (agents, ledger):
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster, Client(cluster.servers) as client, _agents(cluster) as (agents, ledger):
         _call(client, "PUT", "/quotas/model", {"concurrency": 16})
         until(lambda: len(client.agents().items) == AGENTS, "the agents have registered", 60)
         tasks = [_submit(client, program, allowed) for program, allowed in prepared if allowed is not None]

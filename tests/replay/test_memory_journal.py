@@ -19,7 +19,7 @@ from taskquorum.errors import ProblemError
 from taskquorum.testing.memory_task import ENDED, SUSPENDED, MemoryTask
 from taskquorum.testing.step_store import entry_id
 from tests.fault_suites.raw_agent import RawAgent
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -45,7 +45,7 @@ ROW_FIELDS: Final = (
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Node]:
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         yield cluster.leader()
 
 

@@ -15,6 +15,7 @@ from taskquorum.errors import ConflictError, InvalidError
 from taskquorum.testing import LocalCluster, ReplayMismatch, TaskEnvironment, TaskHistory, replay
 from tests.replay import recorded_tasks
 from tests.replay.recorded_tasks import agent, look_up, ran, support, work
+from tests.support.cluster import LONG_LEASE_S
 
 WAIT_S = 120.0
 MODULE = recorded_tasks.__name__
@@ -22,7 +23,7 @@ MODULE = recorded_tasks.__name__
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster() as started:
+    with LocalCluster(lease_s=LONG_LEASE_S) as started:
         started.start_agent(agent)
         yield started
 

@@ -10,6 +10,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from taskquorum import Agent, Context, Retry, Task
 from taskquorum.testing import LocalCluster
+from tests.support.cluster import LONG_LEASE_S
 from tests.support.spans import collect_spans, trace_assignments
 
 pytestmark = pytest.mark.cluster
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster() as local:
+    with LocalCluster(lease_s=LONG_LEASE_S) as local:
         yield local
 
 

@@ -64,7 +64,7 @@ class Commands:
 @pytest.fixture(scope="module")
 def patient_node() -> Iterator[Node]:
     """One node whose leases outlast the pauses of a busy machine."""
-    cluster = Cluster(1, settings="[node]\nlease_ms = 20000\n")
+    cluster = Cluster(1)
     (node,) = cluster.nodes.values()
     node.environment["TASKQUORUM_SMALL"] = "1"
     with cluster:

@@ -5,9 +5,6 @@ from typing import Any
 from tests.support.cluster import Node
 from tests.support.waiting import until
 
-NO_HEARTBEATS = "[node]\nlease_ms = 600000\n"
-"""Node settings with a lease so long that these agents need no heartbeats."""
-
 
 def bearer(token: str) -> dict[str, Any]:
     return {"Authorization": f"Bearer {token}"} if token else {}

@@ -12,6 +12,7 @@ import shutil
 import ssl
 import sys
 import tempfile
+import tomllib
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from pathlib import Path
@@ -22,8 +23,17 @@ from tests.support.process import Process, stop_all
 from tests.support.waiting import until
 
 READY_S = 60.0
-LONG_LEASES = "[node]\nlease_ms = 60000\n"
-"""Settings for tests whose agents send no heartbeats and would otherwise lose their tasks on a slow machine."""
+LONG_LEASE_S = 600
+"""A lease that outlasts any test. Pass it to `LocalCluster` too."""
+PRODUCT_TIMERS: Mapping[str, int] = {}
+"""The product's own leases and election timeouts, for benchmarks, fault suites and tests of an agent's lease."""
+QUICK_ELECTIONS: Mapping[str, int] = {"lease_ms": 1000 * LONG_LEASE_S}
+"""The product's election timeouts with long leases, for tests that stop a leader."""
+LONG_TIMERS: Mapping[str, int] = {**QUICK_ELECTIONS, "election_ticks_min": 300, "election_ticks_max": 350}
+"""The default. A stalled machine then loses no agent and keeps its leader, and a test's agents need no heartbeats.
+
+The election timeout is no longer than 3.5 s, because a new cluster of several nodes waits for it once.
+"""
 
 
 def is_tmpfs(directory: Path) -> bool:
@@ -118,6 +128,7 @@ class Cluster:
         ports: One HTTP port per node, followed by one Raft port per node. By default, free ports are chosen.
         data: Maps a node's name to its data directory.
         settings: Contents of the nodes' configuration file.
+        timers: Values for the `[node]` table. A value in `settings` takes precedence.
     """
 
     def __init__(
@@ -129,7 +140,9 @@ class Cluster:
         ports: list[int] | None = None,
         data: Mapping[str, Path] | None = None,
         settings: str = "",
+        timers: Mapping[str, int] = LONG_TIMERS,
     ) -> None:
+        self.timers = timers
         self.directory = directory or disk_directory("taskquorum-test-")
         self.keep = keep
         names = [f"node-{number}" for number in range(1, nodes + 1)]
@@ -147,7 +160,7 @@ class Cluster:
         cluster = ",".join(f"{name}={address}" for name, address in told.items())
         for name, http_port in zip(names, ports[:nodes], strict=True):
             self.nodes[name] = self._node(name, http_port, self.raft[name], cluster)
-        if settings:
+        if settings or timers:
             self.configure(settings)
 
     @cached_property
@@ -170,7 +183,10 @@ class Cluster:
 
     def configure(self, settings: str) -> None:
         """Writes the configuration file of all nodes, including those that join later. Call it before the nodes start."""
-        self._settings.write_text(settings)
+        given = tomllib.loads(settings).get("node", {})
+        timers = "".join(f"{name} = {value}\n" for name, value in self.timers.items() if name not in given)
+        before, _, after = settings.partition("[node]\n")
+        self._settings.write_text(f"{before}\n[node]\n{timers}{after}")
         for node in self.nodes.values():
             if str(self._settings) not in node.command:
                 node.command += ["--config", str(self._settings)]

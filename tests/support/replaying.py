@@ -11,6 +11,7 @@ import pytest
 
 from taskquorum import Agent, ConflictError, Task, TaskState
 from taskquorum.testing import LocalCluster
+from tests.support.cluster import LONG_LEASE_S
 from tests.support.waiting import POLL_S, TIMEOUT_S
 
 Answers = Callable[[str], Any] | Mapping[str, Any] | None
@@ -125,7 +126,7 @@ class Site:
 
 @pytest.fixture(scope="module")
 def local_node() -> Iterator[LocalCluster]:
-    with LocalCluster() as cluster:
+    with LocalCluster(lease_s=LONG_LEASE_S) as cluster:
         yield cluster
 
 

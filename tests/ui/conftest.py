@@ -7,7 +7,7 @@ import pytest
 
 from taskquorum import Client
 from tests.support.browser import browser, missing
-from tests.support.cluster import Cluster
+from tests.support.cluster import QUICK_ELECTIONS, Cluster
 from tests.support.stage import at_work, fill
 
 SETTINGS = "[alerts]\nassignment_ms = 600000\navailability = 0\nelection_failures = 1000\ndisk_free = 0\n"
@@ -26,7 +26,7 @@ class Stage(NamedTuple):
 def stage() -> Iterator[Stage]:
     if missing():
         pytest.skip(missing())
-    with Cluster(3, settings=SETTINGS) as cluster, browser() as chromium:
+    with Cluster(3, settings=SETTINGS, timers=QUICK_ELECTIONS) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
             yield Stage(cluster, fill(client, seconds=4), chromium)

@@ -8,11 +8,11 @@ import pytest
 
 from taskquorum import Agent, Client, Context, Task
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
 DAY_S = 86_400
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -48,7 +48,7 @@ def chromium() -> Iterator[Any]:
 
 @pytest.fixture(scope="module")
 def node(chromium: Any) -> Iterator[Node]:
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         agent = Agent(cluster.servers, slots=4, drain_grace_s=0)
         agent.add("decide", decide)
         with agent_in_thread(agent):

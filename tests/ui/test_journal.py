@@ -12,7 +12,7 @@ from tests.support.waiting import until
 
 from .test_steps_and_questions import MARKUP, chromium, client, fact, fits_a_phone, node, page, rows, select, serving  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
 
 def test_a_task_shows_its_kinds_marks_questions_and_warnings(node: Node, client: Client, page: Watched) -> None:  # noqa: F811

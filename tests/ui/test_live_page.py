@@ -15,7 +15,7 @@ from tests.support.waiting import until
 
 from .conftest import Stage
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
 FIRST_VIEW_BYTES_MAX = 200_000
 

@@ -10,7 +10,7 @@ from tests.support.browser import Watched, browser, missing
 from tests.support.cluster import Cluster
 from tests.support.skip import Skip
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
 EMPTY_SITE = f"server {{ {nginx.LISTEN} default_type text/html; return 200 '<title>Another site</title>'; }}"
 CANCEL_UNSEEN = "url => fetch(url, {method: 'POST', mode: 'no-cors'}).then(response => response.type)"

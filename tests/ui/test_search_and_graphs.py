@@ -12,11 +12,11 @@ import pytest
 
 from taskquorum import Agent, Client, Context, Dag, Task, TaskFailed
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
 ODD_TEXT = "<img src=x onerror=alert(1)> مرحبا & 100% ?#"
 PROVIDER_IS_BACK = threading.Event()
@@ -56,7 +56,7 @@ def chromium() -> Iterator[Any]:
 
 @pytest.fixture(scope="module")
 def node(chromium: Any) -> Iterator[Node]:
-    with Cluster(1, settings=LONG_LEASES) as cluster:
+    with Cluster(1) as cluster:
         agent = Agent(cluster.leader().url, slots=32, drain_grace_s=0)
         for function in (divide, call_provider, reject, delegate, supervise):
             agent.add(function.__name__, function)

@@ -15,11 +15,11 @@ from taskquorum import Agent, Client, Context, Retry, Task, TaskFailed
 from taskquorum.integrations.models import Usage
 from tests.support.blobs import skip_hours
 from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import LONG_LEASES, Cluster, Node
+from tests.support.cluster import Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -35,7 +35,7 @@ def chromium() -> Iterator[Any]:
 @pytest.fixture(scope="module")
 def node(chromium: Any) -> Iterator[Node]:
     cluster = Cluster(1)
-    cluster.configure("allow_skip_time = true\n" + LONG_LEASES)
+    cluster.configure("allow_skip_time = true\n")
     with cluster:
         yield cluster.leader()
 

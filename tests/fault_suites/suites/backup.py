@@ -20,7 +20,7 @@ from taskquorum_server.tools.backup import (
     verify_backup,
 )
 from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node
 from tests.support.waiting import until
 
 WRITES_BEFORE, WRITES_AFTER = 60, 20
@@ -138,7 +138,7 @@ def run_one(old: Cluster, seed: int, workdir: Path) -> Counts:
         writers.wait_for(WRITES_AFTER)
     manifest = verify_backup(file)
     refuse_damage(file, workdir, choice)
-    new = Cluster(choice.choice((1, 3)))
+    new = Cluster(choice.choice((1, 3)), timers=PRODUCT_TIMERS)
     try:
         for node in new.nodes.values():
             restored = restore_backup(file, new.directory / node.name, node.name, list(new.nodes))
@@ -171,7 +171,7 @@ def run_one(old: Cluster, seed: int, workdir: Path) -> Counts:
 @contextmanager
 def session(directory: Path) -> Iterator[RunOne]:
     """Shares one source cluster between all runs."""
-    with Cluster(3) as cluster:
+    with Cluster(3, timers=PRODUCT_TIMERS) as cluster:
         yield lambda seed, workdir: run_one(cluster, seed, workdir)
 
 
