@@ -11,7 +11,15 @@ from tests.support.waiting import PATIENCE
 # The fault suites use fixed ports. Each worker gets its own range, above the range of suites that run beside the tests.
 os.environ["TASKQUORUM_TRUST_PORTS"] = str(25_500 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
-INSTALLED_BY_CI = re.compile(r"postgres|chromium|playwright|promtool|nginx|\bnode\b", re.IGNORECASE)
+INSTALLED_BY_CI = re.compile(r"postgres|chromium|playwright|promtool|nginx|nftables|Run `make |\bnode\b", re.IGNORECASE)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Makes the thousands of Python processes that the tests start cheaper."""
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    # aiohttp and httpx load all CA certificates of the system, although only the installation tests connect to other machines.
+    if config.getoption("markexpr") != "install":
+        os.environ["SSL_CERT_FILE"] = str(config.rootpath / "rust/transport/testdata/ca.pem")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

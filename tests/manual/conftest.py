@@ -24,9 +24,3 @@ def node() -> Iterator[Node]:
     with cluster, Process([*agent, "--server", node.url]):
         until(lambda: node.call("GET", "/agents/agent-1").status == 200, "the agent is registered", TIMEOUT_S)
         yield node
-
-
-@pytest.fixture(scope="session")
-def bytecode_cache(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """Returns the variables for a shared bytecode cache, which keeps the many short processes cheap."""
-    return {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(tmp_path_factory.mktemp("bytecode"))}

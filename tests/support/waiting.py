@@ -19,11 +19,12 @@ T = TypeVar("T")
 
 def until(condition: Callable[[], T | None], what: str, timeout_s: float = _USUAL_S) -> T:
     """Polls `condition` until it returns a true value, and returns that value. On a timeout, the error mentions `what`."""
-    deadline = time.monotonic() + timeout_s * PATIENCE
+    started = time.monotonic()
     while not (value := condition()):
-        if time.monotonic() >= deadline:
+        if (waited_s := time.monotonic() - started) >= timeout_s * PATIENCE:
             raise TimeoutError(f"timed out after {timeout_s * PATIENCE:g} s waiting for: {what}")
-        time.sleep(POLL_S)
+        # A long wait polls less often, so that it leaves the CPU to other tests. It ends at most 2 % late.
+        time.sleep(max(POLL_S, waited_s / 50))
     return value
 
 

@@ -27,11 +27,15 @@ except TimeoutError: print("nothing")
 
 
 @pytest.fixture(scope="module")
-def pair() -> Iterator[tuple[Namespaces, "subprocess.Popen[str]"]]:
+def needs_namespaces() -> None:
     try:
         netns.need()
     except Skip as skip:
         pytest.skip(str(skip))
+
+
+@pytest.fixture(scope="module")
+def pair(needs_namespaces: None) -> Iterator[tuple[Namespaces, "subprocess.Popen[str]"]]:
     with Namespaces(["a", "b"]) as network:
         listener = subprocess.Popen(
             [*network.inside("b"), sys.executable, "-c", ECHO], stdout=subprocess.PIPE, text=True, bufsize=1
@@ -81,5 +85,5 @@ def test_a_lossy_cut_drops_some_packets(pair: tuple[Namespaces, "subprocess.Pope
     assert {"heard", "nothing"} == set(answers)
 
 
-def test_a_cluster_without_host_ports_can_be_stopped(tmp_path: Path) -> None:
+def test_a_cluster_without_host_ports_can_be_stopped(needs_namespaces: None, tmp_path: Path) -> None:
     NetnsCluster(tmp_path, nodes=0).stop()
