@@ -2,7 +2,9 @@
 
 import asyncio
 
-from taskquorum_server.features.agents.heartbeats import Heartbeats
+import pytest
+
+from taskquorum_server.features.agents.heartbeats import Heartbeats, idle_heartbeat_ms
 
 from .fake import Api
 from .fake_native import ASSIGNED, READY
@@ -24,6 +26,29 @@ async def test_an_idle_agent_gets_a_longer_heartbeat_interval(api: Api) -> None:
     assert (await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})).json["heartbeat_ms"] == 1500
     held = [{"task_id": ID, "epoch": 1}]
     assert (await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3, "held": held})).json["heartbeat_ms"] == 500
+
+
+@pytest.mark.parametrize(
+    ("lease_ms", "heartbeat_ms", "idle_ms"),
+    [(2_000, 500, 750), (600_000, 500, 1_500), (600_000, 20_000, 60_000), (4_000, 10, 1_500)],
+)
+def test_a_long_lease_does_not_delay_an_idle_agents_heartbeat(lease_ms: int, heartbeat_ms: int, idle_ms: int) -> None:
+    assert idle_heartbeat_ms(lease_ms, heartbeat_ms, 0.0) == idle_ms
+
+
+async def test_an_idle_agent_is_reported_until_a_rare_heartbeat_is_due(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("taskquorum_server.features.agents.heartbeats.idle_heartbeat_ms", lambda *_: 60_000)
+    now = 0.0
+    heartbeats = api.component(Heartbeats)
+    heartbeats.clock = lambda: now
+    api.native.agent_epochs["a"] = 3
+    poll = asyncio.create_task(api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "wait_ms": 30_000, "poll_seq": 1}))
+    await api.native.until(lambda: api.native.watched.get("a"))
+    await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3, "load": {"cpu": 0.5}})
+    now = 59.0
+    heartbeats.report_connected()
+    assert api.native.connected == [("a", 3, (5000, 0, 0))]
+    poll.cancel()
 
 
 async def test_a_node_reports_idle_agents_that_are_connected(api: Api) -> None:

@@ -43,6 +43,9 @@ LATE_S: Final = 0.5
 POLL_HEARTBEAT_S: Final = 0.2
 """Polls within this time of each other share one heartbeat."""
 SILENT_FORGET_S: Final = 10.0
+"""The node drops its record of an agent whose heartbeat is overdue by this time."""
+IDLE_MS: Final = 1_500
+"""The interval between an idle agent's heartbeats with the default settings."""
 
 _IDLE: Final = b'{"held":[],"commands":[],"lease_ms":%d,"heartbeat_ms":%d}'
 
@@ -55,8 +58,11 @@ def idle_heartbeat_ms(lease_ms: int, heartbeat_ms: int, now: float) -> int:
 
     An agent stops working if ¾ of its lease passes without a renewal. The delay is at most half of that, so that the agent gets
     two chances to renew. With the default lease, this also leaves the SDK time for one timeout and a retry on another node.
+
+    A longer lease does not lengthen the delay. An agent that has moved to another node is suspected, and gets no tasks, until its
+    next heartbeat.
     """
-    latest_ms = max(heartbeat_ms, lease_ms * 3 // 8)
+    latest_ms = max(heartbeat_ms, min(lease_ms * 3 // 8, max(IDLE_MS, 3 * heartbeat_ms)))
     return max(heartbeat_ms, latest_ms - int((now + latest_ms / 1000) % ALIGNMENT_S * 1000))
 
 
@@ -195,7 +201,7 @@ class Heartbeats:
     def report_connected(self) -> None:
         """Reports connected idle agents to the leader; to be called every `CONNECTED_S`."""
         now, node = self.clock(), self._node
-        silent = [agent_id for agent_id, agent in self._agents.items() if now > agent.heartbeat_at + SILENT_FORGET_S]
+        silent = [name for name, agent in self._agents.items() if now > max(agent.heartbeat_at, agent.due_at) + SILENT_FORGET_S]
         for agent_id in silent:
             del self._agents[agent_id]
         node.report_connected(
