@@ -13,6 +13,8 @@ PYTHON ?= $(firstword $(wildcard .venv/bin/python) $(shell command -v python3.11
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/taskquorum
 BIN := .venv/bin
 BACKEND := PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.build_backend
+# Runs a command in a cached copy of the sources, so that a fresh clone compiles only the crates that differ from the last run.
+IN_COPY := MAKEFLAGS= $(PYTHON) -m tools.build_backend in-copy
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # Packages are installed without bytecode, so Python must be allowed to cache the modules that it compiles on import.
 unexport PYTHONDONTWRITEBYTECODE
@@ -24,6 +26,11 @@ CORES := $(shell getconf _NPROCESSORS_ONLN)
 # Prefix for a command that runs only on Linux. lossyfs needs Linux's FUSE.
 ON_LINUX := test "$$(uname)" != Linux ||
 NEXTEST_PROFILE := $(if $(CI),ci,default)
+# $(call pytest-options,NAME) lists the slowest tests. In CI, it also records the time of every test in build/ci/NAME.xml.
+pytest-options = -q --durations 10 $(if $(CI),--junitxml build/ci/$(1).xml)
+# Most tests wait for other processes at times, so two workers for each core keep the machine busy. Each file stays on one
+# worker, because its tests share a cluster.
+WORKERS := --numprocesses $(shell echo $$(( $(CORES) > 4 ? 8 : 2 * $(CORES) ))) --dist loadfile
 
 ##: help	List the targets
 .PHONY: help
@@ -119,7 +126,7 @@ FAILPOINTS_TARGET := $(CACHE)/target-failpoints
 build-failpoints: build
 	@test -d $(FAILPOINTS_TARGET) || $(BACKEND) copy-target $(FAILPOINTS_TARGET)
 	@rm -rf build/failpoints build/failpoints-wheel
-	@CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BACKEND) wheel build/failpoints-wheel --kernels --failpoints
+	@CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BACKEND) wheel build/failpoints-wheel --kernels --failpoints --unoptimised
 	@$(INSTALL) --no-deps --target build/failpoints build/failpoints-wheel/taskquorum-*.whl
 
 ##: earlier	Build the earlier versions for the compatibility tests into build/earlier (needs the git history)
@@ -148,6 +155,11 @@ kubernetes:
 	@test -x $(CACHE)/kubernetes/bin/kube-apiserver || \
 		micromamba create --yes --quiet --prefix $(CACHE)/kubernetes --channel conda-forge kubernetes-server kubernetes-client etcd
 
+##: nextest	Install cargo-nextest, which runs the Rust tests faster, from conda-forge (needs micromamba)
+.PHONY: nextest
+nextest:
+	@test -x $(CACHE)/nextest/bin/cargo-nextest || micromamba create --yes --quiet --prefix $(CACHE)/nextest --channel conda-forge cargo-nextest
+
 ##: javascript	Install Biome and tsc, which check the dashboard, from conda-forge (needs micromamba)
 .PHONY: javascript
 javascript:
@@ -164,38 +176,78 @@ quick: dev
 ##: test	Run the Rust and Python tests, including those that kill real processes
 .PHONY: test
 test:
-	@echo "make: the tests take about 25 minutes on two cores, plus 15 for the first build. For a one-minute check, use 'make quick'."
-	@$(MAKE) --no-print-directory test-rust test-python
+	@echo "make: the tests take about 20 minutes on two cores, plus 10 for the first build. For a one-minute check, use 'make quick'."
+	@$(MAKE) --no-print-directory -j2 build linear-check
+	@$(MAKE) --no-print-directory -j2 -o build -o linear-check test-python compile-rust-tests
+	@$(MAKE) --no-print-directory test-rust
 
-# Fully optimising the test programs would take much longer than running them. Dependencies keep the wheel's settings.
+# Optimising the test programs would take longer than it saves. Dependencies keep the wheel's settings.
 OWN_CRATES := $(filter-out lossyfs,$(notdir $(wildcard rust/*)))
-TEST_PROFILE := $(foreach crate,$(OWN_CRATES),$(foreach set,opt-level=1 debug=false,--config profile.release.package.$(crate).$(set)))
+TEST_PROFILE := $(foreach crate,$(OWN_CRATES),$(foreach set,opt-level=0 debug=false,--config profile.release.package.$(crate).$(set)))
+RUST_TESTS := --release $(TEST_PROFILE) --workspace --locked --lib --bins --tests
+
+# At the lowest priority, the compiler uses the time in which the Python tests wait.
+.PHONY: compile-rust-tests
+compile-rust-tests:
+	@nice -n 19 env $(IN_COPY) tests cargo build --quiet $(RUST_TESTS)
 
 ##: test-rust	Run the Rust tests
 .PHONY: test-rust
+test-rust: export PATH := $(PATH):$(CACHE)/nextest/bin
 test-rust: prepare
-	@if cargo nextest --version >/dev/null 2>&1; then \
-		cargo nextest run --release $(TEST_PROFILE) --workspace --locked --profile $(NEXTEST_PROFILE); \
+	@$(if $(CI),export PROPTEST_RNG_SEED=1;) if cargo nextest --version >/dev/null 2>&1; then \
+		$(IN_COPY) tests cargo nextest run $(RUST_TESTS) --profile $(NEXTEST_PROFILE); \
 	else \
-		echo "make: cargo-nextest is not installed, cargo test runs the same tests, only slower"; \
-		cargo test --release $(TEST_PROFILE) --workspace --locked --lib --bins --tests; fi
+		echo "make: cargo test runs the same tests as cargo-nextest, only slower. 'make nextest' installs it."; \
+		$(IN_COPY) tests cargo test $(RUST_TESTS); fi
 	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
 
-# These tests mostly wait for processes, so three workers suit two cores. Each file stays on one worker, because its tests share
-# a cluster.
+ORDINARY := -m "not (long or install or compatibility or external)"
+
 ##: test-python	Run the Python tests
 .PHONY: test-python
-test-python:
-	@$(MAKE) --no-print-directory -j2 build-failpoints linear-check
-	$(BIN)/python -m pytest -m "not long and not install and not compatibility" --numprocesses 3 --dist loadfile --durations 15 \
-		--ignore tests/integrations --ignore tests/manual/test_model_pages.py
-	$(BIN)/python -m tests.integrations --numprocesses 2 --dist loadfile
+test-python: build linear-check
+	$(BIN)/python -m pytest $(ORDINARY) $(WORKERS) $(call pytest-options,python) \
+		--ignore tests/failpoints --ignore tests/integrations --ignore tests/manual/test_model_pages.py
+	$(BIN)/python -m tests.integrations $(ORDINARY) --numprocesses 3 --dist loadfile $(call pytest-options,integrations)
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-disable
+
+##: test-external	Run the tests that need Ray, Kubernetes (`make kubernetes`) or Chromium
+.PHONY: test-external
+test-external: build
+	$(BIN)/python -m pytest tests/ui --numprocesses 3 --dist loadfile $(call pytest-options,dashboard)
+	$(BIN)/python -m tests.integrations -m external --numprocesses 3 --dist loadfile $(call pytest-options,external)
+
+##: test-failpoints	Run the tests that need the build with failpoints
+.PHONY: test-failpoints
+test-failpoints: build-failpoints lossyfs
+	$(BIN)/python -m pytest tests/failpoints $(ORDINARY) --numprocesses 3 --dist loadfile $(call pytest-options,failpoints)
+
+NEWEST := 3.14
+NEWEST_PYTHON ?= $(CACHE)/python-$(NEWEST)/bin/python
+NEWEST_BIN := build/python-$(NEWEST)/bin
+NEWEST_TARGET := $(CACHE)/target-python-$(NEWEST)
+NEWEST_TESTS := tests/sdk tests/replay $(wildcard $(patsubst %,tests/cluster/test_%.py,replay_* steps step_costs step_output \
+	open_steps unawaited_calls unchanged_values endpoints))
+
+# The nodes of these tests interpret the scheduler's kernels, which would take minutes to compile again for this Python.
+##: test-newest-python	Run the tests of the SDK and of replay on Python 3.14 (from conda-forge) [NEWEST_PYTHON=path]
+.PHONY: test-newest-python
+test-newest-python: build
+	@test -x $(NEWEST_PYTHON) || micromamba create --yes --quiet --prefix $(CACHE)/python-$(NEWEST) --channel conda-forge python=$(NEWEST)
+	@test -x $(NEWEST_BIN)/python || $(NEWEST_PYTHON) -m venv build/python-$(NEWEST)
+	@$(NEWEST_BIN)/pip install --quiet --disable-pip-version-check --no-compile --constraint tools/requirements/dev.txt \
+		$(addprefix -r tools/requirements/,runtime.txt build.txt sdk-tests.in)
+	@test -d $(NEWEST_TARGET) || $(BACKEND) copy-target $(NEWEST_TARGET)
+	@rm -rf build/newest-wheel
+	@PATH="$$PWD/$(NEWEST_BIN):$$PATH" CARGO_TARGET_DIR=$(NEWEST_TARGET) python -m tools.build_backend wheel build/newest-wheel --unoptimised
+	@$(NEWEST_BIN)/pip install --quiet --disable-pip-version-check --no-deps --force-reinstall build/newest-wheel/taskquorum-*.whl
+	TASKQUORUM_SMALL=1 $(NEWEST_BIN)/python -m pytest $(NEWEST_TESTS) $(ORDINARY) $(WORKERS) $(call pytest-options,newest-python)
 
 ##: test-compatibility	Test mixed versions of agents and nodes, and upgrades with running tasks (needs the git history)
 .PHONY: test-compatibility
 test-compatibility: earlier
-	$(BIN)/python -m pytest -m compatibility tests/compatibility --numprocesses 3 --durations 5
+	$(BIN)/python -m pytest -m compatibility tests/compatibility --numprocesses 3 $(call pytest-options,compatibility)
 
 REPLAY := $(BIN)/python -m tests.replay --processes $(or $(PROCESSES),$(CORES))
 
@@ -241,7 +293,7 @@ verify: gates test
 ##: gates	Run `lint`, `lint-javascript` and `docs`, and the checks that need a build (clippy and stubtest)
 .PHONY: gates
 gates: lint lint-javascript docs build
-	cargo clippy --release --workspace --all-targets --locked -- -D warnings
+	@$(IN_COPY) tests cargo clippy --release $(TEST_PROFILE) --workspace --all-targets --locked -- -D warnings
 	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo clippy --release --all-targets --locked --manifest-path rust/lossyfs/Cargo.toml -- -D warnings
 	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
 
@@ -346,7 +398,7 @@ SIM := $(CACHE)/target-sim/sim/sim
 , := ,
 .PHONY: sim-build
 sim-build: | tools
-	CARGO_TARGET_DIR=$(CACHE)/target-sim cargo build --profile sim --locked -p sim
+	CARGO_TARGET_DIR=$(CACHE)/target-sim $(IN_COPY) simulator cargo build --profile sim --locked -p sim
 
 ##: sim-cut	Run the simulator seeds that CI runs, even if they are already recorded
 .PHONY: sim-cut
@@ -366,7 +418,7 @@ mutants: | tools
 ##: mutants-cut	Check the planted bugs with the seeds in tests/mutants/kills.toml, as CI does
 .PHONY: mutants-cut
 mutants-cut: | tools
-	$(PYTHON) -m tests.mutants --replay
+	$(IN_COPY) simulator $(PYO3_PYTHON) -m tests.mutants --replay
 
 ##: fuzz	Fuzz all parsers in parallel (needs clang) [MINUTES=20 TARGETS="a b"]
 .PHONY: fuzz

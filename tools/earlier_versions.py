@@ -14,7 +14,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
 from pathlib import Path
 from typing import Final
 
@@ -81,7 +80,7 @@ def _compile(commits: list[str], optimised: bool, progress: Progress) -> None:
                 shutil.copytree(environment["CARGO_TARGET_DIR"], target, symlinks=True)
             progress.say(f"compiling {commit}. Later runs reuse the result from {kept}")
             command = ["maturin", "build", "--release", "--locked", "--interpreter", environment["PYO3_PYTHON"]]
-            command += ["--out", str(source / "dist"), *([] if optimised else _without_optimisation(source))]
+            command += ["--out", str(source / "dist"), *([] if optimised else wheel.without_optimisation(source))]
             progress.run(commit, command, source, environment | {"CARGO_TARGET_DIR": str(target)})
             (built,) = (source / "dist").glob("*.whl")
             kept.mkdir(parents=True, exist_ok=True)
@@ -99,11 +98,6 @@ def _extract(commit: str, source: Path) -> None:
         )
     source.mkdir()
     subprocess.run(["tar", "-xm", "-C", str(source)], input=archive.stdout, check=True)
-
-
-def _without_optimisation(source: Path) -> list[str]:
-    members = tomllib.loads((source / "Cargo.toml").read_text())["workspace"]["members"]
-    return [f"--config=profile.release.package.{Path(member).name}.opt-level=0" for member in members]
 
 
 if __name__ == "__main__":

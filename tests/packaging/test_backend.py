@@ -48,6 +48,15 @@ def test_a_copied_file_is_rewritten_only_when_its_content_changes(tmp_path):
     assert {path.name: path.stat().st_mtime > 0 for path in tmp_path.rglob("*")} == {"same": False, "changed": True}
 
 
+def test_a_command_in_the_copy_sees_the_sources_and_keeps_what_the_mutants_generate(tmp_path):
+    def run(script):
+        command = [sys.executable, "-m", "tools.build_backend", "in-copy", "test", "sh", "-ec", script]
+        return subprocess.run(command, cwd=toolchain.ROOT, env=os.environ | {"XDG_CACHE_HOME": str(tmp_path)}).returncode
+
+    assert run("mkdir tests/mutants/.raft; touch tests/mutants/.raft/a stray; echo changed >Cargo.toml; exit 3") == 3
+    assert run("test -f tests/mutants/.raft/a; test ! -e stray; grep -q workspace Cargo.toml") == 0
+
+
 def test_a_failed_build_shows_the_compiler_output(tmp_path, capsys):
     with pytest.raises(SystemExit, match="compiling RocksDB failed: sh exited with code 3"):
         Progress().run("RocksDB", ["sh", "-c", "echo no space >&2; exit 3"], tmp_path)

@@ -74,13 +74,13 @@ def copy_target(source: Path, copy: Path) -> None:
 
 
 @contextmanager
-def cache_lock(progress: Progress) -> Iterator[None]:
-    """Locks the cache, so that only one build uses it at a time."""
+def cache_lock(progress: Progress, name: str = "build") -> Iterator[None]:
+    """Locks a part of the cache, so that only one build uses it at a time."""
     import fcntl  # Imported here because Windows has no fcntl and must still reach the message in `check`.
 
     try:
         CACHE.mkdir(parents=True, exist_ok=True)
-        file = (CACHE / "build.lock").open("w")
+        file = (CACHE / f"{name}.lock").open("w")
     except OSError as error:
         raise SystemExit(
             f"taskquorum: cannot write to {CACHE} ({error.strerror}). Set XDG_CACHE_HOME to a writable directory."

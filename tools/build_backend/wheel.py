@@ -32,6 +32,8 @@ class Options:
     kernels: bool = False
     """Whether to include precompiled kernels. Without them, a node compiles them in the background when it first needs them."""
     failpoints: bool = False
+    unoptimised: bool = False
+    """Whether to leave our own crates unoptimised, for a wheel that only tests use. Even light optimisation takes minutes."""
     server_only: bool = False
     """Whether to leave out the files of taskquorum-client and depend on that package instead, for publishing to an index."""
     manylinux: str | None = None
@@ -78,6 +80,14 @@ def prepare(progress: Progress) -> None:
     rocksdb.install(progress)
 
 
+def without_optimisation(root: Path) -> list[str]:
+    """Returns cargo's options for compiling the workspace's own crates quickly. Dependencies keep their settings."""
+    members = tomllib.loads((root / "Cargo.toml").read_text())["workspace"]["members"]
+    # The second setting keeps these crates separate from those of the Rust tests, which come from another copy of the sources.
+    settings = ("opt-level=0", "codegen-units=64")
+    return [f"--config=profile.release.package.{Path(member).name}.{setting}" for member in members for setting in settings]
+
+
 def _server_project(files: dict[str, bytes]) -> bytes:
     import tomli_w
 
@@ -96,6 +106,8 @@ def _maturin(out: Path, options: Options, progress: Progress) -> None:
     command = ["maturin", "build", "--release", "--locked", "--interpreter", environment["PYO3_PYTHON"], "--out", str(out)]
     if options.failpoints:
         command += ["--features", "extension-module,failpoints"]
+    if options.unoptimised:
+        command += without_optimisation(_COPY)
     if options.manylinux and sys.platform == "linux":
         command += ["--compatibility", options.manylinux]
     crates = 0
