@@ -24,8 +24,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: taiki-e/install-action@nextest
-      - uses: mamba-org/setup-micromamba@v3 # `make gates` installs Biome and tsc with it.
+      - uses: mamba-org/setup-micromamba@v3 # .ci/run installs programs from conda-forge with it.
       # The cache mainly saves the time to compile RocksDB. The Makefile uses the same directory on every machine.
       - uses: actions/cache@v5
         with:
@@ -35,6 +34,11 @@ jobs:
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt', 'tools/earlier_versions.py') }}
           restore-keys: ${{ runner.os }}-
       - run: .ci/run
+      - if: always()
+        uses: actions/upload-artifact@v7
+        with:
+          name: test-times
+          path: build/ci
 
   wheels:
     strategy:
