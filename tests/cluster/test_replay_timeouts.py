@@ -10,7 +10,7 @@ from tests.support.replaying import HOUR, assert_warned, result_of
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.parametrize("form", ["timeout", "wait_for", "wait"])
+@pytest.mark.parametrize("form", ["timeout", "wait_for", "wait", "as_completed"])
 @pytest.mark.parametrize("what", ["sleep", "question"])
 def test_a_short_asyncio_timeout_around_a_wait_expires(site, form, what):
     async def work(ctx, data):
@@ -18,9 +18,12 @@ def test_a_short_asyncio_timeout_around_a_wait_expires(site, form, what):
         if form == "wait":
             return "done" if (await asyncio.wait([waiting], timeout=0.2))[0] else waiting.cancel() and "timed out"
         try:
+            for done in asyncio.as_completed([waiting], timeout=0.2) if form == "as_completed" else ():
+                return await done
             async with asyncio.timeout(0.2 if form == "timeout" else None):
                 return await asyncio.wait_for(waiting, 0.2 if form == "wait_for" else None)
         except TimeoutError:
+            waiting.cancel()
             return "timed out"
 
     assert result_of(site.reach(site.submit(work), "completed")) == "timed out"

@@ -67,6 +67,22 @@ async def test_the_earliest_open_timeout_counts():
         assert interpreter.wait_of(coroutine).expires_at == limit
 
 
+async def test_an_expired_timeout_of_as_completed_does_not_count():
+    has_expired = asyncio.Event()
+
+    async def work():
+        first = asyncio.as_completed([asyncio.Future()], timeout=0)
+        with pytest.raises(TimeoutError):
+            await next(iter(first))
+        has_expired.set()
+        for done in asyncio.as_completed([asyncio.Future()]):
+            await done
+
+    async with blocked(work()) as coroutine:
+        await has_expired.wait()
+        assert interpreter.wait_of(coroutine).expires_at is None
+
+
 @pytest.mark.parametrize("make", [threading.Lock, threading.RLock, threading.Semaphore, contextlib.nullcontext])
 async def test_only_an_open_block_counts(make):
     async def work(resource, stays):

@@ -68,7 +68,10 @@ def wait_of(coroutine: Any) -> Wait:
             limits.append(timer.when())
     if not names:
         awaited = Awaited.UNCLEAR
-    elif names[-1] in _WAITS_FOR_BRANCHES or "as_completed" in names[0] or "AsCompleted" in names[0]:
+    elif "as_completed" in names[0] or "AsCompleted" in names[0]:
+        awaited = Awaited.BRANCHES
+        limits += [timer.when() for timer in _as_completed_timers(coroutine) if timer is not None]
+    elif names[-1] in _WAITS_FOR_BRANCHES:
         awaited = Awaited.BRANCHES
     else:
         awaited = Awaited.UNCLEAR if names[-1] in _WAITS_FOR_ANYTHING else Awaited.WORK
@@ -142,6 +145,19 @@ def _open_blocks(coroutine: Any) -> Iterator[Any]:
             yield following
 
 
+def _as_completed_timers(coroutine: Any) -> Iterator[asyncio.TimerHandle | None]:
+    """Yields the timer of each unfinished `asyncio.as_completed` iterator that a coroutine holds, or None if it has no timeout.
+
+    The iterator is a generator up to Python 3.12, and an object from 3.13 on.
+    """
+    for one in (one for link, _ in _chain(coroutine) for one in gc.get_referents(link)):
+        if type(one).__name__ == "_AsCompletedIterator" and getattr(one, "_todo", None):
+            yield getattr(one, "_timeout_handle", None)
+        elif type(one) is types.GeneratorType and one.__name__ == "as_completed" and one.gi_frame is not None:
+            variables = one.gi_frame.f_locals
+            yield variables.get("timeout_handle") if variables.get("todo") else None
+
+
 def _is_bookkeeping(callback: Any) -> bool:
     """Returns whether an asyncio task's done callback only keeps track of the task, as opposed to waiting for it.
 
@@ -211,7 +227,12 @@ def _unfinished() -> asyncio.Future[None]:
 
 
 async def _sees_timeouts() -> bool:
+    async def collect() -> None:
+        for done in as_completed([_unfinished()], timeout=_EXAMPLE_S):
+            await done
+
     limited = [
+        await _blocked_in(collect),
         await _blocked_in(_unfinished, timeout(_EXAMPLE_S)),
         await _blocked_in(lambda: wait_for(_unfinished(), _EXAMPLE_S)),
         await _blocked_in(lambda: wait([_unfinished()], timeout=_EXAMPLE_S)),
