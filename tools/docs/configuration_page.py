@@ -117,7 +117,10 @@ NODE_MEANINGS: Final = {
     "self_fence_ms": (
         "An agent stops its tasks this long after sending its last acknowledged heartbeat. The default is ¾ of `lease_ms`."
     ),
-    "heartbeat_ms": "Interval between an agent's heartbeats. It must be at most half of `self_fence_ms`.",
+    "heartbeat_ms": (
+        "Interval between the heartbeats of an agent that has tasks. It must be at most half of `self_fence_ms`. An idle agent "
+        "waits up to three times as long, or up to 1.5 seconds if that is longer."
+    ),
     "quorum_fresh_ms": "The leader extends leases only if a majority of the nodes has responded to it within this time.",
     "proposals_max": "Maximum number of commands that are queued or in flight on this node. Further requests get 429 `busy`.",
     "proposal_bytes_max": "Maximum total size of the commands that are queued or in flight on this node.",
