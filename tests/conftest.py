@@ -17,7 +17,8 @@ INSTALLED_BY_CI = re.compile(r"postgres|chromium|playwright|promtool|nginx|nftab
 def pytest_configure(config: pytest.Config) -> None:
     """Makes the thousands of Python processes that the tests start cheaper."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    # aiohttp and httpx load all CA certificates of the system, although only the installation tests connect to other machines.
+    # aiohttp and httpx take a tenth of a second to load the system's CA certificates, so they get a file with only one. The
+    # installation tests need the real certificates, because they download packages.
     if config.getoption("markexpr") != "install":
         os.environ["SSL_CERT_FILE"] = str(config.rootpath / "rust/transport/testdata/ca.pem")
 

@@ -43,7 +43,7 @@ def test_a_directory_of_an_earlier_release_is_served(release: Path, kind: str) -
             now = answer.body
             assert answer.status == 200, now
             if was["status"] in HELD or was["status"] == "ready":
-                # The original agents no longer exist, so the task can be taken from them at any moment.
+                # The agents that held these tasks no longer exist, so a task can return to `ready` at any moment.
                 assert now["status"] in (*HELD, "ready", "cancelled"), task
                 assert (now["task_data"], now["task_type"]) == (was["task_data"], was["task_type"])
             else:

@@ -83,7 +83,8 @@ def prepare(progress: Progress) -> None:
 def without_optimisation(root: Path) -> list[str]:
     """Returns cargo's options for compiling the workspace's own crates quickly. Dependencies keep their settings."""
     members = tomllib.loads((root / "Cargo.toml").read_text())["workspace"]["members"]
-    # The second setting keeps these crates separate from those of the Rust tests, which come from another copy of the sources.
+    # The Rust tests also use opt-level 0, but on another copy of the sources. With equal settings, cargo could reuse their
+    # compiled crates here, so `codegen-units` is set to a different value.
     settings = ("opt-level=0", "codegen-units=64")
     return [f"--config=profile.release.package.{Path(member).name}.{setting}" for member in members for setting in settings]
 

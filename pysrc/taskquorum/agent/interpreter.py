@@ -292,7 +292,7 @@ async def _sees_bytecode() -> bool:
 
 
 _examples_running: Final[set[asyncio.Task[None]]] = set()
-"""Strong references to the examples' tasks, because the event loop only keeps weak ones."""
+"""The asyncio tasks that `broken_probes` has started. The event loop holds only weak references to them."""
 _EXAMPLES: Final = {
     "asyncio timeouts": _sees_timeouts,
     "asyncio.sleep": _sees_sleeps,

@@ -48,7 +48,7 @@ def _dispatch(arguments: list[str]) -> None:
 
         plain_parser.main(arguments)
     else:
-        # The imports create many objects and no garbage, so collecting in between would only delay the command.
+        # Garbage collection is paused during the imports. They create many objects and almost no garbage, so it only costs time.
         gc.disable()
         from taskquorum.cli.application import application_for
 

@@ -110,7 +110,8 @@ def _fill(error: Exception, attributes: Mapping[str, Any]) -> Exception:
     response = sys.modules.get("urllib.response")
     if response is not None and isinstance(error, response.addinfourl):
         # urllib's HTTPError also acts as a file and forwards unknown attributes to an underlying file, so give it an empty one.
-        # It is built separately, because from Python 3.14 on its constructor calls `repr`, which needs the error's attributes.
+        # The file wrapper is created as a separate object and copied. On Python 3.14, initialising the error itself would call
+        # `repr(error)`, which fails if the error's attributes were not recorded.
         vars(error).update(vars(response.addbase(io.BytesIO())))
     return error
 
