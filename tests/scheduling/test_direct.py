@@ -97,6 +97,8 @@ def test_a_suspected_agent_is_withdrawn_at_once() -> None:
     leader.tell(FakeBatch(heartbeat_ms=500, told_loads=[(1, (0, 0, 0))]))
     leader.policy.decide(leader.now_us)
     assert leader.changed() == [("t", [[1, 11]])]
+    leader.tell(FakeBatch(heartbeat_ms=500, told_agents=[agent_told(0)]))
+    assert leader.policy.view.fleet.failure_detector.suspected(leader.now_us)[0], "a change to its row is not a heartbeat"
 
 
 def test_a_cordoned_agent_is_nominated_when_its_cordon_ends() -> None:

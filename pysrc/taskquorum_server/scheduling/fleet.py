@@ -286,12 +286,13 @@ class Fleet:
             self._agent_specs[item.agent] = item
             self._agent_at[item.agent_id] = item.agent
             a = self.agents
+            if a.epoch[item.agent] != item.agent_epoch:
+                self.failure_detector.reset(item.agent)
             a.epoch[item.agent] = item.agent_epoch
             a.placeable[item.agent] = self._declared_placeable[item.agent] = item.placeable
             self.drain_until[item.agent] = item.drain_until_us or 0
             self.cordoned_until[item.agent] = item.cordoned_until_us
             self.prefetch[item.agent] = item.prefetch
-            self.failure_detector.reset(item.agent)
             self._move_to_node(item.agent, item.node_id)
             self._fill(item.agent, item)
         if items:

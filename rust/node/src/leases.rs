@@ -2,7 +2,8 @@
 //! heartbeats.
 //!
 //! Only the leader extends a lease, and only if a majority of the voters has recently confirmed its leadership. A new leader
-//! grants every live agent one full lease, starting from the first entry of its term.
+//! grants every live agent one full lease, starting from the first entry of its term. Apart from that, only the agent's own
+//! registration and heartbeats renew its lease (invariants.md: dead-agent-is-lost).
 //!
 //! Leadership is confirmed with the same read index requests that linearizable reads use. Raft's heartbeats cannot be used,
 //! because raft-rs does not report when they were sent. A read index request is confirmed only by responses that were sent after
@@ -14,9 +15,15 @@ use codec::command::ExpiredAgent;
 
 use crate::event::Micros;
 
+/// Time after which an expiration that has not been applied is proposed again. A leader drops its proposals while writes are
+/// stopped, for example.
+const PROPOSE_AGAIN_US: Micros = 1_000_000;
+
 struct Lease {
     agent_epoch: u64,
+    /// The time at which the lease expires or, once it has, at which its expiration is proposed again.
     expires_us: Micros,
+    has_expired: bool,
 }
 
 /// Whether the sender of a heartbeat has a valid registration.
@@ -38,10 +45,13 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Records agents that registered, were lost or left, as (id, epoch, whether it is live).
+    /// Records the agents whose rows have changed, as (id, epoch, whether it is live). Only a new registration gets a lease.
     pub fn agents_changed(&mut self, agents: &[(String, u64, bool)], now_us: Micros, lease_us: u64) {
         for (agent_id, agent_epoch, live) in agents {
-            self.agents.insert(agent_id.clone(), (*agent_epoch, *live));
+            let before = self.agents.insert(agent_id.clone(), (*agent_epoch, *live));
+            if before == Some((*agent_epoch, *live)) {
+                continue;
+            }
             if self.leading || mutant::active("lease-by-followers-clock") {
                 self.drop_lease(agent_id);
                 if *live {
@@ -95,7 +105,7 @@ impl Leases {
 
     /// Extends an agent's lease. Returns false if the lease has already expired and its expiration is being proposed.
     pub fn extend(&mut self, agent_id: &str, expires_us: Micros) -> bool {
-        let Some(lease) = self.leases.get_mut(agent_id) else { return false };
+        let Some(lease) = self.leases.get_mut(agent_id).filter(|lease| !lease.has_expired) else { return false };
         if expires_us > lease.expires_us {
             self.by_expiry.remove(&(lease.expires_us, agent_id.to_owned()));
             lease.expires_us = expires_us;
@@ -104,9 +114,9 @@ impl Leases {
         true
     }
 
-    /// Removes the expired leases and returns their agents and expiry times. A heartbeat cannot restore such a lease. The agent
-    /// gets a new one only when a change to its registration is applied.
-    pub fn take_expired(&mut self, now_us: Micros, limit: usize) -> Vec<(ExpiredAgent, Micros)> {
+    /// Returns the agents whose expiration must be proposed now. Each comes with the time at which its lease expired, unless it
+    /// has been returned before. A heartbeat cannot restore an expired lease, so the agent has to register again.
+    pub fn take_expired(&mut self, now_us: Micros, limit: usize) -> Vec<(ExpiredAgent, Option<Micros>)> {
         let mut expired = Vec::new();
         while expired.len() < limit {
             let Some((at_us, _)) = self.by_expiry.first() else { break };
@@ -114,15 +124,18 @@ impl Leases {
                 break;
             }
             let Some((_, agent_id)) = self.by_expiry.pop_first() else { break };
-            if let Some(lease) = self.leases.remove(&agent_id) {
-                expired.push((ExpiredAgent { agent_id, agent_epoch: lease.agent_epoch }, lease.expires_us));
+            if let Some(lease) = self.leases.get_mut(&agent_id) {
+                let expired_us = (!lease.has_expired).then_some(lease.expires_us);
+                (lease.has_expired, lease.expires_us) = (true, now_us + PROPOSE_AGAIN_US);
+                self.by_expiry.insert((lease.expires_us, agent_id.clone()));
+                expired.push((ExpiredAgent { agent_id, agent_epoch: lease.agent_epoch }, expired_us));
             }
         }
         expired
     }
 
     fn grant(&mut self, agent_id: &str, agent_epoch: u64, expires_us: Micros) {
-        self.leases.insert(agent_id.to_owned(), Lease { agent_epoch, expires_us });
+        self.leases.insert(agent_id.to_owned(), Lease { agent_epoch, expires_us, has_expired: false });
         self.by_expiry.insert((expires_us, agent_id.to_owned()));
     }
 
@@ -135,7 +148,7 @@ impl Leases {
 
 #[cfg(test)]
 mod tests {
-    use super::{Leases, Standing};
+    use super::{Leases, PROPOSE_AGAIN_US, Standing};
 
     #[test]
     fn a_new_leader_grants_a_full_lease_and_expires_agents_without_heartbeats() {
@@ -147,8 +160,32 @@ mod tests {
         assert!(leases.extend("a", 18_000));
         let expired = leases.take_expired(14_000, 10);
         assert_eq!(expired.len(), 1);
-        assert_eq!((expired[0].0.agent_id.as_str(), expired[0].1), ("b", 14_000));
+        assert_eq!((expired[0].0.agent_id.as_str(), expired[0].1), ("b", Some(14_000)));
         assert!(!leases.extend("b", 20_000), "an expired lease is not extended");
+    }
+
+    #[test]
+    fn only_a_new_registration_restarts_a_lease() {
+        let mut leases = Leases::default();
+        leases.start_leading(0, 4_000);
+        leases.agents_changed(&[("a".to_owned(), 1, true), ("b".to_owned(), 2, true)], 0, 4_000);
+        leases.agents_changed(&[("a".to_owned(), 1, true), ("b".to_owned(), 3, true)], 3_000, 4_000);
+        let expired: Vec<_> = leases.take_expired(7_000, 10).into_iter().map(|(one, at_us)| (one.agent_epoch, at_us)).collect();
+        assert_eq!(expired, [(1, Some(4_000)), (3, Some(7_000))]);
+    }
+
+    #[test]
+    fn an_expiration_is_proposed_until_it_is_applied() {
+        let mut leases = Leases::default();
+        leases.start_leading(0, 4_000);
+        leases.agents_changed(&[("a".to_owned(), 1, true)], 0, 4_000);
+        let (agent, _) = leases.take_expired(4_000, 10).remove(0);
+        leases.agents_changed(&[("a".to_owned(), 1, true)], 5_000, 4_000);
+        assert!(!leases.extend("a", 9_000), "the expiration may still be applied");
+        assert_eq!(leases.take_expired(3_999 + PROPOSE_AGAIN_US, 10), []);
+        assert_eq!(leases.take_expired(4_000 + PROPOSE_AGAIN_US, 10), [(agent, None)]);
+        leases.agents_changed(&[("a".to_owned(), 1, false)], 5_000 + PROPOSE_AGAIN_US, 4_000);
+        assert_eq!(leases.take_expired(10 * PROPOSE_AGAIN_US, 10), []);
     }
 
     #[test]

@@ -123,8 +123,8 @@ impl Driver {
         let expired = self.leases.take_expired(self.node.now_us, 1_000);
         if !expired.is_empty() {
             let lease_us = self.node.config.lease_ms * 1_000;
-            let (agents, ends): (_, Vec<Micros>) = expired.into_iter().unzip();
-            let silent_us = ends.into_iter().map(|end_us| self.node.now_us + lease_us - end_us).collect();
+            let (agents, ends): (_, Vec<Option<Micros>>) = expired.into_iter().unzip();
+            let silent_us = ends.into_iter().flatten().map(|end_us| self.node.now_us + lease_us - end_us).collect();
             self.node.effects.push(Effect::AgentsLost { silent_us });
             let expire = Expire { agents, ..Expire::default() };
             self.leader.commands.push(Body::Expire(expire));

@@ -1,7 +1,7 @@
 //! Tests whole clusters of drivers in memory: bootstrap, writes through followers, reads, leases and the loss of a leader.
 
 use codec::TaskId;
-use codec::command::{Amount, Body, Cancel, PutDocument, PutKey, RegisterAgent, Submit, TaskSpec};
+use codec::command::{Amount, Body, Cancel, DrainAgent, PutDocument, PutKey, RegisterAgent, Submit, TaskSpec};
 use codec::document::DocumentKind;
 use codec::peer::Beat;
 use codec::row::{Cf, Status};
@@ -214,6 +214,19 @@ fn an_agent_without_heartbeats_is_lost_after_its_lease() {
     cluster.until(6, "the agent's loss", lost);
     let took_ms = (cluster.now_us - registered_us) / 1_000;
     assert!((3_900..=4_200).contains(&took_ms), "lost after {took_ms} ms");
+}
+
+#[test]
+fn changes_to_the_row_of_a_dead_agent_do_not_renew_its_lease() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    accept(&mut cluster, leader, register("a"));
+    let registered_us = cluster.now_us;
+    for second in 1..=3 {
+        cluster.until(2, "the next second", |c| c.now_us >= registered_us + second * 1_000_000);
+        accept(&mut cluster, leader, Body::DrainAgent(DrainAgent { agent_id: "a".into(), drain: second != 2 }));
+    }
+    cluster.until(2, "the agent's loss", |c| c.hosts[&leader].driver.view().live_agents == 0);
 }
 
 #[test]

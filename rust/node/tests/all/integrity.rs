@@ -4,12 +4,13 @@
 //! A test creates a divergence by changing one row directly in one node's store. As with a real disk, the state hash reveals it
 //! when that row is next written, or when all rows are verified.
 
-use codec::command::{Body, PutKey};
+use codec::command::{Body, PutKey, RegisterAgent};
 use codec::peer::Beat;
 use codec::row::{Cf, KeyRow, decode, encode};
 use node::{Event, ProposalEnd};
 
 use crate::support::Cluster;
+use crate::support::members::accept;
 
 fn put(key: &str, value: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: key.into(), value: value.into(), ..PutKey::default() })
@@ -204,6 +205,31 @@ fn a_disagreement_between_two_nodes_is_settled_by_the_third() {
     in_step(&mut cluster);
     cluster.until(10, "writes", |c| c.hosts.values().all(|h| h.driver.view().writes_stopped.is_empty()));
     assert!(cluster.hosts[&leader].fences.is_empty() && cluster.hosts[&third].fences.is_empty());
+}
+
+/// The leader drops its own proposals while writes are stopped, and stays the leader afterwards.
+#[test]
+fn an_agent_that_dies_while_writes_are_stopped_is_lost_afterwards() {
+    let (mut cluster, leader) = cluster(3);
+    let (bad, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
+    let agent = RegisterAgent { agent_id: "a".into(), node_id: "n1".into(), ..RegisterAgent::default() };
+    accept(&mut cluster, leader, Body::RegisterAgent(agent));
+    let machine = cluster.hosts[&leader].apply.as_ref().expect("a state").machine();
+    let agent_epoch = machine.agent("a").expect("the agent").row().agent_epoch;
+    plant(&mut cluster, bad);
+    cluster.down.insert(third);
+    write(&mut cluster, leader, 2, "second");
+    for token in 1..=12 {
+        let beats = vec![Beat { token, agent_id: "a".into(), agent_epoch, ..Beat::default() }];
+        cluster.step(leader, Event::Beats { beats, deadline_us: cluster.now_us + 500_000 });
+        (0..100).for_each(|_| cluster.tick());
+    }
+    (0..500).for_each(|_| cluster.tick());
+    let view = cluster.hosts[&leader].driver.view();
+    assert!(!view.writes_stopped.is_empty() && view.live_agents == 1);
+    cluster.down.remove(&third);
+    cluster.until(20, "the agent's loss", |c| c.hosts[&leader].driver.view().live_agents == 0);
+    assert_eq!(cluster.leader(), Some(leader));
 }
 
 /// A node whose state is missing or unreadable, but whose log is intact, keeps its identity and installs a snapshot.
