@@ -99,7 +99,9 @@ impl ApplyDriver {
                 report.due = self.machine.due(cluster_us, wall_us, DUE_MAX);
                 if forget > 0 {
                     let limits = &self.machine.documents().settings().retention;
+                    self.forgotten.set_time(cluster_us, wall_us);
                     report.retention = self.machine.retention(rows, limits, forget, &mut self.forgotten)?;
+                    report.is_retention_cut_short = self.forgotten.is_cut_short();
                 }
                 Ok(AppliedBatch { report, ..AppliedBatch::default() })
             }

@@ -150,6 +150,8 @@ pub struct AppliedReport {
     /// The expired timers, ready to be proposed. Set only on the leader.
     pub due: Option<codec::command::Expire>,
     pub retention: Option<codec::command::Retention>,
+    /// True if the scan for `retention` stopped at a limit on its work, so that the next one should follow soon.
+    pub is_retention_cut_short: bool,
     /// Cluster time of the earliest timer that is based on cluster time. The leader uses it to decide when to scan for expired
     /// timers.
     pub next_due_cluster_us: Option<u64>,

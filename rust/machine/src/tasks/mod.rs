@@ -18,6 +18,7 @@ mod pending_cancel;
 mod prefetch;
 pub(crate) mod reopen;
 pub(crate) mod retention;
+pub(crate) mod retention_cursor;
 mod retry;
 mod revocation;
 pub(crate) mod submit;

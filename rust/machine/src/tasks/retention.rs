@@ -22,11 +22,11 @@ use crate::core::task_edits::TaskEdit;
 use crate::core::version::STEPS_VERSION;
 use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
+use crate::tasks::retention_cursor::RetentionCursor;
 use crate::tasks::task::{decode_task, parent_of, stored_bytes};
 
-/// Interval, in microseconds of cluster time, at which the scan for expired data restarts from the oldest row. Rows that it
-/// skipped earlier because they were still needed may have become deletable.
-const ANEW_US: u64 = 30_000_000;
+/// Maximum number of ended tasks that one scan examines.
+const SCAN_TASKS_MAX: usize = 4 * RETENTION_ITEMS_MAX;
 
 /// The tags of the fields of a [`TaskRow`] that deleting a task does not need: its requirements, retry policy, body hash, score,
 /// timeline, finishing agent, payload and result. Decoding them would take most of the time.
@@ -95,18 +95,9 @@ struct EventTime {
     wall_us: u64,
 }
 
-/// The position in each index at which the next scan for expired data resumes. Rows before it are either still needed or already
-/// deleted. Skipping them matters, because the store is slow to scan over deleted rows until it has compacted them.
-#[derive(Default)]
-pub struct RetentionCursor {
-    by_end: Vec<u8>,
-    by_key_age: Vec<u8>,
-    anew_us: u64,
-}
-
 impl Machine {
     /// Returns the `Retention` command that the leader should propose, with at most `limit` items and the oldest first, or `None`
-    /// if there is nothing to delete. Pass the same cursor `forgotten` to each call, and apply each result before the next call.
+    /// if this scan found nothing. Pass the same cursor to each call, and apply each result before the next call.
     ///
     /// # Errors
     /// Fails if a row cannot be read.
@@ -115,28 +106,26 @@ impl Machine {
         rows: &dyn StateRead,
         limits: &Limits,
         limit: usize,
-        forgotten: &mut RetentionCursor,
+        cursor: &mut RetentionCursor,
     ) -> Result<Option<Retention>, ReadError> {
-        if self.cluster_us() >= forgotten.anew_us {
-            *forgotten = RetentionCursor { anew_us: self.cluster_us() + ANEW_US, ..RetentionCursor::default() };
-        }
+        cursor.begin_scan(self.cluster_us(), self.wall_us());
         let limit = limit.min(RETENTION_ITEMS_MAX);
         let mut left = limit;
-        let task_ids = self.tasks_to_forget(rows, limits, left, &mut forgotten.by_end)?;
+        let task_ids = self.tasks_to_forget(rows, limits, left, cursor)?;
         left -= task_ids.len();
-        let idempotency_keys = self.keys_to_forget(rows, limits, left, &mut forgotten.by_key_age)?;
+        let idempotency_keys = self.keys_to_forget(rows, limits, left, cursor)?;
         left -= idempotency_keys.len();
-        let (events_below_revision, events) = self.events_to_forget(rows, limits, left)?;
+        let (events_below_revision, events) = self.events_to_forget(rows, limits, left, cursor)?;
         left -= events;
-        let before = self.wall_us().saturating_sub(us(limits.agents_ms));
-        let gone = self.agents.iter().filter(|(_, a)| is_gone(a.status()) && a.row.changed_wall_us < before);
+        let before = |age_ms| cursor.wall_us.saturating_sub(us(age_ms));
+        let gone = self.agents.iter().filter(|(_, a)| is_gone(a.status()) && a.row.changed_wall_us < before(limits.agents_ms));
         let agent_ids: Vec<String> = gone.take(left).map(|(id, _)| id.to_string()).collect();
         left -= agent_ids.len();
         // Conflicts without a task are kept for as long as ended tasks.
-        let conflicts = self.records_to_forget(rows, index::BY_CONFLICT_AGE, limits.tasks_ms, 0, left)?;
+        let conflicts = Self::records_to_forget(rows, index::BY_CONFLICT_AGE, before(limits.tasks_ms), 0, left)?;
         left -= conflicts.len();
         let surplus = self.meta.audits.saturating_sub(limits.audits_max);
-        let audits = self.records_to_forget(rows, index::BY_AUDIT_AGE, limits.audits_ms, surplus, left)?;
+        let audits = Self::records_to_forget(rows, index::BY_AUDIT_AGE, before(limits.audits_ms), surplus, left)?;
         let events_max = u32::try_from(events).unwrap_or(u32::MAX);
         let found = Retention { task_ids, idempotency_keys, events_below_revision, events_max, agent_ids, conflicts, audits };
         Ok((left < limit || !found.audits.is_empty()).then_some(found))
@@ -147,28 +136,32 @@ impl Machine {
         rows: &dyn StateRead,
         limits: &Limits,
         left: usize,
-        from: &mut Vec<u8>,
+        cursor: &mut RetentionCursor,
     ) -> Result<Vec<Vec<u8>>, ReadError> {
         let ended = self.ended_tasks();
         let mut surplus = ended.saturating_sub(limits.tasks_max);
         let mut surplus_bytes = (self.meta.ended_bytes + self.entities.ended_bytes()).saturating_sub(limits.tasks_bytes_max);
         let mut released = ReleasedBlobs::default();
-        let before = self.wall_us().saturating_sub(us(limits.tasks_ms));
+        let before = cursor.wall_us.saturating_sub(us(limits.tasks_ms));
         let mut ids = Vec::new();
-        let mut seen = 0usize;
+        let (mut seen, mut is_cut_short) = (0, false);
         // Track the number and size of the selected tasks' steps. To bound the work of one command, stop once they reach the
         // limits that apply to a single task.
         let (mut steps, mut step_bytes, mut effort) = (0, 0, 0);
         let mut read = Ok(());
-        let start = from.clone();
+        let start = cursor.by_end.clone();
         let plain = plain_tasks(rows, &start, |taken, ended_at| {
             taken < left && (ended_at < before || (taken as u64) < surplus || surplus_bytes > 0)
         })?;
         index::scan_keys(rows, &[index::BY_END], &start, &mut |index_key| {
-            index_key.clone_into(from);
+            index_key.clone_into(&mut cursor.by_end);
             let Some((ended_at, id)) = index::time_and_rest(index_key) else { return false };
+            if ended_at >= before && surplus == 0 && surplus_bytes == 0 {
+                return false;
+            }
             let is_full = ids.len() >= left || steps >= STEPS_MAX || step_bytes >= STEP_BYTES_MAX || effort >= EFFORT_PORTION;
-            if (ended_at >= before && surplus == 0 && surplus_bytes == 0) || is_full || seen >= 4 * RETENTION_ITEMS_MAX {
+            if is_full || seen >= SCAN_TASKS_MAX {
+                is_cut_short = true;
                 return false;
             }
             seen += 1;
@@ -197,6 +190,7 @@ impl Machine {
             }
             read.is_ok()
         })?;
+        cursor.end_task_scan(seen - ids.len(), is_cut_short);
         read.map(|()| ids)
     }
 
@@ -205,14 +199,14 @@ impl Machine {
         rows: &dyn StateRead,
         limits: &Limits,
         left: usize,
-        from: &mut Vec<u8>,
+        cursor: &mut RetentionCursor,
     ) -> Result<Vec<Vec<u8>>, ReadError> {
         let mut surplus = self.meta.idempotency_rows.saturating_sub(limits.keys_max);
-        let before = self.cluster_us().saturating_sub(us(limits.keys_ms));
+        let before = cursor.cluster_us.saturating_sub(us(limits.keys_ms));
         let mut keys = Vec::new();
-        let start = from.clone();
+        let start = cursor.by_key_age.clone();
         rows.scan(Cf::Index, &[index::BY_KEY_AGE], &start, &mut |index_key, _| {
-            index_key.clone_into(from);
+            index_key.clone_into(&mut cursor.by_key_age);
             let Some((created_at, row_key)) = index::time_and_rest(index_key) else { return false };
             if (created_at >= before && surplus == 0) || keys.len() >= left {
                 return false;
@@ -224,20 +218,18 @@ impl Machine {
         Ok(keys)
     }
 
-    /// Returns the names of the records in an age index that are older than `age_ms` or are among the `surplus` oldest.
+    /// Returns the names of the records in an age index that were made before `before_us` or are among the `surplus` oldest.
     fn records_to_forget(
-        &self,
         rows: &dyn StateRead,
         by_age: u8,
-        age_ms: u64,
+        before_us: u64,
         surplus: u64,
         left: usize,
     ) -> Result<Vec<Vec<u8>>, ReadError> {
-        let before = self.wall_us().saturating_sub(us(age_ms));
         let mut names = Vec::new();
         rows.scan(Cf::Index, &[by_age], &[by_age], &mut |index_key, _| {
             let Some((recorded_at, name)) = index::time_and_rest(index_key) else { return false };
-            let goes = names.len() < left && (recorded_at < before || (names.len() as u64) < surplus);
+            let goes = names.len() < left && (recorded_at < before_us || (names.len() as u64) < surplus);
             if goes {
                 names.push(name.to_vec());
             }
@@ -247,8 +239,14 @@ impl Machine {
     }
 
     /// Returns the revision below which events should be deleted, and the number of rows that this covers (at most `left`).
-    fn events_to_forget(&self, rows: &dyn StateRead, limits: &Limits, left: usize) -> Result<(u64, usize), ReadError> {
-        let before = self.wall_us().saturating_sub(us(limits.events_ms));
+    fn events_to_forget(
+        &self,
+        rows: &dyn StateRead,
+        limits: &Limits,
+        left: usize,
+        cursor: &mut RetentionCursor,
+    ) -> Result<(u64, usize), ReadError> {
+        let before = cursor.wall_us.saturating_sub(us(limits.events_ms));
         let surplus_below = self.revision().saturating_sub(limits.events_max);
         // Limit the total size too, because the command that deletes the rows holds all of them in memory.
         let (mut below, mut count, mut bytes) = (0, 0, 0);
@@ -256,7 +254,11 @@ impl Machine {
         rows.scan(Cf::Event, &[], &start, &mut |event_key, value| {
             let Ok(revision) = <[u8; 8]>::try_from(event_key).map(u64::from_be_bytes) else { return false };
             let old = codec::row::decode::<EventTime>(value).is_ok_and(|row| row.wall_us < before);
-            if count >= left || bytes >= EFFORT_PORTION / 4 || !(old || revision < surplus_below) {
+            if !old && revision >= surplus_below {
+                return false;
+            }
+            if count >= left || bytes >= EFFORT_PORTION / 4 {
+                cursor.is_cut_short = true;
                 return false;
             }
             count += 1;

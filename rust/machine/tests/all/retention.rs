@@ -86,6 +86,28 @@ fn children_of_an_unfinished_task_do_not_block_retention() {
     assert_eq!(found.task_ids.len(), 22);
 }
 
+/// More tasks must be kept than one scan examines, and a minute passes between the scans.
+#[test]
+fn a_pass_reaches_its_end_however_long_it_takes() {
+    let mut cluster = Cluster::new();
+    let cancel = |number| Body::Cancel(Cancel { task_id: id(number).to_vec(), ..Cancel::default() });
+    let child = |number: u64| TaskSpec { parent_id: id(1).to_vec(), ..spec(id(number)) };
+    let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::Any as i32, count: 0 }), ..spec(id(1)) };
+    let tasks = std::iter::once(parent).chain((2..=4_100).map(child)).collect();
+    cluster.run(vec![Body::Submit(Submit { tenant: "default".into(), tasks, ..Submit::default() }), submit(spec(id(5_000)))]);
+    cluster.run((3..=4_100).map(cancel).collect());
+    cluster.advance_ms(1);
+    cluster.run(vec![cancel(5_000)]);
+    let (limits, mut cursor) = (Limits { tasks_max: 0, ..Limits::default() }, RetentionCursor::default());
+    let scans = [(); 3].map(|()| {
+        cluster.advance_ms(60_000);
+        cluster.run(vec![]);
+        let found = cluster.machine.retention(&cluster.rows, &limits, 10, &mut cursor).expect("readable");
+        (found.unwrap_or_default().task_ids, cursor.is_cut_short())
+    });
+    assert_eq!(scans, [(vec![], true), (vec![id(5_000).to_vec()], false), (vec![], true)]);
+}
+
 /// Tasks 1 and 2 share a blob, which counts once towards the size limit. Blobs that a key or an unfinished task also refers to do
 /// not count, because deleting finished tasks would not free them.
 #[test]

@@ -35,7 +35,7 @@ pub struct RetentionPacer {
     scanned_us: Micros,
     /// The item limit of the running scan, if there is one.
     scanning: Option<usize>,
-    /// True if the last step reached its item limit, so more items are waiting.
+    /// True if the last step reached a limit on its items or its work, so more items may be waiting.
     more: bool,
     /// Number of tasks and commands written since the last scan began, or `None` if that scan left no backlog.
     written: Option<usize>,
@@ -86,9 +86,9 @@ impl RetentionPacer {
     }
 
     /// Records the result of the running scan. Does nothing if no scan is running.
-    pub fn found(&mut self, found: Option<&Retention>) {
+    pub fn found(&mut self, found: Option<&Retention>, is_cut_short: bool) {
         if let Some(most) = self.scanning.take() {
-            self.more = found.is_some_and(|found| items(found) >= most.min(STEP_ITEMS_MAX));
+            self.more = is_cut_short || found.is_some_and(|found| items(found) >= most.min(STEP_ITEMS_MAX));
             if !self.more {
                 self.behind_us -= self.behind_us / 10;
                 self.written = None;
@@ -114,7 +114,7 @@ mod tests {
     fn next(retention_pacer: &mut RetentionPacer, at_us: Micros, count: usize, took_us: Micros) -> Micros {
         assert!(retention_pacer.is_due(at_us));
         let most = retention_pacer.begin_scan(at_us);
-        retention_pacer.found(tasks(count.min(most)).as_ref());
+        retention_pacer.found(tasks(count.min(most)).as_ref(), false);
         (at_us + took_us..).step_by(1_000).find(|now_us| retention_pacer.is_due(*now_us)).expect("a scan becomes due eventually")
     }
 
@@ -145,6 +145,14 @@ mod tests {
     }
 
     #[test]
+    fn a_scan_that_was_cut_short_continues_after_one_pause_even_if_it_found_nothing() {
+        let mut retention_pacer = RetentionPacer::default();
+        retention_pacer.begin_scan(0);
+        retention_pacer.found(None, true);
+        assert!(!retention_pacer.is_due(10_000) && retention_pacer.is_due(30_000));
+    }
+
+    #[test]
     fn a_persistent_backlog_removes_the_pauses_and_they_return_gradually() {
         let (mut retention_pacer, mut at_us) = (RetentionPacer::default(), 0);
         for _ in 0..BEHIND_US_MAX / 20_000 {
@@ -163,10 +171,10 @@ mod tests {
         let mut retention_pacer = RetentionPacer::default();
         retention_pacer.note_written(5_000);
         assert_eq!(retention_pacer.begin_scan(0), STEP_ITEMS);
-        retention_pacer.found(tasks(STEP_ITEMS).as_ref());
+        retention_pacer.found(tasks(STEP_ITEMS).as_ref(), false);
         retention_pacer.note_written(300);
         assert_eq!(retention_pacer.begin_scan(0), STEP_ITEMS + 300 * ITEMS_PER_WRITE);
-        retention_pacer.found(None);
+        retention_pacer.found(None, false);
         retention_pacer.note_written(5_000);
         assert_eq!(retention_pacer.begin_scan(0), STEP_ITEMS);
     }
@@ -181,7 +189,7 @@ mod tests {
             backlog_max = backlog_max.max(backlog);
             if now_us >= applied_us && retention_pacer.is_due(now_us) {
                 let deleted = retention_pacer.begin_scan(now_us).min(backlog);
-                retention_pacer.found(tasks(deleted).as_ref());
+                retention_pacer.found(tasks(deleted).as_ref(), false);
                 (backlog, applied_us) = (backlog - deleted, now_us + 20_000);
             }
         }
@@ -192,8 +200,8 @@ mod tests {
     fn a_scan_for_timers_does_not_clear_the_backlog_flag() {
         let mut retention_pacer = RetentionPacer::default();
         let most = retention_pacer.begin_scan(0);
-        retention_pacer.found(tasks(most).as_ref());
-        retention_pacer.found(None);
+        retention_pacer.found(tasks(most).as_ref(), false);
+        retention_pacer.found(None, false);
         assert!(!retention_pacer.is_due(10_000) && retention_pacer.is_due(30_000));
     }
 }

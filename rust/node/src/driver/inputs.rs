@@ -314,7 +314,10 @@ impl Driver {
         }
         self.complete_reads();
         self.membership_handler().answer_awaiting(false);
-        self.leader.applied(report.due, report.retention, report.looked, report.next_due_cluster_us, report.next_due_wall_us);
+        self.leader.next_due = (report.next_due_cluster_us, report.next_due_wall_us);
+        if report.looked {
+            self.leader.scanned(report.due, report.retention, report.is_retention_cut_short);
+        }
         self.answer_waiting_beats();
     }
 

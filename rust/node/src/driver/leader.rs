@@ -39,7 +39,8 @@ pub struct Leader {
     scanning: bool,
     /// Log index of the last proposed expirations or deletions. No new scan starts until it has been applied.
     due_index: u64,
-    next_due: (Option<u64>, Option<u64>),
+    /// The earliest timer in cluster time, and the earliest in wall time.
+    pub(super) next_due: (Option<u64>, Option<u64>),
     /// Start time of the latest check in which a majority of the voters confirmed this node's leadership.
     quorum_us: Option<Micros>,
     /// Agent heartbeats that await a response, each with the node that relayed it and the log index that the leader must apply
@@ -65,19 +66,9 @@ impl Leader {
     }
 
     /// Queues commands for the expired timers and the data past its retention period that the apply thread found.
-    pub fn applied(
-        &mut self,
-        due: Option<Expire>,
-        retention: Option<Retention>,
-        looked: bool,
-        next_cluster_us: Option<u64>,
-        next_wall_us: Option<u64>,
-    ) {
-        self.next_due = (next_cluster_us, next_wall_us);
-        if looked {
-            self.scanning = false;
-            self.retention_pacer.found(retention.as_ref());
-        }
+    pub fn scanned(&mut self, due: Option<Expire>, retention: Option<Retention>, is_cut_short: bool) {
+        self.scanning = false;
+        self.retention_pacer.found(retention.as_ref(), is_cut_short);
         if !self.established {
             return;
         }

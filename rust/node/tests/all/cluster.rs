@@ -270,6 +270,20 @@ fn a_node_behind_the_log_gets_a_snapshot_and_completes_its_proposals() {
 }
 
 #[test]
+fn a_cluster_without_writes_deletes_a_task_when_its_retention_ends() {
+    let mut cluster = Cluster::new(1);
+    let (leader, id) = (cluster.elect(), TaskId([7; 16]));
+    let value = br#"{"retention":{"tasks_ms":40000}}"#.to_vec();
+    accept(&mut cluster, leader, Body::PutDocument(PutDocument { value, ..PutDocument::default() }));
+    let tasks = vec![TaskSpec { id: id.to_vec(), task_type: "t".into(), ..TaskSpec::default() }];
+    accept(&mut cluster, leader, Body::Submit(Submit { tenant: "default".into(), tasks, ..Submit::default() }));
+    accept(&mut cluster, leader, Body::Cancel(Cancel { task_id: id.to_vec(), ..Cancel::default() }));
+    let ended_us = cluster.now_us;
+    cluster.until(42, "the deletion", |c| !c.hosts[&leader].rows.0.contains_key(&(Cf::Task, id.to_vec())));
+    assert!(cluster.now_us > ended_us + 39_000_000);
+}
+
+#[test]
 fn a_single_node_leads_at_once() {
     let mut cluster = Cluster::new(1);
     cluster.elect();

@@ -1,0 +1,51 @@
+//! [`RetentionCursor`] keeps the leader's position between the bounded scans that make up one pass over the expired data.
+
+/// Shortest time between the end of a pass and the start of the next, in microseconds. A new pass starts from the oldest row,
+/// because tasks that were still needed may have become deletable.
+const REST_US: u64 = 30_000_000;
+/// Time between two passes for each task that had to be kept. This limits the average work to 4,000 such tasks a second.
+const REST_PER_KEPT_TASK_US: u64 = 250;
+
+/// The position in each index at which the next scan for expired data resumes. Rows before it are either still needed or already
+/// deleted. Skipping them matters, because the store is slow to scan over deleted rows until it has compacted them.
+#[derive(Default)]
+pub struct RetentionCursor {
+    pub(super) by_end: Vec<u8>,
+    pub(super) by_key_age: Vec<u8>,
+    pub(super) cluster_us: u64,
+    pub(super) wall_us: u64,
+    pub(super) is_cut_short: bool,
+    /// Number of expired tasks that this pass has skipped because they are still needed.
+    kept_tasks: u64,
+    /// Cluster time at which the next pass starts, or `None` until this pass has reached the last expired task.
+    restart_us: Option<u64>,
+}
+
+impl RetentionCursor {
+    /// Sets the leader's current time. The state machine's own time stands still while nothing is written.
+    pub fn set_time(&mut self, cluster_us: u64, wall_us: u64) {
+        (self.cluster_us, self.wall_us) = (cluster_us, wall_us);
+    }
+
+    /// Returns true if the last scan reached a limit on its work before it had seen all expired tasks and events.
+    pub fn is_cut_short(&self) -> bool {
+        self.is_cut_short
+    }
+
+    /// Prepares for a scan of a state with the given times, and starts a new pass if one is due.
+    pub(super) fn begin_scan(&mut self, cluster_us: u64, wall_us: u64) {
+        let (cluster_us, wall_us) = (cluster_us.max(self.cluster_us), wall_us.max(self.wall_us));
+        if self.restart_us.is_some_and(|restart_us| cluster_us >= restart_us) {
+            *self = Self::default();
+        }
+        self.set_time(cluster_us, wall_us);
+    }
+
+    pub(super) fn end_task_scan(&mut self, kept_tasks: usize, is_cut_short: bool) {
+        self.kept_tasks += kept_tasks as u64;
+        self.is_cut_short = is_cut_short;
+        if !is_cut_short {
+            self.restart_us.get_or_insert(self.cluster_us + REST_US.max(self.kept_tasks * REST_PER_KEPT_TASK_US));
+        }
+    }
+}
