@@ -402,6 +402,10 @@ TASK_ERRORS: Final = {
         "With strict replay: a failed step cannot run again, because the function handled its error and ran other steps. Pass "
         "`retry` to that step.",
     ),
+    "step_not_recorded": (
+        "yes",
+        "The cluster accepted a step's record, but the journal does not show it. Check that no proxy caches responses.",
+    ),
     "steps_unsupported": (
         "yes",
         "A step could not be recorded, because the node is too old or the task was deleted. Upgrade the cluster.",

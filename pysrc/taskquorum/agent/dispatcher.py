@@ -72,7 +72,12 @@ class Dispatcher:
         retirement: Retirement,
         departure: Departure,
         on_unregistered: Callable[[ProblemError], None],
+        redeliver: Callable[[], None],
     ) -> None:
+        """`redeliver` asks the cluster for the assignments that the agent lacks. A stream otherwise sends each only once."""
+        self._redeliver = redeliver
+        self._postponed: set[Key] = set()
+        """The attempts that were delivered again while their abandoned functions were still running."""
         self._config, self._counts, self._link, self._lease = config, counts, link, lease
         self._retirement, self._departure, self._on_unregistered = retirement, departure, on_unregistered
         self._loop = asyncio.get_running_loop()
@@ -151,7 +156,11 @@ class Dispatcher:
         key, now = (assignment["task_id"], assignment["epoch"]), lease_clock()
         if self._departure.is_draining or not self._retirement.has_room(len(self._prefetched)):
             return False
-        if key in self._executor.working or not self._lease.take(key, now):
+        if key in self._executor.working:
+            if key not in self._attempts:
+                self._postponed.add(key)
+            return False
+        if not self._lease.take(key, now):
             return False
         if "after" in assignment or not self._lease.is_held(key, now):
             self._prefetched[key] = assignment
@@ -304,9 +313,13 @@ class Dispatcher:
         """Called when a task function has finished."""
         self._unreported.pop(attempt, None)
         if attempt.stop is Stop.LOST or self._attempts.get(attempt.key) is not attempt:
+            if attempt.key in self._postponed:
+                self._postponed.remove(attempt.key)
+                self._redeliver()
             return
         if ended.is_lost:
             self._lose(attempt.key, ended.reason)
+            self._redeliver()
         elif self._output.has_output(attempt.key):
             attempt.task = self._loop.create_task(self._flush_output(attempt, ended))
         else:

@@ -10,7 +10,7 @@ import functools
 import inspect
 from collections.abc import Callable
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import orjson
 
@@ -18,14 +18,12 @@ from taskquorum.agent.attempt import ended_by
 from taskquorum.agent.branches import Branch, running_step
 from taskquorum.agent.callers import DeferredCall, EngineFuture, is_async, run_in_thread
 from taskquorum.agent.context import Context, current
-from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed, is_budget_exhausted
+from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
 from taskquorum.agent.mistakes import add_advice
 from taskquorum.agent.steps import reopening
 from taskquorum.agent.steps.call import scope
+from taskquorum.agent.steps.replay import UNWINDING_S, Replay
 from taskquorum.common.json_values import text_of
-
-if TYPE_CHECKING:
-    from taskquorum.agent.steps.replay import Replay
 
 STALE_MAX: Final = 200
 """Maximum number of journal positions that are remembered as outdated because they followed a failed step that will run again."""
@@ -116,6 +114,8 @@ async def _finish(replay: Replay, error: BaseException | None) -> None:
         replay.interrupt_callers()
         if not is_interrupted or (state.is_cancelled and not state.lost_reason):
             await _settle(replay, waits_for_steps=not is_interrupted and (error is not None or replay.ending is not None))
+        elif not state.lost_reason and any(isinstance(one, LeaseSuspended) for one in (error, replay.ending)):
+            await _outlast_outage(replay)
         cause = error if replay.ending is None else replay.ending if is_budget_exhausted(replay.ending) else None
         if cause is not None and replay.reopens_errors and not is_interrupted and not state.is_cancelled:
             _reopen(replay, cause)
@@ -176,6 +176,13 @@ async def _settle(replay: Replay, *, waits_for_steps: bool) -> None:
         ended: asyncio.Future[None] = EngineFuture()
         tasks[0].add_done_callback(lambda _, ended=ended: ended.done() or ended.set_result(None))  # type: ignore[misc]
         await ended
+    await replay.journal.flush()
+
+
+async def _outlast_outage(replay: Replay) -> None:
+    """Keeps the attempt until its results and costs are recorded or it is revoked, because it may be delivered again."""
+    if tasks := [call.task for call in replay.running if call.task is not None]:
+        await asyncio.wait(tasks, timeout=UNWINDING_S)
     await replay.journal.flush()
 
 

@@ -73,6 +73,7 @@ class AgentLoop:
             retirement=self._retirement,
             departure=self._departure,
             on_unregistered=self._on_unregistered,
+            redeliver=self._reopen_channel,
         )
         self._channel: StreamChannel | PollChannel | None = None
         self._unregistered = asyncio.Event()
@@ -242,6 +243,9 @@ class AgentLoop:
         If the responding node merely had outdated state, the cluster sends the assignments again.
         """
         self._dispatcher.on_lost(keys)
+        self._reopen_channel()
+
+    def _reopen_channel(self) -> None:
         if self._channel is not None:
             self._channel.reopen()
 

@@ -104,6 +104,7 @@ class StepStore:
             "items": [row for row in self.shown_rows if row["number"] > after],
             "next_after": None,
             "last_number": self.last_number,
+            "last_sequence": self._last_sequence[1] if self._last_sequence[0] == self.epoch else 0,
             "notes": self.notes,
             "failures": self.failures,
             "max_attempts": self.max_attempts,

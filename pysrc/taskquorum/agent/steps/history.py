@@ -132,6 +132,14 @@ class History:
             return "unordered" not in entry.notes
         return bool(entry.order > self.notes.get("ordered_after", entry.order))
 
+    def shows(self, step: StepId, status: str) -> bool:
+        """Returns whether a step has got at least as far as a record with this status would have taken it."""
+        if (entry := self.entries.get(step)) is None:
+            return status in ("reopen", "reopen_at_retry")
+        if status in ("completed", "failed"):
+            return entry.has_outcome
+        return status not in ("begun", "sleeping", "asked") or entry.status != "open" or entry.cancelled_after is not None
+
     def entry(self, step: StepId) -> Entry:
         """Returns the entry with this id, creating it if necessary."""
         if (entry := self.entries.get(step)) is None:

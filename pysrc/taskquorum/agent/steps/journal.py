@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 BATCH_BYTES_MAX: Final = 4 << 20
 """Maximum size of the records or child tasks in one request. A single larger item is still sent."""
+SEQUENCE_GAP: Final = 1_000_000
+"""How many request numbers an attempt skips if it is delivered again. Requests of its first run may still be on their way."""
 
 _LASTING: Final = ("completed", "begun", "sleeping", "called")
 """Journal rows with these statuses are kept when the task is retried."""
@@ -68,7 +70,7 @@ class Journal:
         self._wants_page = False
         self._sender: asyncio.Task[None] | None = None
         self._last_abandoned: asyncio.Future[None] | None = None
-        self._sequence = 0
+        self._sequence = self._stored_sequence = 0
         self._reads_sent: set[str] = set()
         self._cluster_us, self._heard_at = 0, self._loop.time()
 
@@ -87,6 +89,11 @@ class Journal:
         while await self._read(is_first=True) is None:
             self.history = History()
         self._reads_sent.update(self.history.reads)
+        if self._stored_sequence:
+            self._overtake_earlier_run()
+
+    def _overtake_earlier_run(self) -> None:
+        self._sequence = max(self._sequence, self._stored_sequence) + SEQUENCE_GAP
 
     def keep_history(self) -> None:
         if self._calls.histories is not None and self.history.last_number and self.older_server is None and not self.is_busy:
@@ -232,6 +239,19 @@ class Journal:
         return True
 
     async def _send_current(self, batch: Sequence[Write], are_children: bool, extras: Mapping[str, Any]) -> None:
+        if await self._store(batch, are_children, extras) is None:
+            return
+        # An earlier run of this attempt has used the request's number, although the journal did not show that when it was loaded.
+        self._state.check_held()
+        self._overtake_earlier_run()
+        if (missing := await self._store(batch, are_children, extras)) is not None:
+            reason = f"the cluster accepted the record of the step {missing.name!r}, but the task's journal does not have it"
+            error = TaskFailed("step_not_recorded", f"{reason}. Check that no proxy caches the cluster's responses.")
+            self.on_error(error)
+            raise error
+
+    async def _store(self, batch: Sequence[Write], are_children: bool, extras: Mapping[str, Any]) -> StepId | None:
+        """Sends one request and updates `history`. Returns a step whose record the cluster has ignored, if there is one."""
         self._sequence += 1
         fields = {} if are_children else {**extras, "sequence": self._sequence}
         first_lasts = bool(batch) and batch[0].wire["status"] in _LASTING
@@ -242,14 +262,18 @@ class Journal:
         # revisions, and only the cluster knows in which row it stored them.
         is_predictable &= self._state.read_revisions().keys() <= self.history.reads.keys()
         if response["replayed"] or not is_predictable or response["last_number"] != self.history.last_number + len(rows):
-            await self._read()
-            return
+            return None if await self._read() is None else self._find_missing(rows)
         changed = []
         for write in rows:
             self.history.last_number += 1
             if not is_input_row(write.wire):
                 changed.append(self._apply(write, self.history.last_number, response["cluster_us"]))
         self._on_change(changed)
+        return None
+
+    def _find_missing(self, rows: Sequence[Write]) -> StepId | None:
+        newest = {StepId.from_wire(write.wire): write.wire["status"] for write in rows if not is_input_row(write.wire)}
+        return next((step for step, status in newest.items() if not self.history.shows(step, status)), None)
 
     async def _send_older(self, server: OlderServer, batch: Sequence[Write]) -> None:
         for are_children, items in server.translate([(write.wire, write.result) for write in batch]):
@@ -283,16 +307,16 @@ class Journal:
             await asyncio.shield(asyncio.wrap_future(reported))
 
     async def _read(self, *, is_first: bool = False) -> list[Entry] | None:
-        """Reads the rows that are newer than `history`. On the first read, returns None if the cached history is invalid."""
+        """Reads the rows that are newer than `history`. Returns None if `history` is no longer valid."""
         self._wants_page, changed = False, []
         while True:
             page = await self._request("GET", "", None, {"after": str(self.history.last_number)})
             if not self.history.continues(page):
-                if is_first:
-                    return None
-                self._state.restart()
-                return []
+                if not is_first:
+                    self._state.restart()
+                return None
             changed += self.history.add(page)
+            self._stored_sequence = page.get("last_sequence", 0)
             if page["next_after"] is None:
                 break
         if is_first:

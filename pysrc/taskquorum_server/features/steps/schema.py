@@ -86,6 +86,7 @@ class RecordBody(Struct, forbid_unknown_fields=True):
 
     `generation` is the current generation of the task's steps. `notes` is a JSON object of up to 8 KiB that replaces the task's
     notes. `sequence` numbers the attempt's requests from 1, and a request whose number is not higher than the last is ignored.
+    An attempt that is delivered again must continue above the `last_sequence` of the page of steps.
     """
 
     agent_id: Name
@@ -235,6 +236,8 @@ class StepPage(Struct):
     calls_ended: int
     cluster_us: int
     last_number: int
+    last_sequence: int
+    """The highest `sequence` with which the current attempt has recorded steps, or 0."""
     notes: dict[str, Any]
     failures: int
     """Number of failed attempts that count against `max_attempts`."""

@@ -46,6 +46,7 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     object.number("calls_ended", steps.calls_ended);
     object.number("cluster_us", meta(rows)?.cluster_us);
     object.number("last_number", steps.last_number.into());
+    object.number("last_sequence", if steps.record_epoch == task.epoch { steps.record_sequence } else { 0 });
     object.raw("notes", task_value(rows, id, ValueKind::Notes)?.as_deref().unwrap_or(b"{}"));
     object.number("failures", task.failures.into());
     object.number("max_attempts", machine::max_attempts_of(&task).into());
