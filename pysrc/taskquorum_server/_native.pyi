@@ -369,6 +369,9 @@ class StateReader:
     def task_logs(self, task_id: bytes, attempt: int) -> tuple[int, bytes | None]:
         """Reads the log of one attempt as NDJSON. Attempt 0 means the latest attempt."""
     def task_graph(self, task_id: bytes, cursor: str | None = None) -> tuple[int, bytes | None]: ...
+    def stranded_task_types(self, node_id: str) -> list[str]:
+        """Returns the types of the tasks that only the agents of this drained node can run."""
+
     def troubles(self) -> bytes:
         """Returns the data for the alerts about failing tasks, parked tasks and closed quotas.
 

@@ -254,6 +254,9 @@ class FakeNative:
     def task_logs(self, task_id: bytes, attempt: int) -> tuple[int, bytes | None]:
         return 9, b'{"text":"a"}\n' if task_id in self.statuses and attempt < 2 else None
 
+    def stranded_task_types(self, node_id: str) -> list[str]:
+        return []
+
     def troubles(self) -> bytes:
         return b"{}"
 

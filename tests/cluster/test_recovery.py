@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from taskquorum import Agent, Context
+from taskquorum import Agent, Client, Context, Task
 from tests.support.cluster import Cluster, Node
 from tests.support.ports import held_ports
 from tests.support.waiting import until
@@ -79,6 +79,7 @@ def test_a_drain_reports_its_progress(shared: Cluster, serving: Callable[[Agent]
         command = [sys.executable, "-m", "taskquorum", "cluster", "drain", drained.name, "--wait", "--server", node.url]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as waiting:
             assert waiting.stderr is not None and "tasks left: 1\n" in waiting.stderr.readline()
+            assert "leaves no agent for tasks of these types: long." in waiting.stderr.readline()
             seen = progress()
             assert (seen["state"], seen["remaining"]) == ("draining", 1) and seen["deadline"] is not None
             finish.set()
@@ -87,6 +88,32 @@ def test_a_drain_reports_its_progress(shared: Cluster, serving: Callable[[Agent]
     assert progress()["remaining"] == 0
     assert node.call("GET", "/cluster/nodes/nobody/drain").status == 404
     assert node.call("DELETE", f"/cluster/nodes/{drained.name}/drain").status == 200
+
+
+def test_a_drain_spares_an_agent_with_several_addresses_and_names_the_work_that_it_strands(shared, serving):
+    drained = shared.follower()
+    local, remote = Agent(drained.url, id="local", labels={"gpu": "T4"}), Agent([drained.url, shared.leader().url], id="remote")
+    for agent, task_types in ((local, ["anywhere", "train", "only-local"]), (remote, ["anywhere", "train"])):
+        for task_type in task_types:
+            agent.add(task_type, lambda ctx, data, name=agent.config.id: name)
+
+    def machines():
+        return {one["agent_id"]: one["node_id"] for one in client.agents().items}
+
+    with serving(local), serving(remote), Client(shared.servers) as client:
+        until(lambda: machines().keys() >= {"local", "remote"}, "both agents have registered")
+        assert machines()["local"] == drained.name and machines()["remote"].startswith("host:")
+        body = {
+            "task_type": "train",
+            "requirements": {"labels": {"gpu": "T4"}},
+            "dependencies": [client.submit(Task("nobody")).id],
+        }
+        assert drained.call("POST", "/tasks/distributed", body).status == 202
+        try:
+            assert client.drain_node(drained.name)["stranded_task_types"] == ["only-local", "train"]
+            assert client.wait(client.submit(Task("anywhere")).id, timeout_s=30).result == "remote"
+        finally:
+            client.undrain_node(drained.name)
 
 
 def test_rust_code_also_logs_json_lines(tmp_path: Path) -> None:

@@ -95,7 +95,8 @@ class Agent:
                 `TASKQUORUM_SERVER`, or to `http://127.0.0.1:8080` if that is not set.
             id: A name for the agent that is unique in the cluster, at most 255 characters. The default is built from the host
                 name, the process id and a random suffix.
-            node_id: The id of the cluster node on the same machine. Defaults to the node where the agent registers.
+            node_id: The id of the cluster node on the same machine. Draining that node also drains the agent. With one
+                server, it defaults to that node. With several, it defaults to `host:HOSTNAME`, which is not a node.
             capabilities: The agent's level for each capability, from 0 to 1, such as `{"nlp": 0.8}`. The scheduler compares these
                 levels with each task's requirements.
             slots: The number of tasks that the agent runs at the same time.

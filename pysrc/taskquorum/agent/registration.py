@@ -6,12 +6,14 @@ import asyncio
 import contextlib
 import logging
 import os
+import socket
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from taskquorum.agent.config import AgentConfig
 from taskquorum.client.transport import Link
+from taskquorum.common.json_values import printable
 from taskquorum.common.lease import lease_clock
 from taskquorum.common.protocol import JOURNAL_LABEL, LABELS_MAX, STEPS_LABEL
 from taskquorum.common.urls import segment
@@ -86,6 +88,9 @@ class Registration:
             self._body["version"] = config.version
         if config.node_id is not None:
             self._body["node_id"] = config.node_id
+        elif len(set(link.servers)) > 1:
+            # The server would assume that the agent runs on its machine. No node can have this id, because it has a colon.
+            self._body["node_id"] = f"host:{printable(socket.gethostname(), 64)}"
         self._short_lived = 0
         self._at = 0.0
 

@@ -25,7 +25,7 @@ HELP: Final = {
     "resource": "A resource of the agent, as NAME=AMOUNT. Can be repeated.",
     "task_type": "The task type that a single function handles. Default: the function's name.",
     "agent_id": "The agent's id. Default: the host name, the process id and a random suffix.",
-    "node_id": "The node whose failure domain the agent shares. Default: the node that it registers with.",
+    "node_id": "The node on the agent's machine. Default: the server if there is only one, and otherwise no node.",
     "isolation": "thread, or process to run each task in a separate process.",
     "task_logs": "Copy `logging` records of this level and above, such as INFO, to the log of the task that wrote them.",
     "typed": "Convert and validate data and results according to the functions' type annotations.",

@@ -113,9 +113,15 @@ def drain(
             _print(({"node_id": node_id, "state": "none"}), json)
             return
         answer = client.drain_node(node_id, deadline_ms=deadline_ms)
-        if wait and answer["state"] == "draining":
+        if waits := wait and answer["state"] == "draining":
             left = "many" if answer["remaining"] is None else answer["remaining"]
             say(f"waiting until {answer['deadline']} at the latest; tasks left: {left}")
+        if stranded := answer.get("stranded_task_types"):
+            say(
+                f"warning: the drain of {node_id} leaves no agent for tasks of these types: {', '.join(stranded)}. Start an "
+                f"agent on another machine, or run `taskquorum cluster drain {node_id} --undo`."
+            )
+        if waits:
             news = client.watch(kinds=("node",), from_revision=answer["revision"] + 1)
             of_node = (event.type for event in news if event.id == node_id)
             state = next(kind for kind in of_node if kind in ("drained", "resumed", "removed"))

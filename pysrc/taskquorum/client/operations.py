@@ -165,7 +165,8 @@ class OperatorCalls(ClientBase):
     async def drain_node(self, node_id: str, *, deadline_ms: int | None = None) -> Mapping[str, Any]:
         """Moves leadership and work away from a node.
 
-        Its agents have `deadline_ms` to finish their tasks, by default one hour.
+        Its agents have `deadline_ms` to finish their tasks, by default one hour. The response lists the types of the tasks that
+        no other agent can run in `stranded_task_types`.
         """
         body = {} if deadline_ms is None else {"deadline_ms": deadline_ms}
         return await self._post(f"/cluster/nodes/{segment(node_id)}/drain", body, safe=True)

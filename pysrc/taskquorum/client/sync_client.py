@@ -689,7 +689,8 @@ class Client(SyncBase):
     def drain_node(self, node_id: str, *, deadline_ms: int | None = None) -> Mapping[str, Any]:
         """Moves leadership and work away from a node.
 
-        Its agents have `deadline_ms` to finish their tasks, by default one hour.
+        Its agents have `deadline_ms` to finish their tasks, by default one hour. The response lists the types of the tasks that
+        no other agent can run in `stranded_task_types`.
         """
         return self._run(self.aio.drain_node(node_id, deadline_ms=deadline_ms))
 

@@ -350,6 +350,10 @@ impl StateReader {
         Ok(bytes(py, &json))
     }
 
+    fn stranded_task_types(&self, py: Python<'_>, node_id: &str) -> PyResult<Vec<String>> {
+        Ok(self.read(py, |rows| query::stranded_task_types(rows, node_id))?.1)
+    }
+
     fn troubles<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let handle = self.handle()?;
         let (_, json) = self.read(py, |rows| query::troubles(rows, &handle.failing_types(), handle.view().cluster_us))?;

@@ -200,6 +200,8 @@ class DrainProgress(Struct):
 
 class NodeDrain(DrainProgress):
     revision: int
+    stranded_task_types: list[str] | UnsetType = UNSET
+    """When a drain starts, the types of the tasks that only this node's agents can run. They wait until the drain ends."""
 
 
 class Done(Struct):

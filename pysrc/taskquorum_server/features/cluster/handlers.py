@@ -17,6 +17,7 @@ from taskquorum_server.features.cluster.leadership import transfer_leadership
 from taskquorum_server.features.cluster.schema import DrainBody, TransferBody, VerifyBody
 from taskquorum_server.features.cluster.status import ClusterStatus
 from taskquorum_server.features.state.watch import last_event
+from taskquorum_server.http import reads
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.leader_proxy import cluster_status
@@ -104,7 +105,11 @@ def drain(call: Call) -> None:
             "deadline": deadline.isoformat(timespec="microseconds").replace("+00:00", "Z"),
             "revision": outcome.revision,
         }
-        call.object(shown, outcome.revision, 202)
+        reads.run(
+            call,
+            lambda: call.node.native.stranded_task_types(node_id),
+            lambda types: call.object({**shown, "stranded_task_types": types}, outcome.revision, 202),
+        )
         if call.node.leader == node_id:
             transfer_leadership(call, None, lambda on_done, detail: None, lambda problem: None)
 

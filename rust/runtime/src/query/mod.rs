@@ -35,6 +35,7 @@ mod result;
 mod search;
 mod status;
 mod step;
+mod stranded;
 mod task;
 mod task_filter;
 #[cfg(test)]
@@ -75,6 +76,7 @@ pub use result::{TaskResult, completed, task_result, unsettled};
 pub use search::{TaskQuery, searched_until_us};
 pub use status::status;
 pub use step::{has_journal, task_steps};
+pub use stranded::stranded_task_types;
 pub use task::{Include, task, task_events, task_logs, task_status};
 pub use troubles::{tenant_unless_cancelled, troubles};
 

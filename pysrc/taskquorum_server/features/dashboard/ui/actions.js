@@ -266,7 +266,9 @@ export const drainNode = (node) =>
       danger: true,
     },
     ({ deadline_ms }) => send("POST", `/cluster/nodes/${enc(node.node_id)}/drain`, { deadline_ms: Number(deadline_ms) }),
-    (answer) => `${node.node_id} is ${answer.state}${answer.remaining ? `: ${plural(answer.remaining, "task")} left` : ""}.`,
+    (answer) =>
+      `${node.node_id} is ${answer.state}${answer.remaining ? `: ${plural(answer.remaining, "task")} left` : ""}.` +
+      (answer.stranded_task_types?.length ? ` No agent is left for tasks of these types: ${answer.stranded_task_types.join(", ")}.` : ""),
   );
 
 export const resumeNode = (node) =>
