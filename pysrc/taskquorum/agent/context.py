@@ -561,6 +561,16 @@ class Context:
         return None if step is None or step.id is None else step.id.n
 
     @property
+    def step_identity(self) -> str | None:
+        """A string that identifies the current step within the task's journal, or None outside a step.
+
+        It depends on the step's name, key and arguments. Unlike `step_position`, it is the same in every attempt even if parallel
+        steps start in another order.
+        """
+        step = self._state.step
+        return None if step is None else self._state.ensure_replay().matcher.identity_of(step)
+
+    @property
     def is_replaying(self) -> bool:
         """Whether an earlier attempt has already run the code at this point. Use it to avoid logging or emitting twice."""
         return self._state.is_replaying and self._state.step is None

@@ -95,6 +95,8 @@ class Call:
     """
     turn: int = 0
     offset: int = 0
+    twins: int = 0
+    """Number of earlier calls with the same name, key and inputs."""
     checkpoint: str | None = None
     """The digest of the checkpoint that the function had last saved or read when it made the call."""
     is_resumed: bool = False
@@ -318,6 +320,7 @@ class Positions:
                     f"{call.title} is called from two asyncio tasks or threads with inputs that a replay cannot tell apart, so "
                     "their results could be swapped. Pass the values as arguments, or give each branch its own key="
                 )
+            call.twins = 0 if twin is None else twin.twins + 1
             if call.kind == "effect":
                 call.predecessors = tuple(one for one in (twin, previous) if one is not None)
             counts.last[group, call.fingerprint] = counts.last[group, call.branch] = call

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from taskquorum.agent.steps.call import THREAD, Call
@@ -257,6 +258,12 @@ class Matcher:
                     self.add(entry)
                     released.append(entry)
         return released
+
+    def identity_of(self, step: Call) -> str:
+        """Returns `Context.step_identity`. A step that continues an entry with nested records keeps the inputs of that entry."""
+        entry = self._history.entries.get(step.id) if step.id is not None and step.id in self.enclosing else None
+        fingerprint = step.fingerprint if entry is None else entry.notes.get("fingerprint")
+        return blake2b(ascii((step.group, fingerprint, step.twins)).encode(), digest_size=16).hexdigest()
 
     def _is_used(self, identity: StepId) -> bool:
         return identity in self.claims or identity in self._history.entries

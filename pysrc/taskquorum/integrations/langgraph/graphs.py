@@ -12,6 +12,7 @@ from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import ensure_config
 from langgraph.checkpoint.base import BaseCheckpointSaver
 from langgraph.pregel import Pregel
+from langgraph.types import Command
 
 from taskquorum import Context, TaskFailed, current, current_or_none
 from taskquorum.integrations.langgraph.checkpointer import (
@@ -25,6 +26,7 @@ from taskquorum.integrations.langgraph.checkpointer import (
 )
 from taskquorum.integrations.langgraph.places import Places, observer
 from taskquorum.integrations.langgraph.questions import ask_all, ask_all_sync
+from taskquorum.integrations.langgraph.scratchpads import save_answers, separate_steps
 
 G = TypeVar("G", bound=Pregel[Any, Any, Any, Any])
 
@@ -81,7 +83,7 @@ class _Durable:
             if is_resumed:
                 with call.inside():
                     interrupts = graph.get_state(call.newest).interrupts
-                    input = ask_all_sync(ctx, interrupts) if interrupts else None
+                    input = call.resume(ask_all_sync(ctx, interrupts)) if interrupts else None
                 cast(Any, store.log).rewind(call.place)
             chunks = graph.stream(input, call.newest if is_resumed else call.first, **options | {"durability": "sync"})
             try:
@@ -115,7 +117,7 @@ class _Durable:
             if is_resumed:
                 with call.inside():
                     interrupts = (await graph.aget_state(call.newest)).interrupts
-                    input = await ask_all(ctx, interrupts) if interrupts else None
+                    input = call.resume(await ask_all(ctx, interrupts)) if interrupts else None
                 await store.log.rewind(call.place)
             chunks = graph.astream(input, call.newest if is_resumed else call.first, **options | {"durability": "sync"})
             try:
@@ -150,8 +152,13 @@ class _Call:
         named = {"thread_id": thread, **(config or {}).get("configurable", {})}
         self.first: RunnableConfig = {**(config or {}), "configurable": named}
         self.newest: RunnableConfig = {**self.first, "configurable": {k: v for k, v in named.items() if k != "checkpoint_id"}}
-        self.place = Places(run.id)
+        self.place = Places(run.id, functools.partial(separate_steps, ctx, run))
         run.store.reach(run.id)
+
+    def resume(self, answers: dict[str, Any]) -> Command[Any]:
+        """Returns the input that continues the graph with these answers, which are given by the ids of their interrupts."""
+        save_answers(self.run, answers)
+        return Command(resume=answers)
 
     @contextlib.contextmanager
     def inside(self) -> Iterator[None]:

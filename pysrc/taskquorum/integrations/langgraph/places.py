@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from itertools import accumulate
 from typing import Any
@@ -21,12 +22,14 @@ class Places(BaseCallbackHandler):
 
     run_inline = True
 
-    def __init__(self, run: str) -> None:
-        self._run = run
+    def __init__(self, run: str, before_call: Callable[[], None]) -> None:
+        """`before_call` runs whenever the graph makes a durable call, in the node that makes it."""
+        self._run, self._before_call = run, before_call
         self._names: dict[str, str] = {}
 
     def __call__(self) -> str:
         """Returns the name of the node that the caller runs in, preceded by the nodes that contain it."""
+        self._before_call()
         namespace = ensure_config()["metadata"].get("langgraph_checkpoint_ns")
         parts = namespace.split("|") if namespace else []
         prefixes = accumulate(parts, "{}|{}".format)

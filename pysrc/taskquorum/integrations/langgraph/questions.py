@@ -7,10 +7,11 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from langgraph.types import Command, Interrupt
+from langgraph.types import Interrupt
 from pydantic_core import to_jsonable_python
 
 from taskquorum import Context
+from taskquorum.integrations.langgraph.scratchpads import interrupt_in_step
 
 _PLAIN_KEYWORDS: Final = frozenset(
     {"type", "required", "minLength", "maxLength", "minItems", "maxItems", "minimum", "maximum", "title", "description"}
@@ -18,20 +19,24 @@ _PLAIN_KEYWORDS: Final = frozenset(
 _DEPTH_MAX: Final = 6
 
 
-async def ask_all(ctx: Context, interrupts: Sequence[Interrupt]) -> Command[Any]:
-    """Asks all questions at once, and returns the command that resumes the graph with their answers."""
+async def ask_all(ctx: Context, interrupts: Sequence[Interrupt]) -> dict[str, Any]:
+    """Asks all questions at once, and returns their answers by the ids of the interrupts."""
     answers = await asyncio.gather(*(_ask(ctx, one) for one in interrupts))
-    return Command(resume={one.id: answer for one, answer in zip(interrupts, answers, strict=True)})
+    return {one.id: answer for one, answer in zip(interrupts, answers, strict=True)}
 
 
-def ask_all_sync(ctx: Context, interrupts: Sequence[Interrupt]) -> Command[Any]:
+def ask_all_sync(ctx: Context, interrupts: Sequence[Interrupt]) -> dict[str, Any]:
     """Works like `ask_all` in a plain function."""
     if len(interrupts) == 1:
-        return Command(resume={interrupts[0].id: _ask(ctx, interrupts[0])})
+        answer = _ask(ctx, interrupts[0])
+        return {interrupts[0].id: answer}
     return asyncio.run(ask_all(ctx, interrupts))
 
 
-def _ask(ctx: Context, interrupt: Interrupt) -> Any:
+def _ask(ctx: Context, interrupt: object) -> Any:
+    if not isinstance(interrupt, Interrupt):
+        # A step has recorded the interrupt of its subgraph as an error, which a replay raises without the `Interrupt` object.
+        raise interrupt_in_step()
     value, schema = interrupt.value, interrupt.response_schema
     prompt = value if isinstance(value, str) else json.dumps(to_jsonable_python(value, fallback=str), ensure_ascii=False)
     supported = _supported(schema, schema.get("$defs", {}), 0) if isinstance(schema, dict) else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -57,6 +57,7 @@ class Store:
         self._unreached: defaultdict[str, list[Change]] = defaultdict(list)
         self._last: dict[str, Change] = {}
         self._started: set[str] = set()
+        self._tables: dict[tuple[str, str], dict[str, Any]] = {}
         for record in log.earlier:
             if record["version"] != VERSION:
                 reason = f"the task's checkpoints have the format {record['version']}, but this agent reads only {VERSION}"
@@ -91,6 +92,14 @@ class Store:
             self._apply(run, change)
             return change
 
+    def table(self, run: str, name: str) -> Mapping[str, Any]:
+        """Returns a table of JSON values that the run keeps beside its checkpoints."""
+        return self._tables.get((run, name), {})
+
+    def note(self, run: str, table: str, key: str, value: Any) -> None:
+        """Sets a value in a table. It is durable no later than the run's next checkpoint or write."""
+        self.change(run, lambda _: {"do": "note", "table": table, "key": key, "value": value})
+
     def newest_first(self, thread: str | None, namespace: str | None) -> Iterator[tuple[Address, Saved]]:
         """Yields the checkpoints of a thread and a namespace. None stands for all of them."""
         for name in self.threads if thread is None else [thread] if thread in self.threads else []:
@@ -112,6 +121,8 @@ class Store:
                     # write with the same index. For all other writes, the first value is kept.
                     if index < 0 or (task, index) not in writes:
                         writes[task, index] = path, channel, value
+            case {"do": "note", "table": table, "key": key, "value": value}:
+                self._tables.setdefault((run, table), {})[key] = value
             case {"do": "delete", "threads": names, "checkpoints": addresses}:
                 for name in names:
                     self.threads.pop(name, None)

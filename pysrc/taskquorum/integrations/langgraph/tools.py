@@ -15,7 +15,9 @@ from langgraph.errors import GraphBubbleUp
 from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 from langgraph.types import Command
 
-from taskquorum import Context, current_or_none
+from taskquorum import Context, current, current_or_none
+from taskquorum.integrations.langgraph.checkpointer import running
+from taskquorum.integrations.langgraph.scratchpads import own_interrupts
 
 ToolResult = ToolMessage | Command[Any]
 
@@ -69,21 +71,27 @@ class _Tool:
     def __init__(self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], Any]) -> None:
         self._request, self._handler = request, handler
 
+    @contextlib.contextmanager
+    def _interruptible(self) -> Iterator[None]:
+        run = running.get()
+        config: Any = getattr(self._request.runtime, "config", {})  # Middleware can make a request without a runtime.
+        try:
+            with contextlib.nullcontext() if run is None else own_interrupts(current(), run, config):
+                yield
+        except GraphBubbleUp as signal:
+            raise _ControlFlow(signal) from None
+
 
 class _AsyncTool(_Tool):
     async def __call__(self, _arguments: Any) -> dict[str, Any]:
-        try:
+        with self._interruptible():
             return _encode(await self._handler(self._request))
-        except GraphBubbleUp as signal:
-            raise _ControlFlow(signal) from None
 
 
 class _SyncTool(_Tool):
     def __call__(self, _arguments: Any) -> dict[str, Any]:
-        try:
+        with self._interruptible():
             return _encode(self._handler(self._request))
-        except GraphBubbleUp as signal:
-            raise _ControlFlow(signal) from None
 
 
 @contextlib.contextmanager
