@@ -16,6 +16,7 @@ from taskquorum.agent.callers import call_on, running_loop
 from taskquorum.agent.emitting import Emitter
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
 from taskquorum.agent.journal import Journal
+from taskquorum.agent.release import release_steps
 from taskquorum.agent.steps.fingerprint import Inputs
 from taskquorum.agent.steps.replay import Replay
 from taskquorum.common.blob import OffloadedValue
@@ -169,6 +170,17 @@ class AttemptState:
     def run_as_main_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         self.main_thread = threading.current_thread()
         return function(*arguments)
+
+    def release(self, *, keeps_checkpoint: bool) -> None:
+        """Drops the large values of a function that has finished, if this state is part of a reference cycle (see release.py)."""
+        self.keep = None  # The callback refers to the attempt.
+        if self.replay is not None or self._emitter is not None:
+            small = {name: one for name, one in self.assignment.items() if name not in ("task_data", "inputs", "checkpoint")}
+            self.assignment = self._first_assignment = small
+            if self.saved_checkpoint is not None and not keeps_checkpoint:
+                self.saved_checkpoint = b"null"
+        if self.replay is not None:
+            release_steps(self.replay)
 
     # ---- replay ---------------------------------------------------------------------------------
 

@@ -161,6 +161,7 @@ class Branch(Coroutine[Any, Any, Any]):
             if self._traps_exit and isinstance(error, Suspended) and (task := asyncio.current_task()) is not None:
                 # Retrieve the exception, so that asyncio does not log it as never retrieved.
                 task.add_done_callback(asyncio.Task.exception)
+            task, thrown = None, ()  # Both hold the exception, whose traceback holds this frame.
             if self._traps_exit and isinstance(error, SystemExit | KeyboardInterrupt):
                 # asyncio would propagate these exceptions to the event loop, which would stop the agent.
                 call = f"sys.exit({error})" if isinstance(error, SystemExit) else "KeyboardInterrupt"
@@ -189,6 +190,7 @@ class Branch(Coroutine[Any, Any, Any]):
             self._interruption = error
 
     def _end(self) -> None:
+        self.awaits = self.idle_in = None  # A finished future or asyncio task holds its result.
         branches = self._branches
         if self in branches.live:
             del branches.live[self]

@@ -84,7 +84,7 @@ def submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Fut
 
     def start() -> None:
         task = spawn(loop, run())
-        done.add_done_callback(lambda _: call_on(loop, task.cancel) if done.cancelled() else None)
+        done.add_done_callback(lambda ended: call_on(loop, task.cancel) if ended.cancelled() else None)
 
     try:
         loop.call_soon_threadsafe(start)
@@ -108,10 +108,11 @@ def run_in_thread(function: Callable[[], T], start: Callable[[Callable[[], None]
     """Calls a plain function in another thread, with the caller's context variables."""
     loop, context = asyncio.get_running_loop(), contextvars.copy_context()
     done: asyncio.Future[T] = EngineFuture(loop=loop)
+    unsettled = [done]  # An error's traceback includes `work`, which must not keep referring to the future that holds the error.
 
-    def settle(setter: Callable[[Any], None], value: Any) -> None:
-        if not done.done():
-            setter(value)
+    def settle(setter: Callable[[asyncio.Future[T], Any], None], value: Any) -> None:
+        if not (future := unsettled.pop()).done():
+            setter(future, value)
 
     def work() -> None:
         try:
@@ -121,11 +122,11 @@ def run_in_thread(function: Callable[[], T], start: Callable[[Callable[[], None]
                 "the function raised StopIteration. Check for a call to next() on an exhausted iterator, and give it a default."
             )
             failure.__cause__ = error
-            call_on(loop, settle, done.set_exception, failure)
+            call_on(loop, settle, EngineFuture.set_exception, failure)
         except BaseException as error:  # noqa: BLE001 — the caller receives it.
-            call_on(loop, settle, done.set_exception, error)
+            call_on(loop, settle, EngineFuture.set_exception, error)
         else:
-            call_on(loop, settle, done.set_result, result)
+            call_on(loop, settle, EngineFuture.set_result, result)
 
     start(work)
     return done

@@ -25,6 +25,7 @@ from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.invocation import invoke
 from taskquorum.agent.kept_functions import KeptFunctions, Run
 from taskquorum.agent.persistence import persist
+from taskquorum.agent.release import release_frames
 from taskquorum.agent.results import completed
 from taskquorum.agent.running_attempt import Attempt
 from taskquorum.agent.tracing import running
@@ -235,7 +236,9 @@ class Executor:
             ended = await completed(context._state, result)
         except BaseException as error:  # noqa: BLE001 — whatever the function raises ends this attempt, and no other.
             ended = ended_by(error, run.attempt.stop)
-        context._state.keep = None  # The callback refers to the run, and would keep the attempt alive in a reference cycle.
+            release_frames([error])
+        # A question outside the journal is sent together with the checkpoint.
+        context._state.release(keeps_checkpoint=ended.question is not None and "await" not in ended.question)
         if not run.attempt.ended:
             self._end(run.attempt, ended)
 

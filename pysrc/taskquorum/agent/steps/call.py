@@ -216,6 +216,12 @@ class Call:
             wire["parent"] = self.outer.id.to_wire()
         return wire
 
+    def release(self) -> None:
+        """Drops the references through which a finished call holds its arguments and its outcome."""
+        self.waiter = self.owner = self.task = self.context = self.raised = None
+        self.work = self.input = self.counts = self.place = None
+        self.request, self.left_out = {}, ()
+
     def cut_off_outer_steps(self) -> None:
         outer = self.outer
         while outer is not None:

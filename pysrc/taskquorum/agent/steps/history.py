@@ -149,7 +149,8 @@ class History:
 
     def set_result(self, entry: Entry, result: bytes) -> None:
         self.bytes += len(result) - len(entry.result)
-        entry.result = result
+        # The bytes that orjson returns can occupy ten times their length, so a copy is kept.
+        entry.result = bytes(memoryview(result))
 
     def add(self, page: Mapping[str, Any]) -> list[Entry]:
         """Merges a page of rows into the history, and returns the entries that changed."""

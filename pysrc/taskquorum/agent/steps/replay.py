@@ -66,6 +66,7 @@ class Replay:
         self._loading: asyncio.Future[None] | None = None
         self._sequence = self._holds = self._barriers = 0
         self._follows_error = False
+        self.calls: list[Call] = []
         self.begin()
         state.branches.on_run = self.pace.on_branch_run
 
@@ -73,7 +74,10 @@ class Replay:
         """Resets the replay to start from the entries that are now in `history`."""
         self.positions, self.delivery, self.waits = Positions(), Delivery(self), Waits(self)
         self.matcher = Matcher(self.history, lambda: self.state.resumed_from)
-        self.calls: list[Call] = []
+        for call in self.calls:
+            if call.is_over and call not in self.running:
+                call.release()
+        self.calls = []
         self.logs: dict[str, StateLog] = {}
         self.outcomes: list[Outcome] = []
         self.delivered = 0
