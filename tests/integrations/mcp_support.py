@@ -108,10 +108,15 @@ def running_cluster(nodes: int = 1, admin_token: str = "") -> Iterator[Cluster]:
         node.environment |= {"TASKQUORUM_SMALL": "1"} | ({"TASKQUORUM_ADMIN_TOKEN": admin_token} if admin_token else {})
     with cluster, agent_in_thread(example_agent(cluster.servers, token=admin_token or None)):
 
+        def knows_addresses(node):
+            return all(one["http_address"] for one in node.call("GET", "/cluster/status").body["nodes"])
+
         def published() -> int:
             return sum(one["published"] for one in cluster.alive[0].call("GET", "/task-types").body.get("items", ()))
 
         until(lambda: published() == 2, "the agent has published its task types", TIMEOUT_S)
+        # A follower can forward a request only after the leader's first status report, which can take a second.
+        until(lambda: all(map(knows_addresses, cluster.alive)), "the nodes know each other's HTTP addresses", TIMEOUT_S)
         yield cluster
 
 
