@@ -93,6 +93,7 @@ pub const ALL: &[Mutant] = &[
     mutant("agent-keeps-lost-task", "store", "a task that leaves its agent without ending stays in the agent's index"),
     mutant("view-sees-later-index", "store", "a view shows changes to the in-memory indexes that its rows do not have yet"),
     mutant("lease-by-followers-clock", "node", "a new leader expires leases using the times that it observed as a follower"),
+    mutant("row-change-renews-lease", "node", "every change to an agent's row grants it a new lease (a real bug)"),
     mutant("election-timeout-once", "consensus", "the election timeout is chosen only once per process"),
     mutant(
         "append-joined-blindly",

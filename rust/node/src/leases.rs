@@ -49,7 +49,7 @@ impl Leases {
     pub fn agents_changed(&mut self, agents: &[(String, u64, bool)], now_us: Micros, lease_us: u64) {
         for (agent_id, agent_epoch, live) in agents {
             let before = self.agents.insert(agent_id.clone(), (*agent_epoch, *live));
-            if before == Some((*agent_epoch, *live)) {
+            if before == Some((*agent_epoch, *live)) && !mutant::active("row-change-renews-lease") {
                 continue;
             }
             if self.leading || mutant::active("lease-by-followers-clock") {

@@ -94,6 +94,8 @@ pub struct Agent {
     pub serial: u64,
     /// Epoch of the agent's registration, or 0 if it is not registered.
     pub epoch: u64,
+    /// True if the process has died and is never started again.
+    pub is_gone: bool,
     registering: bool,
     held: BTreeMap<TaskId, Held>,
     prefetched: Option<Prefetched>,
@@ -121,6 +123,7 @@ impl Agent {
             node,
             serial: 0,
             epoch: 0,
+            is_gone: false,
             registering: false,
             held: BTreeMap::new(),
             prefetched: None,

@@ -1,4 +1,4 @@
-//! Simulates tasks that crash every agent that runs them, and checkpoints that can arrive out of order.
+//! Simulates agents that die, tasks that crash every agent that runs them, and checkpoints that can arrive out of order.
 
 use codec::TaskId;
 use codec::command::{Body, Progress};
@@ -20,7 +20,16 @@ impl World {
     /// Kills the agent's process without notice, and starts a new process with the same agent id.
     pub(crate) fn crash_agent(&mut self, agent: usize) {
         self.agents[agent].restart();
-        self.agent_starts(agent);
+        if !self.agents[agent].is_gone {
+            self.agent_starts(agent);
+        }
+    }
+
+    /// Kills the agent's process for good. Half of the agents survive, so that every type of task can still run.
+    pub(crate) fn kill_agent(&mut self, agent: usize) {
+        let gone = self.agents.iter().filter(|one| one.is_gone).count();
+        self.agents[agent].is_gone |= gone < self.agents.len() / 2;
+        self.crash_agent(agent);
     }
 
     /// Saves a checkpoint. Sometimes it also resends the previous checkpoint, which then arrives late.

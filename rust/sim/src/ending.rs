@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use codec::TaskId;
 use codec::command::{Body, Cancel, Retry};
 use codec::row::Status;
 use node::Event;
@@ -61,6 +62,10 @@ impl World {
                 }
             }
             Phase::Work { since, idle_since } => {
+                if self.budget.is_unattended {
+                    let machine = self.invariants.replay.machine();
+                    self.invariants.liveness.look(machine, &self.agents, now).map_err(|v| v.at(now))?;
+                }
                 let busy = self.clients.iter().any(|c| !c.done || c.busy());
                 if busy {
                     self.phase = Phase::Work { since, idle_since: None };
@@ -72,7 +77,10 @@ impl World {
                         idle = now;
                     }
                     self.phase = Phase::Work { since, idle_since: Some(idle) };
-                } else if self.invariants.tasks.live() == 0 && now > idle_since.unwrap_or(now) {
+                } else if self.invariants.tasks.live() == 0
+                    && self.invariants.liveness.is_settled()
+                    && now > idle_since.unwrap_or(now)
+                {
                     self.dismiss_strangers();
                     self.phase = Phase::Equal { since: now };
                 } else {
@@ -106,17 +114,26 @@ impl World {
         Ok(())
     }
 
-    /// Acts as an operator on the remaining tasks: answers questions, retries parked tasks, and cancels the rest.
+    /// Returns true for a task that no agent may run: one that was parked, or a member of a gang that may never be complete.
+    fn cannot_run(&self, id: TaskId, status: Status) -> bool {
+        let row = self.invariants.replay.machine().task(id).map(machine::LiveTask::row).unwrap_or_default();
+        let awaits_gang = row.attempts == 0 && row.start.and_then(|rules| rules.gang).is_some_and(|gang| gang.size > 1);
+        status == Status::Parked || (status == Status::Ready && awaits_gang)
+    }
+
+    /// Acts as an operator on the remaining tasks: answers questions, retries parked tasks, and cancels the rest. In an
+    /// unattended run, it only cancels the tasks that cannot run.
     fn operate(&mut self) {
         let Some(leader) = self.leader() else { return };
         let bodies: Vec<Body> = self
             .invariants
             .tasks
             .left_behind()
+            .filter(|(id, status)| !self.budget.is_unattended || self.cannot_run(*id, *status))
             .take(64)
             .map(|(id, status)| match status {
                 Status::InputRequired => client::answer(&self.invariants.replay.rows, id),
-                Status::Parked => Body::Retry(Retry { task_id: id.to_vec(), ..Retry::default() }),
+                Status::Parked if !self.budget.is_unattended => Body::Retry(Retry { task_id: id.to_vec(), ..Retry::default() }),
                 _ => Body::Cancel(Cancel { task_id: id.to_vec(), kill: true, grace_ms: 0 }),
             })
             .collect();

@@ -43,7 +43,7 @@ pub fn plan(budget: &Budget, rng: &mut Rng) -> Vec<Planned> {
         } else {
             2_500_000
         };
-        let lasts = rng.skewed(50_000, longest);
+        let lasts = if kind == Kind::CrashLoop { rng.range(longest, budget.fault_us) } else { rng.skewed(50_000, longest) };
         let (dice, blocked) = (rng.number(), BTreeSet::new());
         plan.push(Planned { number: number as u32, kind, at, lasts, dice, blocked, over: false });
     }
@@ -78,7 +78,7 @@ impl World {
                 let blocked = shape(kind, hosts, if kind == Kind::Split { some } else { leader }, &mut dice);
                 self.block(planned, blocked);
             }
-            Kind::Flap => self.queue.push(now, SimEvent::Flap { planned, blocked: true }),
+            Kind::Flap | Kind::CrashLoop => self.queue.push(now, SimEvent::Flap { planned, blocked: true }),
             Kind::LossyNet => self.lose_messages(&mut dice),
             Kind::SlowNet => self.network.weather.delay_us = (dice.range(1_000, 50_000), dice.range(60_000, 300_000)),
             Kind::Reset => {
@@ -119,6 +119,7 @@ impl World {
                 self.crash_agent(agent);
                 recovers = false;
             }
+            Kind::KillAgent => self.kill_agent(agent),
             Kind::MoveAgent => self.agents[agent].node = some,
             Kind::AddMember => self.add_member(&mut dice)?,
             Kind::RemoveMember => self.remove_member(some),
@@ -208,7 +209,9 @@ impl World {
         if self.plan[planned].over {
             return;
         }
-        if blocked {
+        if self.plan[planned].kind == Kind::CrashLoop {
+            self.crash_agent((self.plan[planned].dice % self.agents.len() as u64) as usize);
+        } else if blocked {
             let (hosts, dice) = (self.hosts.len(), self.plan[planned].dice);
             let at = (dice % hosts as u64) as usize;
             let links = (0..hosts).filter(|other| *other != at).flat_map(|other| [(at, other), (other, at)]).collect();

@@ -43,7 +43,7 @@ impl World {
         process.policy_due = false;
         let (Some(machine), Some(term)) = (process.apply.machine(), process.apply.leader_term()) else { return };
         let revoked = if self.rng.chance(1_000) { revocations(machine, &mut self.rng) } else { Vec::new() };
-        let mut items = assignments(machine, self.rng.chance(500));
+        let mut items = assignments(machine, self.rng.chance(500), self.budget.is_unattended);
         fetch_ahead(machine, &mut items);
         let late = late_tasks(machine);
         let direct = if self.rng.chance(2_000) { direct_types(machine, &items, &mut self.rng) } else { Vec::new() };
@@ -113,8 +113,8 @@ fn fetch_ahead(machine: &Machine, items: &mut Vec<Assignment>) {
 }
 
 /// Assigns ready tasks to agents. The tasks of a gang, which must start together, are assigned all at once or not at all. If
-/// `careless` is true, that rule is ignored.
-fn assignments(machine: &Machine, careless: bool) -> Vec<Assignment> {
+/// `careless` is true, that rule is ignored. Without `heeds_cordons`, a task may be offered to the same cordoned agent for ever.
+fn assignments(machine: &Machine, careless: bool, heeds_cordons: bool) -> Vec<Assignment> {
     let mut ready: Vec<_> = machine
         .tasks()
         .filter(|(_, t)| t.status() == Status::Ready && !t.is_held_back())
@@ -126,6 +126,7 @@ fn assignments(machine: &Machine, careless: bool) -> Vec<Assignment> {
         total.saturating_sub(agent.used().first().copied().unwrap_or(0))
     };
     let up = machine.agents().filter(|(_, a)| a.status() == AgentStatus::Up && a.row().isolates.is_empty());
+    let up = up.filter(|(_, a)| !heeds_cordons || a.row().cordoned_until_cluster_us <= machine.cluster_us());
     let mut free: Vec<_> = up.map(|(id, agent)| (id.clone(), agent, slots(agent))).filter(|(_, _, free)| *free > 0).collect();
     let mut items = Vec::new();
     // Tentative assignments for each gang (a group of tasks that must start together). They are proposed only if every task in

@@ -38,6 +38,8 @@ pub enum Profile {
     /// The faults of `Everything` and a short log, while retention deletes ended tasks and events. The cluster starts at machine
     /// version 9 and is upgraded during the faults.
     Retention,
+    /// Agents that die for good or crash in a loop, and tasks that crash them. The tasks must finish without an operator's help.
+    Liveness,
 }
 
 /// One kind of fault.
@@ -103,6 +105,10 @@ pub enum Kind {
     /// A node is lost permanently, and an empty node with the same id replaces it through a single command. Only one node is lost
     /// at a time.
     ReplaceMember,
+    /// An agent's process dies and is never started again.
+    KillAgent,
+    /// An agent's process crashes every half second and is restarted.
+    CrashLoop,
 }
 
 /// The parameters of one run. They are derived from the seed, within the limits of the profile.
@@ -124,6 +130,8 @@ pub struct Budget {
     pub upgrade_us: u64,
     /// Whether some tasks crash every agent that runs them, and attempts save checkpoints.
     pub crashes: bool,
+    /// Whether the healed cluster must lose dead agents and finish its tasks by itself. See [`Profile::Liveness`].
+    pub is_unattended: bool,
     /// Whether most agents prefetch a task.
     pub fetches_ahead: bool,
     /// Number of client operations in the whole run.
@@ -210,6 +218,19 @@ const AGENTS: &[(Kind, u32)] = &[
     (TransferLeader, 2),
     (Split, 1),
 ];
+const LIVENESS: &[(Kind, u32)] = &[
+    (KillAgent, 4),
+    (CrashLoop, 3),
+    (CrashAgent, 2),
+    (PauseAgent, 2),
+    (MoveAgent, 4),
+    (KillLeader, 1),
+    (KillAll, 1),
+    (IsolateLeader, 1),
+    (LossyNet, 2),
+    (TransferLeader, 2),
+    (Reset, 4),
+];
 const MEMBERSHIP: &[(Kind, u32)] = &[
     (AddMember, 5),
     (RemoveMember, 3),
@@ -288,13 +309,14 @@ impl Profile {
             Profile::Steps => "steps",
             Profile::Blobs => "blobs",
             Profile::Retention => "retention",
+            Profile::Liveness => "liveness",
         }
     }
 
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs, Self::Retention])
+            .chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs, Self::Retention, Self::Liveness])
             .find(|p| p.name() == name)
     }
 
@@ -309,6 +331,7 @@ impl Profile {
             Profile::Membership => MEMBERSHIP,
             Profile::Snapshot => SNAPSHOT,
             Profile::Agents => AGENTS,
+            Profile::Liveness => LIVENESS,
             Profile::Blobs => [PARTITION, CRASH][rng.below(2) as usize],
             Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps | Profile::Retention => EVERYTHING,
         };
@@ -321,7 +344,8 @@ impl Profile {
             blobs: self == Profile::Blobs,
             forgets: self == Profile::Retention,
             upgrade_us: 0,
-            crashes: self == Profile::Agents,
+            crashes: matches!(self, Profile::Agents | Profile::Liveness),
+            is_unattended: self == Profile::Liveness,
             fetches_ahead: self == Profile::Ahead,
             operations: 304,
             clients: 8,
@@ -368,6 +392,10 @@ impl Profile {
             if rng.chance(3_000) {
                 budget.skew_ms_max = 3_600_000;
             }
+        }
+        if self == Profile::Liveness {
+            // The faults last for several leases, so that an agent can die while it holds the tasks of one that was lost.
+            (budget.agents, budget.fault_us, budget.fetches_ahead) = (8, 2 * budget.fault_us, rng.chance(3_000));
         }
         budget
     }

@@ -1,6 +1,8 @@
 //! Lists the simulator profiles and cluster sizes that are most likely to detect each mutant.
 
-use sim::Profile::{self, Agents, Blobs, Bridge, Crash, Disk, Everything, Membership, Partition, Retention, Snapshot, Steps};
+use sim::Profile::{
+    self, Agents, Blobs, Bridge, Crash, Disk, Everything, Liveness, Membership, Partition, Retention, Snapshot, Steps,
+};
 
 /// A simulator profile and a number of voters.
 pub type Ground = (Profile, usize);
@@ -35,6 +37,7 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "live-range-unmarked-early" | "old-status-row-kept" => &[(Retention, 3)],
         "event-counts-skip-empty-revision" => &[(Steps, 3)],
         "agent-keeps-lost-task" | "view-sees-later-index" => &[(Agents, 3)],
+        "row-change-renews-lease" => &[(Liveness, 3)],
         "capacity-freed-twice" => &[(Agents, 3), (Crash, 3)],
         "election-timeout-once" => &[(Partition, 3), (Crash, 5)],
         "append-joined-blindly" => &[(Partition, 3), (Partition, 5)],

@@ -32,6 +32,7 @@ pub mod key_leases;
 pub mod keys;
 pub mod leader_completeness;
 pub mod lease;
+pub mod liveness;
 pub mod locks;
 pub mod log_matching;
 pub mod losses;
@@ -110,6 +111,7 @@ pub struct Invariants {
     pub once: once::Once,
     pub family: family::Family,
     pub lease: lease::Lease,
+    pub liveness: liveness::Liveness,
     pub locks: locks::Locks,
     pub losses: losses::Losses,
     pub acknowledged: acknowledged::Acknowledged,
