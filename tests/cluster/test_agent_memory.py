@@ -8,6 +8,7 @@ import tracemalloc
 import pytest
 
 from taskquorum import TaskFailed
+from taskquorum.agent.exceptions import LeaseLost, Suspended
 from tests.support.replaying import HOUR
 from tests.support.waiting import until
 
@@ -67,6 +68,11 @@ async def sleeps_in_branches(ctx, data):
     return len(await asyncio.gather(branch(0), branch(1)))
 
 
+async def streams(ctx, data):
+    async with ctx.open_step("fetch") as step:
+        step.result = fetch(0)
+
+
 async def forgets(ctx, data):
     for number in range(3):
         await ctx.save_checkpoint(await ctx.step("fetch", fetch, number), forget_steps=True)
@@ -81,7 +87,9 @@ def without_collector():
     gc.enable()
 
 
-@pytest.mark.parametrize("function", [in_turn, in_parallel, nested, handles_an_error, fails, sleeps, sleeps_in_branches, forgets])
+@pytest.mark.parametrize(
+    "function", [in_turn, in_parallel, nested, handles_an_error, fails, sleeps, sleeps_in_branches, streams, forgets]
+)
 def test_finished_tasks_leave_no_data_behind(function, site, without_collector):
     def run():
         assert site.run(function, fetch("data")).succeeded == (function is not fails)
@@ -100,3 +108,17 @@ def test_a_running_task_keeps_one_copy_of_each_result(site, without_collector):
         return large_bytes()
 
     assert site.run(measures).result < 2 * 30 * SIZE
+
+
+def test_code_that_outlives_its_task_is_still_interrupted(site):
+    left = []
+
+    async def leaves(ctx, data):
+        left.extend([ctx, await ctx.open_step("stream")])
+
+    assert site.run(leaves).succeeded
+    ctx, step = left
+    with pytest.raises(LeaseLost):
+        step.close("late")
+    with pytest.raises(Suspended):
+        ctx.step("late", int)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from taskquorum.agent.branches import running_step
 from taskquorum.agent.callers import Caller, EngineFuture
 from taskquorum.agent.steps import entries
-from taskquorum.agent.steps.call import Call, Outcome, scope
+from taskquorum.agent.steps.call import Call, Outcome, Waiter, scope
 from taskquorum.agent.steps.spans import inside_step
 
 if TYPE_CHECKING:
@@ -38,6 +38,8 @@ class OpenStep(Generic[T]):
     def __init__(self, state: AttemptState, convert: Converter | None) -> None:
         self._state, self._convert = state, convert
         self._call: Call
+        self._waiter: Waiter | None = None
+        """Set once the step is opened. The call drops its own reference when the task function ends."""
         self._ended: asyncio.Future[Any] | None = None
         self._is_closed = False
         self._inside = contextlib.ExitStack()
@@ -129,12 +131,12 @@ class OpenStep(Generic[T]):
 
     async def _open(self) -> Outcome | None:
         replay, call = self._state.ensure_replay(), self._call
-        if call.waiter is not None:
+        if self._waiter is not None:
             raise RuntimeError(f"{call.title} has already been opened. Call ctx.open_step again to start another step.")
         if not replay.is_loaded:
             await replay.load()
         call.caller = Caller()
-        waiter = replay.register([call])
+        waiter = self._waiter = replay.register([call])
         await replay.wait(waiter)
         self.is_recorded = call.is_over
         if call.is_over:
@@ -152,7 +154,7 @@ class OpenStep(Generic[T]):
         return await self._ended
 
     async def _end(self, result: Any, error: BaseException | None) -> Outcome | None:
-        replay, waiter = self._state.ensure_replay(), self._call.waiter
+        replay, waiter = self._state.ensure_replay(), self._waiter
         if waiter is None or (self._is_closed and error is None):
             return None
         if self._is_closed and error is not None:
