@@ -49,3 +49,20 @@ impl RetentionCursor {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::RetentionCursor;
+
+    #[test]
+    fn the_next_pass_waits_30_seconds_or_one_second_for_4_000_kept_tasks() {
+        for (scans, rest_us) in [(1, 30_000_000), (100, 100_000_000)] {
+            let mut cursor = RetentionCursor { by_end: vec![1], ..RetentionCursor::default() };
+            (1..=scans).for_each(|scan| cursor.end_task_scan(4_000, scan < scans));
+            cursor.begin_scan(rest_us - 1, 0);
+            assert_eq!(cursor.by_end, [1]);
+            cursor.begin_scan(rest_us, 0);
+            assert!(cursor.by_end.is_empty());
+        }
+    }
+}
