@@ -12,7 +12,7 @@ from langgraph.types import interrupt
 
 import taskquorum
 from taskquorum import TaskFailed
-from taskquorum.integrations.langgraph import DurableToolNode
+from taskquorum.integrations.langgraph import DurableToolNode, scratchpads
 from taskquorum.testing import Crashed, InputRequired, TaskEnvironment
 from tests.integrations.test_langgraph import loop, parallel, task_for
 
@@ -166,3 +166,12 @@ def test_an_interrupt_inside_an_ordinary_step_is_rejected(in_subgraph):
     function = task_for(parallel(node=lambda state: taskquorum.current().step("work", work, state)))
     with pytest.raises(TaskFailed, match=r"interrupt_in_step.*ctx\.ask"):
         TaskEnvironment(answers={"Go?": True}).run(function)
+
+
+def test_no_step_runs_if_langgraph_has_renamed_its_scratchpad(monkeypatch):
+    monkeypatch.setattr(scratchpads, "_SCRATCHPAD", "another name")
+    runs = []
+    function = task_for(parallel(node=lambda _: taskquorum.current().step("work", runs.append, 1)))
+    with pytest.raises(TaskFailed, match="langgraph_unsupported"):
+        TaskEnvironment().run(function)
+    assert runs == []
