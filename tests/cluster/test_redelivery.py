@@ -44,7 +44,7 @@ def test_the_second_run_writes_to_the_journal(kind, run):
         for name in "abc":
             ctx.step(name, lambda name: paid.append(name), name, match=name)
         if len(epochs) == 1:
-            raise LeaseSuspended("as ctx.check() does during an outage")
+            raise LeaseSuspended("the test simulates an outage that ctx.check() has noticed")
         if kind == "warning":
             return float("nan")
         return ctx.sleep(0.01) if kind == "sleep" else getattr(ctx, kind)("last", int)
@@ -63,7 +63,7 @@ def test_a_result_that_was_unsent_when_the_lease_was_suspended_is_not_paid_again
         step = asyncio.ensure_future(ctx.step("pay", lambda: paid.append(1), match=None))
         if is_first:
             await asyncio.to_thread(until, lambda: proxy.failures, "the record is rejected")
-            raise LeaseSuspended("as ctx.check() does during an outage")
+            raise LeaseSuspended("the test simulates an outage that ctx.check() has noticed")
         await step
 
     with proxy.serving():

@@ -1,4 +1,4 @@
-"""Gives each step of a node its own subgraph checkpoints, `@task` results and answers.
+"""Gives each step in a LangGraph node its own subgraph checkpoints, `@task` results and answers.
 
 LangGraph identifies all three by counting the calls of a node, in the node's *scratchpad*. A recorded step does not run again and
 so does not count, and parallel steps count in any order. Either would give one call the result of another.

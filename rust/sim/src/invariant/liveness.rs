@@ -37,7 +37,7 @@ impl Liveness {
         Ok(())
     }
 
-    /// Returns true if no dead agent is still waiting to be lost.
+    /// Returns true if the cluster has marked every dead agent as lost.
     pub fn is_settled(&self) -> bool {
         self.unused_since.is_empty()
     }
