@@ -13,11 +13,10 @@ SIMULATED = "simulated clusters under random faults"
 
 @dataclass(frozen=True)
 class Row:
-    """A table row, which sums the campaigns of a suite or of one of its shapes. `full` is the number of runs in `make trust`."""
+    """A table row, which sums the campaigns of a suite or of one of its shapes."""
 
     suite: str
     title: str
-    full: int
     shape: str | None = None
 
 
@@ -57,10 +56,10 @@ LABELS = {
 def rows() -> list[Row]:
     """Returns the simulator's rows, followed by one row per suite. Mutants are reported in a separate table."""
     simulator = [
-        Row("sim", f"{SIMULATED}: 3, 5 and 7 voters", 1_000_000, ""),
-        Row("sim", f"{SIMULATED}: 5 voters and 96 observers", 2_000, "all 101"),
+        Row("sim", f"{SIMULATED}: 3, 5 and 7 voters", ""),
+        Row("sim", f"{SIMULATED}: 5 voters and 96 observers", "all 101"),
     ]
-    return simulator + [Row(suite.name, suite.title, suite.full) for suite in map(suites.load, suites.names())]
+    return simulator + [Row(suite.name, suite.title) for suite in map(suites.load, suites.names())]
 
 
 def _shown(counts: dict[str, Any]) -> str:
@@ -78,21 +77,19 @@ def _newest(campaigns: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def table(campaigns: list[dict[str, Any]]) -> str:
-    """Returns the Markdown table with the runs, violations and counts of each row's newest build."""
-    lines = ["| Suite | Scenario | Runs | Full campaign | Violations | Totals | Build |", "|---|---|---|---|---|---|---|"]
+    """Returns the Markdown table with the runs, violations and counts of each row's newest build, omitting rows without runs."""
+    lines = ["| Suite | Scenario | Runs | Violations | Totals |", "|---|---|---|---|---|"]
     machines: list[str] = []
     for row in rows():
         found = [c for c in campaigns if c["suite"] == row.suite and row.shape in (None, c["shape"])]
         if not found:
-            lines.append(f"| `{row.suite}` | {row.title} | none | {row.full:,} | | | |")
             continue
         members = _newest(found)
         total: dict[str, Any] = {}
         for campaign in members:
             results.add_counts(total, campaign["counts"])
         runs, violations = sum(c["runs"] for c in members), sum(c["violations"] for c in members)
-        figures = f"{runs:,} | {row.full:,} | {violations} | {_shown(total)}"
-        lines.append(f"| `{row.suite}` | {row.title} | {figures} | `{members[0]['commit']}` |")
+        lines.append(f"| `{row.suite}` | {row.title} | {runs:,} | {violations} | {_shown(total)} |")
         machines += [campaign["machine"] for campaign in members]
     return "\n".join(lines) + "\n\nMachines: " + "; ".join(dict.fromkeys(machines)) + ".\n"
 

@@ -72,20 +72,14 @@ def record(kills: dict[str, dict[str, Any]]) -> None:
 
 def document(listed: list[dict[str, Any]], kills: dict[str, dict[str, Any]]) -> None:
     """Updates the table of mutants in docs/internals/testing.md."""
-    rows = ["| Mutant | Planted bug | Location | Killed by | Seed | Seeds |", "|---|---|---|---|---|---|"]
+    rows = ["| Mutant | Planted bug | Location | Killed by |", "|---|---|---|---|"]
     for mutant in listed:
         kill = kills.get(mutant["name"])
-        end = (
-            "survives | | "
-            if kill is None
-            else (f"{kill['invariant']} | {kill['seed']} ({kill['profile']}, {kill['voters']} voters) | {kill['runs']}")
-        )
-        rows.append(f"| `{mutant['name']}` | {mutant['breaks']} | {mutant['lives_in']} | {end} |")
+        killed_by = "survives" if kill is None else kill["invariant"]
+        rows.append(f"| `{mutant['name']}` | {mutant['breaks']} | {mutant['lives_in']} | {killed_by} |")
     before, rest = PAGE.read_text().split(BEGIN)
     _, after = rest.split(END, 1)
-    found = (
-        f"The simulator kills {len(kills)} of {len(listed)} mutants. These results were recorded at commit `{results.commit()}`."
-    )
+    found = f"The simulator kills {len(kills)} of {len(listed)} mutants."
     table = "\n".join(rows)
     PAGE.write_text(f"{before}{BEGIN}\n{table}\n\n{found}\n{END}{after}")
 

@@ -86,7 +86,7 @@ def test_a_shared_session_is_opened_again_after_a_violation(tmp_path: Path) -> N
 
 def test_campaigns_add_up_and_the_table_shows_the_newest_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "CAMPAIGNS", tmp_path / "campaigns.json")
-    monkeypatch.setattr(report, "rows", lambda: [report.Row("planted", "a bug", 5_000), report.Row("other", "not run", 7)])
+    monkeypatch.setattr(report, "rows", lambda: [report.Row("planted", "a bug"), report.Row("other", "not run")])
     for first in (1, 3):
         for seed in (first, first + 1):
             line = {
@@ -106,11 +106,8 @@ def test_campaigns_add_up_and_the_table_shows_the_newest_build(tmp_path: Path, m
     )
     older = campaign | {"commit": "old", "violations": 3, "to": "2025-01-02T03:04:05Z"}
     shown = report.table([campaign, older])
-    assert (
-        "| `planted` | a bug | 4 | 5,000 | 0 | 20 acknowledged writes, 0 lost, longest gap in acknowledgements 4 s | `abc` |"
-        in shown
-    )
-    assert "| `other` | not run | none | 7 | | | |" in shown
+    assert "| `planted` | a bug | 4 | 0 | 20 acknowledged writes, 0 lost, longest gap in acknowledgements 4 s |\n" in shown
+    assert "`other`" not in shown
 
 
 def test_a_record_names_the_build_that_ran(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
