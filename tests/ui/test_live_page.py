@@ -167,7 +167,7 @@ def test_the_token_button_is_visible_on_a_phone(stage: Stage) -> None:
 
 
 def test_the_first_view_is_small(stage: Stage, page: Watched) -> None:
-    """The size includes the first page of tasks. bench/dashboard.py measures the load time."""
+    """The size includes the first page of tasks."""
     page.open()
     page.page.get_by_role("region", name="Tasks").wait_for()
     assert 20_000 < page.transferred_bytes() <= FIRST_VIEW_BYTES_MAX
