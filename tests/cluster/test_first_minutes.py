@@ -20,6 +20,7 @@ import pytest
 
 from bench.first_start import NODE_MB_MAX, measure
 from taskquorum import Client, Task
+from taskquorum.cli.task_text import print_task
 from taskquorum_server.tools.demo import DemoOptions, provider
 from taskquorum_server.tools.demo.drive import Course
 from taskquorum_server.tools.demo.plan import Plan
@@ -119,6 +120,39 @@ def test_dev_explains_why_it_uses_another_port(dev: Dev) -> None:
     printed = dev.log.read_text()
     assert f"port {dev.taken_port} is in use, so node-1 listens on {dev.url} instead" in printed
     assert f"export TASKQUORUM_SERVER={dev.url}" in printed
+
+
+def test_dev_says_that_its_data_is_temporary(dev):
+    assert "deletes the temporary data. To keep your tasks, start with --data-dir DIR." in dev.log.read_text()
+
+
+def test_dev_names_every_node_for_clients_and_keeps_a_named_directory(tmp_path):
+    command = [*TASKQUORUM, "dev", "--agents", "0", "--http-port", "0", "--data-dir", tmp_path / "data"]
+    with (tmp_path / "output").open("wb") as output, subprocess.Popen(command, stdout=output) as process:
+        try:
+            servers = Dev(process, tmp_path / "output", 0).wait_for(r"TASKQUORUM_SERVER=(\S+)\n.*the same --data-dir")[1]
+        finally:
+            process.terminate()
+    assert len(set(servers.split(","))) == 3 and (tmp_path / "data/node-1").is_dir()
+
+
+def test_get_starts_with_the_outcome_on_a_terminal(dev):
+    def start(task_id):
+        return dict(re.split(r"  +", line, maxsplit=1) for line in dev.run("get", task_id)[1].split("\n\n")[0].splitlines())
+
+    with Client(dev.url) as client:
+        done = client.submit(Task("sum", [1, 2]), wait=True).id
+        failed = client.submit(Task("fail", {"code": "no_luck", "retryable": False}), wait=True).id
+    assert start(done) == {"id": done, "task_type": "sum", "status": "completed", "result": "3"}
+    assert start(failed)["error"].startswith("no_luck: this task failed on purpose")
+    assert "epoch" in dev.run("get", done)[1]
+    assert dev.run("get", done, terminal=False)[1].startswith(f"id\t{done}\nstatus\tcompleted\n")
+
+
+def test_get_shows_a_question_before_the_details(capsys, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    print_task({"id": "a", "epoch": 1, "status": "input_required", "questions": [{"id": 4, "prompt": "Send?"}]}, {})
+    assert capsys.readouterr().out == "id          a\nstatus      input_required\nquestion 4  Send?\n\nepoch  1\n"
 
 
 def test_submit_shows_the_result_or_the_error_on_a_terminal(dev: Dev) -> None:

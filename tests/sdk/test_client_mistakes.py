@@ -72,6 +72,7 @@ CLIENT_MISTAKES: dict[str, tuple[Callable[[Any], object], type[Exception], str]]
     "data as task type": (lambda c: c.submit(Task({"text": "hi"})), TypeError, 'Write Task("NAME", data)'),
     "retry as a number": (lambda c: c.submit(Task("echo", retry=3)), TypeError, 'retry={"max_attempts": 3}'),
     "capabilities as a list": (lambda c: c.submit(Task("echo", capabilities=["gpu"])), TypeError, 'capabilities={"gpu": 1.0}'),
+    "relative start": (lambda c: c.submit(Task("echo", not_before=timedelta(1))), TypeError, "task, write await ctx.now()"),
     "relative deadline": (lambda c: c.submit(Task("echo", deadline=timedelta(1))), TypeError, "datetime.now(UTC) + timedelta"),
     "naive time": (lambda c: c.submit(Task("echo", not_before=datetime(2030, 1, 1))), ValueError, "datetime.now(UTC)"),
     "bytes as data": (lambda c: c.submit(Task("echo", b"\x00")), TypeError, "upload_blob()"),

@@ -16,7 +16,6 @@ from taskquorum.cli.output import (
     SERVER,
     JsonOption,
     ServerOption,
-    amounts_text,
     on_terminal,
     print_entry,
     print_fields,
@@ -25,11 +24,11 @@ from taskquorum.cli.output import (
     print_rows,
     say,
     stored_text,
-    text,
 )
-from taskquorum.cli.step_text import question_text, step_name
+from taskquorum.cli.step_text import step_name
 from taskquorum.cli.task_output import print_output
 from taskquorum.cli.task_search import OptionalTaskArgument, YesOption, change_all, check_target, with_filters
+from taskquorum.cli.task_text import AMOUNTS, print_task, print_warnings_and_questions, steps_summary, total_cost
 from taskquorum.client.output import OutputChunk
 from taskquorum.client.sync_client import Client
 from taskquorum.client.task import TaskState, WatchEvent
@@ -48,16 +47,6 @@ SAME_ID_MAX: Final = 100
 _PART: Final = re.compile(r"(?=.*[0-9a-f]{4})[0-9a-f-]{4,35}")
 WIDE: Final = 110
 """The terminal width from which full ids are shown."""
-LONG: Final = 200
-"""`get` moves values that are longer than this to the end of its output."""
-SHOWN_MAX: Final = 2_000
-"""On a terminal, `get` truncates values that are longer than this."""
-_LISTED: Final = ("children", "warnings", "questions")
-"""The fields of a task that `get` shows with a line for each item."""
-_STORED: Final = ("task_data", "result", "checkpoint")
-"""The fields of a task that hold a user's own value."""
-_AMOUNTS: Final = ("cost", "cost_estimate", "max_cost")
-"""The fields of a task that map units to amounts."""
 
 
 def register(app: typer.Typer) -> None:
@@ -107,8 +96,7 @@ def get(
     if json:
         print_json(state.raw)
     else:
-        print_fields(_readable({name: value for name, value in state.raw.items() if name not in _LISTED}, cost))
-        _print_warnings_and_questions(state)
+        print_task(state.raw, cost)
         if state.raw.get("children"):
             print_tasks(state.raw["children"], json=False)
     if wait and not state.succeeded:
@@ -121,55 +109,12 @@ def cost_of(client: Client, task: Mapping[str, Any]) -> Mapping[str, Any]:
     The result is empty if the task can have no cost, if the server is too old to report it, or if the output is piped. Piped
     output keeps money in millionths, because scripts parse it.
     """
-    if not on_terminal() or not any(task.get(name) for name in (*_AMOUNTS, "steps", "join", "retry_count")):
+    if not on_terminal() or not any(task.get(name) for name in (*AMOUNTS, "steps", "join", "retry_count")):
         return {}
     try:
         return client.cost(task["id"])
     except NotFoundError:
         return {}
-
-
-def _total_cost(cost: Mapping[str, Any]) -> str:
-    total = amounts_text(cost.get("total"), cost.get("currency"))
-    return f"at least {total}" if total and not cost["complete"] else total
-
-
-def _print_warnings_and_questions(state: TaskState) -> None:
-    for warning in state.raw.get("warnings", ()):
-        print_fields({"warning": f"{warning['code']}: {warning['message']}"})
-    for question in state.raw.get("questions", ()):
-        print_fields({f"question {question['id']}": question_text(question)})
-
-
-def _readable(task: Mapping[str, Any], cost: Mapping[str, Any]) -> dict[str, Any]:
-    """Orders a task's fields with the status and error first and long values last. On a terminal, long values are truncated."""
-    first = {name: task[name] for name in ("id", "status", "error") if name in task}
-    currency = cost.get("currency")
-    amounts = {name: amounts_text(task[name], currency) for name in _AMOUNTS if task.get(name) and on_terminal()}
-    stored = {name: stored_text(task[name]) for name in _STORED if task.get(name)}
-    task = {**task, **amounts, **stored, "steps": _steps_summary(task, currency), "total_cost": _total_cost(cost)}
-    shown = {name: text(value) for name, value in {**first, **task}.items() if value not in (None, "", [], {})}
-    ordered = sorted(shown, key=lambda name: name not in first and len(shown[name]) > LONG)
-    if on_terminal():
-        for name, value in shown.items():
-            if len(value) > SHOWN_MAX:
-                shown[name] = f"{value[:SHOWN_MAX]}… ({len(value):,} characters: --json shows all)"
-    return {name: shown[name] for name in ordered}
-
-
-def _steps_summary(task: Mapping[str, Any], currency: str | None) -> str | None:
-    """Summarizes a task's steps in one line. Returns None if the task has no steps."""
-    steps = task.get("steps")
-    if not steps:
-        return None
-    parts = {
-        "cost": amounts_text(steps["cost"], currency),
-        "cost of calls that were not recorded": amounts_text(steps["cost_unrecorded"], currency),
-        "children running": steps["children_running"],
-        "sleeps until": steps["sleeps_until"],
-    }
-    recorded = f"{steps['count']} recorded ({steps['bytes']:,} bytes)"
-    return "; ".join([recorded, *(f"{name} {value}" for name, value in parts.items() if value)])
 
 
 def explain(
@@ -279,9 +224,9 @@ def watch(
                 "error": state.error,
             }
             cost = cost_of(client, state.raw)
-            shown["steps"] = _steps_summary(state.raw, cost.get("currency"))
-            print_fields(shown | ({"total_cost": _total_cost(cost)} if cost.get("total") else {}))
-            _print_warnings_and_questions(state)
+            shown["steps"] = steps_summary(state.raw, cost.get("currency"))
+            print_fields(shown | ({"total_cost": total_cost(cost)} if cost.get("total") else {}))
+            print_warnings_and_questions(state.raw)
             raise typer.Exit(0 if state.succeeded else 1)
         if task_id is not None and from_revision is None:
             # The revision is read before the task, so that no change between the two reads is missed.

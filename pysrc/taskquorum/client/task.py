@@ -30,10 +30,14 @@ def rfc3339(moment: datetime | str) -> str:
     if not isinstance(moment, datetime):
         raise TypeError(
             f"a time must be a datetime or an RFC 3339 string, got {moment!r}. "
-            "For a time relative to now, write datetime.now(UTC) + timedelta(minutes=5)."
+            "For a time relative to now, write datetime.now(UTC) + timedelta(minutes=5). "
+            "Inside a task, write await ctx.now() + timedelta(minutes=5), which stays the same when the task resumes."
         )
     if moment.tzinfo is None:
-        raise ValueError(f"the time {moment.isoformat()} has no time zone. Use an aware datetime, such as datetime.now(UTC).")
+        raise ValueError(
+            f"the time {moment.isoformat()} has no time zone. Use an aware datetime, such as datetime.now(UTC), or "
+            "await ctx.now() inside a task."
+        )
     return moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 

@@ -35,7 +35,10 @@ def default_servers() -> str:
 def no_server_hint(servers: Sequence[str]) -> str:
     """Returns advice for a user who has not been able to connect to any of these servers."""
     if all(urlsplit(server).hostname in ("127.0.0.1", "localhost", "::1") for server in servers):
-        return f"Start a local cluster with `taskquorum dev`, or set {SERVER_VARIABLE} to the address of your cluster"
+        return (
+            f"Start a local cluster with `taskquorum dev`, or set {SERVER_VARIABLE} to the addresses of all your nodes, "
+            "separated by commas"
+        )
     return "Check the address and that the cluster is running, or start a local one with `taskquorum dev`"
 
 

@@ -269,13 +269,13 @@ def run_dev(*, nodes: int, agents: int, data_dir: Path | None, http_port: int, j
     directory = data_dir or Path(tempfile.mkdtemp(prefix="taskquorum-dev-"))
     directory.mkdir(parents=True, exist_ok=True)
     try:
-        return asyncio.run(_dev(directory, nodes, agents, http_port, json))
+        return asyncio.run(_dev(directory, nodes, agents, http_port, json, is_temporary=data_dir is None))
     finally:
         if data_dir is None:
             shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _dev(directory: Path, nodes: int, agents: int, http_port: int, json: bool) -> int:
+async def _dev(directory: Path, nodes: int, agents: int, http_port: int, json: bool, *, is_temporary: bool) -> int:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for signal_number in (signal.SIGINT, signal.SIGTERM):
@@ -293,7 +293,7 @@ async def _dev(directory: Path, nodes: int, agents: int, http_port: int, json: b
         if stop.is_set():
             return 0
         starting.result()
-        _announce(fleet, directory, json)
+        _announce(fleet, directory, json, is_temporary=is_temporary)
         supervising = asyncio.create_task(fleet.supervise())
         await stopping
         supervising.cancel()
@@ -316,7 +316,7 @@ def _warn_of_taken_ports(fleet: Fleet, http_port: int) -> None:
         say(f"Stop it, choose another --http-port, or run: export TASKQUORUM_SERVER={fleet.servers}")
 
 
-def _announce(fleet: Fleet, directory: Path, json: bool) -> None:
+def _announce(fleet: Fleet, directory: Path, json: bool, *, is_temporary: bool) -> None:
     """Prints the cluster's addresses and a command to try."""
     first = Link(fleet.servers).server
     if json:
@@ -328,7 +328,12 @@ def _announce(fleet: Fleet, directory: Path, json: bool) -> None:
         f"dashboard: {first}/ui/",
         f"API and documentation: {first}/docs",
         f"""try: echo '{{"task_type":"echo","task_data":{{"hello":1}}}}' | taskquorum submit - --wait --server {first}""",
-        "Ctrl-C stops everything",
     ]
+    if len(fleet.nodes) > 1:
+        lines.append(f"to reach the cluster while any one node is down: export TASKQUORUM_SERVER={fleet.servers}")
+    if is_temporary:
+        lines.append("Ctrl-C stops everything and deletes the temporary data. To keep your tasks, start with --data-dir DIR.")
+    else:
+        lines.append("Ctrl-C stops everything. To continue later, start with the same --data-dir.")
     sys.stdout.write("\n".join(lines) + "\n")
     sys.stdout.flush()
