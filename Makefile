@@ -91,6 +91,11 @@ client:
 release: .venv/.runtime client
 	@$(BACKEND) wheel dist/release --kernels --server-only --manylinux manylinux_2_28
 
+##: sdist	Build the source archive dist/release/taskquorum-*.tar.gz
+.PHONY: sdist
+sdist: .venv/.runtime
+	@$(BACKEND) sdist dist/release
+
 define install-wheel
 	@$(INSTALL) --no-deps --force-reinstall $(1)/taskquorum-*.whl
 	@{ test -e .git && git describe --always --abbrev=9 --dirty=+ 2>/dev/null || echo unknown; } > .venv/.built-from
@@ -172,6 +177,21 @@ javascript:
 .PHONY: quick
 quick: dev
 	$(BIN)/python -m pytest -q -m "not long" --numprocesses 3 --dist loadfile $$(grep -v '^#' tests/quick.txt)
+
+# These tests pin generated pages, public signatures, citations, error texts and private names of the replay engine.
+PINNED_TESTS := tests/test_{help,invariants,threat_model,glossary}.py tests/api/test_{rejection_text,real_answers}.py \
+	tests/replay/test_{generated_programs,memory_journal}.py tests/compatibility/test_interface.py tests/cluster/test_alerts.py \
+	tests/manual/test_pages.py::test_the_replay_guide_lists_the_warnings_of_the_sdk
+
+##: precheck	Run the checks that a change often breaks as a side effect, and keep the editable install [RUST=1]
+.PHONY: precheck
+precheck: dev
+	@CI=true $(MAKE) --no-print-directory --keep-going -o build lint lint-javascript docs test-pinned \
+		$(if $(RUST),gates test-rust mutants-cut)
+
+.PHONY: test-pinned
+test-pinned:
+	$(BIN)/python -m pytest -q $(ORDINARY) --numprocesses 3 --dist loadfile $$(grep -v '^#' tests/quick.txt) $(PINNED_TESTS)
 
 ##: test	Run the Rust and Python tests, including those that kill real processes
 .PHONY: test

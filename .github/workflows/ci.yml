@@ -2,8 +2,8 @@ name: ci
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
+  workflow_call: # release.yml publishes the wheels that this workflow has tested.
 
 permissions:
   contents: read
@@ -33,7 +33,11 @@ jobs:
             ~/.cargo/registry
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt', 'tools/earlier_versions.py') }}
           restore-keys: ${{ runner.os }}-
+      # Some tests run in a network namespace that has only loopback. By default, Ubuntu allows only root to configure one.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
+        env:
+          SUDO: sudo # Only the installation of packages runs as root.
       - if: always()
         uses: actions/upload-artifact@v7
         with:

@@ -6,6 +6,7 @@ files that differ from the last build. `--config-settings kernels=true` includes
 
 import os
 import tempfile
+import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -18,7 +19,10 @@ Settings = Mapping[str, str] | None
 def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
     """pip calls this first, so it reports missing tools before anything is compiled."""
     toolchain.check()
-    return ["numba"] if _options(config_settings).kernels else []
+    if not _options(config_settings).kernels:
+        return []
+    project = tomllib.loads((toolchain.ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    return [requirement for requirement in project["dependencies"] if requirement.startswith("numba")]
 
 
 def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: Settings = None) -> str:

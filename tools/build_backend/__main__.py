@@ -5,7 +5,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from tools.build_backend import archives, kernels, sources, toolchain, wheel
+from tools.build_backend import archives, build_sdist, kernels, sources, toolchain, wheel
 from tools.build_backend.progress import Progress
 
 
@@ -18,6 +18,7 @@ def main() -> None:
     commands.add_parser("kernels", help="install the compiled kernels next to their sources")
     commands.add_parser("copy-target", help="copy cargo's target directory").add_argument("out", type=Path)
     commands.add_parser("editable", help="build a wheel that imports the checkout's sources").add_argument("out", type=Path)
+    commands.add_parser("sdist", help="build the source archive").add_argument("out", type=Path)
     in_copy = commands.add_parser("in-copy", help="run a command in a cached copy of the sources, where cargo finds its results")
     in_copy.add_argument("name", help="name of the copy; commands with different names can run at the same time")
     in_copy.add_argument("words", nargs=argparse.REMAINDER, metavar="COMMAND")
@@ -54,6 +55,9 @@ def main() -> None:
             with tempfile.TemporaryDirectory() as scratch:
                 whole = wheel.build(Path(scratch), wheel.Options(kernels=True), progress)
                 archives.editable(whole, toolchain.ROOT / "pysrc", given.out)
+        case "sdist":
+            given.out.mkdir(parents=True, exist_ok=True)
+            progress.say(f"built {build_sdist(str(given.out))}")
         case "wheel":
             options = wheel.Options(given.kernels, given.failpoints, given.unoptimised, given.server_only, given.manylinux)
             wheel.build(given.out, options, progress)

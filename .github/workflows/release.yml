@@ -1,0 +1,106 @@
+# Builds, tests and publishes the version of a tag. CONTRIBUTING.md describes the setup.
+name: release
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  IMAGE: ${{ vars.IMAGE }}
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v6
+      - name: The tag names the version of the sources
+        run: |
+          version=$(python3 -c 'import tomllib; print(tomllib.load(open("Cargo.toml", "rb"))["workspace"]["package"]["version"])')
+          test "$GITHUB_REF_NAME" = "v$version" || { echo "The tag is $GITHUB_REF_NAME, but Cargo.toml has $version."; exit 1; }
+          test -n "$IMAGE" || { echo "Set the repository variable IMAGE, as CONTRIBUTING.md describes."; exit 1; }
+
+  ci:
+    needs: version
+    uses: ./.github/workflows/ci.yml
+
+  source:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make sdist
+      - name: The source archive builds and runs the demo in an empty environment
+        run: |
+          python -m venv "$RUNNER_TEMP/empty"
+          "$RUNNER_TEMP/empty/bin/pip" install dist/release/*.tar.gz
+          cd "$RUNNER_TEMP" && empty/bin/taskquorum demo
+      - uses: actions/upload-artifact@v7
+        with:
+          name: source
+          path: dist/release/*.tar.gz
+
+  image:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v3
+      # The runner's own compiler would require a newer glibc than the base image has.
+      - run: tools/manylinux.sh make docker-test
+        env:
+          BASE: python:3.11-slim-bookworm
+      - run: docker save --output image.tar task-coordinator:latest
+      - uses: actions/upload-artifact@v7
+        with:
+          name: image
+          path: image.tar
+
+  publish-packages:
+    needs: [ci, source, image]
+    strategy:
+      max-parallel: 1 # The server's wheels depend on the client, so the client goes first.
+      matrix:
+        package: [taskquorum_client, taskquorum]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    environment: pypi-${{ matrix.package }}
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: "{wheels-*,source}"
+          path: artifacts
+      # Every platform has built the same client wheel, and one copy remains.
+      - run: mkdir dist && find artifacts -name '${{ matrix.package }}-*' -exec cp {} dist/ ';'
+      - uses: pypa/gh-action-pypi-publish@release/v1
+
+  publish-image:
+    needs: publish-packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: image
+      - name: Push the tested image
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          docker load --input image.tar
+          docker login "${IMAGE%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          docker tag task-coordinator:latest "$IMAGE:${GITHUB_REF_NAME#v}"
+          docker push "$IMAGE:${GITHUB_REF_NAME#v}"
