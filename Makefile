@@ -385,7 +385,7 @@ bench-sdk: build .venv/.peers
 	$(BIN)/python -m bench.sdk --out bench/out/sdk.json $(if $(SYSTEMS),--systems $(SYSTEMS)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(if $(RUN_S),--seconds $(RUN_S))
 
-##: bench-all	Measure the manual's figures on this commit, into bench/out/figures (over 7 hours) [ONLY="a b" MINUTES_MAX=n]
+##: bench-all	Measure the manual's figures on this commit, into bench/out/figures (about 7 hours) [ONLY="a b" MINUTES_MAX=n]
 .PHONY: bench-all
 bench-all: build .venv/.peers
 	$(BIN)/python -m bench.figures $(ONLY) $(if $(MINUTES_MAX),--minutes-max $(MINUTES_MAX))
