@@ -218,3 +218,25 @@ async def test_a_poll_delivers_a_plan_together_with_other_results(api: Api) -> N
     body["results"] = [{**result, "task_id": OTHER, "result": "no graph"}]
     [refused] = (await api.call("POST", "/agents/a/poll", body)).json["results"]
     assert (refused["accepted"], refused["problem"]["field"]) == (False, "/results/0/result")
+
+
+def test_the_first_tasks_inherit_the_policy_for_failed_dependencies() -> None:
+    _, first, second = made("template", {"template": "two-steps"}, dependencies=[OTHER], on_dependency_failure="run")
+    assert (first["dependencies"], first["on_dependency_failure"]) == ([OTHER], "run")
+    assert "on_dependency_failure" not in second
+
+
+@pytest.mark.parametrize("own", [{"on_dependency_failure": "skip"}, {"dependencies": [OTHER.replace("7", "8")]}])
+def test_two_policies_for_the_dependencies_of_one_task_are_refused(own: dict[str, Any]) -> None:
+    args = {"planner": {"task_type": "plan", **own}}
+    _, planner = made("planner", args, dependencies=[OTHER])
+    assert planner.get("on_dependency_failure") == own.get("on_dependency_failure")
+    with pytest.raises(InvalidError) as refused:
+        made("planner", args, dependencies=[OTHER], on_dependency_failure="run")
+    assert refused.value.field == "/decompose/graph/tasks/0/on_dependency_failure"
+
+
+def test_every_field_that_a_parent_cannot_apply_is_named() -> None:
+    with pytest.raises(InvalidError) as refused:
+        made("planner", {}, concurrency={"key": "k", "max": 1}, gang={"id": "g", "size": 2}, idempotent=False)
+    assert [fault["field"] for fault in refused.value.extra["faults"]] == ["/concurrency", "/gang"]

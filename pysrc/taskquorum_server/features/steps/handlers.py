@@ -10,7 +10,6 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id, uuid_bytes
-from taskquorum.errors import InvalidError
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps import records
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
@@ -18,9 +17,10 @@ from taskquorum_server.features.steps.quota_waits import QuotaWaits
 from taskquorum_server.features.steps.schema import AwaitBody, BeginBody, CallBody, ForgetBody, RecordBody
 from taskquorum_server.features.tasks import normalize
 from taskquorum_server.features.tasks.allowance import Allowance
+from taskquorum_server.features.tasks.fields import AppliedFields
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.schema import TaskSubmit
-from taskquorum_server.features.tasks.specs import task_spec
+from taskquorum_server.features.tasks.specs import SPEC_FIELDS, task_spec
 from taskquorum_server.features.tasks.transitions import change
 from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http import problems, reads
@@ -36,6 +36,15 @@ _begin: Final = msgspec.json.Decoder(BeginBody)
 _call: Final = msgspec.json.Decoder(CallBody)
 _await: Final = msgspec.json.Decoder(AwaitBody)
 _forget: Final = msgspec.json.Decoder(ForgetBody)
+
+_AWAITED: Final = AppliedFields(
+    SPEC_FIELDS - {"dependencies"},
+    "an awaited child task cannot set {name}. Remove the field; the child is identified by the step that calls it",
+    {
+        "dependencies": "an awaited child task cannot have dependencies. Await those tasks first, and pass their results in "
+        "task_data"
+    },
+)
 
 
 def listing(call: Call) -> None:
@@ -132,15 +141,7 @@ def call_tasks(call: Call, planning: NodeContext, disk: Disk) -> None:
 
 
 def _child(task: TaskSubmit, where: str) -> cmd.TaskSpec:
-    for field in ("id", "tenant", "idempotency_key", "decompose"):
-        if getattr(task, field) is not UNSET:
-            raise InvalidError(
-                f"an awaited child task cannot set {field}. Remove the field; the child is identified by the step that calls it",
-                field=f"{where}/{field}",
-            )
-    if task.dependencies:
-        detail = "an awaited child task cannot have dependencies. Await those tasks first, and pass their results in task_data"
-        raise InvalidError(detail, field=f"{where}/dependencies")
+    _AWAITED.check(task, where)
     return task_spec(task, new_task_id(), (), where)
 
 

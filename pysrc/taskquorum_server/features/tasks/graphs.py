@@ -14,7 +14,9 @@ from msgspec import UNSET
 from taskquorum.common.ids import is_uuid, new_task_id
 from taskquorum.common.protocol import DAG_EDGES_MAX, DAG_TASKS_MAX
 from taskquorum.errors import InvalidError
+from taskquorum_server.features.tasks.fields import AppliedFields
 from taskquorum_server.features.tasks.schema import TaskSubmit
+from taskquorum_server.features.tasks.specs import SPEC_FIELDS
 from taskquorum_server.turns import paced, pause
 
 FAULTS_SHOWN_MAX: Final = 100
@@ -23,6 +25,12 @@ CYCLES_MAX: Final = 10
 """Maximum number of cycles reported. Fixing them may reveal others."""
 COST_MAX: Final = (1 << 63) - 1
 """Maximum total cost of a graph in any one unit."""
+
+_IN_GRAPH: Final = AppliedFields(
+    SPEC_FIELDS | {"id", "tenant"},
+    "a task inside a graph cannot use {name}. Submit it as a separate task",
+    {"idempotency_key": "a task inside a graph cannot have an idempotency_key. Set the key on the graph instead"},
+)
 
 
 class Limits(NamedTuple):
@@ -175,18 +183,8 @@ def _identify(
                     "invalid", f"{where}/tenant", "a task must have the same tenant as its graph. Remove the task's tenant field"
                 )
             )
-        if task.decompose is not UNSET:
-            faults.append(
-                Fault("invalid", f"{where}/decompose", "a task inside a graph cannot use decompose. Submit it as a separate task")
-            )
-        if task.idempotency_key is not UNSET:
-            faults.append(
-                Fault(
-                    "invalid",
-                    f"{where}/idempotency_key",
-                    "a task inside a graph cannot have an idempotency_key. Set the key on the graph instead",
-                )
-            )
+        for pointer, detail in _IN_GRAPH.rejected(task, where):
+            faults.append(Fault("invalid", pointer, detail))
         task_id = str(task.id).lower() if task.id is not UNSET else new_task_id()
         if task_id in used_ids:
             faults.append(

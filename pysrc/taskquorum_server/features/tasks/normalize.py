@@ -30,10 +30,11 @@ from taskquorum_server._http import json_digest, pack_uuids
 from taskquorum_server.auth.tenancy import wrong_tenant
 from taskquorum_server.features.tasks.allowance import DEPENDENCY_BYTES, EXPANDED_BYTES_MAX, TASK_BYTES, Allowance
 from taskquorum_server.features.tasks.decompose import Decomposed, PlanningContext, decompose
+from taskquorum_server.features.tasks.fields import AppliedFields
 from taskquorum_server.features.tasks.graphs import Fault, Graph, Limits, admit, refuse, single_task_graph, too_many_dependencies
 from taskquorum_server.features.tasks.idempotency import body_hash as body_hash
 from taskquorum_server.features.tasks.schema import DagSubmit, ExpandBody, HasTasks, Join, TaskSubmit
-from taskquorum_server.features.tasks.specs import DEFAULT_RETRY, cost_limits, task_spec
+from taskquorum_server.features.tasks.specs import DEFAULT_RETRY, SPEC_FIELDS, cost_limits, task_spec
 from taskquorum_server.http import json_pieces
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
 from taskquorum_server.http.field_types import Artefacts, TaskType
@@ -285,7 +286,13 @@ def tenant_of(name: str | UnsetType, base: str = "", caller_tenant: str | None =
     return name
 
 
+_SINGLE: Final = AppliedFields(
+    SPEC_FIELDS | {"id", "tenant", "idempotency_key", "decompose"}, "{name} cannot be set on a single task. Remove the field"
+)
+
+
 def _single_task(task: TaskSubmit, body: bytes, header_key: str, base: str, context: PlanningContext | None) -> Submit:
+    _SINGLE.check(task, base)
     task_id, dependencies = _task_ids(task, body, base)
     tenant = tenant_of(task.tenant, base)
     if task.budget is not UNSET or task.quotas is not UNSET:
@@ -343,42 +350,31 @@ def _task_ids(task: TaskSubmit, body: bytes, base: str) -> tuple[str, list[str]]
     return task_id, list(unique)
 
 
-_CHILD_ONLY_FIELDS: Final = (
-    "requirements", "not_before", "timeouts", "retry", "idempotent", "preemptible",
-    "quotas", "reads", "writes", "conflict_policy", "negotiate",
+_COPIED_TO_GRAPH: Final = ("task_type", "name", "priority", "labels", "deadline", "budget", "max_cost")
+_COPIED_TO_PARENT: Final = (
+    "on_dependency_failure", "optional", "size_hint", "expected_ms", "cost_estimate", "consumes", "produces",
 )  # fmt: skip
+_DECOMPOSED: Final = AppliedFields(
+    {*_COPIED_TO_GRAPH, *_COPIED_TO_PARENT, "id", "task_data", "dependencies", "tenant", "idempotency_key", "decompose"},
+    "{name} cannot be set on a task with decompose. Set it on the generated graph's tasks instead",
+)
 
 
 def _decomposed(
     task: TaskSubmit, body: bytes, header_key: str, base: str, context: PlanningContext, allowance: Allowance
 ) -> Submit:
-    """Expands a task into a graph with the task as its parent. The graph's first tasks inherit the task's dependencies."""
-    child_only = [name for name in _CHILD_ONLY_FIELDS if getattr(task, name) not in (UNSET, False, [])]
-    if not task.hold_while_waiting:
-        child_only.append("hold_while_waiting")
-    refuse(
-        [
-            Fault(
-                "invalid",
-                f"{base}/{name}",
-                f"{name} cannot be set on a task with decompose. Set it on the generated graph's tasks instead",
-            )
-            for name in child_only
-        ]
-    )
+    """Expands a task into a graph with the task as its parent.
+
+    The graph's first tasks inherit the task's `dependencies` and `on_dependency_failure`.
+    """
+    refuse([Fault("invalid", pointer, detail) for pointer, detail in _DECOMPOSED.rejected(task, base)])
     task_id, waits_for = _task_ids(task, body, base)
     tenant = tenant_of(task.tenant, base)
     decomposed = decompose(task, tenant, base, context, allowance)
-    inherited = {
-        name: getattr(task, name)
-        for name in ("priority", "labels", "deadline", "budget", "max_cost")
-        if getattr(task, name) is not UNSET
-    }
-    dag = replace(decomposed.dag, id=task_id, name=task.name, task_type=task.task_type, tenant=tenant, **inherited)
-    parent = cmd.TaskSpec(
-        task_id, task.task_type, task.task_data, DEFAULT_RETRY, size_hint=task.size_hint, expected_ms=task.expected_ms,
-        cost_estimate=task.cost_estimate, consumes=task.consumes, produces=task.produces,
-    )  # fmt: skip
+    of_graph = {name: value for name in _COPIED_TO_GRAPH if (value := getattr(task, name)) not in (UNSET, "")}
+    dag = replace(decomposed.dag, id=task_id, tenant=tenant, **of_graph)
+    of_parent = {name: getattr(task, name) for name in _COPIED_TO_PARENT}
+    parent = cmd.TaskSpec(task_id, task.task_type, task.task_data, DEFAULT_RETRY, **of_parent)
     key = _idempotency_key(task.idempotency_key, header_key, base)
     return _graph(decomposed._replace(dag=dag), body, key, f"{base}/decompose/graph", context, allowance, parent, waits_for)
 
@@ -428,10 +424,10 @@ def _graph(
         parent.deadline_wall_us = wall_us(deadline)
     specs = [parent]
     for position, task in enumerate(paced(graph.tasks)):
-        waits_for = graph.dependencies(position)
+        where = graph.pointer(position)
+        spec = task_spec(task, graph.ids[position], graph.dependencies(position), where, priority, labels, deadline)
         if root_dependencies and not graph.internal[position]:
-            waits_for = list(dict.fromkeys([*waits_for, *root_dependencies]))
-        spec = task_spec(task, graph.ids[position], waits_for, f"{pointer}/tasks/{position}", priority, labels, deadline)
+            _inherit_dependencies(spec, root_dependencies, parent.on_dependency_failure, where)
         spec.parent_id, spec.plans = parent_id, decomposed.plans
         specs.append(spec)
     if context is not None:
@@ -440,6 +436,20 @@ def _graph(
     command = cmd.Submit(tenant, specs, key, body_hash(body))
     pause()
     return Submit(command, parent_id, graph.children(), pointer, tenant, graph, decomposed.generated, dag.deadline, text=body)
+
+
+def _inherit_dependencies(spec: cmd.TaskSpec, dependencies: Sequence[str], policy: str, pointer: str) -> None:
+    """Gives one of a generated graph's first tasks the dependencies of its parent, and the parent's policy for their failure."""
+    if policy not in ("fail", spec.on_dependency_failure):
+        # A task has one policy for all its dependencies, so the parent's policy would also replace the task's own.
+        if spec.on_dependency_failure != "fail" or not set(spec.dependencies).issubset(dependencies):
+            raise InvalidError(
+                f"on_dependency_failure is {policy!r} on the task with decompose, but {spec.on_dependency_failure!r} on a "
+                "generated task that inherits its dependencies. Set the same value on both",
+                field=f"{pointer}/on_dependency_failure",
+            )
+        spec.on_dependency_failure = policy
+    spec.dependencies = list(dict.fromkeys([*spec.dependencies, *dependencies]))
 
 
 class PlannedGraph(Struct, forbid_unknown_fields=True):

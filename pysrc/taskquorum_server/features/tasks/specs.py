@@ -26,6 +26,12 @@ _COPIED_FIELDS: Final = tuple(
     if field.name in TaskSubmit.__struct_fields__ and not field.required and UNSET is not getattr(TaskSubmit("t"), field.name)
 )
 """The fields that `task_spec` copies unchanged from the submitted task to the spec."""
+SPEC_FIELDS: Final = frozenset(_COPIED_FIELDS) | {
+    "task_type", "task_data", "priority", "requirements", "not_before", "deadline", "timeouts", "retry", "labels",
+    "concurrency", "rate_limit", "gang", "hold_while_waiting",
+    "reads", "writes", "conflict_policy", "budget", "max_cost", "quotas", "negotiate",
+}  # fmt: skip
+"""The fields that `task_spec` applies. Its callers apply or reject the others (see `fields.py`)."""
 
 
 def task_spec(
