@@ -249,3 +249,23 @@ def test_a_decomposed_task_follows_its_policy_for_failed_dependencies(node: Node
     shown = stored(node, task_id)
     assert shown["children"][0]["status"] == status
     assert (shown["status"] == "completed") == (policy == "run")
+
+
+@pytest.mark.parametrize("path", [graph, template])
+@pytest.mark.parametrize("own", [{}, {"team": "own", "page": "7"}])
+def test_a_task_has_the_labels_of_its_graph_and_its_own(node: Node, path: Callable[..., str], own: Json) -> None:
+    labels = {"team": "search", "release": "2", **TRACE}
+    assert stored(node, path(node, {"task_type": unique(), "labels": own}, labels=labels))["labels"] == labels | own
+
+
+def test_a_task_in_another_trace_does_not_get_the_tracestate_of_its_graph(node: Node) -> None:
+    own = {"traceparent": f"00-{'3' * 32}-{'4' * 16}-01"}
+    assert stored(node, graph(node, {"task_type": unique(), "labels": own}, labels=TRACE))["labels"] == own
+
+
+def test_a_decomposed_task_keeps_the_name_and_labels_of_its_template(node: Node) -> None:
+    register(node, task_type := unique())
+    strategy = stored_template(node, tasks=[{"task_type": task_type}], name="weekly", labels={"team": "search", "week": "1"})
+    shown = stored(node, single(node, {"task_type": "whole", "decompose": strategy, "labels": {"week": "12"}}))
+    assert shown["name"] == "weekly"
+    assert shown["labels"] == shown["children"][0]["labels"] == {"team": "search", "week": "12"}

@@ -34,7 +34,7 @@ from taskquorum_server.features.tasks.fields import AppliedFields
 from taskquorum_server.features.tasks.graphs import Fault, Graph, Limits, admit, refuse, single_task_graph, too_many_dependencies
 from taskquorum_server.features.tasks.idempotency import body_hash as body_hash
 from taskquorum_server.features.tasks.schema import DagSubmit, ExpandBody, HasTasks, Join, TaskSubmit
-from taskquorum_server.features.tasks.specs import DEFAULT_RETRY, SPEC_FIELDS, cost_limits, task_spec
+from taskquorum_server.features.tasks.specs import DEFAULT_RETRY, SPEC_FIELDS, cost_limits, merged_labels, task_spec
 from taskquorum_server.http import json_pieces
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
 from taskquorum_server.http.field_types import Artefacts, TaskType
@@ -373,6 +373,7 @@ def _decomposed(
     decomposed = decompose(task, tenant, base, context, allowance)
     of_graph = {name: value for name in _COPIED_TO_GRAPH if (value := getattr(task, name)) not in (UNSET, "")}
     dag = replace(decomposed.dag, id=task_id, tenant=tenant, **of_graph)
+    dag.labels = merged_labels(decomposed.dag.labels or {}, task.labels or {})
     of_parent = {name: getattr(task, name) for name in _COPIED_TO_PARENT}
     parent = cmd.TaskSpec(task_id, task.task_type, task.task_data, DEFAULT_RETRY, **of_parent)
     key = _idempotency_key(task.idempotency_key, header_key, base)

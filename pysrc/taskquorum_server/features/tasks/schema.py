@@ -168,8 +168,9 @@ class Join(Struct, forbid_unknown_fields=True):
 class DagSubmit(Struct, forbid_unknown_fields=True):
     """A graph: a parent task and its children, which are accepted or rejected together.
 
-    `priority`, `labels`, `deadline` and `budget` are also the defaults for the children. `consumes` lists artefacts that already
-    exist. `max_cost` limits the spending of all tasks together.
+    `priority`, `deadline` and `budget` are also the defaults for the children. Each child gets the graph's `labels` in addition
+    to its own, which take precedence. `consumes` lists artefacts that already exist. `max_cost` limits the spending of all tasks
+    together.
     """
 
     tasks: Annotated[list[TaskSubmit], Meta(max_length=DAG_TASKS_MAX)]

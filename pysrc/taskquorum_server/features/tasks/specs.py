@@ -66,8 +66,16 @@ def task_spec(
         spec.deadline_wall_us = wall_us(effective_deadline)
     if task.timeouts is not UNSET:
         spec.queue_ms, spec.run_ms, spec.total_ms = msgspec.structs.astuple(task.timeouts)
-    spec.labels = (labels if task.labels is UNSET else task.labels) or {}
+    spec.labels = merged_labels(labels or {}, task.labels) if task.labels else labels or {}
     return spec
+
+
+def merged_labels(inherited: Mapping[str, str], own: Mapping[str, str]) -> dict[str, str]:
+    """Returns both sets of labels. For a key that is in both, the value in `own` is used."""
+    labels = {**inherited, **own}
+    if "traceparent" in own and "tracestate" not in own and own["traceparent"] != inherited.get("traceparent"):
+        labels.pop("tracestate", None)  # A tracestate is valid only with the traceparent that it was sent with.
+    return labels
 
 
 def _start(task: TaskSubmit, base: str) -> cmd.StartRules | None:
