@@ -7,6 +7,7 @@ from uuid import uuid4
 import msgspec
 import pytest
 
+from taskquorum import Task
 from taskquorum.common.protocol import STEPS_LABEL
 from taskquorum_server._native import ROUND_MS_MIN
 from taskquorum_server.features.tasks.schema import TaskSubmit
@@ -269,3 +270,9 @@ def test_a_decomposed_task_keeps_the_name_and_labels_of_its_template(node: Node)
     shown = stored(node, single(node, {"task_type": "whole", "decompose": strategy, "labels": {"week": "12"}}))
     assert shown["name"] == "weekly"
     assert shown["labels"] == shown["children"][0]["labels"] == {"team": "search", "week": "12"}
+
+
+@pytest.mark.parametrize("path", [graph, template])
+def test_only_a_task_without_a_priority_inherits_one(node: Node, path: Callable[..., str]) -> None:
+    tasks = Task(unique()), Task(unique(), priority=0)
+    assert [stored(node, path(node, task.to_wire(), priority=8))["priority"] for task in tasks] == [8, 0]

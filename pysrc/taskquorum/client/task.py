@@ -90,6 +90,13 @@ def max_cost_to_wire(max_cost: MaxCost | None) -> dict[str, Any]:
     return {"max_cost": max_cost}
 
 
+class _DefaultPriority(int):
+    """Marks a priority that was not given. It compares, encodes and fingerprints as 0, but is not sent."""
+
+
+_DEFAULT_PRIORITY: Final = _DefaultPriority()
+
+
 @dataclass(slots=True)
 class Task:
     """A task to submit. Only `task_type` is required."""
@@ -104,8 +111,8 @@ class Task:
     """The task's name within a graph, by which other tasks depend on it."""
     id: str | None = None
     """The task's id, as a UUID. By default `submit` generates one, so that a retried request creates no duplicate."""
-    priority: int = 0
-    """The priority, from -10 to 10. Tasks with a higher priority start first."""
+    priority: int = _DEFAULT_PRIORITY
+    """The priority, from -10 to 10. Higher starts first. If it is not given, a child gets the priority of its graph or parent."""
     resources: Mapping[str, int] = field(default_factory=dict)
     """The amount of each agent resource that the task occupies. `slots` defaults to 1."""
     agent_labels: Mapping[str, str] = field(default_factory=dict)
@@ -191,6 +198,8 @@ class Task:
             wire["task_data"] = self.data
         if self.id:
             wire["id"] = self.id
+        if type(self.priority) is not _DefaultPriority and self.priority == 0:
+            wire["priority"] = 0  # Unlike the other empty values, an explicit 0 overrides an inherited value.
         if _options(self) != _NO_OPTIONS:
             wire.update(self._options())
         return wire
@@ -301,8 +310,8 @@ class Dag:
     def to_wire(self) -> dict[str, Any]:
         """Returns the graph as a request body for `POST /tasks/distributed`."""
         wire: dict[str, Any] = {"tasks": [task.to_wire() for task in self.tasks]}
-        if self.join is not None:
-            wire["join"] = {"policy": self.join} | ({} if self.count is None else {"count": self.count})
+        if join := {key: value for key, value in (("policy", self.join), ("count", self.count)) if value is not None}:
+            wire["join"] = join
         optional: dict[str, Any] = {
             "priority": self.priority,
             "labels": _mapping(self, "labels"),

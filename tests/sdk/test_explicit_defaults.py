@@ -1,0 +1,28 @@
+"""Checks that the SDK distinguishes a value that was given from an equal default."""
+
+import copy
+import pickle
+from dataclasses import replace
+
+from taskquorum import Dag, Task
+from taskquorum.agent.steps.fingerprint import Inputs
+from taskquorum.common.json_values import encode
+
+
+def test_a_priority_of_zero_is_sent_only_if_it_was_given() -> None:
+    assert Task("t", priority=0).to_wire() == {"task_type": "t", "priority": 0}
+    task = Task("t", name="a")
+    for same in (task, replace(task), copy.deepcopy(task), pickle.loads(pickle.dumps(task))):
+        assert same.priority == 0 and same.to_wire() == {"task_type": "t", "name": "a"}
+    task.priority = 0
+    assert task.to_wire()["priority"] == 0
+
+
+def test_the_default_priority_is_recorded_as_a_plain_zero() -> None:
+    assert encode(Task("t"), "task") == encode(Task("t", priority=0), "task")
+    for data in (1, 1 << 70):  # The second value takes the path for inputs that JSON cannot represent.
+        assert Inputs([Task("t", data)]).fingerprint == Inputs([Task("t", data, priority=0)]).fingerprint
+
+
+def test_a_count_without_a_join_policy_is_sent_for_the_server_to_refuse() -> None:
+    assert Dag(count=2).to_wire()["join"] == {"count": 2}
