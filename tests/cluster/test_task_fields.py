@@ -276,3 +276,15 @@ def test_a_decomposed_task_keeps_the_name_and_labels_of_its_template(node: Node)
 def test_only_a_task_without_a_priority_inherits_one(node: Node, path: Callable[..., str]) -> None:
     tasks = Task(unique()), Task(unique(), priority=0)
     assert [stored(node, path(node, task.to_wire(), priority=8))["priority"] for task in tasks] == [8, 0]
+
+
+@pytest.mark.parametrize(
+    ("retry", "maximum_ms"),
+    [
+        ({"backoff_ms": 600_000}, 600_000),
+        ({"backoff_ms": 5}, 60_000),
+        ({"backoff_ms": 600_000, "max_backoff_ms": 60_000}, 60_000),
+    ],
+)
+def test_the_default_maximum_does_not_shorten_a_backoff(node: Node, retry: Json, maximum_ms: int) -> None:
+    assert stored(node, single(node, {"task_type": unique(), "retry": retry}))["retry"]["max_backoff_ms"] == maximum_ms

@@ -4,7 +4,7 @@ import copy
 import pickle
 from dataclasses import replace
 
-from taskquorum import Dag, Task
+from taskquorum import Dag, Retry, Task
 from taskquorum.agent.steps.fingerprint import Inputs
 from taskquorum.common.json_values import encode
 
@@ -26,3 +26,14 @@ def test_the_default_priority_is_recorded_as_a_plain_zero() -> None:
 
 def test_a_count_without_a_join_policy_is_sent_for_the_server_to_refuse() -> None:
     assert Dag(count=2).to_wire()["join"] == {"count": 2}
+
+
+def test_only_a_given_maximum_shortens_the_first_backoff_of_a_step() -> None:
+    assert [Retry(backoff_s=600).pause_s(failures) for failures in (1, 2)] == [600, 600]
+    assert [Retry(backoff_s=40).pause_s(failures) for failures in (1, 2)] == [40, 60]
+    assert replace(Retry(), backoff_s=600).pause_s(1) == 600
+    assert Retry(backoff_s=600, max_backoff_s=60).pause_s(1) == 60
+
+
+def test_the_default_maximum_is_fingerprinted_as_a_plain_number() -> None:
+    assert Inputs([Retry(backoff_s=600)]).fingerprint == Inputs([Retry(backoff_s=600, max_backoff_s=60.0)]).fingerprint

@@ -4,6 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
+
+
+class _DefaultMaximum(float):
+    """Marks a maximum that was not given. It stays a number, because a `Retry` can be part of a step's recorded fingerprint."""
+
+
+_DEFAULT_MAX_BACKOFF_S: Final = _DefaultMaximum(60)
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,7 +21,7 @@ class Retry:
     Args:
         attempts: The maximum number of times the function is called, including the first call.
         backoff_s: The delay before the first retry, in seconds. Each further delay is twice as long.
-        max_backoff_s: The maximum delay, in seconds.
+        max_backoff_s: The maximum delay, in seconds. If it is not given, the maximum is 60 or `backoff_s`, whichever is larger.
         on: The exception classes to retry. `TaskFailed(retryable=False)` is never retried.
         when: A function that takes such an exception and returns whether to retry it. By default, all of them are retried except
             a model provider's refusal of a bad request, a bad key or an empty account.
@@ -27,7 +35,7 @@ class Retry:
 
     attempts: int = 3
     backoff_s: float = 1.0
-    max_backoff_s: float = 60.0
+    max_backoff_s: float = _DEFAULT_MAX_BACKOFF_S
     on: type[Exception] | tuple[type[Exception], ...] = (Exception,)
     when: Callable[[Exception], bool] | None = None
     is_repeatable: Callable[[], bool] | None = None
@@ -48,4 +56,6 @@ class Retry:
 
     def pause_s(self, failures: int) -> float:
         """Returns the delay in seconds before the next retry, given the number of failed calls so far."""
-        return min(self.max_backoff_s, self.backoff_s * 2.0 ** min(failures - 1, 64))
+        if isinstance(self.max_backoff_s, _DefaultMaximum) and self.backoff_s > self.max_backoff_s:
+            return self.backoff_s
+        return min(float(self.max_backoff_s), self.backoff_s * 2.0 ** min(failures - 1, 64))

@@ -65,13 +65,14 @@ class Timeouts(Struct, forbid_unknown_fields=True):
 class RetryPolicy(Struct, forbid_unknown_fields=True):
     """A task's retry policy.
 
-    `max_attempts` includes the first attempt. The delay before retry k is `backoff_ms · factor^(k−1)`.
+    `max_attempts` includes the first attempt. The delay before retry k is `backoff_ms · factor^(k−1)`, up to `max_backoff_ms`.
+    The default maximum is one minute or `backoff_ms`, whichever is longer.
     """
 
     max_attempts: Annotated[int, Meta(ge=1, le=1000)] = 3
     backoff_ms: Milliseconds = 200
     factor: Annotated[float, Meta(ge=1, le=1000)] = 2.0
-    max_backoff_ms: Milliseconds = 60_000
+    max_backoff_ms: Milliseconds | UnsetType = UNSET
     non_retryable: Annotated[list[Name], Meta(max_length=64)] = []
 
 

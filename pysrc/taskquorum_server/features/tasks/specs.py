@@ -151,4 +151,7 @@ def _retry(task: TaskSubmit) -> cmd.RetryPolicy:
     if policy is UNSET:
         return DEFAULT_RETRY
     factor_milli = round(policy.factor * 1000)
-    return cmd.RetryPolicy(policy.max_attempts, policy.backoff_ms, factor_milli, policy.max_backoff_ms, policy.non_retryable)
+    max_backoff_ms = policy.max_backoff_ms
+    if max_backoff_ms is UNSET:
+        max_backoff_ms = max(DEFAULT_RETRY.max_backoff_ms, policy.backoff_ms)
+    return cmd.RetryPolicy(policy.max_attempts, policy.backoff_ms, factor_milli, max_backoff_ms, policy.non_retryable)
