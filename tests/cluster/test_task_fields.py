@@ -288,3 +288,17 @@ def test_only_a_task_without_a_priority_inherits_one(node: Node, path: Callable[
 )
 def test_the_default_maximum_does_not_shorten_a_backoff(node: Node, retry: Json, maximum_ms: int) -> None:
     assert stored(node, single(node, {"task_type": unique(), "retry": retry}))["retry"]["max_backoff_ms"] == maximum_ms
+
+
+@pytest.mark.parametrize("field", ["quotas", "budget", "dependencies", "id"])
+def test_a_plan_that_the_state_machine_refuses_is_planned_again(node: Node, completed_id: str, field: str) -> None:
+    wrong = {"quotas": ["unknown"], "budget": "unknown", "dependencies": [str(uuid4())], "id": completed_id}
+    agent = register(node, task_type := unique())
+    planner = {"task_type": task_type, "retry": {"backoff_ms": 1}}
+    parent_id = single(node, {"task_type": "whole", "decompose": {"strategy": "planner", "args": {"planner": planner}}})
+    with pytest.raises(RefusedError):
+        start(node, task_type, agent)("complete", result={"tasks": [{"task_type": task_type, field: wrong[field]}]})
+    error = stored(node, parent_id)["children"][0]["error"]
+    assert error["code"] == "plan_refused" and error["message"].startswith(f"/result/tasks/0/{field}")
+    start(node, task_type, agent)("complete", result={"tasks": []})
+    assert stored(node, parent_id)["status"] == "completed"

@@ -68,7 +68,7 @@ def complete_plans(
         while waiting and tasks < DAG_TASKS_MAX:
             pause()
             index, complete, pointer = waiting.popleft()
-            group.append(_Plan(index, complete, *_planned(call, context, complete, pointer)))
+            group.append(_Plan(index, complete, pointer, *_planned(call, context, complete, pointer)))
             tasks += len(getattr(group[-1].command, "tasks", ()))
 
         def on_authorized(refusals: Sequence[ProblemError | None]) -> None:
@@ -79,13 +79,14 @@ def complete_plans(
             call.node.propose([plan.command for plan in group], on_applied, failed)
 
         def on_applied(plan_outcomes: Sequence[Outcome]) -> None:
-            too_large = []
+            invalid = []
             for plan, outcome in zip(group, plan_outcomes, strict=True):
+                if not plan.problem and (problem := _content_problem(outcome, plan.pointer)):
+                    plan.command, plan.problem = _refused(plan.complete, problem), problem
+                    invalid.append(plan)
                 results[plan.index] = plan.problem or outcome
-                if outcome.refusal and not plan.problem and (problem := problems.from_outcome(outcome)).status == 413:
-                    too_large.append(_Plan(plan.index, plan.complete, _refused(plan.complete, problem), problem))
-            group[:] = too_large
-            if too_large:  # These graphs were rejected as too large, so fail the attempts that planned them.
+            group[:] = invalid
+            if invalid:  # The state machine rejected these graphs, so fail the attempts that planned them.
                 call.node.propose([plan.command for plan in group], on_applied, failed)
             elif waiting:
                 propose_next_group()
@@ -102,6 +103,7 @@ class _Plan(msgspec.Struct):
 
     index: int
     complete: cmd.Complete
+    pointer: str
     command: cmd.Command
     problem: ProblemError | None
 
@@ -119,6 +121,18 @@ def _planned(call: Call, context: NodeContext, complete: cmd.Complete, index: st
     except ProblemError as problem:
         return _refused(complete, problem), problem.with_traceback(None)
     return item.command, None
+
+
+def _content_problem(outcome: Outcome, pointer: str) -> ProblemError | None:
+    """Returns the error if the state machine rejected a plan for its content, so that a different plan could succeed.
+
+    Other rejections, such as an outdated epoch or a full cluster, must not use up one of the planner's attempts.
+    """
+    if not outcome.refusal:
+        return None
+    problem = problems.from_outcome(outcome, pointer + outcome.field if outcome.field.startswith(("/tasks", "/join")) else None)
+    is_conflict = outcome.refusal in (Refusal.EXISTS, Refusal.BUDGET_EXHAUSTED, Refusal.CONFLICT)
+    return problem if is_conflict or problem.status in (400, 413, 422) else None
 
 
 def _refused(complete: cmd.Complete, problem: ProblemError) -> cmd.Fail:
