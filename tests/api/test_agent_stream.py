@@ -150,3 +150,12 @@ async def test_assignments_carry_their_trace(api: Api, monkeypatch: pytest.Monke
         api.native.tell((4, "a", False, uuid_bytes(ID)))
         assert await lines.next() == {"assign": {"task_id": ID, "epoch": 1, "task_data": "\n", "traceparent": "00-1"}}
         assert "command" in await lines.next()
+
+
+@pytest.mark.parametrize("route", ["stream", "poll"])
+async def test_a_node_that_cannot_catch_up_delivers_nothing(api: Api, route: str) -> None:
+    api.native.agent_epochs["a"], api.native.readable = 3, False
+    reader, writer = await api.open("POST", f"/agents/a/{route}", {"agent_epoch": 3})
+    status, _ = await read_head(reader)
+    writer.close()
+    assert (status, api.native.streams) == (503, [])

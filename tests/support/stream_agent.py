@@ -30,13 +30,13 @@ Message = dict[str, Any]
 class StreamAgent:
     """An agent with the id `name`. It moves to the next of `nodes` when one does not respond."""
 
-    def __init__(self, nodes: Sequence[Node], name: str, task_type: str, slots: int = 8) -> None:
+    def __init__(self, nodes: Sequence[Node], name: str, task_type: str, slots: int = 8, **declared: Any) -> None:
         self.name = name
         self.held: set[Attempt] = set()
         self.agent_epoch = 0
         self._nodes = itertools.cycle(nodes)
         self.node = next(self._nodes)
-        self._registration = {"id": name, "task_types": [task_type], "resources": {"slots": slots}}
+        self._registration = {"id": name, "task_types": [task_type], "resources": {"slots": slots}} | declared
         self._process = secrets.token_hex(16)
         self._sequence = itertools.count(1)
         self._stream: _Stream | None = None
@@ -68,7 +68,13 @@ class StreamAgent:
         answer = self._call("heartbeat", {"held": self._listed()})
         if answer is None:
             return None
-        if self._obey(answer["commands"]) or self._stream is None or self._stream.node is not self.node:
+        if self._obey(answer["commands"]):
+            self.close()
+        return self.listen(wait_ms)
+
+    def listen(self, wait_ms: int = 500) -> list[Message]:
+        """Like `receive`, but without a heartbeat."""
+        if self._stream is None or self._stream.node is not self.node:
             self.close()
             body = {"agent_epoch": self.agent_epoch, "seq": next(self._sequence), "held": self._listed()}
             self._stream = _Stream(self.node, f"/agents/{self.name}/stream", body)

@@ -31,7 +31,11 @@ class Polled(NamedTuple):
 
 
 def open_stream(call: Call, agent_id: str, agent_epoch: int, held: Sequence[Held]) -> NativeAgentStream:
-    """Opens a stream for an agent that already has the attempts in `held`."""
+    """Opens a stream for an agent that already has the attempts in `held`.
+
+    Await the read index before reading assignments from it. A node that is behind would deliver an abandoned attempt without its
+    latest steps and checkpoint, and the agent would repeat them (invariants.md: assignments-from-state).
+    """
     # The stream only needs the agent's tenant to withhold other tenants' tasks, which matters only with access control.
     tenant = "" if call.token_entry is None else call.tenancy.tenant_of_agent(agent_id) or ""
     listed = msgspec.json.encode([(item.task_id, item.epoch) for item in held])

@@ -158,7 +158,7 @@ class _Poll:
         self._results: list[ItemAnswer] | None = None if body.results else []
         """The outcome of each result. None until the results are applied."""
         self._revision: int | None = None
-        self._is_reading = self._has_changed = self._is_done = False
+        self._is_caught_up = self._is_reading = self._has_changed = self._is_done = False
         self._unwatch: Callable[[], None] | None = None
         self._cancel_deadline: Callable[[], None] | None = None
 
@@ -178,6 +178,7 @@ class _Poll:
                 commands.apply(self._call, planning, [None] * len(commands.proposed), on_applied, self._on_report_failed)
             else:
                 self._on_report_failed(refusal)
+            self._call.node.await_read_index(self._on_caught_up, self._fail)
 
         self._call.request.on_gone = self._finish
         guarded(send, self._fail)
@@ -191,12 +192,16 @@ class _Poll:
         self._lease_ms = lease_ms
         self._proceed()
 
+    def _on_caught_up(self) -> None:
+        self._is_caught_up = True
+        self._proceed()
+
     def _proceed(self, *_: object) -> None:
-        """Checks for assignments and commands for the agent, once its lease is renewed and its results are applied.
+        """Checks for assignments and commands once the lease is renewed, the results are applied and this node has caught up.
 
         It is called again whenever the agent's state changes.
         """
-        if self._is_done or self._lease_ms is None or self._results is None:
+        if self._is_done or self._lease_ms is None or self._results is None or not self._is_caught_up:
             return
         if self.is_superseded:
             self._answer(_NOTHING)

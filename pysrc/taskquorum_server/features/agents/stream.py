@@ -18,7 +18,6 @@ from taskquorum.errors import ProblemError
 from taskquorum_server.features.agents import delivery
 from taskquorum_server.features.agents.registration import check_held, check_registered, stale_agent, unknown_agent
 from taskquorum_server.features.agents.stream_schema import StreamBody
-from taskquorum_server.http import problems
 from taskquorum_server.http.call import NDJSON, Call
 from taskquorum_server.http.streams import EventStream, Framing
 from taskquorum_server.http.tracing import Tracing
@@ -56,8 +55,6 @@ class AgentStreams:
     def handle(self, call: Call) -> None:
         """The handler of `POST /agents/{id}/stream`."""
         agent_id, body = call.name("id"), call.decode(_body)
-        if call.node.is_leaderless:
-            raise problems.no_leader()
 
         def begin() -> None:
             previous = self._streams.get(agent_id)
@@ -70,7 +67,10 @@ class AgentStreams:
             self._streams[agent_id] = stream
             stream.begin()
 
-        check_held(call, body.held, lambda: check_registered(call, agent_id, body.agent_epoch, begin))
+        def check() -> None:
+            check_held(call, body.held, lambda: check_registered(call, agent_id, body.agent_epoch, begin))
+
+        call.node.await_read_index(check, call.fail)
 
     def _remove(self, agent_id: str, stream: AgentStream) -> None:
         if self._streams.get(agent_id) is stream:
