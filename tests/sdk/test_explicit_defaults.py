@@ -4,6 +4,8 @@ import copy
 import pickle
 from dataclasses import replace
 
+import msgspec
+
 from taskquorum import Dag, Retry, Task
 from taskquorum.agent.steps.fingerprint import Inputs
 from taskquorum.common.json_values import encode
@@ -20,6 +22,8 @@ def test_a_priority_of_zero_is_sent_only_if_it_was_given() -> None:
 
 def test_the_default_priority_is_recorded_as_a_plain_zero() -> None:
     assert encode(Task("t"), "task") == encode(Task("t", priority=0), "task")
+    assert msgspec.json.encode(Task("t")) == msgspec.json.encode(Task("t", priority=0))
+    assert repr(Task("t")) == repr(Task("t", priority=0))
     for data in (1, 1 << 70):  # The second value takes the path for inputs that JSON cannot represent.
         assert Inputs([Task("t", data)]).fingerprint == Inputs([Task("t", data, priority=0)]).fingerprint
 

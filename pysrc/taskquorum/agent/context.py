@@ -31,7 +31,7 @@ from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.retry import Retry
 from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client.locks import Lock
-from taskquorum.client.task import Submitted, Task, rfc3339
+from taskquorum.client.task import Submitted, Task, join_to_wire, rfc3339
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.lease import Key as AttemptKey
@@ -1020,9 +1020,7 @@ class Context:
         if children is None or not all(hasattr(task, "to_wire") for task in children):
             given = "a single Task" if isinstance(tasks, Task) else f"{tasks!r:.100}"
             raise TypeError(f"ctx.expand takes a list of tasks, got {given}. Write ctx.expand([Task('type', data)]).")
-        body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in children]}
-        if join is not None:
-            body["join"] = {"policy": join} | ({} if count is None else {"count": count})
+        body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in children], **join_to_wire(join, count)}
         return Expansion(self._state.calls.expand(self._state, body), _same)
 
     def lock(self, name: str, *, timeout_s: float | None = None, mode: str = "exclusive", order: str = "fifo") -> Lock:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
+from enum import IntEnum
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
@@ -90,11 +91,22 @@ def max_cost_to_wire(max_cost: MaxCost | None) -> dict[str, Any]:
     return {"max_cost": max_cost}
 
 
-class _DefaultPriority(int):
-    """Marks a priority that was not given. It compares, encodes and fingerprints as 0, but is not sent."""
+class DefaultPriority(IntEnum):
+    """Marks a priority that was not given. It compares, encodes and fingerprints as 0, but is not sent.
+
+    It is an enum because msgspec encodes no other subclass of `int`.
+    """
+
+    INHERITED = 0
+
+    def __repr__(self) -> str:
+        return "0"
 
 
-_DEFAULT_PRIORITY: Final = _DefaultPriority()
+def join_to_wire(policy: str | None, count: int | None) -> dict[str, Any]:
+    """Returns the `join` field of a request, or nothing if neither value is given."""
+    join = {key: value for key, value in (("policy", policy), ("count", count)) if value is not None}
+    return {"join": join} if join else {}
 
 
 @dataclass(slots=True)
@@ -111,7 +123,7 @@ class Task:
     """The task's name within a graph, by which other tasks depend on it."""
     id: str | None = None
     """The task's id, as a UUID. By default `submit` generates one, so that a retried request creates no duplicate."""
-    priority: int = _DEFAULT_PRIORITY
+    priority: int = DefaultPriority.INHERITED
     """The priority, from -10 to 10. Higher starts first. If it is not given, a child gets the priority of its graph or parent."""
     resources: Mapping[str, int] = field(default_factory=dict)
     """The amount of each agent resource that the task occupies. `slots` defaults to 1."""
@@ -198,7 +210,7 @@ class Task:
             wire["task_data"] = self.data
         if self.id:
             wire["id"] = self.id
-        if type(self.priority) is not _DefaultPriority and self.priority == 0:
+        if type(self.priority) is not DefaultPriority and self.priority == 0:
             wire["priority"] = 0  # Unlike the other empty values, an explicit 0 overrides an inherited value.
         if _options(self) != _NO_OPTIONS:
             wire.update(self._options())
@@ -309,9 +321,7 @@ class Dag:
 
     def to_wire(self) -> dict[str, Any]:
         """Returns the graph as a request body for `POST /tasks/distributed`."""
-        wire: dict[str, Any] = {"tasks": [task.to_wire() for task in self.tasks]}
-        if join := {key: value for key, value in (("policy", self.join), ("count", self.count)) if value is not None}:
-            wire["join"] = join
+        wire: dict[str, Any] = {"tasks": [task.to_wire() for task in self.tasks], **join_to_wire(self.join, self.count)}
         optional: dict[str, Any] = {
             "priority": self.priority,
             "labels": _mapping(self, "labels"),

@@ -26,6 +26,7 @@ from uuid import UUID
 import orjson
 
 from taskquorum.agent.interpreter import assigned_cells
+from taskquorum.client.task import DefaultPriority
 from taskquorum.common.non_finite import has_non_finite
 
 _OPTIONS: Final = orjson.OPT_SORT_KEYS | orjson.OPT_NON_STR_KEYS | orjson.OPT_PASSTHROUGH_DATACLASS | orjson.OPT_SERIALIZE_NUMPY
@@ -134,7 +135,7 @@ class Inputs:
         return "<object>"
 
     def _written(self, value: Any, outer: frozenset[int]) -> str:
-        if value is None or isinstance(value, str | float | Enum):
+        if value is None or (isinstance(value, str | float | Enum) and value is not DefaultPriority.INHERITED):
             return repr(value)
         if isinstance(value, int):
             return hex(value)
