@@ -20,7 +20,7 @@ from typing import Final
 from tools.build_backend import toolchain, wheel
 from tools.build_backend.progress import Progress
 
-COMMITS: Final = ("eb07f9e", "b6dcb7e")
+COMMITS: Final = ("eb07f9e", "b6dcb7e", "a3fc37f")
 INSTALLED: Final = toolchain.ROOT / "build" / "earlier"
 BASELINE: Final = "b6dcb7e"
 BASELINE_INSTALLED: Final = toolchain.ROOT / "build" / "baseline" / BASELINE

@@ -1,4 +1,4 @@
-"""Upgrades three nodes from b6dcb7e under load and counts the failures: `python -m tests.compatibility.rolling_upgrade`.
+"""Upgrades three nodes under load and counts the failures: `python -m tests.compatibility.rolling_upgrade`.
 
 Tasks with two paid steps are submitted at a fixed rate, and run on one agent of each version. The nodes are restarted one by one,
 starting with the leader, and then the earlier agent is stopped. The load continues throughout. Run `make earlier` first.
@@ -19,7 +19,7 @@ from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
 
-EARLIER = "b6dcb7e"
+VERSIONS = ("b6dcb7e", "a3fc37f")
 LOAD_S_MAX = 600
 FINISH_S = 240
 COMPILE_S = 1200
@@ -98,7 +98,7 @@ class Load:
                 print(f"task {task_id} is {task.status}: {task.error}", file=sys.stderr)
 
 
-def upgrade_all(cluster: Cluster, earlier_agent: Process, steps_between: int) -> list[tuple[float, float]]:
+def upgrade_all(cluster: Cluster, earlier: str, earlier_agent: Process, steps_between: int) -> list[tuple[float, float]]:
     """Upgrades each node and then stops the earlier agent. Returns the start and end time of each restart.
 
     Before each change, it waits until `steps_between` more paid calls have started.
@@ -119,7 +119,7 @@ def upgrade_all(cluster: Cluster, earlier_agent: Process, steps_between: int) ->
         waiting.remove(node := leader if leader in waiting else waiting[0])
         began = time.time()
         node.kill(signal.SIGTERM)
-        node.environment = {name: value for name, value in node.environment.items() if name not in environment_of(EARLIER)}
+        node.environment = {name: value for name, value in node.environment.items() if name not in environment_of(earlier)}
         cluster.restart(node)
         restarts.append((began, time.time()))
     until(lambda: machine_version(cluster) > version_before, "the machine version is raised", 60)
@@ -139,21 +139,23 @@ async def wait_for_kernels(cluster: Cluster) -> None:
     raise TimeoutError(f"the kernels were not compiled within {COMPILE_S} s")
 
 
-async def rolling_upgrade(rate: int, steps_between: int, *, is_small: bool = False, logs: Path | None = None) -> Counts:
+async def rolling_upgrade(
+    earlier: str, rate: int, steps_between: int, *, is_small: bool = False, logs: Path | None = None
+) -> Counts:
     """Runs one upgrade.
 
     Args:
         is_small: Uses interpreted kernels, and leases that a busy test machine cannot miss, instead of the default settings.
         logs: An empty folder that keeps the nodes' data and logs.
     """
-    counts, environment = Counts(), environment_of(EARLIER)
+    counts, environment = Counts(), environment_of(earlier)
     cluster = Cluster(3, timers=PATIENT_TIMERS if is_small else PRODUCT_TIMERS, directory=logs, keep=logs is not None)
     for node in cluster.nodes.values():
         node.environment = environment | ({"TASKQUORUM_SMALL": "1"} if is_small else {})
     (bill := cluster.directory / "bill").touch()
     with (
         cluster,
-        agent_of(EARLIER, "load_worker.py", cluster, "earlier", str(bill)) as earlier_agent,
+        agent_of(earlier, "load_worker.py", cluster, "earlier", str(bill)) as earlier_agent,
         agent_of(CURRENT, "load_worker.py", cluster, "current", str(bill)),
     ):
         if not is_small:
@@ -161,7 +163,7 @@ async def rolling_upgrade(rate: int, steps_between: int, *, is_small: bool = Fal
         until(lambda: len(cluster.leader().call("GET", "/agents").body["items"]) == 2, "both agents have registered", 60)
         async with AsyncClient(cluster.servers) as client:
             load = Load(client, counts)
-            upgrading = asyncio.ensure_future(asyncio.to_thread(upgrade_all, cluster, earlier_agent, steps_between))
+            upgrading = asyncio.ensure_future(asyncio.to_thread(upgrade_all, cluster, earlier, earlier_agent, steps_between))
             await load.run(rate, upgrading)
             restarts = await upgrading
             await load.check_results()
@@ -176,13 +178,16 @@ async def rolling_upgrade(rate: int, steps_between: int, *, is_small: bool = Fal
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--earlier", choices=VERSIONS, default=VERSIONS[-1], help="the version to upgrade from")
     parser.add_argument("--rate", type=int, default=200, help="submits per second")
     parser.add_argument("--between-s", type=float, default=5.0, help="seconds of work before, between and after the changes")
     parser.add_argument("--keep", type=Path, help="a new folder that keeps the nodes' data and logs")
     options = parser.parse_args()
     if options.keep is not None:
         options.keep.mkdir()
-    counts = asyncio.run(rolling_upgrade(options.rate, round(2 * options.rate * options.between_s), logs=options.keep))
+    counts = asyncio.run(
+        rolling_upgrade(options.earlier, options.rate, round(2 * options.rate * options.between_s), logs=options.keep)
+    )
     for name, value in asdict(counts).items():
         print(f"{name.replace('_', ' '):<24}{value}")
     return 0 if counts.is_harmless else 1

@@ -10,7 +10,7 @@ from tools.earlier_versions import COMMITS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.parametrize("earlier", COMMITS)]
 RETRY = {"backoff_ms": 10}
-MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6}
+MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10}
 
 
 def work(cluster: Cluster, rounds: int = 1) -> None:

@@ -140,6 +140,7 @@ def wait_for_the_journal(cluster: Cluster) -> None:
     ("server_before", "sdk_before", "server_after", "sdk_after"),
     [
         pytest.param(EARLIER, EARLIER, CURRENT, CURRENT, id="both are upgraded"),
+        pytest.param("a3fc37f", "a3fc37f", CURRENT, CURRENT, id="both are upgraded from machine version 10"),
         pytest.param(EARLIER, EARLIER, CURRENT, EARLIER, id="only the server is upgraded"),
         pytest.param(EARLIER, EARLIER, EARLIER, CURRENT, id="only the SDK is upgraded"),
         pytest.param(CURRENT, EARLIER, CURRENT, CURRENT, id="the SDK is upgraded after the server"),

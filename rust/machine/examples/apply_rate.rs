@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use codec::TaskId;
 use codec::command::*;
-use machine::MACHINE_VERSION;
+use machine::{GROUPS_VERSION, MACHINE_VERSION};
 use workload::{Cost, Run};
 
 const COMMANDS_AN_ENTRY: usize = 64;
@@ -195,8 +195,8 @@ fn main() {
         return;
     }
     stream(MACHINE_VERSION, tasks, 5);
-    stream(MACHINE_VERSION - 1, tasks, 100);
-    stream(MACHINE_VERSION - 1, tasks, 5);
+    stream(GROUPS_VERSION - 1, tasks, 100);
+    stream(GROUPS_VERSION - 1, tasks, 5);
     let mut run = Run::new(MACHINE_VERSION);
     let agents = (0..AGENTS).map(|n| format!("agent-{n}"));
     let epochs: BTreeMap<String, u64> = agents.map(|agent| (agent.clone(), run.register(&agent, ROUND as u64))).collect();

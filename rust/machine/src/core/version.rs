@@ -11,7 +11,7 @@ use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 
 /// The newest machine version that this release supports. New clusters start at this version.
-pub const MACHINE_VERSION: u32 = 10;
+pub const MACHINE_VERSION: u32 = 11;
 /// First machine version that keeps the history of overwritten and deleted keys for a while.
 pub(crate) const KEY_HISTORY_VERSION: u32 = 2;
 /// First machine version in which a schedule records why it last failed to submit, and can move back to an earlier due time.
