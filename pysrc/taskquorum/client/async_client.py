@@ -334,7 +334,7 @@ class AsyncClient(
                 yield chunk
 
     async def follow(self, task_id: str, *, after: str | None = None) -> AsyncIterator[TaskEvent]:
-        """Streams everything that a user interface shows about a task, until the task has finished or is parked.
+        """Streams the events of one task for a user interface, until the task has finished or is parked.
 
         The events are the task's text by step, markers for text to discard, custom events, questions, the reasons for waits, and
         finally `end` with the result and the cost (see docs/guides/streaming.md). The stream continues on another node if one
