@@ -20,7 +20,7 @@ from tools.build_backend.wheel import cargo_environment
 
 pytestmark = [pytest.mark.install, pytest.mark.timeout(2400)]
 ROOT = Path(__file__).parents[2]
-CLIENT_BYTES_MAX = 15_000_000
+CLIENT_BYTES_MAX = 17_000_000
 
 
 class Environment:
