@@ -47,6 +47,8 @@ def test_every_failpoint_is_reached(fleet: FailpointCluster) -> None:
         fleet.leader().call("POST", "/cluster/snapshot", {})
         look()
         leader = fleet.leader()
+        # A slow disk keeps the leader's newest entries in memory, which the trigger must allow for.
+        fleet.set(leader, "runtime::log_writer::append_before", "sleep(100)")
         with cut_off(fleet, load, leader):
             fleet.restart(leader)
             until(lambda: look() or "store::log::tail_cut" in seen, "the cut-off leader's entries are replaced")

@@ -1,11 +1,13 @@
 """Procedures that drive a node to each failpoint, for the `crash` suite and the test that every failpoint is reachable."""
 
+import json
 import random
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from taskquorum_server._native import inspect_directory
 from tests.fault_suites.failpoints import CRASH, FailpointCluster
 from tests.fault_suites.verify import Load, status_of
 from tests.support.cluster import Node
@@ -15,6 +17,7 @@ from tests.support.waiting import until
 HOT = 100
 LEADER, FOLLOWER = "leader", "follower"
 BOTH = (LEADER, FOLLOWER)
+_APPEND_BEGINS, _APPEND_ENDS = "runtime::log_writer::append_before", "runtime::log_writer::ack_after"
 
 
 @dataclass(frozen=True)
@@ -99,25 +102,34 @@ def behind(cluster: FailpointCluster, load: Load, node: Node) -> None:
     until(cut, f"{leader.name} has truncated its log past the last entry of {node.name}", 40.0)
 
 
+def _last_on_disk(cluster: FailpointCluster, node: Node) -> int:
+    return int(json.loads(inspect_directory(str(cluster.data[node.name]), 1))["log"]["last_index"])
+
+
 @contextmanager
 def cut_off(cluster: FailpointCluster, load: Load, leader: Node) -> Iterator[None]:
     """Leaves the leader dead with log entries that no other node has, while the followers run.
 
-    The followers are killed first. Once the leader has uncommitted entries, it is killed and the followers are restarted. The
-    load is paused inside the context, so that the followers do not truncate their logs past the conflict. Pausing the followers
-    instead of killing them would not work, because the leader's entries would wait in their sockets.
+    An uncommitted entry is not enough, because it may be on a follower's disk or not yet on the leader's. The followers therefore
+    stop writing before the entry is proposed, and the leader is killed only after it has written all that it has. The load is
+    paused inside the context, so that the followers do not truncate their logs past the conflict.
     """
     others = [node for node in cluster.nodes.values() if node is not leader]
-    for node in others:
-        node.kill()
 
-    def uncommitted() -> bool:
-        view = status_of(leader)
-        return view is not None and int(str(view["last_index"])) > int(str(view["commit_index"]))
+    def has_written_everything() -> bool:
+        view, hits = status_of(leader), cluster.hits(leader)
+        return view is not None and not view["leader_is_self"] and hits[_APPEND_BEGINS] == hits[_APPEND_ENDS]
 
-    until(uncommitted, f"{leader.name} has uncommitted entries", 10.0)
     with load.paused():
+        for node in others:
+            cluster.set(node, _APPEND_BEGINS, "pause")
+        leader.try_call("POST", "/tasks/distributed", {"task_type": "never-committed"}, timeout_s=1.0)
+        for node in others:
+            node.kill()
+        until(has_written_everything, f"{leader.name} has stepped down and written its log")
         leader.kill()
+        replicated = max(_last_on_disk(cluster, node) for node in others)
+        assert _last_on_disk(cluster, leader) > replicated, f"{leader.name} has no entry that the others lack"
         for node in others:
             cluster.start_with(node)
         cluster.wait_back(*others)
