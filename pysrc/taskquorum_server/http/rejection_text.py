@@ -20,7 +20,7 @@ MESSAGES: dict[str, str] = {
         "each unit in the field 'limits' must appear only once, with a name of 1 to {0} bytes and a limit of at most {1}"
     ),
     "a budget stays a part of what it was created in: delete it, and create it anew": (
-        "the parent of a budget cannot be changed. Pass its current parent, or delete the budget and create it again."
+        "the parent of a budget cannot be changed. Pass its current parent, or create a budget with another name."
     ),
     "there is no budget {}": "budget {0} was not found. Check the name, or create the budget first.",
     "budgets nest at most {} deep": "budgets can be nested at most {0} levels deep. Choose a parent closer to the top.",
