@@ -4,6 +4,7 @@ Each test runs every kind of function at once, and allows its tasks only one att
 """
 
 import os
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -114,6 +115,19 @@ def test_a_result_survives_an_outage_longer_than_the_timeout_and_the_lease(tmp_p
         work.let_calls_return()
         time.sleep(OUTAGE_S)
         cluster.restart(node)
+        work.assert_paid_once()
+
+
+def test_a_result_survives_a_pause_of_the_leader(tmp_path: Path) -> None:
+    with Cluster(1, timers=PRODUCT_TIMERS) as cluster, working(cluster, cluster.servers, tmp_path) as work:
+        work.start("step")
+        pid = cluster.leader().pid
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            time.sleep(OUTAGE_S)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        work.let_calls_return()
         work.assert_paid_once()
 
 

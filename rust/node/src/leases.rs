@@ -42,6 +42,8 @@ pub struct Leases {
     leases: BTreeMap<String, Lease>,
     by_expiry: BTreeSet<(Micros, String)>,
     leading: bool,
+    /// The time at which the leader last looked for expired leases.
+    checked_us: Micros,
 }
 
 impl Leases {
@@ -69,7 +71,7 @@ impl Leases {
 
     /// Starts tracking leases as the leader, and grants every live agent one full lease.
     pub fn start_leading(&mut self, now_us: Micros, lease_us: u64) {
-        self.leading = true;
+        (self.leading, self.checked_us) = (true, now_us);
         if mutant::active("lease-by-followers-clock") {
             return;
         }
@@ -112,6 +114,17 @@ impl Leases {
             self.by_expiry.insert((expires_us, agent_id.to_owned()));
         }
         true
+    }
+
+    /// Extends all leases by the time for which the leader itself has not run, because it could receive no heartbeat then. Call
+    /// this before every [`Self::take_expired`], which is expected every `tick_us`.
+    pub fn excuse_stall(&mut self, now_us: Micros, lease_us: u64, tick_us: u64) {
+        let stalled_us = now_us.saturating_sub(std::mem::replace(&mut self.checked_us, now_us) + tick_us);
+        if stalled_us > lease_us / 4 {
+            for (expires_us, agent_id) in self.by_expiry.clone() {
+                self.extend(&agent_id, (expires_us + stalled_us).min(now_us + lease_us));
+            }
+        }
     }
 
     /// Returns the agents whose expiration must be proposed now. Each comes with the time at which its lease expired, unless it
@@ -186,6 +199,19 @@ mod tests {
         assert_eq!(leases.take_expired(4_000 + PROPOSE_AGAIN_US, 10), [(agent, None)]);
         leases.agents_changed(&[("a".to_owned(), 1, false)], 5_000 + PROPOSE_AGAIN_US, 4_000);
         assert_eq!(leases.take_expired(10 * PROPOSE_AGAIN_US, 10), []);
+    }
+
+    #[test]
+    fn a_stall_of_the_leader_does_not_count_against_leases() {
+        let mut leases = Leases::default();
+        leases.start_leading(0, 4_000);
+        leases.agents_changed(&[("dead".to_owned(), 1, true), ("live".to_owned(), 2, true)], 0, 4_000);
+        leases.excuse_stall(1_000, 4_000, 100);
+        assert!(leases.extend("live", 24_000));
+        leases.excuse_stall(20_000, 4_000, 100);
+        assert_eq!(leases.take_expired(20_000, 10), []);
+        let expired: Vec<_> = leases.take_expired(24_000, 10).into_iter().map(|(one, at_us)| (one.agent_epoch, at_us)).collect();
+        assert_eq!(expired, [(1, Some(22_900)), (2, Some(24_000))]);
     }
 
     #[test]

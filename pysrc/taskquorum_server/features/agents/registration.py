@@ -68,8 +68,8 @@ def unknown_agent() -> NotFoundError:
 def stale_agent(holder_epoch: int | None = None) -> StaleAgentError:
     holder = None if holder_epoch is None else {"agent_epoch": holder_epoch}
     return StaleAgentError(
-        "the agent has registered again since this agent_epoch was issued. Use the newest agent_epoch, and check that no "
-        "other process runs under the same id",
+        "this agent_epoch has ended, because its lease expired or the agent registered again. Register again, and check that "
+        "no other process runs under the same id",
         field="/agent_epoch",
         holder=holder,
     )

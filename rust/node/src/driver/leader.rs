@@ -111,9 +111,10 @@ impl Driver {
             }
             return;
         }
+        let lease_us = self.node.config.lease_ms * 1_000;
+        self.leases.excuse_stall(self.node.now_us, lease_us, self.node.config.tick_us);
         let expired = self.leases.take_expired(self.node.now_us, 1_000);
         if !expired.is_empty() {
-            let lease_us = self.node.config.lease_ms * 1_000;
             let (agents, ends): (_, Vec<Option<Micros>>) = expired.into_iter().unzip();
             let silent_us = ends.into_iter().flatten().map(|end_us| self.node.now_us + lease_us - end_us).collect();
             self.node.effects.push(Effect::AgentsLost { silent_us });
