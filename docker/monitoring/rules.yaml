@@ -154,6 +154,55 @@ groups:
           summary: "two processes are running as the same node, with copies of one data directory. Stop one of them."
           runbook: docs/operations/alerts.md#node_twin
 
+      - alert: fenced
+        expr: max by (job) (taskquorum_alert{name="fenced"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "a node's state is damaged, so it serves no requests."
+          runbook: docs/operations/alerts.md#other-alerts
+
+      - alert: node_fenced
+        expr: max by (job) (taskquorum_alert{name="node_fenced"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "a node reports that the state of another node is damaged."
+          runbook: docs/operations/alerts.md#other-alerts
+
+      - alert: state_differs
+        expr: max by (job) (taskquorum_alert{name="state_differs"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "the nodes' copies of the state differ."
+          runbook: docs/operations/alerts.md#other-alerts
+
+      - alert: writes_stopped
+        expr: max by (job) (taskquorum_alert{name="writes_stopped"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "no majority agrees on the state, so the cluster accepts no writes."
+          runbook: docs/operations/alerts.md#other-alerts
+
+      - alert: clock_skew
+        expr: max by (job) (taskquorum_alert{name="clock_skew"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a node's clock is off by more than 500 ms. Set up NTP."
+          runbook: docs/operations/alerts.md#other-alerts
+
+      - alert: malformed_message
+        expr: max by (job) (taskquorum_alert{name="malformed_message"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a node could not decode a message from another node."
+          runbook: docs/operations/alerts.md#other-alerts
+
+      - alert: node
+        expr: max by (job) (taskquorum_alert{name="node"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a node has a problem. Run `taskquorum cluster status` to see it."
+          runbook: docs/operations/alerts.md#other-alerts
+
       - alert: task_failures
         # Metrics have no labels for task types or quotas, so these rules rely on the alerts that the nodes raise themselves.
         expr: max by (job) (taskquorum_alert{name="task_failures"}) > 0

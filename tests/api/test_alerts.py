@@ -197,6 +197,7 @@ async def test_alerts_are_shown_as_objects_and_as_a_gauge(api: Api, monkeypatch:
     assert (await api.call("GET", "/coordination/stats")).json["alerts"] == shown["alerts"]
     text = (await api.call("GET", "/metrics")).body.decode()
     assert 'taskquorum_alert{name="node_failures"} 1.0' in text and 'taskquorum_alert{name="availability"} 0.0' in text
+    assert 'taskquorum_alert{name="clock_skew"} 1.0' in text and 'taskquorum_alert{name="writes_stopped"} 0.0' in text
 
 
 async def test_a_follower_reports_alerts_about_its_own_machine(

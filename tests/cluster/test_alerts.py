@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 import pytest
 
 from taskquorum import Agent, Client, Task
-from taskquorum_server.alerts.rules import NAMES, NODE_TWIN
+from taskquorum_server.alerts.rules import NAMES, NATIVE_NAMES
 from taskquorum_server.alerts.webhook import signature
 from taskquorum_server.metrics import PREFIX, RENAMED
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
@@ -266,4 +266,4 @@ def test_promtool_accepts_the_rules_and_dashboard_expressions(tmp_path: Path) ->
         done = subprocess.run(["promtool", *command], capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
     named = set(re.findall(r"- alert: (\w+)", (MONITORING / "rules.yaml").read_text()))
-    assert named == {*NAMES, NODE_TWIN, "no_majority"}
+    assert named == {*NAMES, *NATIVE_NAMES, "no_majority"}

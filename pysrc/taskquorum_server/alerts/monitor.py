@@ -21,7 +21,7 @@ from taskquorum_server._native import NativeError
 from taskquorum_server.alerts import troubles
 from taskquorum_server.alerts.rules import (
     NAMES,
-    NODE_TWIN,
+    NATIVE_NAMES,
     PER_NODE,
     Alert,
     Alerts,
@@ -294,7 +294,7 @@ class AlertMonitor:
 
     def gauges(self) -> dict[str, bool]:
         """Returns whether each alert is firing, by name."""
-        return {name: name in self._logged for name in (*NAMES, NODE_TWIN)}
+        return {name: name in self._logged for name in (*NAMES, *NATIVE_NAMES)}
 
     def nodes(self) -> dict[str, int]:
         """Returns the number of nodes with each status at the last check."""
