@@ -47,7 +47,7 @@ def test_every_failpoint_is_reached(fleet: FailpointCluster) -> None:
         fleet.leader().call("POST", "/cluster/snapshot", {})
         look()
         leader = fleet.leader()
-        # A slow disk keeps the leader's newest entries in memory, which the trigger must allow for.
+        # Slow down the leader's disk, to check that `cut_off` waits for its entries to be written.
         fleet.set(leader, "runtime::log_writer::append_before", "sleep(100)")
         with cut_off(fleet, load, leader):
             fleet.restart(leader)

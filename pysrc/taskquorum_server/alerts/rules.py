@@ -429,7 +429,7 @@ _NODE_ALERTS: Final = (
 )
 """Patterns that assign a name and a severity to the alerts that the Rust code reports as plain strings (`NodeView::alerts`)."""
 NATIVE_NAMES: Final = (*(name for _, name, _ in _NODE_ALERTS), "fenced", "writes_stopped", "node")
-"""Every name that `NodeAlerts` can assign."""
+"""The names of all alerts that the Rust code raises."""
 _FENCED_MEANS: Final = (
     ". Until the node has copied the state, it acknowledges no writes. With three voters, losing one more node stops all writes."
 )

@@ -116,8 +116,8 @@ impl Leases {
         true
     }
 
-    /// Extends all leases by the time for which the leader itself has not run, because it could receive no heartbeat then. Call
-    /// this before every [`Self::take_expired`], which is expected every `tick_us`.
+    /// If the leader was paused for more than a quarter of a lease, extends all leases by the length of the pause. A paused
+    /// leader cannot receive heartbeats. Call this once per tick, before [`Self::take_expired`].
     pub fn excuse_stall(&mut self, now_us: Micros, lease_us: u64, tick_us: u64) {
         let stalled_us = now_us.saturating_sub(std::mem::replace(&mut self.checked_us, now_us) + tick_us);
         if stalled_us > lease_us / 4 {
