@@ -6,6 +6,7 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from datetime import UTC, datetime, timedelta
 
+import msgspec
 import pytest
 from aiohttp import web
 
@@ -318,4 +319,31 @@ async def test_the_webhook_gets_signed_firing_and_resolved_notifications_with_re
     hook.notify("c1", [])
     assert json.loads((await receiver.next())[1])["alerts"][0]["state"] == "resolved"
     assert receiver.got.empty()
+    sending.cancel()
+
+
+@pytest.mark.parametrize("state", ["firing", "resolved"])
+@pytest.mark.parametrize("another_comes_first", [True, False])
+async def test_a_receiver_that_recovers_gets_the_last_state_of_an_alert_that_it_missed(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch, state: str, another_comes_first: bool
+) -> None:
+    async def message() -> list[tuple[str, str]]:
+        return [(alert["name"], alert["state"]) for alert in json.loads((await receiver.next())[1])["alerts"]]
+
+    monkeypatch.setattr(webhook, "RETRY_S", 3600 if another_comes_first else 0.001)
+    firing = list(Alerts(Limits()).observe(Sample(members=1, down=["a"]), 0, START))
+    other = msgspec.structs.replace(firing[0], name="disk_full")
+    hook = webhook.Webhook(receiver.url, "s3cret", "node-1", lambda: 0)
+    receiver.statuses = [410, 410] if state == "resolved" else [410]
+    hook.notify("c1", firing)
+    sending = asyncio.create_task(hook.run())
+    assert await message() == [("node_failures", "firing")]
+    if state == "resolved":
+        firing = []
+        hook.notify("c1", firing)
+        assert await message() == [("node_failures", "resolved")]
+    if another_comes_first:
+        hook.notify("c1", [*firing, other])
+        assert await message() == [("disk_full", "firing")]
+    assert await message() == [("node_failures", state)]
     sending.cancel()

@@ -2,8 +2,10 @@
 
 * One message is in flight at a time. Changes that happen meanwhile are merged into the latest state of each alert, so no backlog
   builds up.
-* A message is tried at most ATTEMPTS_MAX times. A firing alert is sent again every REPEAT_S, in case the receiver missed it or
-  the original sender died. An alert is identified by `cluster_id`, `node_id` and `name`.
+* A message is tried at most ATTEMPTS_MAX times in a row. Its notifications are then kept until the receiver accepts them or a
+  newer state replaces them.
+* A firing alert is sent again every REPEAT_S, in case the receiver lost it or the original sender died. An alert is identified by
+  `cluster_id`, `node_id` and `name`.
 
 Each request has the header `Taskquorum-Signature: t=<unix seconds>,v1=<hex>`. The hex value is the HMAC-SHA256 of the time, a dot
 and the body, keyed with the shared secret. Receivers should compare it in constant time and reject requests that are more than a
@@ -38,9 +40,7 @@ REPEAT_S: Final = 300.0
 PROBE_S: Final = 60.0
 """Interval at which an idle webhook checks that its receiver accepts connections."""
 RETRY_S: Final = 10.0
-"""While the receiver is failing, this shorter interval is used instead of REPEAT_S and PROBE_S, so that the receiver gets the
-firing alerts soon after it recovers.
-"""
+"""While the receiver is failing, the interval at which it is probed or is sent the notifications that it missed."""
 _RETRYABLE_STATUSES: Final = frozenset({408, 425, 429})
 """Status codes below 500 that are worth retrying."""
 
@@ -63,12 +63,10 @@ class Webhook:
         self._notified: dict[str, tuple[Alert, float]] = {}
         """Maps the name of each alert that was reported as firing to the alert and the time of its last notification."""
         self._waiting: dict[str, dict[str, Any]] = {}
+        self._missed: dict[str, dict[str, Any]] = {}
+        """Notifications whose delivery failed. They are sent apart from new ones, so a rejected one cannot block the rest."""
         self._wake = asyncio.Event()
         self._failure = ""
-        self._last_send_failed = False
-        """Whether the last delivery failed. If so, connection checks are skipped, because only a successful delivery proves that
-        the receiver works again.
-        """
         self.sent = 0
         self.failed = 0
 
@@ -78,12 +76,11 @@ class Webhook:
         Returns:
             The reason why deliveries are failing, or "" if no failure is known.
         """
-        repeat_s = RETRY_S if self._failure else REPEAT_S
         self._cluster_id = cluster_id
         now, firing = self._now(), {alert.name: alert for alert in alerts}
         for name, alert in firing.items():
             last = self._notified.get(name)
-            if last is None or last[0].severity != alert.severity or now - last[1] >= repeat_s:
+            if last is None or last[0].severity != alert.severity or now - last[1] >= REPEAT_S:
                 self._notified[name] = (alert, now)
                 self._queue(alert, "firing")
         for name in self._notified.keys() - firing.keys():
@@ -91,6 +88,7 @@ class Webhook:
         return self._failure
 
     def _queue(self, alert: Alert, state: str) -> None:
+        self._missed.pop(alert.name, None)
         self._waiting[alert.name] = {"state": state, **msgspec.to_builtins(alert)}
         self._wake.set()
 
@@ -99,23 +97,33 @@ class Webhook:
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         async with aiohttp.ClientSession(timeout=timeout) as session:
             while True:
-                while not self._wake.is_set():
-                    await self._probe()
-                    with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(self._wake.wait(), RETRY_S if self._failure else PROBE_S)
-                self._wake.clear()
-                alerts, self._waiting = list(self._waiting.values()), {}
-                if await self._deliver(session, alerts):
+                alerts = await self._next_message()
+                if await self._deliver(session, list(alerts.values())):
                     self.sent += 1
                 else:
                     self.failed += 1
-                    names = ", ".join(alert["name"] for alert in alerts)
-                    LOG.error("alert webhook: delivery failed, so notifications were dropped for: %s. Check the receiver.", names)
+                    self._missed |= {name: alert for name, alert in alerts.items() if name not in self._waiting}
+                    LOG.error("alert webhook: delivery failed, retrying later for: %s. Check the receiver.", ", ".join(alerts))
+                    await self._wait_for_change(RETRY_S)
+
+    async def _next_message(self) -> dict[str, dict[str, Any]]:
+        """Waits until there are notifications to send, and takes them. New ones go before missed ones."""
+        while not self._waiting and not self._missed:
+            await self._probe()
+            await self._wait_for_change(RETRY_S if self._failure else PROBE_S)
+        self._wake.clear()
+        queue = self._waiting or self._missed
+        alerts = queue.copy()
+        queue.clear()
+        return alerts
+
+    async def _wait_for_change(self, timeout_s: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._wake.wait()
 
     async def _probe(self) -> None:
         """Opens and closes a connection, to detect an unreachable receiver before an alert has to be sent."""
-        if self._last_send_failed:
-            return
         try:
             url = urlsplit(self._url)
             async with asyncio.timeout(TIMEOUT_S):
@@ -141,13 +149,13 @@ class Webhook:
                 async with session.post(self._url, data=body, headers=headers, allow_redirects=False) as answer:
                     status = answer.status
             except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-                self._failure, self._last_send_failed = _unreachable(error), True
+                self._failure = _unreachable(error)
                 LOG.warning("alert webhook: request failed with %s. Check that the receiver is reachable.", type(error).__name__)
                 continue
             if 200 <= status < 300:
-                self._failure, self._last_send_failed = "", False
+                self._failure = ""
                 return True
-            self._failure, self._last_send_failed = f"the receiver responds with status {status}", True
+            self._failure = f"the receiver responds with status {status}"
             LOG.warning("alert webhook: the receiver responded with status %d instead of 2xx. Check its log.", status)
             if status < 500 and status not in _RETRYABLE_STATUSES:
                 return False
