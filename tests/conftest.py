@@ -1,5 +1,6 @@
 """Settings and hooks that apply to all tests."""
 
+import asyncio
 import os
 import re
 from collections.abc import Generator, Iterator
@@ -27,6 +28,24 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items if PATIENCE != 1 else ():
         own = item.get_closest_marker("timeout")
         item.add_marker(pytest.mark.timeout(PATIENCE * float(own.args[0] if own else config.getini("timeout"))), append=False)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def repaired_asyncio_server() -> Iterator[None]:
+    """Makes an asyncio server wake its waiters only once.
+
+    On Python 3.14, a server that closes while it accepts a connection wakes them again when that connection is garbage
+    collected. The second call raises a TypeError, which would fail an unrelated test.
+    """
+    wake = asyncio.Server._wakeup
+
+    def wake_once(server: asyncio.Server) -> None:
+        if server._waiters is not None:
+            wake(server)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(asyncio.Server, "_wakeup", wake_once)
+        yield
 
 
 @pytest.fixture(autouse=True)
