@@ -115,8 +115,9 @@ NODE_MEANINGS: Final = {
     "heartbeat_ticks": "Number of ticks between the leader's heartbeats to the other nodes.",
     "lease_ms": "Duration of an agent's lease. An agent's tasks are reassigned if it sends no heartbeat for this long.",
     "self_fence_ms": (
-        "This long after sending its last acknowledged heartbeat, an agent starts no further task or step. Code that is "
-        "already running continues until it calls `ctx.check()`. The default is ¾ of `lease_ms`."
+        "How long an agent may keep starting tasks and steps without hearing from the leader. The time counts from when it "
+        "sent its last acknowledged heartbeat. Code that is already running continues until it calls `ctx.check()`. "
+        "The default is ¾ of `lease_ms`."
     ),
     "heartbeat_ms": (
         "Interval between the heartbeats of an agent that has tasks. It must be at most half of `self_fence_ms`. An idle agent "

@@ -40,7 +40,7 @@ REPEAT_S: Final = 300.0
 PROBE_S: Final = 60.0
 """Interval at which an idle webhook checks that its receiver accepts connections."""
 RETRY_S: Final = 10.0
-"""While the receiver is failing, the interval at which it is probed or is sent the notifications that it missed."""
+"""How long to wait before trying again after a delivery or a connection check has failed."""
 _RETRYABLE_STATUSES: Final = frozenset({408, 425, 429})
 """Status codes below 500 that are worth retrying."""
 
@@ -64,7 +64,9 @@ class Webhook:
         """Maps the name of each alert that was reported as firing to the alert and the time of its last notification."""
         self._waiting: dict[str, dict[str, Any]] = {}
         self._missed: dict[str, dict[str, Any]] = {}
-        """Notifications whose delivery failed. They are sent apart from new ones, so a rejected one cannot block the rest."""
+        """Notifications whose delivery failed. They are retried in a separate message, so that new notifications still arrive
+        if the receiver keeps rejecting these.
+        """
         self._wake = asyncio.Event()
         self._failure = ""
         self.sent = 0
@@ -107,7 +109,7 @@ class Webhook:
                     await self._wait_for_change(RETRY_S)
 
     async def _next_message(self) -> dict[str, dict[str, Any]]:
-        """Waits until there are notifications to send, and takes them. New ones go before missed ones."""
+        """Removes and returns the new notifications, or the failed ones if none are new. Waits if there is nothing to send."""
         while not self._waiting and not self._missed:
             await self._probe()
             await self._wait_for_change(RETRY_S if self._failure else PROBE_S)

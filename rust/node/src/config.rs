@@ -30,8 +30,8 @@ pub struct Config {
     pub ticks_after_stall_max: u32,
     /// Duration of an agent's lease on the leader.
     pub lease_ms: u64,
-    /// This long after sending its last acknowledged heartbeat, an agent starts no further task or step. Defaults to three
-    /// quarters of the lease.
+    /// How long an agent may keep starting tasks and steps without hearing from the leader. The time counts from when it sent
+    /// its last acknowledged heartbeat. Defaults to three quarters of the lease.
     /// See [`Config::told_lease_ms`].
     pub self_fence_ms: Option<u64>,
     /// The heartbeat interval that agents are instructed to use.

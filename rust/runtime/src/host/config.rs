@@ -90,8 +90,8 @@ pub struct Config {
     pub heartbeat_ticks: usize,
     /// Duration of an agent's lease on the leader.
     pub lease_ms: u64,
-    /// This long after sending its last acknowledged heartbeat, an agent starts no further task or step. Defaults to three
-    /// quarters of the lease.
+    /// How long an agent may keep starting tasks and steps without hearing from the leader. The time counts from when it sent
+    /// its last acknowledged heartbeat. Defaults to three quarters of the lease.
     pub self_fence_ms: Option<u64>,
     /// The heartbeat interval that agents are instructed to use.
     pub heartbeat_ms: u64,
