@@ -24,6 +24,8 @@ def test_a_restarted_node_delivers_an_attempt_with_its_last_write(route, work, e
         agent.register()
         agent.ask("POST", "/tasks/distributed", {"task_type": "work"})
         [first] = until(agent.receive, "the task is assigned")
+        # The leader would revoke an attempt that has not started, and deliver the next attempt as well.
+        assert agent.ask("POST", f"/tasks/{first['task_id']}/start", {"agent_id": "agent", "epoch": first["epoch"]}).status == 200
         saved = agent.ask("POST", f"/tasks/{first['task_id']}/{route}", {"agent_id": "agent", "epoch": first["epoch"], **work})
         cluster.kill_all()
         assert saved.status == 200, saved.raw
