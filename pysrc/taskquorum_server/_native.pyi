@@ -409,6 +409,9 @@ class StateReader:
         """
     def agent_epoch(self, agent_id: str) -> tuple[int, int, int]:
         """Returns (revision, agent epoch, `AgentStatus` number). For an unknown agent, the epoch is 0 and the status is −1."""
+    def stopping_attempts(self, agent_id: str) -> bytes:
+        """Returns a JSON array of the agent's revoked attempts whose stop it has not confirmed yet."""
+
     def agent_stream(self, agent_id: str, agent_epoch: int, held: bytes, tenant: str) -> AgentStream:
         """Opens a stream for one connection of an agent.
 

@@ -280,6 +280,9 @@ class FakeNative:
     def agent_epoch(self, agent_id: str) -> tuple[int, int, int]:
         return 9, self.agent_epochs.get(agent_id, 0), 0
 
+    def stopping_attempts(self, agent_id: str) -> bytes:
+        return b"[]"
+
     def agent_stream(self, agent_id: str, agent_epoch: int, held: bytes, tenant: str) -> FakeAgentStream:
         self.streams.append(FakeAgentStream(self, self._called, json.loads(held), tenant))
         return self.streams[-1]

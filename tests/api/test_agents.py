@@ -32,7 +32,15 @@ async def test_registration_returns_the_lease_and_heartbeat_interval(api: Api) -
     first = await api.call("POST", "/agents", body)
     assert (first.status, first.json) == (
         201,
-        {"agent_id": "a", "agent_epoch": 3, "lease_ms": 4000, "heartbeat_ms": 500, "revision": 7, "stream": True},
+        {
+            "agent_id": "a",
+            "agent_epoch": 3,
+            "lease_ms": 4000,
+            "heartbeat_ms": 500,
+            "revision": 7,
+            "stream": True,
+            "machine_version": 0,
+        },
     )
     fields = api.native.proposed[0][1]
     assert (fields["capabilities"], fields["task_types"], fields["node_id"]) == ({"nlp": 8000}, ["a", "b"], "node-1")

@@ -21,7 +21,14 @@ async def test_an_idle_agent_gets_a_longer_heartbeat_interval(api: Api) -> None:
     now = 7.125
     api.component(Heartbeats).clock = lambda: now
     answer = await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})
-    assert answer.json == {"held": [], "commands": [], "lease_ms": 4000, "heartbeat_ms": 1375}
+    assert answer.json == {
+        "held": [],
+        "commands": [],
+        "lease_ms": 4000,
+        "heartbeat_ms": 1375,
+        "stopping": [],
+        "machine_version": 0,
+    }
     now = 7.25
     assert (await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})).json["heartbeat_ms"] == 1500
     held = [{"task_id": ID, "epoch": 1}]

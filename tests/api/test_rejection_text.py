@@ -27,6 +27,14 @@ WITHOUT_ENTRY = {
     "the session number is retired or belongs to another node. Open a session with a new number",
     # These rejections were worded plainly from the start.
     "at most {} nested tasks can have a max_cost: leave it out for this child",
+    "the task's plan is already part of its graph. Submit the graph again to get a new plan",
+    "the task's steps are outdated, because one of its dependencies has been retried. Submit the task again",
+    (
+        "the result would not be used, because the task or one of its dependencies has been retried. List the task's steps "
+        "again, or retry it without a result"
+    ),
+    "the task is a speculative copy of the task {}. Retry that task instead",
+    "the deadline of the task {} has passed. Submit it again with a later deadline, or fork it from a step",
 }
 
 # Entries whose text the source puts together: the format string, and the fragments that it inserts.

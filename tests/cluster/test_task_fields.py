@@ -202,7 +202,6 @@ def test_every_field_has_a_sample() -> None:
 
 CASES = [(path, field) for path in REFUSED for field in TaskSubmit.__struct_fields__]
 CASES.remove((fork, "decompose"))  # The parent of a graph has no steps to fork from.
-CASES = [case for case in CASES if case[0] is not fork or case[1] not in ("name", "optional", "not_before", "deadline")]
 
 
 @pytest.mark.parametrize(("path", "field"), CASES)
@@ -252,7 +251,7 @@ def test_a_decomposed_task_follows_its_policy_for_failed_dependencies(node: Node
     assert (shown["status"] == "completed") == (policy == "run")
 
 
-@pytest.mark.parametrize("path", [graph, template])
+@pytest.mark.parametrize("path", [graph, template, planned])
 @pytest.mark.parametrize("own", [{}, {"team": "own", "page": "7"}])
 def test_a_task_has_the_labels_of_its_graph_and_its_own(node: Node, path: Callable[..., str], own: Json) -> None:
     labels = {"team": "search", "release": "2", **TRACE}
@@ -272,7 +271,7 @@ def test_a_decomposed_task_keeps_the_name_and_labels_of_its_template(node: Node)
     assert shown["labels"] == shown["children"][0]["labels"] == {"team": "search", "week": "12"}
 
 
-@pytest.mark.parametrize("path", [graph, template])
+@pytest.mark.parametrize("path", [graph, template, expand, planned, awaited])
 def test_only_a_task_without_a_priority_inherits_one(node: Node, path: Callable[..., str]) -> None:
     tasks = Task(unique()), Task(unique(), priority=0)
     assert [stored(node, path(node, task.to_wire(), priority=8))["priority"] for task in tasks] == [8, 0]
@@ -302,3 +301,9 @@ def test_a_plan_that_the_state_machine_refuses_is_planned_again(node: Node, comp
     assert error["code"] == "plan_refused" and error["message"].startswith(f"/result/tasks/0/{field}")
     start(node, task_type, agent)("complete", result={"tasks": []})
     assert stored(node, parent_id)["status"] == "completed"
+
+
+@pytest.mark.parametrize("path", [expand, planned, awaited])
+def test_a_child_with_its_own_labels_continues_the_trace(node: Node, path: Callable[..., str]) -> None:
+    task = {"task_type": unique(), "labels": {"page": "7"}}
+    assert stored(node, path(node, task, labels=TRACE))["labels"] == TRACE | {"page": "7"}

@@ -16,6 +16,7 @@ from taskquorum_server.scheduling.movement import (
     DRAINED,
     PREEMPTED,
     REBALANCED,
+    STOPPING_EPOCH,
     Revocations,
 )
 from taskquorum_server.scheduling.policy import Policy
@@ -112,6 +113,26 @@ def test_a_critical_task_preempts_a_preemptible_batch_task() -> None:
     freed.add("freed", 3, agent=2)
     freed.add("ready", 3, order=0, ready=now, flags=col.PREEMPTIBLE)
     policy.apply(freed, now)
+    assert policy.decide(now).task_ids == task_id(9)
+
+
+def test_an_urgent_task_preempts_nothing_more_while_its_victim_is_stopping():
+    policy, batch = begin(1, slots=2)
+    for task in (1, 2):
+        batch.add("taken", task, agent=0, flags=col.PREEMPTIBLE)
+    batch.add("ready", 9, order=9, priority=9)
+    policy.apply(batch, 0)
+    [(victim, _, _)] = items(policy.revoke(SECOND_US))
+    stopping = FakeBatch()
+    stopping.add("freed", victim, agent=0)
+    stopping.add("taken", 50, agent=0, epoch=STOPPING_EPOCH)
+    stopping.add("ready", victim, order=0, flags=col.PREEMPTIBLE)
+    policy.apply(stopping, SECOND_US)
+    for now in range(2 * SECOND_US, 10 * SECOND_US, SECOND_US):
+        assert (policy.decide(now), policy.revoke(now)) == (None, None)
+    stopped = FakeBatch()
+    stopped.add("freed", 50, agent=0)
+    policy.apply(stopped, now)
     assert policy.decide(now).task_ids == task_id(9)
 
 

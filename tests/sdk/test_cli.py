@@ -37,7 +37,12 @@ async def test_the_agent_command_runs_a_task_from_the_submit_command() -> None:
         await cluster.until(lambda: "worker" in cluster.agents)
         shown = cluster.agents["worker"]
         assert shown["capabilities"] == {"nlp": 0.8}
-        assert shown["labels"] == {"zone": "a", "taskquorum.steps": "true", "taskquorum.journal": "true"}
+        assert shown["labels"] == {
+            "zone": "a",
+            "taskquorum.steps": "true",
+            "taskquorum.journal": "true",
+            "taskquorum.stop_ms": "30000",
+        }
         assert shown["resources"] == {"slots": 3}
         out, _ = await run(
             "submit", "-", "--wait", "--json", server=servers[0], stdin=b'{"task_type":"echo","task_data":{"a":1}}'

@@ -36,7 +36,15 @@ def reporter_with_a_result(channel: SilentChannel) -> Reporter:
     outbox = Outbox(lease)
     outbox.end(outbox.open(key, Journal(lambda: None)), {"status": "completed"}, 1)
     reporter = Reporter(
-        outbox, lease, Bidding({}, print), Counts(), blobs=no_blobs, on_settled=print, on_lost=print, on_unregistered=print
+        outbox,
+        lease,
+        Bidding({}, print),
+        Counts(),
+        blobs=no_blobs,
+        on_settled=print,
+        on_lost=print,
+        on_rejected=print,
+        on_unregistered=print,
     )
     reporter.channel = channel
     reporter.wake()

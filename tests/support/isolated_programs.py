@@ -1,10 +1,10 @@
-"""Task functions for `isolation="process"`, which must be importable. Each one logs its actions to a file."""
+"""Task functions for `isolation="process"`, which must be importable. Most of them log their actions to a file."""
 
 import asyncio
 from pathlib import Path
 from typing import Any
 
-from taskquorum import Cancelled, Context, Retry, Task
+from taskquorum import Cancelled, Context, Retry, Task, TaskFailed
 from tests.support.replaying import HOUR
 
 
@@ -60,3 +60,11 @@ def rent_plainly(ctx: Context, path: str) -> None:
     except Cancelled:
         ctx.step("destroy", note, path, "destroy")
         raise
+
+
+async def quote_from_checkpoint(ctx: Context, key: str) -> Any:
+    if ctx.checkpoint is None:
+        await ctx.save_checkpoint(await ctx.read(key))
+    if ctx.attempt == 1:
+        raise TaskFailed("interrupted", retryable=False)
+    return ctx.checkpoint

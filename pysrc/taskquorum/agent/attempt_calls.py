@@ -26,7 +26,7 @@ from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key
 from taskquorum.common.offloading import BlobAccess, load, offload_tasks
 from taskquorum.common.output import Event
-from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
 from taskquorum.common.urls import state_path
 from taskquorum.errors import NotFoundError, ProblemError, StaleEpochError
 
@@ -41,6 +41,9 @@ class Calls:
 
     Each request is retried through outages, and raises LeaseLost once the agent no longer holds the attempt.
     """
+
+    machine_version: int = CONSTRAINTS_VERSION
+    """The cluster's machine version. A child process keeps this default, because its agent removes unsupported fields."""
 
     def __init__(
         self, link: Link, agent_id: str, emit: Callable[[Key, str | Event, str, bool], None], keeps_steps: bool = True

@@ -23,7 +23,7 @@ from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.json_values import decode, printable
 from taskquorum.common.lease import Key, Lease, LeaseState, lease_clock
 from taskquorum.common.offloading import BlobAccess
-from taskquorum.common.protocol import DEFAULT_TENANT
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, DEFAULT_TENANT
 from taskquorum.errors import ProblemError
 
 if TYPE_CHECKING:
@@ -331,7 +331,8 @@ class AttemptState:
 
     def save_checkpoint(self, checkpoint: bytes) -> Future[None]:
         self.saved_checkpoint, self._checkpoint_digest = checkpoint, None
-        self._unconfirmed_report = self.journal.save(checkpoint)
+        reads = self.read_revisions() if self.reads and self.calls.machine_version >= CONSTRAINTS_VERSION else None
+        self._unconfirmed_report = self.journal.save(checkpoint, reads)
         return self._unconfirmed_report
 
     def begin_anew(self, checkpoint: bytes) -> None:

@@ -198,8 +198,13 @@ class _Child:
         report = None if self._attempt is None else self._attempt.context._state.journal.take()
         if report is None:
             return
-        fields = {"progress": report.progress, "message": report.message, "log": report.log, "dropped": report.dropped}
-        saves = report.checkpoint is not None
+        fields: dict[str, Any] = {
+            "progress": report.progress,
+            "message": report.message,
+            "log": report.log,
+            "dropped": report.dropped,
+        }
+        saves, fields["reads"] = report.checkpoint is not None, report.reads or {}
         if report.waiting:
             self._reports[report.sequence] = report
         self._send({"report": report.sequence, "saves": saves, "waits": bool(report.waiting), **fields}, report.checkpoint or b"")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 
 from taskquorum.agent.config import AgentConfig
 from taskquorum.agent.registration import AGAIN_FIRST_S
@@ -13,6 +13,7 @@ from taskquorum.agent.retirement import Retirement
 from taskquorum.agent.running_attempt import Attempt
 from taskquorum.agent.task_logs import announce
 from taskquorum.client.transport import Link
+from taskquorum.common.protocol import STOP_LABEL
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
@@ -43,10 +44,12 @@ class Departure:
         """Seconds after which an agent that cannot register gives up, or None if it keeps trying."""
         return None if self._config.max_idle_s is None else max(self._config.max_idle_s, UNREACHABLE_S)
 
-    async def drain(self, running: Collection[Attempt], unregistered: asyncio.Task[bool]) -> None:
+    async def drain(
+        self, running: Collection[Attempt], stop_functions: Callable[[float], Awaitable[None]], unregistered: asyncio.Task[bool]
+    ) -> None:
         """Stops accepting tasks, waits up to the grace period for running attempts, and then deregisters.
 
-        `running` is a live view of the agent's attempts.
+        `running` is a live view of the agent's attempts. `stop_functions` interrupts them, and waits up to the given seconds.
         """
         self.is_draining = True
         if running:
@@ -63,6 +66,9 @@ class Departure:
                 "drain timed out, requeued %s. Raise drain_grace_s to give tasks more time to finish.",
                 _named(running),
             )
+        # Deregistering releases the claims and concurrency keys of all attempts, so their functions must stop first.
+        stop_ms = self._config.labels.get(STOP_LABEL, "")
+        await stop_functions(int(stop_ms) / 1000 if stop_ms.isdecimal() else CLOSE_S)
         if unregistered.done():
             return  # Another process may have registered with this id, and deregistering would remove that process.
         await self._leave(CLOSE_S)

@@ -43,11 +43,13 @@ from taskquorum.agent.reporter import Reporter
 from taskquorum.agent.retirement import Retirement
 from taskquorum.agent.running_attempt import Attempt
 from taskquorum.agent.steps.older_servers import is_refusal_of_older_server
+from taskquorum.agent.stop_confirmations import StopConfirmations
 from taskquorum.agent.tracing import delivering
 from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key, Lease, lease_clock
+from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.errors import ProblemError, StaleEpochError
 
 REPORT_START_S = 0.05
@@ -88,12 +90,14 @@ class Dispatcher:
         self._bidding = Bidding(bidders, self._wake)
         self._processes = Processes(config, types, self._lease, self._output)
         self._executor = Executor(types, self._link, self._processes.run, self._on_end)
+        self._stops = StopConfirmations(link, config.id, self._executor.working)
         self._attempts: dict[Key, Attempt] = {}
         self._prefetched: dict[Key, Mapping[str, Any]] = {}
         self._unreported: dict[Attempt, None] = {}
         """Running attempts whose start has not been reported yet, oldest first."""
         self._report_timer: asyncio.TimerHandle | None = None
         self._reporter: Reporter | None = None
+        self._is_registered = False
         self._on_start: Callable[[], None] = lambda: None
 
     @property
@@ -105,9 +109,10 @@ class Dispatcher:
         """Returns the keys of the running attempts. Thread-safe."""
         return list(self._attempts)
 
-    def begin_registration(self, on_start: Callable[[], None]) -> Reporter:
+    def begin_registration(self, machine_version: int, on_start: Callable[[], None]) -> Reporter:
         """Prepares for a new registration, and returns its reporter. `on_start` is called whenever an attempt starts."""
-        self._on_start = on_start
+        self._on_start, self._calls.machine_version = on_start, machine_version
+        self._is_registered = True
         self._executor.kept.evict_all()
         if self._calls.histories is not None:
             self._calls.histories.clear()
@@ -119,6 +124,7 @@ class Dispatcher:
             blobs=self._calls.blobs,
             on_settled=self._note_idle,
             on_lost=self._on_revoked,
+            on_rejected=self._confirm_stop,
             on_unregistered=self._on_unregistered,
         )
         self._note_idle()
@@ -126,6 +132,7 @@ class Dispatcher:
 
     def end_registration(self) -> None:
         """Abandons all attempts and their unsent outcomes."""
+        self._is_registered = False
         self.abandon("the agent's registration has ended")
         self._outbox.clear()
 
@@ -135,7 +142,13 @@ class Dispatcher:
         for key in [*running, *self._prefetched]:
             self._lose(key, reason)
 
+    async def stop_functions(self, timeout_s: float) -> None:
+        """Abandons all attempts, and waits up to `timeout_s` until their functions have returned."""
+        self.abandon("the agent is shutting down")
+        await self._executor.wait_until_stopped(timeout_s)
+
     async def close(self) -> None:
+        await self._stops.close()
         await self._executor.close()
         await self._processes.close()
         await self._output.close()
@@ -189,9 +202,15 @@ class Dispatcher:
         if calls:
             self._bidding.on_calls(calls)
 
-    def on_heartbeat(self, commands: Sequence[Mapping[str, Any]]) -> None:
-        for command in commands:
+    def on_heartbeat(self, reply: Mapping[str, Any]) -> None:
+        self._calls.machine_version = max(self._calls.machine_version, reply.get("machine_version", 0))
+        for command in reply.get("commands") or ():
             self.on_command(command)
+        for item in reply.get("stopping", ()):
+            key = (item["task_id"], item["epoch"])
+            self._lose(key, "the cluster has revoked it")
+            self._lease.finish(key)  # The assignment may still be on its way, and must not start after the confirmation.
+            self._confirm_stop(key)
         if self._prefetched:
             self._start_prefetched()  # The heartbeat may have renewed a suspended lease.
         if self._outbox.is_ready:
@@ -210,6 +229,7 @@ class Dispatcher:
                 *entry.key,
                 reason,
             )
+            self._confirm_stop(entry.key)
         else:
             self._lose(entry.key, reason)
         self._note_idle()
@@ -228,7 +248,12 @@ class Dispatcher:
             self._output.drop(key)
             attempt.context._state.lose(reason)
             self._executor.interrupt(attempt, Stop.LOST)
+            self._confirm_stop(key)
         self._note_idle()
+
+    def _confirm_stop(self, key: Key) -> None:
+        if self._is_registered and self._calls.machine_version >= CONSTRAINTS_VERSION:
+            self._stops.add(key)
 
     # ---- attempts -------------------------------------------------------------------------------
 
@@ -316,6 +341,8 @@ class Dispatcher:
             if attempt.key in self._postponed:
                 self._postponed.remove(attempt.key)
                 self._redeliver()
+            else:
+                self._confirm_stop(attempt.key)
             return
         if ended.is_lost:
             self._lose(attempt.key, ended.reason)

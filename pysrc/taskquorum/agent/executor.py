@@ -11,6 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import logging
 from collections.abc import Callable, Coroutine, Mapping
@@ -80,6 +81,7 @@ class Executor:
         self._keeps_functions = keeps_functions
         self.kept = KeptFunctions(self._loop)
         self._interrupted: set[asyncio.Task[None]] = set()
+        self._all_stopped: asyncio.Event | None = None
         self.working: set[Key] = set()
         """The attempts whose functions are still running, including abandoned attempts."""
 
@@ -140,15 +142,22 @@ class Executor:
         if attempt.task is not None and not attempt.context._state.is_in_thread:
             attempt.task.cancel()
         log.warning(
-            "the function of task %s %s is still running %.0f s after its attempt was abandoned, and its slot has been "
-            "reused (functions now running: %d). Call ctx.check() regularly, or use isolation='process' so that the "
-            "agent can kill it.",
+            "the function of task %s %s is still running %.0f s after its attempt was abandoned (functions now running: "
+            "%d). Its slot, claims and concurrency key stay reserved only for a limited time. Call ctx.check() regularly, or "
+            "use isolation='process' so that the agent can kill it.",
             attempt.context.task_type,
             attempt.context.task_id,
             after_s,
             len(self.working),
         )
         self._loop.call_later(after_s * 2, self._check_stuck, attempt, after_s * 3)
+
+    async def wait_until_stopped(self, timeout_s: float) -> None:
+        """Waits up to `timeout_s` seconds until no function is running."""
+        if self.working:
+            self._all_stopped = asyncio.Event()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._all_stopped.wait(), timeout_s)
 
     async def close(self) -> None:
         """Waits up to `CLOSE_S` seconds for interrupted functions to clean up."""
@@ -278,6 +287,8 @@ class Executor:
             self._spawn(attempt, self._offload_result(attempt, ended.result))
             return
         self.working.discard(attempt.key)
+        if self._all_stopped is not None and not self.working:
+            self._all_stopped.set()
         attempt.ended = True
         if attempt.timer is not None:
             attempt.timer.cancel()

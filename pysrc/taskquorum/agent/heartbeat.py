@@ -58,14 +58,14 @@ class HeartbeatThread:
         *,
         proxies: Mapping[str, ForwardProxy | None],
         running: Callable[[], Sequence[Key]],
-        on_reply: Callable[[Sequence[Mapping[str, Any]]], None],
+        on_reply: Callable[[Mapping[str, Any]], None],
         on_lost: Callable[[Sequence[Key]], None],
         on_unregistered: Callable[[ProblemError], None],
         on_failure: Callable[[str], None],
     ) -> None:
         """Creates the thread without starting it. All callbacks run on the heartbeat thread.
 
-        `running` returns the attempts whose functions have been called. `on_reply` receives the commands of each response, and
+        `running` returns the attempts whose functions have been called. `on_reply` receives the body of each response, and
         `on_lost` receives the attempts that a response no longer lists. `on_unregistered` is called when the registration has
         ended, and `on_failure` when a server does not respond.
         """
@@ -212,7 +212,7 @@ class HeartbeatThread:
         lost = self._lease.renewed(sent_at, lease_ms, held, keys, lease_clock())
         if lost:
             self._on_lost(lost)
-        self._on_reply(reply.get("commands") or [])
+        self._on_reply(reply)
         if reply.get("heartbeat_ms"):
             self._interval_s = int(reply["heartbeat_ms"]) / 1000
         return lease_ms > 0

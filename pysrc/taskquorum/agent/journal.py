@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextvars
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -42,6 +42,8 @@ class Report:
     message: str | None = None
     checkpoint: bytes | None = None
     """The checkpoint, encoded as JSON."""
+    reads: Mapping[str, int] | None = None
+    """The revisions of the keys that the attempt had read when it saved the checkpoint."""
     log: list[dict[str, str]] = field(default_factory=list)
     dropped: int = 0
     waiting: list[Future[None]] = field(default_factory=list)
@@ -62,6 +64,8 @@ class Report:
             wire["message"] = self.message
         if self.checkpoint is not None:
             wire["checkpoint"] = orjson.Fragment(self.checkpoint)
+        if self.reads:
+            wire["read_revisions"] = self.reads
         if self.dropped:
             note = {
                 "t": _now(),
@@ -135,15 +139,15 @@ class Journal:
         if first:
             self._notify()
 
-    def save(self, checkpoint: bytes) -> Future[None]:
+    def save(self, checkpoint: bytes, reads: Mapping[str, int] | None = None) -> Future[None]:
         """Queues a JSON-encoded checkpoint. The future completes when a majority of the nodes has stored it."""
-        return self._send_now(checkpoint)
+        return self._send_now(checkpoint, reads)
 
     def sync(self) -> Future[None]:
         """Returns a future that completes when the cluster has recorded the attempt's start and everything reported so far."""
-        return self._send_now(None)
+        return self._send_now(None, None)
 
-    def _send_now(self, checkpoint: bytes | None) -> Future[None]:
+    def _send_now(self, checkpoint: bytes | None, reads: Mapping[str, int] | None) -> Future[None]:
         saved: Future[None] = Future()
         with self._lock:
             if self._is_closed:
@@ -152,7 +156,7 @@ class Journal:
             _, report = self._open()
             self.has_saved = checkpoint is not None
             if checkpoint is not None:
-                report.checkpoint = checkpoint
+                report.checkpoint, report.reads = checkpoint, reads
             report.waiting.append(saved)
             first, self.urgent = not self.urgent, True
         if first:

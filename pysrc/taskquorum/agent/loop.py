@@ -128,7 +128,7 @@ class AgentLoop:
         self._lease.grant(granted.sent_at, granted.lease_ms)
         announce(f"connected to {self._link.server} and registered as {self._config.id}; task types: {self._task_types}")
         heartbeats = self._heartbeat_thread(granted)
-        reporter = self._dispatcher.begin_registration(heartbeats.send_soon)
+        reporter = self._dispatcher.begin_registration(granted.machine_version, heartbeats.send_soon)
         heartbeats.start()
         try:
             await self._work(granted, reporter, heartbeats, stopping)
@@ -157,7 +157,7 @@ class AgentLoop:
                     exc_info=error,
                 )
             if stopping.done() and not self._unregistered.is_set():
-                await self._departure.drain(self._dispatcher.running, unregistered)
+                await self._departure.drain(self._dispatcher.running, self._dispatcher.stop_functions, unregistered)
             elif retiring.done() and not self._unregistered.is_set():
                 retiring.result()
                 await self._departure.leave_after_retiring()

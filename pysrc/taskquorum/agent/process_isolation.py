@@ -183,6 +183,7 @@ class Child:
             if message["log"] or message["dropped"]:
                 state.journal.extend(message["log"], message["dropped"])
             if message["saves"]:
+                state.rest_on(message["reads"])
                 state.save_checkpoint(value).add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
             elif message["waits"]:
                 state.journal.sync().add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))

@@ -15,7 +15,7 @@ from taskquorum.agent.config import AgentConfig
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import lease_clock
-from taskquorum.common.protocol import JOURNAL_LABEL, LABELS_MAX, STEPS_LABEL
+from taskquorum.common.protocol import LABELS_MAX, SDK_LABELS
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
@@ -54,6 +54,8 @@ class Registered:
     heartbeat_ms: int
     has_streams: bool
     """Whether the servers support event streams and reports. If not, the agent polls."""
+    machine_version: int
+    """The cluster's machine version, or 0 if the server is too old to report it."""
 
 
 def cordoned(agent_id: str, left_ms: int) -> str:
@@ -76,7 +78,7 @@ class Registration:
             "id": config.id,
             "capabilities": dict(config.capabilities),
             "resources": {"slots": config.slots, **config.resources},
-            "labels": _with_steps_label(config.labels),
+            "labels": _with_sdk_labels(config.labels),
             "task_types": sorted(task_types),
             "prefetch": 1,
         }
@@ -125,6 +127,7 @@ class Registration:
                     int(answer.get("lease_ms") or DEFAULT_LEASE_MS),
                     int(answer.get("heartbeat_ms") or DEFAULT_HEARTBEAT_MS),
                     bool(answer.get("stream")),
+                    int(answer.get("machine_version", 0)),
                 )
 
     async def warn_if_cordoned(self) -> None:
@@ -158,13 +161,13 @@ class Registration:
         await asyncio.sleep(pause)
 
 
-def _with_steps_label(labels: Mapping[str, str]) -> dict[str, str]:
-    """Adds the labels that show the scheduler that this agent supports steps, if they fit within the limit on labels.
+def _with_sdk_labels(labels: Mapping[str, str]) -> dict[str, str]:
+    """Adds the labels that show the cluster which features this agent supports, if they fit within the limit on labels.
 
     If the user's own labels fill the limit, they are all kept, and the agent is not given tasks that have steps.
     """
-    added = (STEPS_LABEL, JOURNAL_LABEL)[: max(0, LABELS_MAX - len(labels))]
-    return {**labels, **dict.fromkeys(added, "true")}
+    added = [item for item in SDK_LABELS.items() if item[0] not in labels]
+    return {**labels, **dict(added[: max(0, LABELS_MAX - len(labels))])}
 
 
 def _is_unknown_field(problem: ProblemError) -> bool:

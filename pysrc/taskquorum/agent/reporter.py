@@ -29,7 +29,7 @@ from taskquorum.agent.outbox import (
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.transport import backoff_s, may_repeat
 from taskquorum.common.json_values import TooLargeError
-from taskquorum.common.lease import Lease, lease_clock
+from taskquorum.common.lease import Key, Lease, lease_clock
 from taskquorum.common.offloading import BlobAccess
 from taskquorum.errors import ProblemError, ServerUnreachableError, StorageFullError, problem_error
 
@@ -72,14 +72,16 @@ class Reporter:
         blobs: Callable[[str], BlobAccess],
         on_settled: Callable[[], None],
         on_lost: Callable[[Entry, str], None],
+        on_rejected: Callable[[Key], None],
         on_unregistered: Callable[[ProblemError], None],
     ) -> None:
         """Creates the reporter. `blobs` gives access to a tenant's blobs.
 
         `on_settled` is called after each request. `on_lost` is called for an attempt that another attempt has replaced.
-        `on_unregistered` is called for a response that ends the registration or rejects the agent.
+        `on_rejected` is called for an attempt whose result came too late. `on_unregistered` is called for a response that ends
+        the registration or rejects the agent.
         """
-        self._blobs = blobs
+        self._blobs, self._on_rejected = blobs, on_rejected
         self.channel: Channel | None = None
         self._outbox, self._lease, self._bidding, self._counts = outbox, lease, bidding, counts
         self._on_settled, self._on_lost, self._on_unregistered = on_settled, on_lost, on_unregistered
@@ -298,6 +300,7 @@ class Reporter:
             self._result_refused(entry, problem)
             return False
         self._counts.refused += 1
+        self._on_rejected(entry.key)
         log.warning("the cluster rejected the result of task %s (epoch %d): %s", *entry.key, problem)
         return True
 

@@ -42,7 +42,7 @@ class Program:
         self._command, self._kill_after_s, self._no_retry_codes = command, kill_after_s, no_retry_codes
         self._slots = slots
         self._free = threading.Semaphore(slots)
-        """Counts the free slots. The agent reuses the slot of a lost attempt at once, while its program may still be exiting."""
+        """Counts the free slots. An agent that has registered again gets tasks while lost programs may still be exiting."""
 
     def __call__(self, context: Context, data: Any) -> Any:
         with self._free, tempfile.TemporaryDirectory(prefix="taskquorum-exec-", ignore_cleanup_errors=True) as name:

@@ -14,9 +14,12 @@ from taskquorum.cli import agent_runner
 from taskquorum.cli.agent_runner import SharedOptions, configure, print_counts, set_up_logs
 from taskquorum.cli.exec_check import check_program
 from taskquorum.common.json_errors import explain, utf8
+from taskquorum.common.protocol import LABELS_MAX, SDK_LABELS, STOP_LABEL, STOP_MS
 from taskquorum.common.urls import SERVER_VARIABLE
 
 KILL_AFTER_S: Final = 10.0
+KILL_MARGIN_S: Final = 5.0
+"""Seconds beyond `--kill-after` for which the cluster waits for a revoked program to exit."""
 NO_RETRY_CODE: Final = 65
 """The exit code EX_DATAERR of sysexits.h, which means that the input was incorrect."""
 SCHEMA_BYTES_MAX: Final = 1 << 20
@@ -59,6 +62,9 @@ def run_exec(options: ExecOptions) -> None:
     check_program(options.command[0])
     runner = Agent()
     configure(runner, options)
+    if len(runner.config.labels) + len(SDK_LABELS) <= LABELS_MAX:
+        stop_ms = max(STOP_MS, math.ceil((options.kill_after + KILL_MARGIN_S) * 1000))
+        runner.config.labels = {STOP_LABEL: str(stop_ms), **runner.config.labels}
     os.environ[SERVER_VARIABLE] = options.server  # The program may call the cluster too.
     program = Program(options.command, slots=runner.config.slots, kill_after_s=options.kill_after, no_retry_codes=codes)
     if options.publish or options.description is not None or options.schema is not None:

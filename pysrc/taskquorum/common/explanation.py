@@ -47,6 +47,8 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
         "revision": revision,
     }
     shown["why"] = _why(shown, found.get("state"), known["fetched_ahead_by"])
+    if known.get("awaits_earlier_run"):
+        shown["why"] = "it waits for an earlier run of its schedule to finish"
     if known["waits_for"] is not None and known["status"] != "ready":
         shown["why"] += f"; it {known['waits_for']['detail']}"
     if known.get("failure"):
@@ -83,6 +85,9 @@ def _waits_for(shared: Document, task_id: str) -> dict[str, Any]:
     if kind == "isolation":
         kept = f"; {name} gets no new tasks until it is idle" if name else ""
         detail = f"it must run alone, because agents were lost while running it, and no agent is idle{kept}"
+    elif kind == "stopping":
+        attempt = "its previous attempt" if name == task_id else f"an attempt of task {name}"
+        detail = f"{attempt} has a conflicting claim and is still stopping"
     elif kind != "negotiation":
         detail = f"waits for {kind} {name}"
     elif name == task_id:

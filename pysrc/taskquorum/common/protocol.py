@@ -38,8 +38,15 @@ TENANT_LABEL: Final = "taskquorum.tenant"
 
 STEPS_LABEL: Final = "taskquorum.steps"
 """The label of agents that can replay steps. Tasks with recorded steps require it (`codec::row::STEPS_LABEL`)."""
+STOP_LABEL: Final = "taskquorum.stop_ms"
+"""The label of agents that confirm when a revoked attempt has stopped. Its value is the longest wait for that confirmation."""
 JOURNAL_LABEL: Final = "taskquorum.journal"
 """The label of agents that replay journal entries in order. Tasks with such entries require it (`codec::row::JOURNAL_LABEL`)."""
+STOP_MS: Final = 30_000
+SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str(STOP_MS)}
+"""The labels that the SDK adds to every agent, most important first."""
+CONSTRAINTS_VERSION: Final = 11
+"""The first machine version that tracks stopping attempts and the keys behind a checkpoint (`machine::CONSTRAINTS_VERSION`)."""
 SCORE_TERMS: Final = ("match", "success", "load", "fit", "data", "spread")
 """The components of the score that ranks an agent for a task, in the order in which an assignment stores them.
 

@@ -23,6 +23,7 @@ from taskquorum.common.lease import Key, Lease, LeaseState
 from taskquorum.common.money import format_amount
 from taskquorum.common.offloading import BlobAccess
 from taskquorum.common.output import Event
+from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
 from taskquorum.testing.step_store import WAITING, entry_id
@@ -65,6 +66,7 @@ class MemoryCalls:
         self._reserved: Counter[str] = Counter()
         self._lock = threading.Lock()
         inputs, strict = as_json(self.environment.inputs, "inputs"), self.environment.strict_replay
+        self.machine_version = CONSTRAINTS_VERSION
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, cast("Calls", self), strict)
         self.state = self.context._state
         self.state.pause = self._skip_backoff  # type: ignore[method-assign]

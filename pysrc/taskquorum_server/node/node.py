@@ -158,11 +158,15 @@ class Node:
         self._flush_soon()
 
     def has_machine_version(self, version: int) -> bool:
-        """Returns whether all nodes support this machine version. An upgrade is detected within `VERSION_CHECK_S`."""
-        if self._machine_version < version and self._now() >= self._version_read_at + VERSION_CHECK_S:
+        """Returns whether all nodes support this machine version."""
+        return self._machine_version >= version or self.machine_version() >= version
+
+    def machine_version(self) -> int:
+        """Returns the cluster's machine version. An upgrade is detected within `VERSION_CHECK_S`."""
+        if self._now() >= self._version_read_at + VERSION_CHECK_S:
             self._machine_version = msgspec.json.decode(self.native.status()).get("machine_version", 0)
             self._version_read_at = self._now()
-        return self._machine_version >= version
+        return self._machine_version
 
     def has_journal(self) -> bool:
         """Returns whether this node has applied the upgrade to machine version 7. True is cached, since

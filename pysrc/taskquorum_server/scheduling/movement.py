@@ -31,6 +31,8 @@ PREEMPTED: Final = 0
 REBALANCED: Final = 1
 DRAINED: Final = 2
 """PREEMPTED, REBALANCED and DRAINED are the reason codes that the log stores for a revocation."""
+STOPPING_EPOCH: Final = 2**32 - 1
+"""The feed shows a revoked attempt that is still stopping as a held task with this epoch (`OCCUPANT_EPOCH`)."""
 _FULL_SPEED: Final = 0.99
 """An agent that reaches this fraction of its usual speed is not considered slowed down."""
 
@@ -202,6 +204,12 @@ class Movement:
         if klass >= 0:
             self._lease(agent, klass, 1)
 
+    def _extend_reservations(self, agents: set[int], now_us: int) -> None:
+        """Keeps the slots of preempted attempts reserved while they stop, so that one urgent task preempts only one attempt."""
+        for reservation in self._reservations.values():
+            if reservation.klass < 0 and reservation.agent in agents:
+                reservation.until_us = now_us + k.PENDING_US
+
     def _cancel_reservation(self, task_id: bytes) -> None:
         reservation = self._reservations.pop(task_id)
         if reservation.klass >= 0:
@@ -226,6 +234,9 @@ class Movement:
         self._update_idle_speed()
         tasks = self._view.tasks
         held = np.flatnonzero(tasks.state == col.HELD)
+        is_stopping = tasks.epoch[held].astype(np.uint32) == STOPPING_EPOCH
+        self._extend_reservations(set(tasks.agent[held[is_stopping]].tolist()), now_us)
+        held = held[~is_stopping]
         self._moved = {task: at for task, at in self._moved.items() if at + k.MOVE_PAUSE_US > now_us}
         if self._moved:
             held = np.array([row for row in held.tolist() if self._id(row) not in self._moved], np.int64)

@@ -34,7 +34,7 @@ mod task;
 mod txn;
 
 pub use agent::{
-    Complete, DrainAgent, DrainNode, Fail, KeyRead, LeaveAgent, LogLine, Progress, RegisterAgent, ResetAgent, Start,
+    Complete, ConfirmStop, DrainAgent, DrainNode, Fail, KeyRead, LeaveAgent, LogLine, Progress, RegisterAgent, ResetAgent, Start,
 };
 pub use audit::Audit;
 pub use blob::{BeginBlob, BlobCopy, BlobId, DeleteBlob, ReportBlob};
@@ -42,7 +42,7 @@ pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, S
 pub use conflict::ResolveConflict;
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
 pub use graph::{Expand, Plan};
-pub use journal::{Ask, Entry, Fork, SignalTask, StepKind, Warning};
+pub use journal::{Ask, Entry, Fork, Replacement, SignalTask, StepKind, Warning};
 pub use key::{DeleteKey, KeyCondition, PutKey};
 pub use leader::{Assign, Assignment, ClockAdvance, DirectAgent, DirectType};
 pub use leader::{Expire, ExpireReason, ExpiredAgent, ExpiredShared, ExpiredTask};
@@ -93,7 +93,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112"
     )]
     pub body: Option<Body>,
 }
@@ -256,6 +256,8 @@ pub enum Body {
     Fork(Fork),
     #[prost(message, tag = "111")]
     DeleteBlob(DeleteBlob),
+    #[prost(message, tag = "112")]
+    ConfirmStop(ConfirmStop),
 }
 
 impl Body {
@@ -288,12 +290,21 @@ impl Body {
             _ => false,
         };
         match () {
+            () if self.is_of_version_11() => 11,
             () if self.has_task(|task| task.sharing.as_ref().is_some_and(|sharing| !sharing.max_cost.is_empty())) => 9,
             () if matches!(self, Self::ReportBlob(report) if report.copy() == BlobCopy::NotInBucket) => 8,
             () if self.is_of_version_7() || self.has_fields_of_holds() => 7,
             () if self.is_of_version_6() => 6,
             () if self.has_fields_of_version_5() => 5,
             () => 1 + u32::from(of_version_2),
+        }
+    }
+
+    fn is_of_version_11(&self) -> bool {
+        match self {
+            Self::ConfirmStop(_) => true,
+            Self::Retry(Retry { replacement, .. }) | Self::Fork(Fork { replacement, .. }) => replacement.is_some(),
+            _ => false,
         }
     }
 
@@ -399,6 +410,7 @@ impl Body {
             Self::RegisterAgent(_) => "register_agent",
             Self::LeaveAgent(_) => "leave_agent",
             Self::ResetAgent(_) => "reset_agent",
+            Self::ConfirmStop(_) => "confirm_stop",
             Self::Audit(_) => "audit",
             Self::DrainAgent(_) => "drain_agent",
             Self::Start(_) => "start",

@@ -32,7 +32,7 @@ pub use crate::core::session::SessionLookup;
 pub use crate::core::signal::Signal;
 pub use crate::core::task_kind::TaskKind;
 pub use crate::core::usage::{Measure, StepMeasure, Usage};
-pub use crate::core::version::{GROUPS_VERSION, JOURNAL_VERSION, MACHINE_VERSION};
+pub use crate::core::version::{CONSTRAINTS_VERSION, GROUPS_VERSION, JOURNAL_VERSION, MACHINE_VERSION};
 pub use admission::key_places::{KeyPlaces, KeyUser};
 pub use agents::agent::{AgentState, tasks_at_once};
 pub use cluster::document::Documents;

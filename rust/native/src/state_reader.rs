@@ -156,6 +156,11 @@ impl StateReader {
         Ok((revision, epoch, status))
     }
 
+    fn stopping_attempts<'py>(&self, py: Python<'py>, agent_id: &str) -> PyResult<Bound<'py, PyBytes>> {
+        let (_, json) = self.read(py, |rows| query::stopping_attempts(rows, agent_id))?;
+        Ok(bytes(py, &json))
+    }
+
     fn agent_stream(&self, agent_id: String, agent_epoch: u64, held: &[u8], tenant: String) -> PyResult<AgentStream> {
         let held = query::held(held).map_err(query_error)?;
         Ok(AgentStream::new(self.handle()?.clone(), query::AgentStream::new(agent_id, agent_epoch, tenant, held)))

@@ -16,6 +16,7 @@ class Registered(Struct):
     agent_epoch: int
     lease_ms: int
     heartbeat_ms: int
+    machine_version: int
     revision: int
 
 
@@ -93,6 +94,13 @@ class HeartbeatAnswer(Struct):
     commands: list[AgentCommand]
     lease_ms: int
     heartbeat_ms: int
+    stopping: list[HeldAnswer]
+    """Revoked attempts that keep their resources until the agent confirms that they have stopped."""
+    machine_version: int
+
+
+class StoppedAnswer(Struct):
+    agent_id: str
 
 
 class HeldTask(HeldAnswer):

@@ -51,6 +51,7 @@ def progress_command(agent_id: str, task_id: str, body: ProgressBody | TaskProgr
         message=body.message,
         checkpoint=None if body.checkpoint is UNSET else bounded(body.checkpoint, f"{base}/checkpoint"),
         log=[cmd.LogLine(0 if line.t is UNSET else wall_us(line.t), line.level, line.text) for line in paced(body.log)],
+        reads=body.read_revisions,
     )
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from taskquorum.common.protocol import TENANT_LABEL
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, TENANT_LABEL
 from taskquorum.errors import ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents.commands import complete_command, fail_command, progress_command
@@ -21,6 +21,7 @@ from taskquorum_server.features.agents.schema import (
     FailBody,
     ProgressBody,
     StartBody,
+    StoppedBody,
 )
 from taskquorum_server.features.tasks import planning
 from taskquorum_server.features.tasks.planning import Result
@@ -37,6 +38,7 @@ _start: Final = msgspec.json.Decoder(StartBody)
 _progress: Final = msgspec.json.Decoder(ProgressBody)
 _complete: Final = msgspec.json.Decoder(CompleteBody)
 _fail: Final = msgspec.json.Decoder(FailBody)
+_stopped: Final = msgspec.json.Decoder(StoppedBody)
 _empty: Final = msgspec.json.Decoder(EmptyBody)
 
 
@@ -71,6 +73,22 @@ def complete(call: Call, context: NodeContext) -> None:
 def fail(call: Call) -> None:
     task_id, body = call.task_id(), call.decode(_fail)
     change(call, task_id, fail_command(body.agent_id, task_id, body.epoch, body.error, body.cost))
+
+
+def stopped(call: Call) -> None:
+    """Releases the slots, claims and concurrency keys of revoked attempts. Attempts that hold none are ignored."""
+    agent_id, body = call.name("id"), call.decode(_stopped)
+
+    def on_applied(outcomes: Sequence[Outcome]) -> None:
+        for outcome in outcomes:
+            if outcome.refusal:
+                raise problems.from_outcome(outcome)
+        call.object({"agent_id": agent_id})
+
+    if call.node.has_machine_version(CONSTRAINTS_VERSION):
+        call.propose_all([cmd.ConfirmStop(one.task_id, one.epoch, agent_id) for one in body.attempts], on_applied, call.fail)
+    else:
+        on_applied(())
 
 
 def listing(call: Call) -> None:

@@ -47,7 +47,7 @@ SILENT_FORGET_S: Final = 10.0
 IDLE_MS: Final = 1_500
 """The interval between an idle agent's heartbeats with the default settings."""
 
-_IDLE: Final = b'{"held":[],"commands":[],"lease_ms":%d,"heartbeat_ms":%d}'
+_ANSWER: Final = b'{"held":%b,"commands":%b,"lease_ms":%d,"heartbeat_ms":%d,"stopping":%b,"machine_version":%d}'
 
 _decoder: Final = msgspec.json.Decoder(HeartbeatBody)
 _commands: Final = msgspec.json.Decoder(list[AgentCommand])
@@ -111,11 +111,12 @@ class Heartbeats:
                 )
             heartbeat_ms = answer.heartbeat_ms if body.held else idle_heartbeat_ms(answer.lease_ms, answer.heartbeat_ms, arrived)
             agent.due_at = arrived + heartbeat_ms / 1000 + LATE_S
+            terms = (answer.lease_ms, heartbeat_ms, call.state.stopping_attempts(agent_id), self._node.machine_version())
             if not body.held and self._node.is_agent_connected(agent_id):
                 # The agent's poll or stream delivers any assignments and commands.
-                call.json(_IDLE % (answer.lease_ms, heartbeat_ms))
+                call.json(_ANSWER % (b"[]", b"[]", *terms))
                 return
-            respond = partial(_answer, call, body.held, answer.lease_ms, heartbeat_ms)
+            respond = partial(_answer, call, body.held, terms)
             delivery.read_once(call, agent_id, body.agent_epoch, body.held, respond, call.fail)
 
         self._renew(agent_id, agent, agent.load, on_renewed, failed=call.fail, batched=not body.held)
@@ -217,12 +218,11 @@ class Heartbeats:
         return delay_s if delay_s < 4 * ALIGNMENT_S else delay_s + -(self.clock() + delay_s) % ALIGNMENT_S
 
 
-def _answer(call: Call, held: Sequence[Held], lease_ms: int, heartbeat_ms: int, polled: delivery.Polled) -> None:
+def _answer(call: Call, held: Sequence[Held], terms: tuple[int, int, bytes, int], polled: delivery.Polled) -> None:
     if polled.commands != b"[]":
         revoked = {(command.task_id, command.epoch) for command in _commands.decode(polled.commands) if command.kind == "revoke"}
         held = [item for item in held if (item.task_id.lower(), item.epoch) not in revoked]
-    shown = {"held": held, "commands": msgspec.Raw(polled.commands), "lease_ms": lease_ms, "heartbeat_ms": heartbeat_ms}
-    call.object(shown, polled.revision)
+    call.json(_ANSWER % (msgspec.json.encode(held), polled.commands, *terms), polled.revision)
 
 
 def heartbeat(call: Call, heartbeats: Heartbeats) -> None:

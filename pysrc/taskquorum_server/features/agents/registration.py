@@ -133,6 +133,7 @@ def register(call: Call, rate: RegistrationRate) -> None:
         def answer(lease_ms: int, heartbeat_ms: int) -> None:
             shown: dict[str, Any] = {
                 "agent_id": agent_id,
+                "machine_version": node.machine_version(),
                 "agent_epoch": outcome.agent_epoch,
                 "lease_ms": lease_ms,
                 "heartbeat_ms": heartbeat_ms,

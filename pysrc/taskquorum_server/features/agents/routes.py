@@ -72,6 +72,10 @@ ROUTES: Final = (
         {200: answers.HeartbeatAnswer}, body=schema.HeartbeatBody, body_required=True, permission=WORKS,
     ),
     route(
+        "confirm_stopped", "POST", "/agents/{id}/stopped", handlers.stopped, "Confirm that revoked attempts have stopped",
+        "agents", {200: answers.StoppedAnswer}, body=schema.StoppedBody, body_required=True, permission=WORKS,
+    ),
+    route(
         "drain_agent", "POST", "/agents/{id}/drain", handlers.drain, "Drain an agent so that it gets no new tasks", "agents",
         {200: answers.AgentState}, body=EmptyBody, permission=own_tenant("work", "operate"),
     ),

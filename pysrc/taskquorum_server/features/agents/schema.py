@@ -98,6 +98,7 @@ class TaskProgress(Struct, forbid_unknown_fields=True):
     message: Text = ""
     checkpoint: Raw | UnsetType = UNSET
     log: Annotated[list[LogLine], Meta(max_length=1000)] = []
+    read_revisions: ReadRevisions = {}
 
 
 class Bid(Struct, forbid_unknown_fields=True):
@@ -139,6 +140,12 @@ class HeartbeatBody(Struct, forbid_unknown_fields=True):
     load: Load | None = None
 
 
+class StoppedBody(Struct, forbid_unknown_fields=True):
+    """Revoked attempts whose functions are no longer running on the agent."""
+
+    attempts: Annotated[list[Held], Meta(min_length=1, max_length=BATCH_ITEMS_MAX)]
+
+
 class StartBody(Struct, forbid_unknown_fields=True):
     agent_id: Name
     epoch: Epoch
@@ -151,6 +158,8 @@ class ProgressBody(Struct, forbid_unknown_fields=True):
     message: Text = ""
     checkpoint: Raw | UnsetType = UNSET
     log: Annotated[list[LogLine], Meta(max_length=1000)] = []
+    read_revisions: ReadRevisions = {}
+    """The keys that the attempt had read when it saved `checkpoint`."""
 
 
 class CompleteBody(Struct, forbid_unknown_fields=True):

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from taskquorum.common.protocol import JOURNAL_LABEL, STEPS_LABEL, TENANT_LABEL
+from taskquorum.common.protocol import SDK_LABELS, TENANT_LABEL
 from taskquorum.errors import ProblemError, UnavailableError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.demand.meter import DemandMeter, outcome_of
@@ -29,15 +29,13 @@ LEADER_CHECK_S: Final = 0.25
 FORWARDED_WAIT_S: Final = leader_proxy.FORWARD_S / 2
 """A longer wait is forwarded in several parts."""
 
-_SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true"}
-"""The SDK adds these labels to every agent, and a task that resumes from recorded steps requires them."""
 _problem: Final = msgspec.json.Decoder(PoolProblemBody)
 _demand: Final = msgspec.json.Decoder(Demand)
 
 
 def _description(call: Call, described: Described, pool: str, field: str) -> AgentDescription:
     """Returns the agent that would result from registering `described` with the caller's token."""
-    labels = _SDK_LABELS | tenancy.agent_labels(call, described.labels) | ({POOL_LABEL: pool} if pool else {})
+    labels = SDK_LABELS | tenancy.agent_labels(call, described.labels) | ({POOL_LABEL: pool} if pool else {})
     tenant = agent_rights.tenant_served(call) or labels.get(TENANT_LABEL) or None
     return AgentDescription(
         tenant=tenant,

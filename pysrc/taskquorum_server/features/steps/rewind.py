@@ -9,8 +9,8 @@ import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
 from taskquorum.common.ids import new_task_id, uuid_bytes, uuid_text
-from taskquorum.common.protocol import STATUSES
-from taskquorum.common.rewind import REPLACEMENT_BYTES_MAX, REPLACEMENT_SIGNAL
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, STATUSES
+from taskquorum.common.rewind import GENERATIONS_PER_REWIND, REPLACEMENT_BYTES_MAX, REPLACEMENT_SIGNAL
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps.preview import Recorded, read_recorded
@@ -108,10 +108,10 @@ def fork(call: Call, disk: Disk) -> None:
 def _with_replacement(
     call: Call, command: cmd.Retry | cmd.Fork, result: Raw | UnsetType, then: Callable[[Sequence[cmd.Command]], None]
 ) -> None:
-    """Passes to `then` the signal that carries a replaced result, if the request has one.
+    """Adds a replaced result to the command, if the request has one, and calls `then` with any further commands to propose.
 
-    The signal is proposed together with the retry or fork, so it is queued before any agent gets the task. The agent reads it
-    with the task's steps, and records the result instead of calling the step's function.
+    The agent reads the result with the task's steps, and records it instead of calling the step's function. Until every node is
+    upgraded, the result has to follow the command as a separate signal.
     """
     if result is UNSET:
         then(())
@@ -133,7 +133,12 @@ def _with_replacement(
         # The step is deleted, so another call may get its id. These notes identify the call that the result is meant for.
         notes = recorded.rows[name, key, n].get("notes") or {}
         signal |= {"fingerprint": notes.get("fingerprint"), "position": notes.get("position", 0)}
-        then((cmd.SignalTask(target, REPLACEMENT_SIGNAL, Raw(msgspec.json.encode(signal))),))
+        encoded = Raw(msgspec.json.encode(signal))
+        if call.node.has_machine_version(CONSTRAINTS_VERSION):
+            command.replacement = cmd.Replacement(encoded, generation + GENERATIONS_PER_REWIND)
+            then(())
+        else:
+            then((cmd.SignalTask(target, REPLACEMENT_SIGNAL, encoded),))
 
     read_recorded(call, command.task_id, on_read)
 

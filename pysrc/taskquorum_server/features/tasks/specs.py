@@ -55,6 +55,7 @@ def task_spec(
     copied = {name: getattr(task, name) for name in _COPIED_FIELDS}
     spec = cmd.TaskSpec(task_id, task.task_type, task.task_data, _retry(task), **{**copied, "dependencies": dependencies})
     spec.priority = priority if task.priority is UNSET else task.priority
+    spec.has_priority = task.priority == 0
     if task.requirements is not UNSET:
         spec.requirements = requirements(task.requirements)
     spec.start, spec.sharing = _start(task, base), _sharing(task, base)

@@ -48,6 +48,13 @@ class Start(Command):
     agent_id: str
 
 
+class ConfirmStop(Command):
+    NAME = "confirm_stop"
+    task_id: str
+    epoch: int
+    agent_id: str
+
+
 class LogLine(Part):
     wall_us: int
     level: str
@@ -64,6 +71,7 @@ class Progress(Command):
     checkpoint: Raw | None = None
     log: Sequence[LogLine] = []
     sequence: int = 0
+    reads: Mapping[str, int] = {}
 
 
 class Complete(Command):

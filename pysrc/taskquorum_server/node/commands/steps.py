@@ -8,7 +8,7 @@ from msgspec import Raw
 
 from taskquorum_server.node.commands.command import Command, Part
 from taskquorum_server.node.commands.human_input import Ask
-from taskquorum_server.node.commands.tasks import TaskSpec
+from taskquorum_server.node.commands.tasks import Replacement, TaskSpec
 
 
 class StepId(Part):
@@ -116,3 +116,4 @@ class Fork(Command):
     payload: Raw | None = None
     idempotency_key: str = ""
     body_hash: str = ""
+    replacement: Replacement | None = None

@@ -108,6 +108,7 @@ class TaskSpec(Part):
     sharing: Sharing | None = None
     predicted_ms: int = 0
     releases_while_waiting: bool = False
+    has_priority: bool = False
 
 
 class Submit(Command):
@@ -133,12 +134,18 @@ class Reschedule(Command):
     not_before_wall_us: int | None = None
 
 
+class Replacement(Part):
+    value: Raw
+    generation: int
+
+
 class Retry(Command):
     NAME = "retry"
     task_id: str
     payload: Raw | None = None
     limits: Mapping[str, int] = {}
     from_step: int = 0
+    replacement: Replacement | None = None
 
 
 class Expand(Command):

@@ -125,6 +125,10 @@ pub struct Progress {
     /// reports. A numbered report is ignored unless its number is higher than that of the previous report.
     #[prost(uint64, tag = "8")]
     pub sequence: u64,
+    /// The keys that the attempt had read when it saved `checkpoint`. Ignored before machine version 11.
+    #[prost(message, repeated, tag = "9")]
+    #[serde(deserialize_with = "json::key_reads")]
+    pub reads: Vec<KeyRead>,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]
@@ -194,4 +198,17 @@ pub struct Fail {
     #[prost(message, repeated, tag = "8")]
     #[serde(deserialize_with = "json::amounts")]
     pub cost: Vec<Amount>,
+}
+
+/// Confirms that the function of a revoked attempt is no longer running on its agent.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ConfirmStop {
+    #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
+    pub task_id: Vec<u8>,
+    #[prost(uint32, tag = "2")]
+    pub epoch: u32,
+    #[prost(string, tag = "3")]
+    pub agent_id: String,
 }

@@ -134,4 +134,24 @@ pub struct Fork {
     #[prost(bytes = "vec", tag = "6")]
     #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
+    #[prost(message, optional, tag = "7")]
+    pub replacement: Option<Replacement>,
+}
+
+/// A result for the step from which a retry or fork starts. The agent records it instead of calling the step's function.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Replacement {
+    /// JSON with the result and the step's identity, which only the agent reads.
+    #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::raw")]
+    pub value: Vec<u8>,
+    /// The generation that the task's steps must have after the command. The agent ignores the result in any other generation.
+    #[prost(uint32, tag = "2")]
+    pub generation: u32,
+}
+
+impl Replacement {
+    /// The name under which the value is stored in the task's queue of signals.
+    pub const SIGNAL: &str = "taskquorum.result";
 }

@@ -157,6 +157,10 @@ pub struct TaskSpec {
     /// If true, the task releases its claims, concurrency key and locks whenever it is suspended.
     #[prost(bool, tag = "60")]
     pub releases_while_waiting: bool,
+    /// True if the client has set the priority to 0, so that a child does not inherit its parent's. Ignored before machine
+    /// version 11.
+    #[prost(bool, tag = "61")]
+    pub has_priority: bool,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]
@@ -253,4 +257,6 @@ pub struct Retry {
     /// The number of the recorded step from which the task runs again, or 0 to continue where the task stopped.
     #[prost(uint32, tag = "4")]
     pub from_step: u32,
+    #[prost(message, optional, tag = "5")]
+    pub replacement: Option<super::Replacement>,
 }

@@ -29,6 +29,7 @@ mod negotiation;
 mod people;
 mod shared;
 mod step;
+mod stopping;
 mod task;
 
 pub use access::{Change, ReadError, StateRead, row_hash};
@@ -48,7 +49,8 @@ pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow, WaitPosition};
 pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
 pub use step::{AskedQuestion, JOURNAL_LABEL, OpenStep, STEPS_LABEL, StepIndexRow, StepRow, Steps};
-pub use task::{HeldBack, Status, TaskError, TaskRow, WarningsRow, task_value};
+pub use stopping::{STOP_LABEL, StoppingRow};
+pub use task::{HeldBack, Positions, ScheduledRun, Status, TaskError, TaskRow, WarningsRow, task_value};
 
 /// The column families of the state store. Their names are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -318,6 +320,17 @@ pub struct MetaRow {
     /// task that has not changed since then still has index rows for its status and its agent.
     #[prost(uint64, tag = "42")]
     pub groups_from: u64,
+    /// The first revision after the cluster was restored from a backup, or 0. Earlier revisions belong to the old cluster.
+    #[prost(uint64, tag = "200")]
+    pub restored_revision: u64,
+}
+
+impl MetaRow {
+    /// Returns the oldest revision from which a watch can continue. A watcher of the cluster from before a restore may have seen
+    /// changes that the backup lacks, so it must read the state again.
+    pub fn oldest_event_revision(&self) -> u64 {
+        self.events_first_revision.max(self.restored_revision)
+    }
 }
 
 /// The kind of data in a row of [`Cf::Value`].
@@ -352,4 +365,6 @@ pub enum ValueKind {
     BlobUse = 15,
     /// The encoded [`BudgetRow`] that enforces the task's `max_cost`.
     CostLimit = 16,
+    /// The last checkpoint that the task saved before it read a key. It exists only while `TaskRow::checkpoint_reads` is not empty.
+    CheckpointBeforeReads = 17,
 }

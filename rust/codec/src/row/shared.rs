@@ -39,10 +39,12 @@ pub enum SharedKind {
     BlobUsage = 78,
     /// A [`PendingCancelRow`], keyed by task id.
     PendingCancel = 79,
+    /// A [`super::StoppingRow`], keyed by agent, task id and epoch.
+    Stopping = 80,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 16] = [
+    pub const ALL: [SharedKind; 17] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -59,6 +61,7 @@ impl SharedKind {
         Self::Blob,
         Self::BlobUsage,
         Self::PendingCancel,
+        Self::Stopping,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -3,7 +3,7 @@
 use prost::{Enumeration, Message};
 
 use super::{Cf, Dialogue, ReadError, Reservation, Spending, StateRead, Steps, TimelineEvent, ValueKind, decode, key};
-use crate::command::{Amount, Join, Label, Requirements, RetryPolicy, Sharing, StartRules, StepId, Warning};
+use crate::command::{Amount, Join, KeyRead, Label, Requirements, RetryPolicy, Sharing, StartRules, StepId, Warning};
 use crate::id::TaskId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
@@ -338,9 +338,54 @@ pub struct TaskRow {
     pub has_blobs: bool,
     #[prost(message, optional, boxed, tag = "190")]
     pub spending: Option<Box<Spending>>,
+    /// The revision at which the task was last reopened, or last began to wait for a reopened dependency. 0 for never. The task's
+    /// work is outdated if a dependency has restarted later than the task itself.
+    #[prost(uint64, tag = "200")]
+    pub restart_revision: u64,
+    /// True if a dependency was reopened while this task was running or parked. Its next attempt starts from the beginning.
+    #[prost(bool, tag = "201")]
+    pub has_old_inputs: bool,
+    /// For a task in a graph, the range of `submit_position` that contains all siblings that depend on it. Absent if the task was
+    /// created before machine version 11.
+    #[prost(message, optional, tag = "202")]
+    pub dependent_positions: Option<Positions>,
+    /// The scheduled run to which the task belongs.
+    #[prost(message, optional, tag = "203")]
+    pub run: Option<ScheduledRun>,
+    /// The keys that the task had read when it saved its checkpoint.
+    #[prost(message, repeated, tag = "204")]
+    pub checkpoint_reads: Vec<KeyRead>,
+    /// True if the task has replaced its steps with a checkpoint, so that the work before that point cannot be rolled back.
+    #[prost(bool, tag = "205")]
+    pub has_forgotten_steps: bool,
+}
+
+/// A range of positions among the children of one task. It includes `start` and excludes `end`.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Positions {
+    #[prost(uint32, tag = "1")]
+    pub start: u32,
+    #[prost(uint32, tag = "2")]
+    pub end: u32,
+}
+
+/// Identifies one run of a schedule, which consists of the submitted task and all its descendants.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct ScheduledRun {
+    /// The `create_revision` of the schedule.
+    #[prost(uint64, tag = "1")]
+    pub schedule: u64,
+    /// The revision at which the run was submitted or last retried. Runs execute in this order.
+    #[prost(uint64, tag = "2")]
+    pub turn: u64,
 }
 
 impl TaskRow {
+    /// Returns whether the task declares resources in `reads` or `writes`.
+    pub fn has_claims(&self) -> bool {
+        self.sharing.as_ref().is_some_and(|sharing| !sharing.reads.is_empty() || !sharing.writes.is_empty())
+    }
+
     /// Returns the task's value of the given kind if it is stored inside this row.
     pub fn small_value(&self, kind: ValueKind) -> Option<&[u8]> {
         let value = match kind {
@@ -427,6 +472,8 @@ pub enum HeldBack {
     Isolation = 5,
     /// The task gave up its slot while waiting for a lock. `held_back_by` is the lock's name.
     Lock = 6,
+    /// A revoked attempt with a conflicting claim has not stopped yet. `held_back_by` is the id of that attempt's task.
+    Stopping = 7,
 }
 
 impl HeldBack {
@@ -440,6 +487,7 @@ impl HeldBack {
             Self::Negotiation => "negotiation",
             Self::Isolation => "isolation",
             Self::Lock => "lock",
+            Self::Stopping => "stopping",
         }
     }
 }

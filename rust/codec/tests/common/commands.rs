@@ -87,6 +87,7 @@ pub fn bodies() -> Vec<Body> {
         super::steps::bodies(),
         super::blobs::bodies(),
         super::journal::bodies(),
+        vec![super::constraints::confirm_stop()],
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,
@@ -156,6 +157,7 @@ fn attempts() -> Vec<Body> {
             checkpoint: Some(b"{}".to_vec()),
             log,
             sequence: 0,
+            reads: Vec::new(),
         }),
         Body::Complete(Complete {
             task_id: id(1),

@@ -27,6 +27,7 @@ pub fn decode_all(bytes: &[u8]) {
     let _ = decode::<KeyRow>(bytes);
     let _ = decode::<IdempotencyRow>(bytes);
     let _ = decode::<EventRow>(bytes);
+    let _ = decode::<StoppingRow>(bytes);
     let _ = decode::<StepRow>(bytes);
     let _ = decode::<StepIndexRow>(bytes);
     let _ = codec::TaskId::from_slice(bytes);

@@ -45,6 +45,7 @@ pub fn bodies() -> Vec<Body> {
         Body::Fork(Fork {
             task_id: id(1),
             fork_id: id(2),
+            replacement: None,
             from_step: 3,
             payload: Some(b"4".to_vec()),
             idempotency_key: idempotency_key(),

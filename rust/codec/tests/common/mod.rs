@@ -4,6 +4,7 @@
 
 pub mod blobs;
 pub mod commands;
+pub mod constraints;
 pub mod cost_limits;
 pub mod holds;
 pub mod journal;
@@ -28,6 +29,7 @@ pub fn samples() -> Vec<Sample> {
         journal::samples(),
         holds::samples(),
         cost_limits::samples(),
+        constraints::samples(),
         log_samples(),
         peer_samples(),
     ]

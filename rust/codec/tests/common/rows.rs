@@ -191,6 +191,7 @@ fn meta_row() -> MetaRow {
         key_history_from: 0,
         audits: 0,
         groups_from: 0,
+        restored_revision: 0,
     }
 }
 

@@ -9,9 +9,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
-use codec::command::Sharing;
 use codec::pattern::Pattern;
-use codec::row::{HeldBack, TaskRow, key};
+use codec::row::{HeldBack, StoppingRow, TaskRow, key};
 
 use crate::admission::holds::keeps_claims;
 use crate::admission::queue::{QueuePosition, queue_position};
@@ -46,6 +45,11 @@ impl Clash {
         self.place.1.3
     }
 
+    /// For a clash with a claim from [`of_stopping`], returns the task whose attempt is stopping.
+    pub(super) fn stopping_task(&self) -> TaskId {
+        StoppingRow::swap_alias(self.task(), self.place.1.2)
+    }
+
     /// Returns true if the other task does not hold the resource yet but is ahead in the queue for it.
     pub(super) fn is_waiting(&self) -> bool {
         self.place.0
@@ -68,17 +72,9 @@ pub(crate) fn fault(patterns: &[String]) -> Option<String> {
     None
 }
 
-fn names_resources(sharing: Option<&Sharing>) -> Option<&Sharing> {
-    sharing.filter(|sharing| !sharing.reads.is_empty() || !sharing.writes.is_empty())
-}
-
-pub(super) fn has_patterns(row: &TaskRow) -> bool {
-    names_resources(row.sharing.as_deref()).is_some()
-}
-
 /// Returns the resource patterns that a task declares in `reads` and `writes`, whether or not it currently holds them.
 pub(super) fn wanted(id: TaskId, row: &TaskRow, waits: bool) -> Option<Claimant> {
-    let sharing = names_resources(row.sharing.as_deref())?;
+    let sharing = row.sharing.as_deref().filter(|_| row.has_claims())?;
     let scope = key::tenant_scoped(&row.tenant, "");
     let patterns = |texts: &[String]| texts.iter().map(|text| Pattern::new(&scope, text)).collect();
     Some(Claimant { place: (waits, queue_position(id, row)), reads: patterns(&sharing.reads), writes: patterns(&sharing.writes) })
@@ -89,6 +85,17 @@ pub(crate) fn standing(id: TaskId, row: &TaskRow) -> Option<Claimant> {
     let waits = row.held_back == HeldBack::Claim as i32;
     let has = row.admitted || keeps_claims(row);
     if has || waits { wanted(id, row, !has) } else { None }
+}
+
+/// Returns the claims of an attempt that is still stopping. Their position identifies the attempt.
+pub(super) fn of_stopping(row: &StoppingRow) -> Option<Claimant> {
+    Some(Claimant { place: (false, (Reverse(0), 0, row.epoch, row.alias())), ..wanted(row.alias(), &row.occupant, false)? })
+}
+
+/// Returns only the task's `writes`, at a position that orders tasks by age regardless of their priority.
+pub(crate) fn writer(id: TaskId, row: &TaskRow) -> Option<Claimant> {
+    let place = (false, (Reverse(0), row.submit_revision, row.submit_position, id));
+    Some(Claimant { place, reads: Vec::new(), writes: wanted(id, row, false)?.writes })
 }
 
 /// A callback that receives an index entry's position and pattern, and returns true to stop the search.
@@ -191,14 +198,14 @@ impl Claims {
         self.set(claimant, false);
     }
 
-    fn set(&mut self, claimant: &Claimant, present: bool) {
+    pub(crate) fn set(&mut self, claimant: &Claimant, present: bool) {
         claimant.reads.iter().for_each(|pattern| self.reads.set(pattern, claimant.place, present));
         claimant.writes.iter().for_each(|pattern| self.writes.set(pattern, claimant.place, present));
     }
 
     /// Calls `visit` for each resource claim that conflicts with the claims in `with` and is ahead of them in the queue. Stops
     /// when `visit` returns true.
-    fn clashing(&self, with: &Claimant, effort: &Cell<usize>, visit: &mut dyn FnMut(Clash) -> bool) -> bool {
+    pub(super) fn clashing(&self, with: &Claimant, effort: &Cell<usize>, visit: &mut dyn FnMut(Clash) -> bool) -> bool {
         let mut meeting = |side: &Side, pattern: &Pattern, writes: bool| {
             side.meeting(pattern, with.place, effort, &mut |place, literal, rest| {
                 effort.set(effort.get() + 32 + literal.len() / 4);

@@ -7,9 +7,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
-use codec::row::{HeldBack, Status, TaskRow, key};
+use codec::row::{HeldBack, ScheduledRun, Status, TaskRow, key};
 
-use crate::admission::claims::has_patterns;
 use crate::admission::start_limits::concurrency_of;
 use crate::core::apply_context::ApplyContext;
 use crate::core::machine::Machine;
@@ -32,6 +31,9 @@ pub(crate) struct Tenure {
     is_keeper: bool,
     /// The tenant-prefixed name of the quota whose capacity the task has reserved while it waits for an agent.
     queued_on_quota: Option<Vec<u8>>,
+    pub(crate) run: Option<ScheduledRun>,
+    /// True if the task waits only for the earlier runs of its schedule.
+    pub(super) awaits_turn: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +57,7 @@ impl Tenure {
         let is_queued = status == Status::Ready && row.held_back == HeldBack::Not as i32;
         let tenure = Self {
             parent: parent_of(row),
-            claims: match (row.admitted && has_patterns(row), keeps_claims) {
+            claims: match (row.admitted && row.has_claims(), keeps_claims) {
                 (true, _) => ClaimTenure::Admitted,
                 (false, true) => ClaimTenure::Kept,
                 (false, false) => ClaimTenure::None,
@@ -63,6 +65,8 @@ impl Tenure {
             occupies_key: key.is_some() && (keeps_key || status.held()),
             key,
             keeps_key,
+            run: row.run,
+            awaits_turn: row.run.is_some() && status == Status::Blocked && row.open_dependencies == 0,
             is_keeper: keeps_claims || keeps_key || holding.is_some_and(|holding| holding.wanted_lock.is_some()),
             queued_on_quota: (is_queued && !row.quota.is_empty()).then(|| key::tenant_scoped(&row.tenant, &row.quota)),
         };
@@ -79,6 +83,8 @@ pub(crate) struct HoldIndex {
     pub(super) key_occupants: TasksByName,
     pub(super) key_keepers: TasksByName,
     pub(super) queued_on_quota: TasksByName,
+    /// The live tasks and stopping attempts of all scheduled runs.
+    pub(super) runs: BTreeSet<(ScheduledRun, TaskId)>,
 }
 
 impl HoldIndex {
@@ -89,7 +95,13 @@ impl HoldIndex {
         }
     }
 
+    pub(super) fn set_run(&mut self, run: Option<ScheduledRun>, id: TaskId, present: bool) {
+        let Some(run) = run else { return };
+        let _ = if present { self.runs.insert((run, id)) } else { self.runs.remove(&(run, id)) };
+    }
+
     fn set(&mut self, id: TaskId, tenure: &Tenure, present: bool) {
+        self.set_run(tenure.run, id, present);
         if tenure.is_keeper && present {
             self.keepers.insert(id);
         } else if tenure.is_keeper {

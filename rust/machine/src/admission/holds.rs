@@ -11,7 +11,6 @@ use codec::TaskId;
 use codec::row::{Holding, Status, TaskRow};
 
 use crate::Signal;
-use crate::admission::claims::has_patterns;
 use crate::admission::hold_index::TasksByName;
 use crate::admission::queue::in_play;
 use crate::admission::start_limits::concurrency_of;
@@ -57,7 +56,7 @@ impl ApplyContext<'_> {
         }
         let row = self.task(id)?;
         let holds = !row.releases_while_waiting;
-        let claims = holds && row.admitted && has_patterns(row);
+        let claims = holds && row.admitted && row.has_claims();
         let key = concurrency_of(row).map(|(key, _)| key).filter(|_| holds);
         let last_agent_id = row.assigned_agent_id.clone();
         row.holding = Some(Box::new(Holding { claims, key: key.is_some(), last_agent_id, ..Holding::default() }));
@@ -77,7 +76,7 @@ impl ApplyContext<'_> {
         }
         let attempt_ends = from.held() && !to.held();
         let suspends = attempt_ends && self.admission.holds.suspending.take_if(|task| *task == id).is_some();
-        let stops = to.ended() || to == Status::Parked;
+        let stops = to.ended() || to == Status::Parked || (to == Status::Blocked && !from.ended());
         if from == Status::Ready && to != Status::Ready {
             self.stop_waiting_for_lock(id)?;
         }

@@ -21,6 +21,7 @@ use crate::admission::hold_index::{ClaimTenure, Tenures};
 use crate::admission::holds::HoldEdits;
 use crate::admission::quota::{SEPARATOR, quotas_of};
 use crate::admission::resource_conflicts::ClaimDecision;
+use crate::admission::run_order::{RunEdits, schedule_of_timer};
 use crate::admission::start_limits::StartCounts;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::ADMITTED_MAX;
@@ -115,11 +116,16 @@ pub(crate) struct AdmissionEdits {
     /// The tasks that this command has kept out of the queue, grouped by the key of the resource that they are waiting for.
     pub(crate) held_back: BTreeMap<Vec<u8>, BTreeSet<QueuePosition>>,
     pub(super) claims: ClaimEdits,
+    /// Changes to the claims of the attempts that are still stopping.
+    pub(super) stopping: ClaimEdits,
     pub(super) holds: HoldEdits,
+    pub(super) runs: RunEdits,
     /// The net change to the number of running attempts, by concurrency key.
     pub(crate) running: StartCounts,
     /// If true, tasks entering the queue must wait instead of preempting others. See [`crate::admission::resource_conflicts`].
     pub(super) no_preemption: bool,
+    /// True while a task that is entering the queue preempts others. They must not cancel it in return.
+    pub(super) is_preempting: bool,
     /// The task that an operator has chosen as the winner of a conflict.
     pub(super) operator_choice: Option<TaskId>,
     /// True once the command has reached its final phase, [`ApplyContext::admit`], which moves waiting tasks into the queue. By
@@ -130,7 +136,7 @@ pub(crate) struct AdmissionEdits {
 impl AdmissionEdits {
     /// Returns the estimated work that the command has done comparing the resource patterns of tasks.
     pub(crate) fn claims_effort(&self) -> usize {
-        self.claims.effort.get()
+        self.claims.effort.get() + self.stopping.effort.get()
     }
 }
 
@@ -148,7 +154,9 @@ impl ApplyContext<'_> {
         }
         let row = self.task(id)?;
         if row.sharing.is_some() {
-            if !row.admitted {
+            if row.admitted {
+                self.waits_for_stopping(id)?;
+            } else {
                 self.request_admission(id)?;
                 self.check_effort()?;
             }
@@ -169,7 +177,9 @@ impl ApplyContext<'_> {
                     row.held_back_by.clear();
                     self.record_event(id, EventKind::TaskAdmitted, "")?;
                 }
-                self.assign_to_winner(id)?;
+                if !self.waits_for_stopping(id)? {
+                    self.assign_to_winner(id)?;
+                }
             }
             Some(Blocked::Waits((why, name))) => self.hold_back(id, why, name)?,
             Some(Blocked::Fails(error)) => self.fail_permanently(id, error, Status::Failed, EventKind::TaskFailed)?,
@@ -274,13 +284,16 @@ impl ApplyContext<'_> {
     }
 
     /// Continues admitting waiting tasks to the queue from the point where an earlier command reached its limit.
-    pub(crate) fn resume_backlog(&mut self, name: &[u8]) {
+    pub(crate) fn resume_backlog(&mut self, name: &[u8]) -> ApplyResult {
         self.state.delete::<AdmissionBacklogRow>(name.to_vec());
         if name == SEARCH {
             self.admission.holds.is_search_due = true;
+        } else if let Some(schedule) = schedule_of_timer(name) {
+            self.start_first_run(schedule)?;
         } else {
             self.admission.backlogs.insert(name.to_vec());
         }
+        Ok(())
     }
 
     fn admit_from(&mut self, obstacle: &[u8]) -> ApplyResult {

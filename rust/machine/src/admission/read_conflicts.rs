@@ -4,14 +4,15 @@
 //! These conflicts are detected when a task completes or a dependency ends. The other party has already acted by then, so the
 //! only decision is whether the affected task continues or starts again.
 
-use codec::command::{Complete, ConflictPolicy, ConflictRule, Loser, Prefer};
-use codec::row::{self, Cf, ConflictKind, ConflictRow, KeyRow, ReadError, Status, TaskError, key};
+use codec::command::{Complete, ConflictPolicy, ConflictRule, KeyRead, Loser, Prefer};
+use codec::row::{self, Cf, ConflictKind, ConflictRow, KeyRow, ReadError, Status, StoppingRow, TaskError, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::conflict_record::{conflict_name, party};
 use crate::admission::resource_conflicts::loser_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{KEY_BYTES_MAX, READS_MAX};
+use crate::core::state_context::StateContext;
 use crate::tasks::task::{backoff_ms, default_retry, status_of};
 
 /// First machine version that records state and dependency conflicts. Older logs must replay to the same rows as before.
@@ -33,26 +34,17 @@ impl ApplyContext<'_> {
         if command.reads.len() > READS_MAX {
             return refuse(Refusal::Invalid, "/read_revisions", format!("at most {READS_MAX} keys"));
         }
-        if command.reads.is_empty() || self.machine.meta().machine_version < RECORDS_VERSION {
+        let (row, state) = self.task_and_state(id)?;
+        if (command.reads.is_empty() && row.checkpoint_reads.is_empty()) || state.machine.meta().machine_version < RECORDS_VERSION
+        {
             return Ok(None);
         }
-        let tenant = self.task(id)?.tenant.clone();
-        let mut stale = None;
-        for read in &command.reads {
-            if read.key.len() > KEY_BYTES_MAX {
-                return refuse(Refusal::Invalid, "/read_revisions", format!("a key has at most {KEY_BYTES_MAX} bytes"));
-            }
-            // Read the state before this command, so that a transaction's own writes do not count as conflicting changes.
-            let found = self.state.view.get_before(Cf::Key, &key::tenant_scoped(&tenant, &read.key))?;
-            let now =
-                found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision);
-            if now != read.revision {
-                stale = Some((read, now));
-                break;
-            }
-        }
-        let Some((read, now)) = stale else { return Ok(None) };
-        if status_of(self.task(id)?) == Status::Cancelling {
+        let tenant = row.tenant.clone();
+        let in_checkpoint = state.first_stale(&tenant, &row.checkpoint_reads)?;
+        let is_checkpoint_stale = in_checkpoint.is_some();
+        let Some((read, now)) = state.first_stale(&tenant, &command.reads)?.or(in_checkpoint) else { return Ok(None) };
+        let is_cancelling = status_of(row) == Status::Cancelling;
+        if is_cancelling && !state.keeps_constraints() {
             return Ok(None);
         }
         self.mark_started(id)?;
@@ -70,11 +62,11 @@ impl ApplyContext<'_> {
             rule: Some(rule),
             ..ConflictRow::default()
         };
-        if rule.policy() == ConflictPolicy::Reject {
+        if rule.policy() == ConflictPolicy::Reject && !is_cancelling {
             let why = "a result that rests on an old value is refused".to_owned();
             let undone = vec!["the attempt".to_owned()];
             let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
-            self.roll_back_stale_steps(id)?;
+            self.roll_back_stale_work(id, is_checkpoint_stale)?;
             self.fail_attempt(id, stale_read(&read.key, false), None, false)?;
             return self.answer_with_conflict(id, conflict_name(found)).map(Some);
         }
@@ -85,15 +77,29 @@ impl ApplyContext<'_> {
         };
         let (why, undone) = ("the newer value stands".to_owned(), vec!["the attempt".to_owned()]);
         let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
-        self.roll_back_stale_steps(id)?;
-        match loser {
+        self.roll_back_stale_work(id, is_checkpoint_stale)?;
+        match if is_cancelling { Loser::Cancel } else { loser } {
             // Count the rollback as a failed attempt. Otherwise a task that reads a frequently changing key could be retried
             // forever.
             Loser::Rollback => self.fail_attempt(id, stale_read(&read.key, true), None, false)?,
             Loser::Wait => self.revoke_attempt(id, "stale_read")?,
             Loser::Cancel => self.cancel_now(id, "stale_read")?,
         }
+        // The function has returned, so there is no need to wait for it to stop.
+        self.end_stopping(&StoppingRow::name(&command.agent_id, &id.0, command.epoch))?;
         self.answer_with_conflict(id, conflict_name(found)).map(Some)
+    }
+
+    fn roll_back_stale_work(&mut self, id: TaskId, is_checkpoint_stale: bool) -> ApplyResult {
+        if is_checkpoint_stale {
+            self.roll_back_checkpoint(id)?;
+        }
+        if self.task(id)?.has_forgotten_steps {
+            let message = "A key that the task read has changed, but the checkpoint that it saved with forget_steps is kept. Submit \
+                           the task again if that checkpoint depends on the key.";
+            self.warn(id, "checkpoint_kept", message)?;
+        }
+        self.roll_back_stale_steps(id)
     }
 
     fn answer_with_conflict(&mut self, id: TaskId, conflict: String) -> ApplyResult<Outcome> {
@@ -178,6 +184,25 @@ impl ApplyContext<'_> {
         let until = self.state.cluster_us.saturating_add(pause_ms.saturating_mul(1_000)).max(1);
         self.task(id)?.delayed_until_cluster_us = until;
         self.transition(id, Status::Delayed, codec::row::EventKind::TaskDelayed, reason)
+    }
+}
+
+impl StateContext<'_> {
+    /// Returns the first of `reads` whose key has changed, with the key's current revision.
+    fn first_stale(&self, tenant: &str, reads: &[KeyRead]) -> ApplyResult<Option<(KeyRead, u64)>> {
+        for read in reads {
+            if read.key.len() > KEY_BYTES_MAX {
+                return refuse(Refusal::Invalid, "/read_revisions", format!("a key has at most {KEY_BYTES_MAX} bytes"));
+            }
+            // Read the state before this command, so that a transaction's own writes do not count as conflicting changes.
+            let found = self.view.get_before(Cf::Key, &key::tenant_scoped(tenant, &read.key))?;
+            let now =
+                found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision);
+            if now != read.revision {
+                return Ok(Some((read.clone(), now)));
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -100,6 +100,9 @@ impl ApplyContext<'_> {
         if self.admission.operator_choice == Some(id) {
             return Ok(ClaimDecision::Free(None));
         }
+        if !self.admission.is_preempting {
+            self.supersede_older_writers(id)?;
+        }
         let Some(first) = self.rivals(id, &mine, 1).pop() else {
             return Ok(ClaimDecision::Free(None));
         };
@@ -132,13 +135,21 @@ impl ApplyContext<'_> {
         let rivals = self.rivals(id, &mine, CLAIMS_UNDONE_MAX + 1);
         let row = self.task(id)?.clone();
         let mut wins = rivals.len() <= CLAIMS_UNDONE_MAX;
+        let mut leaving = None;
         for rival in &rivals {
             if self.ends_with_attempt(id, rival.task())? {
                 return self.block_on(id, rival, rule);
             }
-            let other = self.task(rival.task())?;
-            // Do not preempt a task that is already being cancelled.
+            let (other, state) = self.task_and_state(rival.task())?;
+            // A task that is being cancelled is not preempted, so that it can clean up. It cannot win either.
+            if other.is_being_cancelled() && state.keeps_constraints() {
+                leaving = Some(rival);
+                continue;
+            }
             wins &= status_of(other) != Status::Cancelling && beats(rule, (id, &row), (rival.task(), other));
+        }
+        if let Some(rival) = leaving.filter(|_| wins) {
+            return self.block_on(id, rival, rule);
         }
         let loser = loser_of(rule);
         match (wins, loser) {
@@ -183,7 +194,12 @@ impl ApplyContext<'_> {
         Ok(false)
     }
 
-    fn conflict_record(&mut self, id: TaskId, clash: &Clash, rule: ConflictRule) -> ApplyResult<(String, ConflictRow)> {
+    pub(super) fn conflict_record(
+        &mut self,
+        id: TaskId,
+        clash: &Clash,
+        rule: ConflictRule,
+    ) -> ApplyResult<(String, ConflictRow)> {
         let row = self.task(id)?;
         let (tenant, own) = (row.tenant.clone(), party(id, row));
         let parties = vec![own, party(clash.task(), self.task(clash.task())?)];
@@ -275,6 +291,13 @@ impl ApplyContext<'_> {
 
     /// Removes a task from the queue or revokes its attempt. Returns a description of what was undone, for the conflict record.
     fn preempt(&mut self, id: TaskId, loser: Loser) -> ApplyResult<Option<String>> {
+        let before = std::mem::replace(&mut self.admission.is_preempting, true);
+        let undone = self.displace(id, loser);
+        self.admission.is_preempting = before;
+        undone
+    }
+
+    fn displace(&mut self, id: TaskId, loser: Loser) -> ApplyResult<Option<String>> {
         let revision = self.state.revision;
         let row = self.task(id)?;
         if status_of(row).ended() {

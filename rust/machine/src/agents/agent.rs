@@ -155,6 +155,7 @@ impl ApplyContext<'_> {
                 return Ok(same);
             }
             self.lose_all_attempts(&id, "registered_again")?;
+            self.end_stopping_on(&id)?;
         }
         let (revision, wall_us) = (self.state.revision, self.state.wall_us);
         let agent = self.agents.edit(&id);
@@ -207,6 +208,7 @@ impl ApplyContext<'_> {
             return Ok(Outcome { replayed: true, agent_epoch: epoch, ..Outcome::accepted(row.revision) });
         }
         self.revoke_all_attempts(&id, "agent_left")?;
+        self.end_stopping_on(&id)?;
         self.agents.set_status(&mut self.state, &id, AgentStatus::Left, EventKind::AgentLeft);
         Ok(Outcome { agent_epoch: epoch, ..Outcome::accepted(self.state.revision) })
     }
@@ -254,6 +256,7 @@ impl ApplyContext<'_> {
                 self.lose_attempt_v4(*task, "lease_lost")?;
             }
         }
+        self.end_stopping_on(&id)?;
         Arc::make_mut(&mut self.agents.edit(&id).row).leases_lost += lost.len() as u64;
         if !blameless {
             self.agents.count_loss(&self.state, &id);

@@ -4,7 +4,7 @@
 //! the signal returns to the queue. Signals with the same name are delivered in the order in which they were sent
 //! (invariants.md: addressed-signal-once).
 
-use codec::command::SignalTask;
+use codec::command::{Replacement, SignalTask};
 use codec::row::{EventKind, SignalQueue, key};
 use codec::{Outcome, Refusal, TaskId};
 
@@ -40,6 +40,22 @@ impl ApplyContext<'_> {
         let outcome = self.answer(id)?;
         self.state.save_key(&tenant, &command.idempotency_key, &command.body_hash, &outcome);
         Ok(outcome)
+    }
+
+    /// Stores the result that a retry or fork gives to a step. It replaces any earlier one, so it needs no room in the queue.
+    pub(crate) fn queue_replacement(&mut self, id: TaskId, replacement: Option<&Replacement>) -> ApplyResult {
+        let Some(Replacement { value, generation }) = replacement else { return Ok(()) };
+        check_answer("a signal's value", value)?;
+        if self.task(id)?.steps.as_ref().is_none_or(|steps| steps.generation != *generation) {
+            let detail = "the result would not be used, because the task or one of its dependencies has been retried. List the \
+                          task's steps again, or retry it without a result";
+            return refuse(Refusal::WrongState, "/result", detail);
+        }
+        while self.take_queued_signal(id, Replacement::SIGNAL)?.is_some() {}
+        let dialogue = self.dialogue_of(id)?;
+        dialogue.last_sequence += 1;
+        let sequence = dialogue.last_sequence;
+        self.queue_signal(id, Replacement::SIGNAL, sequence, value.clone())
     }
 
     /// Rejects a new signal if the task's signal queue is now over its limit. A signal that the task was already waiting for is

@@ -32,10 +32,11 @@ pub(crate) enum RowForm {
 impl RowForm {
     /// Returns the layout of the row with this key, or `None` if the row holds no user value.
     fn of(cf: Cf, key: &[u8]) -> Option<Self> {
-        const JSON: [ValueKind; 6] = [
+        const JSON: [ValueKind; 7] = [
             ValueKind::Payload,
             ValueKind::Result,
             ValueKind::Checkpoint,
+            ValueKind::CheckpointBeforeReads,
             ValueKind::Otherwise,
             ValueKind::Answers,
             ValueKind::QueuedSignal,

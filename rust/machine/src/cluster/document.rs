@@ -95,11 +95,14 @@ impl StateContext<'_> {
         let revision = self.revision;
         let before = found.unwrap_or(DocumentRow { create_revision: revision, ..DocumentRow::default() });
         let before_wall_us = before.next_wall_us;
+        // The command's due time counts from now, which would drop the runs that an unchanged schedule has yet to catch up on.
+        let is_behind =
+            self.keeps_constraints() && before.value == command.value && (1..command.next_wall_us).contains(&before_wall_us);
         let row = DocumentRow {
             value: command.value.clone(),
             revision,
             version: before.version + 1,
-            next_wall_us: command.next_wall_us,
+            next_wall_us: if is_behind { before_wall_us } else { command.next_wall_us },
             last_error: String::new(),
             ..before
         };

@@ -3,10 +3,11 @@
 
 use codec::command::{Cancel, DependencyFailure, FireSchedule, Overlap, Submit};
 use codec::document::DocumentKind;
-use codec::row::DocumentRow;
+use codec::row::{DocumentRow, PendingCancelRow, ScheduledRun};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
+use crate::admission::hold_index::Tenures;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::OVERLAP_GRACE_MS;
 use crate::core::version::SCHEDULE_ERROR_VERSION;
@@ -32,23 +33,37 @@ impl ApplyContext<'_> {
                 row.last_wall_us = last_wall_us;
             }
         }
-        match (&command.submit, last) {
-            (None, _) => {}
-            (Some(_), Some(_)) if overlap == Overlap::Skip => {}
-            (Some(submit), last) => {
-                if let Some(last) = last.filter(|_| overlap == Overlap::Cancel) {
-                    self.cancel(&Cancel { task_id: last.to_vec(), kill: false, grace_ms: OVERLAP_GRACE_MS })?;
-                }
-                outcome = match last {
-                    Some(last) => self.submit(&after(submit, last))?,
-                    None => self.submit(submit)?,
-                };
-                row.last_task_id = outcome.task_ids.first().cloned().unwrap_or_default();
+        let schedule = row.create_revision;
+        let is_busy = last.is_some() || self.machine.runs_of(schedule).next().is_some();
+        if let Some(submit) = command.submit.as_ref().filter(|_| !(is_busy && overlap == Overlap::Skip)) {
+            // A run from before machine version 11 is not in the index of runs, so the next run has to depend on it.
+            let unlisted = last.filter(|last| self.tenure(*last).is_none_or(|tenure| tenure.run.is_none()));
+            if overlap == Overlap::Cancel {
+                self.cancel_runs(schedule, unlisted)?;
             }
+            let run = self.state.keeps_constraints().then_some(ScheduledRun { schedule, turn: self.state.revision });
+            outcome = self.submit_run(unlisted.map(|last| after(submit, last)).as_ref().unwrap_or(submit), run)?;
+            row.last_task_id = outcome.task_ids.first().cloned().unwrap_or_default();
         }
         self.state.write_document(row_key, command.due_wall_us, &row)?;
         self.state.signals.push(Signal::Schedules);
         Ok(outcome)
+    }
+
+    fn cancel_runs(&mut self, schedule: u64, unlisted: Option<TaskId>) -> ApplyResult {
+        let machine = self.machine;
+        let roots = machine.runs_of(schedule).map(|(_, id)| id).filter(|id| machine.parent(*id).is_none());
+        for id in unlisted.into_iter().chain(roots) {
+            if !self.is_live(id) {
+                continue;
+            }
+            if self.has_had_its_portion() && Some(id) != unlisted {
+                self.cancel_later(id, PendingCancelRow { grace_ms: OVERLAP_GRACE_MS, ..PendingCancelRow::default() });
+            } else {
+                self.cancel(&Cancel { task_id: id.to_vec(), kill: false, grace_ms: OVERLAP_GRACE_MS })?;
+            }
+        }
+        Ok(())
     }
 }
 

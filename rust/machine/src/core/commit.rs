@@ -10,7 +10,7 @@ use std::sync::Arc;
 use codec::TaskId;
 use codec::row::{self, Cf, MemberRow, ReadError, StateRead, TaskRow, index, row_hash};
 
-use crate::admission::start_limits;
+use crate::admission::{claims, start_limits};
 use crate::agents::agent::AgentState;
 use crate::cluster::document::Usage;
 use crate::cluster::membership::Member;
@@ -57,6 +57,7 @@ impl Machine {
         if !effects.running.is_empty() {
             effects.running.into_iter().for_each(|(key, by)| start_limits::count(&mut self.running, key, by));
         }
+        self.commit_stopping(&effects.entities);
         self.entities.merge(effects.entities);
         if !effects.members.is_empty() {
             self.commit_members(batch, effects.members);
@@ -127,6 +128,9 @@ impl Machine {
         }
         if let Some(parent) = parent_of(row) {
             link(&mut self.children, parent);
+        }
+        if let Some(writer) = claims::writer(id, row) {
+            self.writers.set(&writer, live);
         }
         Usage::count(&mut self.usage, &row.tenant, row.payload_bytes, label_bytes(&row.labels), live);
     }

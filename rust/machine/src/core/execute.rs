@@ -18,6 +18,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, body: &Body) -> ApplyResul
         Body::LeaveAgent(c) => context.leave_agent(c),
         Body::DrainAgent(c) => context.drain_agent(c),
         Body::ResetAgent(c) => context.agents.reset(&mut context.state, c),
+        Body::ConfirmStop(c) => context.confirm_stop(c),
         Body::Start(c) => context.start(c),
         Body::Progress(c) => context.progress(c),
         Body::Complete(c) => context.complete(c),
@@ -88,6 +89,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, body: &Body) -> ApplyResul
     context.assign_isolated()?;
     context.assign_directly()?;
     context.finish_drains();
+    context.wake_next_runs();
     context.count_references(Some(body))?;
     Ok(outcome)
 }

@@ -3,7 +3,7 @@
 use codec::command::{Expire, ExpireReason, ExpiredShared, ExpiredTask};
 use codec::row::{
     AdmissionBacklogRow, BlobRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, PendingCancelRow, QuotaRow,
-    SharedKind, SignalRow, Status, TaskError,
+    SharedKind, SignalRow, Status, StoppingRow, TaskError,
 };
 use codec::{Outcome, TaskId};
 
@@ -49,9 +49,10 @@ impl ApplyContext<'_> {
                     self.close_round(TaskId(*id))?;
                 }
             }
-            SharedKind::AdmissionBacklog if state.is_due::<AdmissionBacklogRow>(name) => self.resume_backlog(name),
+            SharedKind::AdmissionBacklog if state.is_due::<AdmissionBacklogRow>(name) => self.resume_backlog(name)?,
             SharedKind::Dependents if state.is_due::<DependentsRow>(name) => self.resume_notifying(name)?,
             SharedKind::PendingCancel if state.is_due::<PendingCancelRow>(name) => self.resume_cancel(name)?,
+            SharedKind::Stopping if state.is_due::<StoppingRow>(name) => self.end_stopping(name)?,
             _ => return Ok(false),
         }
         Ok(true)
@@ -85,6 +86,9 @@ impl ApplyContext<'_> {
     }
 
     fn miss_deadline(&mut self, id: TaskId) -> ApplyResult {
+        if self.state.keeps_constraints() && self.task(id)?.is_being_cancelled() {
+            return self.cancel_now(id, "deadline_exceeded");
+        }
         self.record_missed_deadline(id)?;
         let message = self.state.reworded(
             "queue_ms, total_ms or the deadline has passed",

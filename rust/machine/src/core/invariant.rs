@@ -18,6 +18,8 @@ pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
     use Status::*;
     match from {
         None => matches!(to, Blocked | Delayed | Waiting | Ready),
+        // A task waits for a dependency again when that dependency is retried.
+        Some(Delayed | Waiting | Ready | Assigned | Running | Parked | InputRequired) if to == Blocked => true,
         Some(Blocked) => matches!(to, Ready | Delayed | Failed | Skipped | Cancelled),
         Some(Delayed) => matches!(to, Ready | Delayed | Failed | Cancelled),
         Some(Waiting) => matches!(to, Ready | Completed | Failed | Cancelled),

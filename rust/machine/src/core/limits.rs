@@ -207,6 +207,8 @@ pub const ROUND_MS_DEFAULT: u64 = 2_000;
 pub const BID_GAP_BP_MAX: u32 = 9_000;
 /// Time that a schedule's previous task is given to stop when the next one replaces it, in milliseconds.
 pub const OVERLAP_GRACE_MS: u64 = 30_000;
+/// Longest time for which a revoked attempt keeps its slot, claims and concurrency key, whatever its agent asks for.
+pub const STOP_MS_MAX: u64 = 3_600_000;
 /// Maximum size of one blob, in bytes.
 pub const BLOB_BYTES_MAX: u64 = 16 << 30;
 /// Maximum number of blobs in the cluster, not counting the small reserve for tenants with low usage. The limit exists because

@@ -99,6 +99,7 @@ pub(super) fn load(rows: &dyn StateRead, path: LoadPath) -> Result<Machine, Load
         LoadPath::Cheapest | LoadPath::Sweep => sweep_tasks(rows, &mut machine)?,
     }
     count_agents(&mut machine)?;
+    machine.load_stopping()?;
     check(&machine)?;
     Ok(machine)
 }

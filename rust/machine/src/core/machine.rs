@@ -68,6 +68,10 @@ pub struct Machine {
     pub(crate) waiting: Waiting,
     /// Index of the resource claims that tasks hold or are waiting for.
     pub(crate) claims: Claims,
+    /// Index of the resource claims of attempts that are still stopping.
+    pub(crate) stopping_claims: Claims,
+    /// Index of the resources that live tasks write, whatever their status, ordered by age.
+    pub(crate) writers: Claims,
     /// Index of the tasks that keep resources while suspended or that count toward a concurrency limit.
     pub(crate) holds: HoldIndex,
     recent_hashes: VecDeque<(u64, [u8; 16])>,
@@ -140,6 +144,8 @@ impl Machine {
             entities: EntityTables::default(),
             waiting: Waiting::new(),
             claims: Claims::default(),
+            stopping_claims: Claims::default(),
+            writers: Claims::default(),
             holds: HoldIndex::default(),
             recent_hashes: VecDeque::new(),
             drain_due: None,
@@ -396,6 +402,8 @@ impl Machine {
             ("entities", self.entities == other.entities),
             ("waiting", self.waiting == other.waiting),
             ("claims", self.claims == other.claims),
+            ("stopping claims", self.stopping_claims == other.stopping_claims),
+            ("writers", self.writers == other.writers),
             ("holds", self.holds == other.holds),
         ];
         parts.into_iter().find(|(_, same)| !same).map(|(part, _)| part)

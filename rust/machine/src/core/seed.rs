@@ -37,6 +37,7 @@ impl Machine {
         let mut machine = Self::load(rows)?;
         let mut batch = Batch::default();
         machine.meta.revision += SEED_REVISION_GAP;
+        machine.meta.restored_revision = machine.meta.revision;
         machine.meta.wall_us = machine.meta.wall_us.max(bootstrap.wall_us);
         let mut voters: Vec<u64> = bootstrap.members.iter().map(|m| m.raft_id).collect();
         voters.sort_unstable();
@@ -73,12 +74,14 @@ fn begin_anew(mut context: ApplyContext<'_>, voters: &[u64]) -> ApplyResult<Effe
     context.state.restore_blobs(voters);
     for (id, agent) in machine.agents() {
         context.revoke_all_attempts(id, "restored")?;
+        context.end_stopping_on(id)?;
         if matches!(agent.status(), AgentStatus::Up | AgentStatus::Draining) {
             context.agents.set_status(&mut context.state, id, AgentStatus::Lost, EventKind::AgentLost);
         }
     }
     context.cascade()?;
     context.admit()?;
+    context.wake_next_runs();
     context.count_references(None)?;
     context.finish()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use codec::TaskId;
 use codec::command::BlobId;
 use codec::document::Pause;
-use codec::row::Status;
+use codec::row::{Status, StoppingRow};
 
 use crate::TaskKind;
 
@@ -43,6 +43,9 @@ pub enum Signal {
         size_hint: u64,
         quality_bp: Option<u32>,
     },
+    /// An attempt that has just been `Freed` goes on using the agent's resources and its concurrency key, until it has `Stopped`.
+    Stopping(Arc<StoppingRow>),
+    Stopped(Arc<StoppingRow>),
     /// The agent that held the task was lost, and the task is waiting for another agent.
     Lost {
         task: TaskId,

@@ -35,6 +35,9 @@ const COST_LIMITS_VERSION: u32 = 9;
 /// First machine version that writes few rows for a task: small values are stored inside the task's row, a log entry's events share
 /// a row, and indexes hold groups of tasks.
 pub const GROUPS_VERSION: u32 = 10;
+/// First machine version in which a task's constraints hold in combination with each other. A retry reopens the dependents of a
+/// task, stale reads discard checkpoints and plans, stopping attempts keep their claims, and scheduled runs execute in turn.
+pub const CONSTRAINTS_VERSION: u32 = 11;
 
 impl Machine {
     pub(crate) fn writes_groups(&self) -> bool {
@@ -75,6 +78,10 @@ impl StateContext<'_> {
 
     pub(crate) fn knows_cost_limits(&self) -> bool {
         self.machine.meta().machine_version >= COST_LIMITS_VERSION
+    }
+
+    pub(crate) fn keeps_constraints(&self) -> bool {
+        self.machine.meta().machine_version >= CONSTRAINTS_VERSION
     }
 
     /// Returns the old or the new wording of a message that will be stored, depending on the machine version. Stored messages are

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use codec::command::ExpiredShared;
 use codec::row::{
     self, AdmissionBacklogRow, BlobRow, BlobUsageRow, BudgetRow, Cf, DependentsRow, DirectRow, LeaseRow, LockRow, NegotiationRow,
-    PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, key, row_hash,
+    PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, StoppingRow, key, row_hash,
 };
 use codec::{Message, Refusal};
 
@@ -135,6 +135,7 @@ entity_tables! {
     backlogs: AdmissionBacklogRow = AdmissionBacklog,
     dependents: DependentsRow = Dependents,
     pending_cancels: PendingCancelRow = PendingCancel,
+    stopping: StoppingRow = Stopping,
     direct: DirectRow = Direct,
     blobs: BlobRow = Blob,
     blob_usage: BlobUsageRow = BlobUsage,
@@ -253,6 +254,14 @@ impl StateContext<'_> {
     /// Returns whether any entity of this kind exists or has been changed by the current command.
     pub(crate) fn has_entities<R: TableEntity>(&self) -> bool {
         !(R::table(&self.machine.entities).is_empty() && R::edits(&self.entities).is_empty())
+    }
+
+    /// Returns the names that start with `prefix`, including changes made by the current command.
+    pub(crate) fn entity_names<R: TableEntity>(&self, prefix: &[u8]) -> BTreeSet<Vec<u8>> {
+        let has_prefix = |name: &&Vec<u8>| name.starts_with(prefix);
+        let stored = R::table(&self.machine.entities).range(prefix.to_vec()..).map(|(name, _)| name).take_while(has_prefix);
+        let edited = R::edits(&self.entities).range(prefix.to_vec()..).map(|(name, _)| name).take_while(has_prefix);
+        stored.chain(edited).filter(|name| self.entity::<R>(name).is_some()).cloned().collect()
     }
 
     /// Returns the names of the entities that have the secondary key `party`, such as all locks of one owner. Only names that

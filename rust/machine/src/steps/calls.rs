@@ -16,12 +16,12 @@ use crate::core::state_context::StateContext;
 use crate::steps::record::{check_entry, check_reads, check_step_id, described, too_many_steps};
 use crate::steps::rows::{has_room, in_state};
 use crate::tasks::attempts::AttemptRef;
-use crate::tasks::submit::{Shape, row_of};
+use crate::tasks::submit::Shape;
 use crate::tasks::task::{parent_of, status_of};
 
 /// Hashes a child's spec, ignoring its id and estimates, so that two calls for the same work have the same hash.
 fn hash_of(spec: &TaskSpec) -> Vec<u8> {
-    let asked = TaskSpec { id: Vec::new(), predicted_ms: 0, cost_estimate: Vec::new(), ..spec.clone() };
+    let asked = TaskSpec { id: Vec::new(), predicted_ms: 0, has_priority: false, cost_estimate: Vec::new(), ..spec.clone() };
     xxh3_128(&asked.encode_to_vec()).to_be_bytes().to_vec()
 }
 
@@ -74,8 +74,8 @@ impl ApplyContext<'_> {
                     // Offset the position by `CHILDREN_MAX`, so that awaited children are listed after the parent's other
                     // children, in the order in which they were called.
                     let submit_position = self.steps_of(id)?.last_number.saturating_add(CHILDREN_MAX as u32);
-                    let row = TaskRow { call: Some(step.clone().into()), body_hash, submit_position, ..row_of(spec) };
-                    self.insert(child, inheritance.passed_to(row), &spec.payload)?;
+                    let row = TaskRow { call: Some(step.clone().into()), body_hash, submit_position, ..inheritance.child(spec) };
+                    self.insert(child, row, &spec.payload)?;
                     added.push(child);
                 }
             }

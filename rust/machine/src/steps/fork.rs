@@ -1,6 +1,6 @@
 //! Forks. A fork is a new task that starts with a copy of another task's recorded steps, up to a chosen step.
 //!
-//! The original task does not change, and the two tasks share only blobs, budgets and quotas. A fork has no parent, deadline or
+//! The original task does not change, and the two tasks share only blobs, budgets and quotas. A fork has no parent, gang or
 //! queued signals. It is charged only for the steps that it runs itself. It gets a fresh copy of the original's `max_cost`, and
 //! stays under the `max_cost` limits of the original's ancestors.
 
@@ -16,8 +16,9 @@ use crate::tasks::reopen::has_returned;
 use crate::tasks::submit::{Shape, row_of};
 use crate::tasks::task::dependencies_of;
 
-/// Builds the spec of a standalone task that does the same work as `row`.
-fn spec_of(row: &TaskRow, payload: Vec<u8>) -> TaskSpec {
+/// Builds the spec of a standalone task that does the same work as `row`. Every field is named, so that a new one cannot be
+/// forgotten. A deadline that has passed is dropped, because a fork is the way to continue such a task.
+fn spec_of(row: &TaskRow, payload: Vec<u8>, wall_us: u64) -> TaskSpec {
     let start = row.start.as_deref().map(|rules| StartRules { gang: None, ..rules.clone() });
     TaskSpec {
         task_type: row.task_type.clone(),
@@ -41,7 +42,16 @@ fn spec_of(row: &TaskRow, payload: Vec<u8>) -> TaskSpec {
         expected_ms: row.expected_ms,
         sharing: row.sharing.clone(),
         releases_while_waiting: row.releases_while_waiting,
-        ..TaskSpec::default()
+        name: row.name.clone(),
+        optional: row.optional,
+        not_before_wall_us: row.not_before_wall_us,
+        deadline_wall_us: if row.deadline_wall_us > wall_us { row.deadline_wall_us } else { 0 },
+        has_priority: true,
+        id: Vec::new(),
+        parent_id: Vec::new(),
+        join: None,
+        plans: false,
+        predicted_ms: 0,
     }
 }
 
@@ -66,7 +76,14 @@ impl ApplyContext<'_> {
         let original_payload = self.state.payload_of(original_id, &original)?.unwrap_or_default();
         let new_payload = command.payload.clone().filter(|payload| *payload != original_payload);
         let has_new_data = new_payload.is_some();
-        let mut spec = spec_of(&original, new_payload.unwrap_or(original_payload));
+        let mut spec = spec_of(&original, new_payload.unwrap_or(original_payload), self.state.wall_us);
+        if !self.state.keeps_constraints() {
+            (spec.name, spec.optional, spec.not_before_wall_us, spec.deadline_wall_us) = Default::default();
+        }
+        if self.have_inputs_changed(original_id)? {
+            let detail = "the task's steps are outdated, because one of its dependencies has been retried. Submit the task again";
+            return self.refuse_task(original_id, Refusal::WrongState, detail);
+        }
         let mut funding = Funding::of(&original);
         if let Some(sharing) = spec.sharing.as_mut().filter(|_| original.has_max_cost()) {
             // Read the current `max_cost` from the original task's budget, because a retry may have changed it since the task was
@@ -91,6 +108,7 @@ impl ApplyContext<'_> {
         let kept = self.rewind(id, command.from_step, has_returned(&original))?;
         self.prepare_steps_for_retry(id)?;
         self.check_own_results(id)?;
+        self.queue_replacement(id, command.replacement.as_ref())?;
         self.place(id)?;
         self.cascade()?;
         let outcome = Outcome { task_ids: vec![id.to_vec()], step: Some(kept.into()), ..self.answer(id)? };
@@ -140,13 +158,16 @@ impl ApplyContext<'_> {
             self.check_effort()?;
             self.write_step(id, index.number, None, &copied(self.step_row(original_id, index.number)?))?;
         }
-        for kind in [ValueKind::Checkpoint, ValueKind::Answers, ValueKind::Notes, ValueKind::Heard] {
+        for kind in
+            [ValueKind::Checkpoint, ValueKind::CheckpointBeforeReads, ValueKind::Answers, ValueKind::Notes, ValueKind::Heard]
+        {
             for (row_key, value) in self.state.scan_values(&key::value(original_id, kind, 0))? {
                 self.state.write_value([&id.0[..], &row_key[id.0.len()..]].concat(), None, Some(value));
             }
         }
         let row = self.task(id)?;
-        row.has_checkpoint = original.has_checkpoint;
+        (row.has_checkpoint, row.has_forgotten_steps) = (original.has_checkpoint, original.has_forgotten_steps);
+        row.checkpoint_reads.clone_from(&original.checkpoint_reads);
         row.dialogue = original.dialogue.as_deref().map(|Dialogue { answers, heard, last_sequence, .. }| {
             Dialogue { answers: *answers, heard: heard.clone(), last_sequence: *last_sequence, ..Dialogue::default() }.into()
         });

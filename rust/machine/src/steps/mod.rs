@@ -6,7 +6,7 @@ pub(crate) mod cost;
 mod fork;
 mod marks;
 mod questions;
-mod record;
+pub(crate) mod record;
 mod rewind;
 pub(crate) mod rows;
 mod suspension;

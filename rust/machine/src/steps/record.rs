@@ -35,7 +35,7 @@ pub(super) fn check_step_id<'a>(step: Option<&'a StepId>, at: &str) -> ApplyResu
     }
 }
 
-pub(super) fn check_reads(reads: &[KeyRead]) -> ApplyResult {
+pub(crate) fn check_reads(reads: &[KeyRead]) -> ApplyResult {
     if reads.len() > READS_MAX || reads.iter().any(|read| read.key.len() > KEY_BYTES_MAX) {
         return refuse(Refusal::Invalid, "/read_revisions", format!("at most {READS_MAX} keys of {KEY_BYTES_MAX} bytes"));
     }
@@ -326,7 +326,7 @@ impl ApplyContext<'_> {
         self.delete_steps(id)?;
         self.state.set_value(key::value(id, ValueKind::Notes, 0), None)?;
         self.forget_expired_signals(id)?;
-        self.save_checkpoint(id, &command.checkpoint)?;
+        self.save_final_checkpoint(id, &command.checkpoint)?;
         if let Some(dialogue) = &mut self.task(id)?.dialogue {
             dialogue.answers = 0;
             self.state.replace(Cf::Value, key::value(id, ValueKind::Answers, 0), None)?;

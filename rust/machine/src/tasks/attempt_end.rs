@@ -85,6 +85,7 @@ impl ApplyContext<'_> {
     ) -> ApplyResult {
         self.end_attempt(id, Some(false), None, tell_agent)?;
         let (revision, cluster_us, seed) = (self.state.revision, self.state.cluster_us, self.state.seed);
+        let keeps_backoff = self.state.keeps_constraints();
         let row = self.task(id)?;
         row.epoch += 1;
         row.failures += 1;
@@ -102,8 +103,8 @@ impl ApplyContext<'_> {
             return self.end_task(id, Status::Failed, EventKind::TaskFailed, &code);
         }
         let delay_us = match retry_after_ms {
-            Some(ms) => ms.min(limits::BACKOFF_MS_MAX).saturating_mul(1_000),
-            None => {
+            Some(ms) if !keeps_backoff || ms >= backoff_ms(&policy, row.failures) => ms.min(limits::BACKOFF_MS_MAX) * 1_000,
+            _ => {
                 // Add up to 25% of jitter, so that tasks that failed together do not retry together.
                 let base = backoff_ms(&policy, row.failures).saturating_mul(1_000);
                 let dice = xxh3_64_with_seed(&id.0, seed ^ revision.rotate_left(32));
@@ -178,6 +179,7 @@ impl ApplyContext<'_> {
             self.measure(id, crate::Measure::Ran { us: run_us })?;
         }
         if tell_agent {
+            self.begin_stopping(id, &agent_id)?;
             self.state.signals.push(Signal::Command { task: Some(id), agent: agent_id.clone() });
         }
         if self.state.node_drain(&resources.node_id) == DrainState::Draining {
@@ -258,21 +260,6 @@ impl ApplyContext<'_> {
         self.cancel_children_now(id, reason)
     }
 
-    pub(super) fn clear_start(&mut self, id: TaskId) -> ApplyResult {
-        let row = self.task(id)?;
-        row.started_wall_us = 0;
-        row.started_cluster_us = 0;
-        row.delayed_until_cluster_us = 0;
-        Ok(())
-    }
-
-    /// Makes a task ready, so that it starts waiting for an agent now.
-    pub(crate) fn make_ready(&mut self, id: TaskId, reason: &str) -> ApplyResult {
-        self.clear_start(id)?;
-        self.task(id)?.ready_cluster_us = self.state.cluster_us;
-        self.transition(id, Status::Ready, EventKind::TaskReady, reason)
-    }
-
     /// Gives a task its final status. [`ApplyContext::cascade`] later updates its dependents and parent.
     pub(crate) fn end_task(&mut self, id: TaskId, status: Status, kind: EventKind, reason: &str) -> ApplyResult {
         self.forget_clone(id)?;
@@ -289,6 +276,8 @@ impl ApplyContext<'_> {
         };
         row.completed_wall_us = wall_us;
         row.delayed_until_cluster_us = 0;
+        let run = row.run;
+        self.leave_run(run, id);
         self.transition(id, status, kind, reason)?;
         self.graph.ended.push_back(id);
         Ok(())

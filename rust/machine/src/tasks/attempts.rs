@@ -227,17 +227,6 @@ impl ApplyContext<'_> {
         self.answer(id)
     }
 
-    pub(crate) fn save_checkpoint(&mut self, id: TaskId, checkpoint: &[u8]) -> ApplyResult {
-        let knows_journal = self.state.knows_journal();
-        let row = self.task(id)?;
-        row.has_checkpoint = true;
-        if let Some(steps) = row.steps.as_mut().filter(|_| knows_journal) {
-            steps.checkpoint_number = steps.last_number;
-        }
-        self.forget_losses(id)?;
-        self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), Some(checkpoint.to_vec()))
-    }
-
     pub(crate) fn mark_started(&mut self, id: TaskId) -> ApplyResult {
         let (wall_us, cluster_us) = (self.state.wall_us.max(1), self.state.cluster_us.max(1));
         let row = self.task(id)?;
@@ -265,6 +254,7 @@ impl ApplyContext<'_> {
         let progress_bp = row.progress_bp as u16;
         self.state.signals.push(Signal::Progressed { task: id, progress_bp, checkpoint: command.checkpoint.is_some() });
         if let Some(checkpoint) = &command.checkpoint {
+            self.add_checkpoint_reads(id, &command.reads)?;
             self.save_checkpoint(id, checkpoint)?;
         }
         if !command.log.is_empty() {

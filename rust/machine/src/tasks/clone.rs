@@ -36,6 +36,8 @@ fn clone_row(task: &TaskRow, id: TaskId) -> TaskRow {
         has_checkpoint: task.has_checkpoint,
         start: concurrency.map(|concurrency| StartRules { concurrency: Some(concurrency), ..StartRules::default() }.into()),
         clone_of: id.to_vec(),
+        run: task.run,
+        checkpoint_reads: task.checkpoint_reads.clone(),
         status: Status::Ready as i32,
         ..TaskRow::default()
     }
@@ -46,6 +48,9 @@ impl ApplyContext<'_> {
     pub(super) fn assign_clone(&mut self, item: &Assignment) -> ApplyResult<bool> {
         let Ok(id) = TaskId::from_slice(&item.task_id) else { return Ok(false) };
         if !self.machine.tasks.contains_key(&id) {
+            return Ok(false);
+        }
+        if !self.may_run_twice(id)? {
             return Ok(false);
         }
         let row = self.task(id)?;
@@ -73,6 +78,12 @@ impl ApplyContext<'_> {
         self.emit_event(clone, EventKind::TaskSubmitted)?;
         self.assign_reserved(place, item)?;
         Ok(true)
+    }
+
+    /// Returns false if two attempts at once would break the task's claims, or would get different inputs.
+    pub(super) fn may_run_twice(&mut self, id: TaskId) -> ApplyResult<bool> {
+        let (row, state) = self.task_and_state(id)?;
+        Ok(!(state.keeps_constraints() && (row.has_claims() || row.has_old_inputs)))
     }
 
     /// Returns the original task of which `clone` is a speculative copy. Returns `None` if the original has ended or no longer

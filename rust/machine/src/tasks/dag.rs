@@ -54,7 +54,7 @@ pub(super) fn verdict(dependency: Status, policy: DependencyFailure) -> Verdict 
 
 /// A dependency that did not complete and therefore prevents a task from running. The fields are the dependency's id, its final
 /// status, and whether the dependent task fails or is skipped as a result.
-type Decided = (TaskId, Status, Verdict);
+pub(super) type Decided = (TaskId, Status, Verdict);
 
 /// The properties of a child task that affect whether its parent completes or fails.
 #[derive(Clone, Copy)]
@@ -165,7 +165,7 @@ impl ApplyContext<'_> {
                 let row = self.task(id)?;
                 row.open_dependencies = row.open_dependencies.saturating_sub(1);
                 row.revision = revision;
-                if row.open_dependencies == 0 && self.has_no_open_dependency(id)? { self.unblock(id) } else { Ok(()) }
+                if row.open_dependencies == 0 && self.has_no_open_dependency(id)? { self.requeue(id, "") } else { Ok(()) }
             }
         }
     }
@@ -187,14 +187,6 @@ impl ApplyContext<'_> {
         let message = format!("the dependency {dependency} is {}", ended_as.name());
         self.task(id)?.error = Some(TaskError { code: "dependency_failed".into(), message, retryable: false }.into());
         self.end_task(id, Status::Failed, EventKind::TaskFailed, "dependency_failed")
-    }
-
-    fn unblock(&mut self, id: TaskId) -> ApplyResult {
-        let wall_us = self.state.wall_us;
-        if self.task(id)?.not_before_wall_us > wall_us {
-            return self.transition(id, Status::Delayed, EventKind::TaskDelayed, "not_before");
-        }
-        self.make_ready(id, "")
     }
 
     fn child_ended(&mut self, id: TaskId) -> ApplyResult {

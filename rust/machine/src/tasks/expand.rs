@@ -18,7 +18,7 @@ use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{CHILDREN_MAX, NESTING_MAX};
 use crate::steps::rows::end_function;
 use crate::tasks::attempts::{AttemptRef, Completion};
-use crate::tasks::submit::{Shape, check_spec, row_of};
+use crate::tasks::submit::{Shape, check_spec};
 use crate::tasks::task::{parent_of, status_of};
 
 impl ApplyContext<'_> {
@@ -53,6 +53,11 @@ impl ApplyContext<'_> {
         let Some(parent) = parent.filter(|_| waits) else {
             return self.refuse_task(id, Refusal::WrongState, "no parent waits for a plan of this task");
         };
+        if self.state.keeps_constraints()
+            && let Some(outcome) = self.check_read_revisions(id, complete)?
+        {
+            return Ok(outcome);
+        }
         self.add_children(parent, &command.tasks, command.join.clone())?;
         self.apply_completion(id, complete)?;
         self.cascade()?;
@@ -81,9 +86,10 @@ impl ApplyContext<'_> {
         self.record_event(parent, EventKind::TaskExpanded, if inheritance.lacks_labels { "labels_not_inherited" } else { "" })?;
         self.state.signals.push(Signal::Expanded { task: parent });
         for ((spec, id), position) in specs.iter().zip(&ids).zip(first + 1..) {
-            let row = TaskRow { submit_position: position, ..inheritance.passed_to(row_of(spec)) };
+            let row = TaskRow { submit_position: position, ..inheritance.child(spec) };
             self.insert(*id, row, &spec.payload)?;
         }
+        self.note_dependents(&ids)?;
         for id in &ids {
             self.place(*id)?;
         }

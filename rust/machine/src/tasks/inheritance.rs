@@ -1,13 +1,17 @@
 //! The fields that an added or awaited child inherits from its parent, and the limits on inherited labels.
 
-use codec::command::TaskSpec;
+use codec::command::{Label, TaskSpec};
 use codec::row::{Status, TaskRow};
 use codec::{Refusal, TaskId};
 
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{FAMILY_LABEL_BYTES_MAX, INHERITED_LABEL_BYTES_MAX};
+use crate::tasks::submit::row_of;
 use crate::tasks::task::{label_bytes, status_of};
+
+/// The labels that hold a task's trace context.
+const TRACE_LABELS: [&str; 2] = ["traceparent", "tracestate"];
 
 /// A copy of a parent task's row from which new children inherit their defaults.
 pub(crate) struct Inheritance {
@@ -15,6 +19,9 @@ pub(crate) struct Inheritance {
     row: TaskRow,
     /// True if the children do not inherit the parent's labels. See [`ApplyContext::inheritance`].
     pub(crate) lacks_labels: bool,
+    keeps_constraints: bool,
+    /// True if a planning task adds the children. Like the tasks of a submitted graph, they get all of the graph's labels.
+    is_planned: bool,
 }
 
 impl ApplyContext<'_> {
@@ -27,7 +34,9 @@ impl ApplyContext<'_> {
     /// different state hash, and the nodes in the minority are repaired from a snapshot.
     pub(crate) fn inheritance(&mut self, parent: TaskId, specs: &[TaskSpec], siblings: u32) -> ApplyResult<Inheritance> {
         let mut row = self.task(parent)?.clone();
-        let heirs = specs.iter().filter(|spec| spec.labels.is_empty()).count() as u64;
+        let keeps_constraints = self.state.keeps_constraints();
+        let is_planned = keeps_constraints && status_of(&row) == Status::Waiting;
+        let heirs = specs.iter().filter(|spec| is_planned || spec.labels.is_empty()).count() as u64;
         let each = label_bytes(&row.labels);
         if self.state.bounds_effort() && heirs > 0 {
             let limits = [
@@ -46,14 +55,15 @@ impl ApplyContext<'_> {
         if lacks_labels {
             row.labels.clear();
         }
-        Ok(Inheritance { parent, row, lacks_labels })
+        Ok(Inheritance { parent, row, lacks_labels, keeps_constraints, is_planned })
     }
 }
 
 impl Inheritance {
-    /// Fills in the fields that a child does not set itself with its parent's values.
-    pub(crate) fn passed_to(&self, mut row: TaskRow) -> TaskRow {
-        let parent_row = &self.row;
+    /// Builds a child's row. The fields that the child does not set itself get its parent's values.
+    pub(crate) fn child(&self, spec: &TaskSpec) -> TaskRow {
+        let (mut row, parent_row) = (row_of(spec), &self.row);
+        let has_priority = row.priority != 0 || (spec.has_priority && self.keeps_constraints);
         Funding::of(parent_row).pass_to(&mut row);
         let or = |own: u64, parents: u64| if own == 0 { parents } else { own };
         TaskRow {
@@ -63,10 +73,26 @@ impl Inheritance {
             // parent was killed and retried.
             parent_epoch: if status_of(parent_row) == Status::Waiting { parent_row.finished_epoch } else { parent_row.epoch },
             tenant: parent_row.tenant.clone(),
-            priority: if row.priority == 0 { parent_row.priority } else { row.priority },
-            labels: if row.labels.is_empty() { parent_row.labels.clone() } else { row.labels },
+            priority: if has_priority { row.priority } else { parent_row.priority },
+            labels: if row.labels.is_empty() { parent_row.labels.clone() } else { self.with_inherited(row.labels) },
+            run: parent_row.run,
             deadline_wall_us: or(row.deadline_wall_us, parent_row.deadline_wall_us),
             ..row
         }
+    }
+
+    /// Adds the labels that a child gets even though it has its own. It continues its parent's trace unless it names another.
+    fn with_inherited(&self, mut labels: Vec<Label>) -> Vec<Label> {
+        if !self.keeps_constraints {
+            return labels;
+        }
+        let has_own_trace = labels.iter().any(|label| label.key == TRACE_LABELS[0]);
+        for label in &self.row.labels {
+            let is_passed = if TRACE_LABELS.contains(&&*label.key) { !has_own_trace } else { self.is_planned };
+            if is_passed && labels.iter().all(|own| own.key != label.key) {
+                labels.insert(labels.partition_point(|own| own.key < label.key), label.clone());
+            }
+        }
+        labels
     }
 }

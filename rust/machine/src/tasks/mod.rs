@@ -3,6 +3,8 @@
 mod attempt_end;
 pub(crate) mod attempt_log;
 pub(crate) mod attempts;
+mod changed_inputs;
+mod checkpoint;
 mod clone;
 pub(crate) mod dag;
 mod deadline;
@@ -17,6 +19,7 @@ mod loss;
 mod pending_cancel;
 mod prefetch;
 pub(crate) mod reopen;
+mod requeue;
 pub(crate) mod retention;
 pub(crate) mod retention_cursor;
 mod retry;

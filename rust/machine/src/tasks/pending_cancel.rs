@@ -49,7 +49,7 @@ impl ApplyContext<'_> {
     }
 
     /// Schedules a task to be cancelled by a later command. A pending kill is never downgraded to a graceful cancellation.
-    pub(super) fn cancel_later(&mut self, id: TaskId, row: PendingCancelRow) {
+    pub(crate) fn cancel_later(&mut self, id: TaskId, row: PendingCancelRow) {
         let pending = self.state.entity::<PendingCancelRow>(&id.0);
         if pending.is_none_or(|pending| pending.kill_reason.is_empty() && !row.kill_reason.is_empty()) {
             self.state.upsert(id.to_vec(), PendingCancelRow { since_cluster_us: self.state.cluster_us, ..row });

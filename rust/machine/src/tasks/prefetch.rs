@@ -33,7 +33,7 @@ impl ApplyContext<'_> {
     /// Returns false if the assignment is no longer valid.
     pub(super) fn prefetch(&mut self, item: &Assignment) -> ApplyResult<bool> {
         let Ok(id) = TaskId::from_slice(&item.task_id) else { return Ok(false) };
-        if !self.machine.tasks.contains_key(&id) {
+        if !self.machine.tasks.contains_key(&id) || !self.may_run_twice(id)? {
             return Ok(false);
         }
         let row = self.task(id)?;

@@ -2,18 +2,20 @@
 //! again, and the other tasks keep their results.
 //!
 //! All affected tasks are reopened in one command, or none are. A completed task runs again only if one of its dependencies runs
-//! again and no live task needs its current result.
+//! again. [`super::changed_inputs`] finds the dependents in a graph that is still running, and those that have not ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use codec::row::{Cf, DependentsRow, EventKind, Status, TaskRow, ValueKind, index, key};
+use codec::command::JoinPolicy;
+use codec::row::{Cf, DependentsRow, EventKind, ScheduledRun, Status, TaskRow, ValueKind, index, key};
 use codec::{Refusal, TaskId};
 
 use crate::Signal;
+use crate::admission::hold_index::Tenures;
 use crate::core::apply_context::{ApplyContext, ApplyResult, Stop};
 use crate::core::limits::{REOPENED_ROWS_MAX, STEPS_MAX};
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
-use crate::tasks::task::{dependencies_of, dependency_failure_of, status_of};
+use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
 /// Returns whether a task is only the parent of a graph. Either it has no function of its own, or its function has returned and
 /// only its children remained to finish.
@@ -52,6 +54,9 @@ impl ApplyContext<'_> {
     /// on live tasks.
     pub(crate) fn reopen_ended(&mut self, root: TaskId) -> ApplyResult {
         let (plan, open) = self.prepare_reopening(root)?;
+        if self.state.keeps_constraints() {
+            self.block_live_dependents(&plan.order.iter().copied().collect())?;
+        }
         for (id, open) in plan.order.iter().zip(open) {
             self.open_again(*id, plan.opens[id], open)?;
         }
@@ -77,7 +82,12 @@ impl ApplyContext<'_> {
     fn prepare_reopening(&mut self, root: TaskId) -> ApplyResult<(Reopening, Vec<u32>)> {
         let mut plan = Reopening::default();
         let opens = if is_graph(self.task(root)?) { Opens::AsGraph } else { Opens::AsTask };
+        self.check_deadline_for_retry(root)?;
         self.plan_reopening(root, opens, &mut plan)?;
+        for sibling in self.ended_dependents(root)? {
+            self.rejoin_parent(sibling)?;
+            self.plan_reopening(sibling, Opens::Anew, &mut plan)?;
+        }
         // Count each task's unfinished dependencies before any task is restarted. A restarted task can fail immediately, and its
         // dependents subtract it from their counts only later, so it must still be included here.
         let open = plan.order.iter().map(|id| self.dependencies_to_await(*id, &plan)).collect::<ApplyResult<_>>()?;
@@ -85,6 +95,8 @@ impl ApplyContext<'_> {
     }
 
     fn plan_reopening(&mut self, id: TaskId, opens: Opens, plan: &mut Reopening) -> ApplyResult {
+        let has_planned = opens == Opens::AsGraph && self.task(id)?.plans;
+        let opens = if !has_planned && self.have_inputs_changed(id)? { Opens::Anew } else { opens };
         plan.order.push(id);
         plan.opens.insert(id, opens);
         plan.rows += self.task(id)?.steps.as_ref().map_or(0, |steps| steps.count.min(STEPS_MAX) as usize);
@@ -96,8 +108,12 @@ impl ApplyContext<'_> {
         let again = self.children_to_reopen(&children)?;
         let row = self.task(id)?;
         (row.children_completed, row.children_ended, row.children_failed) = (0, 0, 0);
+        let needs_all = row.join.as_ref().is_some_and(|join| join.policy() == JoinPolicy::All);
         for child in children {
             if let Some(opens) = again.get(&child) {
+                if needs_all && !self.task(child)?.optional {
+                    self.check_deadline_for_retry(child)?;
+                }
                 self.plan_reopening(child, *opens, plan)?;
             } else {
                 let part = Part::of(self.task(child)?);
@@ -143,13 +159,15 @@ impl ApplyContext<'_> {
             }
         }
         let mut changed: Vec<TaskId> = again.keys().copied().collect();
+        let is_strict = self.state.keeps_constraints();
         while let Some(dependency) = changed.pop() {
             for (_, dependent) in dependents.range(crate::tasks::dag::pairs_of(dependency)) {
                 // Never rerun a completed planning task, because it would add its tasks to the graph a second time.
                 let plans = self.task(*dependent)?.plans;
                 match again.get(dependent) {
                     Some(Opens::AsGraph) => {}
-                    None if !plans && !self.machine.is_needed(*dependent) => changed.push(*dependent),
+                    Some(Opens::AsTask) if is_strict => {}
+                    None if !plans && (is_strict || !self.machine.is_needed(*dependent)) => changed.push(*dependent),
                     _ => continue,
                 }
                 again.insert(*dependent, Opens::Anew);
@@ -187,19 +205,14 @@ impl ApplyContext<'_> {
 
     fn open_again(&mut self, id: TaskId, opens: Opens, open_dependencies: u32) -> ApplyResult {
         if opens == Opens::Anew {
-            self.roll_back_steps(id, 0)?;
-            self.task(id)?.has_checkpoint = false;
-            self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), None)?;
+            self.discard_work(id)?;
         }
         if opens != Opens::AsGraph {
             self.prepare_steps_for_retry(id)?;
-            self.state.replace(Cf::Value, key::value(id, ValueKind::Result, 0), None)?;
-            let row = self.task(id)?;
-            // Reset the task's result and its list of children. Any children were added by the previous attempt, which is being
-            // discarded.
-            (row.join, row.children, row.result_bytes, row.progress_bp, row.finished_epoch) = (None, 0, 0, 0, 0);
-            row.finished_by.clear();
-            row.result.clear();
+            self.discard_result(id)?;
+        }
+        if self.state.keeps_constraints() {
+            self.note_restart(id)?;
         }
         self.reset_attempts(id)?;
         let row = self.task(id)?;
@@ -211,14 +224,27 @@ impl ApplyContext<'_> {
         self.record_event(id, EventKind::TaskRetried, "")?;
         match opens {
             Opens::AsGraph => self.transition(id, Status::Waiting, EventKind::TaskWaiting, "retried"),
-            _ if open_dependencies > 0 => {
-                self.clear_start(id)?;
-                self.transition(id, Status::Blocked, EventKind::TaskBlocked, "retried")
-            }
-            _ if self.task(id)?.not_before_wall_us > self.state.wall_us => {
-                self.transition(id, Status::Delayed, EventKind::TaskDelayed, "not_before")
-            }
-            _ => self.make_ready(id, "retried"),
+            _ => self.requeue(id, "retried"),
         }
+    }
+
+    /// Records the restart. A reopened run of a schedule goes behind the schedule's other runs.
+    fn note_restart(&mut self, id: TaskId) -> ApplyResult {
+        let parent = parent_of(self.task(id)?).filter(|parent| self.is_live(*parent));
+        let parent_run = parent.and_then(|parent| self.tenure(parent)?.run);
+        let (row, state) = self.task_and_state(id)?;
+        row.restart_revision = state.revision;
+        row.run = parent_run.or(row.run.map(|run| ScheduledRun { turn: state.revision, ..run }));
+        Ok(())
+    }
+
+    /// Deletes the task's result, and unlinks the children that the attempt with that result had added.
+    pub(super) fn discard_result(&mut self, id: TaskId) -> ApplyResult {
+        self.state.replace(Cf::Value, key::value(id, ValueKind::Result, 0), None)?;
+        let row = self.task(id)?;
+        (row.join, row.children, row.result_bytes, row.progress_bp, row.finished_epoch) = (None, 0, 0, 0, 0);
+        row.finished_by.clear();
+        row.result.clear();
+        Ok(())
     }
 }

@@ -14,7 +14,7 @@ use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, stat
 impl ApplyContext<'_> {
     /// Requeues a ready, delayed or assigned task with new excluded agents, priority or start time.
     pub(crate) fn reschedule(&mut self, command: &Reschedule) -> ApplyResult<Outcome> {
-        let wall_us = self.state.wall_us;
+        let keeps_start = self.state.keeps_constraints() && command.not_before_wall_us.is_none();
         let (id, row) = self.named_task(&command.task_id)?;
         let status = status_of(row);
         if !matches!(status, Status::Ready | Status::Delayed | Status::Assigned | Status::Running) {
@@ -36,23 +36,20 @@ impl ApplyContext<'_> {
         if let Some(priority) = command.priority {
             row.priority = priority;
         }
-        row.not_before_wall_us = command.not_before_wall_us.unwrap_or(0);
+        if !keeps_start {
+            row.not_before_wall_us = command.not_before_wall_us.unwrap_or(0);
+        }
+        // A request that changes no setting has only one possible purpose, which is to cut a backoff short.
+        let keeps_delay =
+            keeps_start && status == Status::Delayed && (command.priority.is_some() || !command.exclude_agents.is_empty());
         self.state.clear_direct_agents();
-        let row = self.task(id)?;
-        let later = row.not_before_wall_us > wall_us;
         if status.held() {
             self.end_attempt(id, None, None, true)?;
             self.task(id)?.epoch += 1;
         }
         self.record_event(id, EventKind::TaskRescheduled, "")?;
-        if later {
-            let row = self.task(id)?;
-            row.delayed_until_cluster_us = 0;
-            row.started_wall_us = 0;
-            row.started_cluster_us = 0;
-            self.transition(id, Status::Delayed, EventKind::TaskDelayed, "not_before")?;
-        } else {
-            self.make_ready(id, "rescheduled")?;
+        if !keeps_delay {
+            self.requeue(id, "rescheduled")?;
         }
         self.answer(id)
     }
@@ -62,7 +59,8 @@ impl ApplyContext<'_> {
     pub(crate) fn retry(&mut self, command: &Retry) -> ApplyResult<Outcome> {
         let (id, _) = self.named_task(&command.task_id)?;
         if command.from_step == 0 {
-            let graph = self.ended_graph_of(id)?;
+            let has_failed = self.state.keeps_constraints() && status_of(self.task(id)?) == Status::Failed;
+            let graph = self.ended_graph_of(id)?.or(has_failed.then_some(id));
             return self.run_again(id, graph, command);
         }
         self.check_rewind(id)?;
@@ -73,14 +71,19 @@ impl ApplyContext<'_> {
         self.task(id)?.result_bytes = 0;
         let has_ended = status_of(self.task(id)?).ended();
         let root = self.ended_graph_of(id)?.or(has_ended.then_some(id));
-        Ok(Outcome { step: Some(kept.into()), ..self.run_again(id, root, command)? })
+        let outcome = self.run_again(id, root, command)?;
+        self.queue_replacement(id, command.replacement.as_ref())?;
+        Ok(Outcome { step: Some(kept.into()), ..outcome })
     }
 
     /// Rejects a task that cannot be retried from an earlier step.
     fn check_rewind(&mut self, id: TaskId) -> ApplyResult {
-        let status = status_of(self.task(id)?);
+        let (row, state) = self.task_and_state(id)?;
+        let (status, has_planned) = (status_of(row), row.plans && has_returned(row) && state.keeps_constraints());
         let detail = if !status.ended() && status != Status::Parked {
             format!("the task is {}: cancel it before you retry it from a step, or fork it", status.name())
+        } else if has_planned {
+            "the task's plan is already part of its graph. Submit the graph again to get a new plan".to_owned()
         } else if status == Status::Completed && self.machine.is_needed(id) {
             "the task's result is an input of a task that has not ended: wait for that task, or fork this one".to_owned()
         } else {
@@ -95,6 +98,11 @@ impl ApplyContext<'_> {
         let status = status_of(self.task(id)?);
         if graph.is_none() && !matches!(status, Status::Parked | Status::Failed) {
             return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
+        }
+        self.check_deadline_for_retry(id)?;
+        if let Some(original) = TaskId::from_slice(&self.task(id)?.clone_of).ok().filter(|_| self.state.keeps_constraints()) {
+            let detail = format!("the task is a speculative copy of the task {original}. Retry that task instead");
+            return self.refuse_task(id, Refusal::WrongState, detail);
         }
         // A parked task already counts toward the tenant's limits, so check only the additional bytes of its new data. An ended
         // task is checked in full when it is reopened.
@@ -114,7 +122,7 @@ impl ApplyContext<'_> {
             return self.answer(id);
         }
         if status == Status::Failed {
-            self.reopen(id)?;
+            self.reopen_v10(id)?;
         }
         self.prepare_steps_for_retry(id)?;
         self.reset_attempts(id)?;
@@ -124,6 +132,17 @@ impl ApplyContext<'_> {
         self.record_event(id, EventKind::TaskRetried, "")?;
         self.make_ready(id, "retried")?;
         self.answer(id)
+    }
+
+    /// Rejects the retry of a task that would fail again at once, and would lose its original error.
+    pub(super) fn check_deadline_for_retry(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        if !state.keeps_constraints() || !(1..=state.wall_us).contains(&row.deadline_wall_us) {
+            return Ok(());
+        }
+        let detail =
+            format!("the deadline of the task {id} has passed. Submit it again with a later deadline, or fork it from a step");
+        self.refuse_task(id, Refusal::WrongState, detail)
     }
 
     /// Clears a task's error and its counts of failed and lost attempts, and restarts its total timeout.
@@ -189,7 +208,7 @@ impl ApplyContext<'_> {
     }
 
     /// Makes the parent of a reopened task wait for it again. Rejects the retry if the parent can no longer do so.
-    fn rejoin_parent(&mut self, id: TaskId) -> ApplyResult {
+    pub(super) fn rejoin_parent(&mut self, id: TaskId) -> ApplyResult {
         let row: TaskRow = self.task(id)?.clone();
         let Some(parent) = parent_of(&row) else { return Ok(()) };
         if row.call.is_some() {
@@ -215,8 +234,9 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Checks that a failed task may become live again, and makes its parent wait for it again.
-    fn reopen(&mut self, id: TaskId) -> ApplyResult {
+    /// Checks that a failed task may become live again, and makes its parent wait for it again. From machine version 11 on,
+    /// [`ApplyContext::reopen_ended`] does this.
+    fn reopen_v10(&mut self, id: TaskId) -> ApplyResult {
         let row: TaskRow = self.task(id)?.clone();
         self.check_room(&row.tenant, 1, row.payload_bytes)?;
         if row.join.is_some() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::command::{Amount, JoinPolicy, Requirements, Sharing, Submit, TaskSpec};
-use codec::row::{Cf, EventKind, Status, TaskRow, index};
+use codec::row::{Cf, ScheduledRun, Status, TaskRow, index};
 use codec::{Message, Outcome, Refusal, TaskId};
 
 use crate::admission::budget::Funding;
@@ -11,7 +11,6 @@ use crate::admission::claims;
 use crate::cluster::shares::Stock;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits;
-use crate::tasks::dag::Verdict;
 use crate::tasks::task::{label_bytes, parent_of, status_of};
 
 /// First machine version in which a task can depend only on tasks of its own tenant, since it receives their results.
@@ -46,6 +45,11 @@ impl Shape {
 
 impl ApplyContext<'_> {
     pub(crate) fn submit(&mut self, command: &Submit) -> ApplyResult<Outcome> {
+        self.submit_run(command, None)
+    }
+
+    /// Submits tasks, which form a run of a schedule if `run` is given.
+    pub(crate) fn submit_run(&mut self, command: &Submit, run: Option<ScheduledRun>) -> ApplyResult<Outcome> {
         if command.tenant.len() > limits::NAME_BYTES_MAX {
             return refuse(Refusal::Invalid, "/tenant", format!("at most {} bytes", limits::NAME_BYTES_MAX));
         }
@@ -78,6 +82,7 @@ impl ApplyContext<'_> {
             row.submit_position = u32::try_from(position).unwrap_or(u32::MAX);
             row.body_hash = if position == 0 { command.body_hash.clone() } else { Vec::new() };
             row.tenant = command.tenant.clone();
+            row.run = run;
             funding.pass_to(&mut row);
             self.insert(*id, row, &spec.payload)?;
             if position == 0 && spec.join.is_some() {
@@ -87,6 +92,7 @@ impl ApplyContext<'_> {
         if let Some(parent) = self.tasks.get_mut(&ids[0]).filter(|_| first.join.is_some()) {
             parent.row.children = u32::try_from(ids.len() - 1).unwrap_or(u32::MAX);
         }
+        self.note_dependents(&ids[1..])?;
         for id in &ids {
             self.place(*id)?;
         }
@@ -184,32 +190,6 @@ impl ApplyContext<'_> {
         self.state.add_payload(id, row, payload);
         self.effort.add_row(row.encoded_len());
         Ok(())
-    }
-
-    /// Gives a new task its initial status. If one of its dependencies has already ended without completing, the task may fail or
-    /// be skipped immediately.
-    pub(crate) fn place(&mut self, id: TaskId) -> ApplyResult {
-        let wall_us = self.state.wall_us;
-        let (open, decided) = self.weigh_dependencies(id)?;
-        let row = self.task(id)?;
-        let (status, kind, reason) = if row.join.is_some() {
-            (Status::Waiting, EventKind::TaskWaiting, "")
-        } else if open > 0 || decided.is_some() {
-            (Status::Blocked, EventKind::TaskBlocked, "")
-        } else if row.not_before_wall_us > wall_us {
-            (Status::Delayed, EventKind::TaskDelayed, "not_before")
-        } else {
-            (Status::Ready, EventKind::TaskReady, "")
-        };
-        row.status = status as i32;
-        row.open_dependencies = open;
-        self.emit_event(id, EventKind::TaskSubmitted)?;
-        self.enter_status(id, kind, reason)?;
-        match decided {
-            Some((dependency, ended_as, Verdict::Fail)) => self.fail_dependent(id, dependency, ended_as),
-            Some(_) => self.end_task(id, Status::Skipped, EventKind::TaskSkipped, "dependency"),
-            None => Ok(()),
-        }
     }
 
     /// Handles a submission whose task id already exists. Returns the original outcome if the body is the same, and rejects it

@@ -4,6 +4,7 @@
 mod common;
 mod history;
 mod operations;
+mod promises;
 mod script;
 
 mod admission_backlog;
@@ -13,6 +14,7 @@ mod effort;
 mod groups;
 mod journal_limits;
 mod load;
+mod old_logs;
 mod property;
 mod retention;
 mod scenarios;
@@ -20,5 +22,4 @@ mod seed;
 mod sessions_of_members;
 mod shares;
 mod step_limits;
-mod version_6;
 mod versions;

@@ -13,6 +13,7 @@ use crate::common;
 use crate::common::{Cluster, id, spec, submit};
 use crate::history::History;
 use crate::operations::{Op, durable_op, journal_op, op};
+use crate::promises::{Promise, Run};
 
 /// Applies the operations as one log entry, and checks the invariants that must hold after every entry.
 fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
@@ -103,6 +104,51 @@ proptest! {
     fn every_command_keeps_blob_reference_counts_correct(ops in proptest::collection::vec(proptest::collection::vec(prop_oneof![op(), durable_op()], 1..4), 1..80)) {
         check_history(History::with_blobs(), &ops);
     }
+}
+
+/// Returns the seeds of the histories to run. The variable `HISTORIES=FIRST..END` selects others than the first `count`.
+fn seeds(count: u64) -> std::ops::Range<u64> {
+    let Ok(text) = std::env::var("HISTORIES") else { return 0..count };
+    let (first, end) = text.split_once("..").expect("HISTORIES=FIRST..END");
+    first.parse().expect("a number")..end.parse().expect("a number")
+}
+
+#[test]
+fn combined_features_keep_their_promises() {
+    for seed in seeds(100) {
+        let run = Run::of(machine::MACHINE_VERSION, seed, false);
+        assert!(run.observer.broken.is_empty(), "history {seed}: {}", run.shrink());
+    }
+}
+
+#[test]
+fn every_task_of_version_10_ends_after_an_upgrade() {
+    for seed in seeds(20) {
+        let broken = Run::of(10, seed, true).observer.broken;
+        assert_eq!(
+            [Promise::EveryTaskEnds, Promise::NoInternalError].map(|promise| broken.get(&promise)),
+            [None; 2],
+            "history {seed}"
+        );
+    }
+}
+
+/// Shows that the generator reaches the faults of version 10, and that the observer detects them.
+#[test]
+fn version_10_breaks_the_promises() {
+    use Promise::*;
+    let requeueing = [StartTimeIsKept, DependenciesEndFirst, RetryReopensDependents];
+    let exclusion = [ClaimsExclude, ConcurrencyHolds, SlotsSuffice, NewestWins];
+    let mut unbroken =
+        [&requeueing[..], &[InputsAreCurrent, ReadsAreCurrent], &exclusion, &[RunsTakeTurns, RunsAreIndependent]].concat();
+    for history in 0..200 {
+        let run = Run::of(10, history, false);
+        unbroken.retain(|promise| !run.observer.broken.contains_key(promise));
+        if unbroken.is_empty() {
+            return;
+        }
+    }
+    panic!("no history broke {unbroken:?}");
 }
 
 #[test]

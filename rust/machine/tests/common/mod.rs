@@ -182,6 +182,10 @@ impl Cluster {
         Some(row::decode(&value).expect("a row"))
     }
 
+    pub fn value(&self, id: TaskId, kind: row::ValueKind) -> Option<String> {
+        row::task_value(&self.rows, id, kind).expect("memory can be read").map(|value| String::from_utf8(value).expect("text"))
+    }
+
     /// Checks all invariants by recomputing the expected state from the rows.
     pub fn check(&self) {
         assert_eq!(self.machine.hash(), Machine::hash_of_rows(&self.rows).expect("readable"), "state hash");
@@ -203,6 +207,11 @@ impl Cluster {
             }
             assert_eq!(self.machine.task(id).is_some(), !status.ended(), "{id} is in memory exactly while it is live");
             self.check_family(id, &row, status);
+        }
+        for task in self.machine.stopping().map(|row| &row.occupant) {
+            for need in &task.requirements.clone().expect("normalised").resources {
+                *used.entry((task.assigned_agent_id.clone(), need.name.clone())).or_default() += need.amount;
+            }
         }
         let meta = self.machine.meta();
         assert_eq!(meta.tasks_by_status, by_status);

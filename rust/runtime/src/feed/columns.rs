@@ -196,6 +196,7 @@ impl Columns {
         let flag = |holds: bool, flag: u8| if holds { flag } else { 0 };
         let may_be_doubled = task.idempotent
             && !task.confirm_start
+            && !task.has_claims()
             && task.steps.is_none()
             && task.clone_id.is_empty()
             && task.reservation.is_none()
@@ -204,7 +205,8 @@ impl Columns {
         let ahead = flag(!task.ahead_agent_id.is_empty(), AHEAD);
         // An assignment without score components was made directly by the state machine, because the scheduling policy always
         // records them.
-        let direct = flag(op == Op::Taken && task.score_terms.is_empty(), DIRECT);
+        let direct =
+            flag(op == Op::Taken && task.epoch != codec::row::StoppingRow::OCCUPANT_EPOCH && task.score_terms.is_empty(), DIRECT);
         self.flags.push(flag(task.preemptible, PREEMPTIBLE) | kept | ahead | direct | flag(row.resumes, RESUMES));
         let quality_bp = row.quality_bp.map_or(-1, |bp| bp.min(10_000) as i16);
         self.quality_bp.extend_from_slice(&quality_bp.to_le_bytes());

@@ -2,7 +2,7 @@
 //! without a state machine.
 
 use codec::TaskId;
-use codec::row::{AgentRow, DrainState, HeldBack, Status, TaskRow};
+use codec::row::{AgentRow, DrainState, HeldBack, Status, StoppingRow, TaskRow};
 use machine::{KeyPlaces, KeyUser, Machine, RowRef};
 
 /// The in-memory state immediately after a batch was applied.
@@ -13,6 +13,8 @@ pub trait Live {
     fn graph(&self, parent: TaskId) -> Vec<(TaskId, TaskRow)>;
     /// Visits every task that is ready or held by an agent.
     fn each_placeable(&self, visit: &mut dyn FnMut(TaskId, &TaskRow));
+    /// Visits every revoked attempt that still uses its agent's resources.
+    fn each_stopping(&self, visit: &mut dyn FnMut(&StoppingRow));
     fn agent(&self, agent_id: &str) -> Option<AgentRow>;
     fn each_agent(&self, visit: &mut dyn FnMut(&str, &AgentRow));
     /// Returns true as soon as `is_match` returns true for an agent.
@@ -48,6 +50,10 @@ impl Live for Machine {
         for (id, task) in self.tasks().filter(|(_, task)| task.status() == Status::Ready || task.status().held()) {
             visit(id, &task.row());
         }
+    }
+
+    fn each_stopping(&self, visit: &mut dyn FnMut(&StoppingRow)) {
+        self.stopping().for_each(|row| visit(row));
     }
 
     fn agent(&self, agent_id: &str) -> Option<AgentRow> {

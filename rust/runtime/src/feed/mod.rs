@@ -330,6 +330,7 @@ impl Inside {
             status if status.held() => self.taken(id, task, &task.assigned_agent_id, live),
             _ => {}
         });
+        live.each_stopping(&mut |row| self.stopping(row, live));
         self.update_limits(live);
         self.after_reset = (self.numbered(), self.policy_bytes());
     }
@@ -367,6 +368,12 @@ impl Inside {
                 };
                 self.columns.push(Op::Freed, *task, &row);
                 self.freed += 1;
+            }
+            Signal::Stopping(row) => self.stopping(row, live),
+            Signal::Stopped(row) => {
+                let agent = self.agents.number(&row.occupant.assigned_agent_id);
+                self.columns.push(Op::Freed, row.alias(), &Row { agent, ..Row::default() });
+                self.may_start = true;
             }
             Signal::Progressed { task, progress_bp, checkpoint } if self.columns.progress_flags.len() < PENDING_MAX => {
                 self.columns.push_progress(*task, *progress_bp, *checkpoint);
@@ -426,6 +433,11 @@ impl Inside {
         // Count the assignments that the state machine made directly. They have no score components, which only the scheduling
         // policy records.
         self.handed_over += u64::from(task.score_terms.is_empty());
+    }
+
+    /// Shows a stopping attempt to the policy as a task of its own, which occupies the same resources and concurrency key.
+    fn stopping(&mut self, row: &codec::row::StoppingRow, live: &dyn Live) {
+        self.taken(row.alias(), &row.occupant, &row.occupant.assigned_agent_id, live);
     }
 
     /// Builds a task's row with the numbers of its class, tenant and graph. Any that are new are added to the columns.

@@ -44,6 +44,8 @@ impl Live for State {
     fn is_held_back(&self, task: &TaskRow) -> bool {
         self.pauses.iter().any(|pause| pause.holds(task))
     }
+    fn each_stopping(&self, _: &mut dyn FnMut(&codec::row::StoppingRow)) {}
+
     fn key_places(&self, _: &[u8]) -> Option<machine::KeyPlaces> {
         None
     }

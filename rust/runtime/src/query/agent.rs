@@ -1,7 +1,7 @@
 //! Reads agents: their declared capabilities, their current tasks, and their statistics.
 
 use codec::TaskId;
-use codec::row::{AgentRow, AgentStatus, Cf, StateRead, index};
+use codec::row::{AgentRow, AgentStatus, Cf, SharedKind, StateRead, StoppingRow, index, key};
 use serde::Deserialize;
 
 use super::json::{self, Object};
@@ -65,6 +65,25 @@ pub fn agent(rows: &dyn StateRead, agent_id: &str) -> Result<Option<Vec<u8>>> {
 /// Returns an agent's epoch and status, or `None` if it is unknown.
 pub fn agent_epoch(rows: &dyn StateRead, agent_id: &str) -> Result<Option<(u64, AgentStatus)>> {
     Ok(agent_row(rows, agent_id)?.map(|agent| (agent.agent_epoch, agent.status())))
+}
+
+/// Returns a JSON array of the agent's revoked attempts whose stop it has not confirmed yet.
+pub fn stopping_attempts(rows: &dyn StateRead, agent_id: &str) -> Result<Vec<u8>> {
+    let prefix = key::shared(SharedKind::Stopping, &StoppingRow::prefix(agent_id));
+    let mut attempts = Vec::new();
+    rows.scan(Cf::Key, &prefix, &prefix, &mut |row_key, _| {
+        let attempt = row_key[prefix.len()..].split_last_chunk();
+        attempts.extend(attempt.map(|(task_id, epoch)| (task_id.to_vec(), u32::from_be_bytes(*epoch))));
+        attempts.len() < limits::PAGE_ITEMS_MAX
+    })?;
+    let mut out = Vec::new();
+    json::array(&mut out, &attempts, |out, (task_id, epoch)| {
+        let mut item = Object::new(out);
+        item.id("task_id", task_id);
+        item.number("epoch", (*epoch).into());
+        item.end();
+    });
+    Ok(out)
 }
 
 /// Returns one page of agents, ordered by id.

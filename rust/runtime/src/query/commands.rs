@@ -21,6 +21,11 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::Retry(c) => super::step::retry(&mut object, c),
         Body::RegisterAgent(c) => register(&mut object, c),
         Body::LeaveAgent(c) => object.text("agent_id", &c.agent_id),
+        Body::ConfirmStop(c) => {
+            object.id("task_id", &c.task_id);
+            object.number("epoch", c.epoch.into());
+            object.text("agent_id", &c.agent_id);
+        }
         Body::ResetAgent(c) => object.text("agent_id", &c.agent_id),
         Body::DrainAgent(c) => drain_agent(&mut object, c),
         Body::Start(c) => attempt(&mut object, &c.task_id, c.epoch, &c.agent_id),

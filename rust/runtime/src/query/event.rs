@@ -36,7 +36,7 @@ pub fn events(rows: &dyn StateRead, from_revision: u64, limit: usize) -> Result<
         })
     })?;
     broken?;
-    Ok(Events { newest: meta.revision, oldest: meta.events_first_revision, rows: found })
+    Ok(Events { newest: meta.revision, oldest: meta.oldest_event_revision(), rows: found })
 }
 
 fn write(out: &mut Vec<u8>, event: &Event, revision: u64, wall_us: u64) {

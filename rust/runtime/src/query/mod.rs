@@ -48,7 +48,7 @@ use codec::row::{self, AgentRow, Cf, MetaRow, ReadError, StateRead, TaskRow, Val
 use codec::{Message, TaskId};
 use store::StoreError;
 
-pub use agent::{AgentQuery, agent, agent_epoch, agents, status_name as agent_status_name};
+pub use agent::{AgentQuery, agent, agent_epoch, agents, status_name as agent_status_name, stopping_attempts};
 pub use agent_stream::{AgentStream, Over, Polled, Told};
 pub use assignments::{Held, held};
 pub use audit::{AuditQuery, audits};

@@ -31,6 +31,9 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     object.time("delayed_until", delayed_until_us(rows, &task)?);
     let (open, count) = open_dependencies(rows, &task)?;
     object.number("dependencies_open", count);
+    if task.run.is_some() && task.status() == Status::Blocked && task.open_dependencies == 0 {
+        object.raw("awaits_earlier_run", b"true");
+    }
     json::array(object.value("dependencies"), &open, |out, (id, task)| {
         let mut item = Object::new(out);
         item.id("task_id", &id.0);

@@ -122,7 +122,9 @@ pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Resul
     let mut out = Vec::new();
     let mut object = Object::new(&mut out);
     let mut room = limits::INLINE_BYTES_MAX;
-    for leaf in members.iter().filter(|member| !inner.contains(&member.id)) {
+    members.retain(|member| !inner.contains(&member.id));
+    make_labels_unique(members.iter_mut().collect());
+    for leaf in &members {
         match inline(rows, leaf, &mut room)? {
             Inline::Here(json) => object.raw_or_null(&leaf.label, json.as_deref()),
             Inline::Elsewhere => {
@@ -137,24 +139,37 @@ pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Resul
     Ok(Some(out))
 }
 
-/// Writes `inputs`: one `{task_id, status, result | href}` object per dependency, keyed by its name or else its id.
+/// Writes `inputs`: one `{task_id, status, result | href}` object per dependency, keyed as [`make_labels_unique`] describes.
 pub(super) fn inputs(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow) -> Result<()> {
+    let mut sources = Vec::new();
+    for id in task.dependencies.iter().filter_map(|bytes| TaskId::from_slice(bytes).ok()) {
+        sources.push((id, task_row(rows, id)?.map(|row| Source::of(id, row))));
+    }
+    make_labels_unique(sources.iter_mut().flat_map(|(_, source)| source).collect());
     let mut object = Object::new(out);
     let mut room = limits::INLINE_BYTES_MAX;
-    let (gathering, mut written) = (Metered::new(rows, limits::INPUT_ROWS_MAX), Ok(()));
-    for bytes in &task.dependencies {
-        let Ok(id) = TaskId::from_slice(bytes) else { continue };
-        written = input(&mut object, rows, &gathering, id, &mut room);
-        if written.is_err() {
-            break;
-        }
-    }
+    let gathering = Metered::new(rows, limits::INPUT_ROWS_MAX);
+    let written = sources.into_iter().try_for_each(|source| input(&mut object, rows, &gathering, source, &mut room));
     object.end();
     written
 }
 
-fn input(object: &mut Object<'_>, rows: &dyn StateRead, gathering: &Metered<'_>, id: TaskId, room: &mut usize) -> Result<()> {
-    let Some(task) = task_row(rows, id)? else {
+/// A result is keyed by its task's name. Tasks that have no name, or that share one, are keyed by their ids.
+fn make_labels_unique(mut sources: Vec<&mut Source>) {
+    sources.sort_unstable_by(|one, other| one.label.cmp(&other.label));
+    for same in sources.chunk_by_mut(|one, other| one.label == other.label).filter(|same| same.len() > 1) {
+        same.iter_mut().for_each(|source| source.label = source.id.to_string());
+    }
+}
+
+fn input(
+    object: &mut Object<'_>,
+    rows: &dyn StateRead,
+    gathering: &Metered<'_>,
+    (id, source): (TaskId, Option<Source>),
+    room: &mut usize,
+) -> Result<()> {
+    let Some(source) = source else {
         // Retention has deleted this dependency. Write a placeholder so that the agent knows that it existed.
         let mut out = Object::new(object.value(&id.to_string()));
         reference_fields(&mut out, id, None);
@@ -162,7 +177,6 @@ fn input(object: &mut Object<'_>, rows: &dyn StateRead, gathering: &Metered<'_>,
         out.end();
         return Ok(());
     };
-    let source = Source::of(id, task);
     let value = if source.is_parent {
         gathering.unless_exhausted(inline(gathering, &source, room))?.unwrap_or(Inline::Elsewhere)
     } else {
@@ -334,6 +348,24 @@ mod tests {
         rows.put_task(task_id(1), &parent);
         assert_eq!(task_result(&rows, task_id(1)).expect("read").json, None);
         assert_eq!(task_result(&rows, task_id(9)).expect("read"), TaskResult { status: None, json: None });
+    }
+
+    #[test]
+    fn tasks_that_share_a_name_are_keyed_by_their_ids() {
+        let mut rows = Rows::default();
+        diamond(&mut rows);
+        rows.child(1, 5, "left", Status::Completed, &[]);
+        rows.put_value(task_id(5), ValueKind::Result, b"5");
+        let [three, four, five] = [3, 4, 5].map(|n| task_id(n).to_string());
+        let result = task_result(&rows, task_id(1)).expect("read").json.expect("gathered");
+        assert_eq!(parsed(&result), json!({&three: [1], four: null, &five: 5}));
+        let task = TaskRow { dependencies: [3, 2, 5].map(|n| task_id(n).to_vec()).to_vec(), ..TaskRow::default() };
+        let mut out = Vec::new();
+        inputs(&mut out, &rows, &task).expect("read");
+        assert_eq!(
+            [&*three, "root", &five].map(|key| parsed(&out)[key]["result"].clone()),
+            [json!([1]), json!("hidden"), json!(5)]
+        );
     }
 
     /// Of two results of 0.6 MiB each, the first is embedded and the second is replaced by a link.

@@ -52,7 +52,7 @@ pub fn status(rows: &dyn StateRead, view: &NodeView, transfers: &Transfers, vers
     tasks.end();
     object.number("tasks_submitted", meta.tasks_submitted);
     object.number("tasks_forgotten", meta.tasks_forgotten);
-    object.number("events_first_revision", meta.events_first_revision);
+    object.number("events_first_revision", meta.oldest_event_revision());
     object.end();
     Ok(out)
 }

@@ -52,8 +52,11 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     object.number("max_attempts", machine::max_attempts_of(&task).into());
     object.number("data_version", steps.data_version.into());
     super::task::warnings(&mut object, rows, id, &task)?;
-    // A retry or fork with a new result queues that result as a signal with this name (features/steps/rewind.py).
-    let queue = task.dialogue.iter().flat_map(|dialogue| &dialogue.queues).find(|queue| queue.name == "taskquorum.result");
+    let queue = task
+        .dialogue
+        .iter()
+        .flat_map(|dialogue| &dialogue.queues)
+        .find(|queue| queue.name == codec::command::Replacement::SIGNAL);
     if let Some(sequence) = queue.and_then(|queue| queue.sequences.last()).filter(|_| after == 0)
         && let Some(value) = rows.get(Cf::Value, &key::queued_signal(id, *sequence))?
     {

@@ -6,6 +6,8 @@ use codec::row::Status::{self, *};
 /// Returns whether the transition is allowed. `retried` is true if the task's previous event was a retry.
 pub fn allowed(from: Status, to: Status, retried: bool) -> bool {
     let next: &[Status] = match from {
+        // A task waits for a dependency again when that dependency is retried.
+        Delayed | Waiting | Ready | Assigned | Running | Parked | InputRequired if to == Blocked => &[Blocked],
         Blocked => &[Ready, Delayed, Failed, Skipped, Cancelled],
         Delayed => &[Ready, Delayed, Failed, Cancelled],
         Waiting => &[Ready, Completed, Failed, Cancelled],

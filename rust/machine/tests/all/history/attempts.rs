@@ -21,6 +21,7 @@ impl History {
         let (checkpoint, message) = (Some(vec![b'1'; task as usize]), "half".to_owned());
         let task_id = self.pick(task).to_vec();
         Body::Progress(Progress {
+            reads: Vec::new(),
             task_id,
             epoch,
             agent_id,

@@ -17,7 +17,11 @@ impl History {
     }
 
     pub(super) fn ahead_body(&self, task: u64, agent: u8) -> Body {
-        let (task, agent_id) = (self.pick(task), agent_name(agent));
+        // Few generated tasks can be prefetched, so half of the operations look for one.
+        let may_prefetch =
+            |row: &codec::row::TaskRow| row.admitted && row.idempotent && !row.status().held() && !row.has_claims();
+        let suitable = self.cluster.rows.tasks().find(|(_, row)| task.is_multiple_of(2) && may_prefetch(row));
+        let (task, agent_id) = (suitable.map_or_else(|| self.pick(task), |(id, _)| id), agent_name(agent));
         let agent_epoch = self.cluster.machine.agent(&agent_id).map_or(0, |a| a.row().agent_epoch);
         let (task_id, epoch) = (task.to_vec(), self.holder(task, false).0);
         let item = Assignment { task_id, epoch, agent_id, agent_epoch, ahead: true, ..Assignment::default() };

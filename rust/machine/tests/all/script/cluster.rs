@@ -10,8 +10,8 @@ impl Scenario {
     /// Parses commands that register, remove or drain agents, or that drain a node.
     pub(crate) fn agent_command(words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // Syntax: `agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=] [old]`. An `old` agent does not support
-            // steps.
+            // Syntax: `agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=] [stop_ms=] [old]`. An `old` agent
+            // does not support steps.
             "agent" => {
                 let node = words.options.get("node").copied().unwrap_or("n1");
                 let Body::RegisterAgent(agent) = register(words.at(1), node, words.number("slots").unwrap_or(1)) else {
@@ -22,7 +22,8 @@ impl Scenario {
                     words.options.get("tenant").map(|tenant| Label { key: row::TENANT_LABEL.into(), value: (*tenant).into() });
                 let drawn = |name: &str| words.number(name).map_or(Vec::new(), |n| vec![n as u8; 16]);
                 let (process, request) = (drawn("process"), drawn("request"));
-                let labels = agent.labels.iter().filter(|_| !words.flag("old")).cloned().chain(own).collect();
+                let stops = words.options.get("stop_ms").map(|ms| Label { key: row::STOP_LABEL.into(), value: (*ms).into() });
+                let labels = agent.labels.iter().filter(|_| !words.flag("old")).cloned().chain(stops).chain(own).collect();
                 Body::RegisterAgent(RegisterAgent { prefetch, labels, process, request, ..agent })
             }
             "leave" => Body::LeaveAgent(LeaveAgent { agent_id: words.at(1).into() }),

@@ -98,12 +98,13 @@ impl Scenario {
                 value: words.at(3).into(),
                 ..SignalTask::default()
             }),
-            // Syntax: `fork TASK NEW from=NUMBER [data=JSON]`
+            // Syntax: `fork TASK NEW from=NUMBER [data=JSON] [result=JSON generation=]`
             "fork" => Body::Fork(Fork {
                 task_id: self.task(words.at(1)).to_vec(),
                 fork_id: self.task(words.at(2)).to_vec(),
                 from_step: number(words, "from").expect("a step"),
                 payload: words.options.get("data").map(|json| json.as_bytes().to_vec()),
+                replacement: super::tasks::replacement(words),
                 ..Fork::default()
             }),
             _ => return None,

@@ -11,6 +11,10 @@ pub(super) fn cost(words: &Words<'_>) -> Vec<Amount> {
     budgets::amounts(words.options.get("cost").copied().unwrap_or_default())
 }
 
+pub(super) fn replacement(words: &Words<'_>) -> Option<Replacement> {
+    Some(Replacement { value: (*words.options.get("result")?).into(), generation: words.number("generation")? as u32 })
+}
+
 fn join_of(text: &str) -> Join {
     match text {
         "any" => Join { policy: JoinPolicy::Any as i32, count: 0 },
@@ -164,12 +168,19 @@ impl Scenario {
             }
             "dag" => self.dag(line),
             "expand" => self.expand(line),
-            // `plan TASK [join=] ; CHILD ...` completes a task that was submitted with the flag `plans`.
+            // `plan TASK [join=] [read=] ; CHILD ...` completes a task that was submitted with the flag `plans`.
             "plan" => {
                 let Body::Expand(Expand { task_id, epoch, agent_id, tasks, join, .. }) = self.expand(line) else {
                     unreachable!()
                 };
-                let complete = Some(Complete { task_id, epoch, agent_id, ..Complete::default() });
+                let complete = Some(Complete {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    result: b"1".to_vec(),
+                    reads: self.reads(words),
+                    ..Complete::default()
+                });
                 Body::Plan(Plan { complete, tasks, join })
             }
             // `resolve TASK winner=TASK [loser=wait|cancel|rollback]` resolves the task's most recent conflict.
@@ -194,19 +205,20 @@ impl Scenario {
                 let task_id = self.task(words.at(1)).to_vec();
                 Body::Cancel(Cancel { task_id, kill: words.flag("kill"), grace_ms: words.number("grace_ms").unwrap_or(30_000) })
             }
-            // Syntax: `reschedule TASK [without=AGENT,...] [wait_ms=]`
+            // Syntax: `reschedule TASK [without=AGENT,...] [wait_ms=] [priority=]`
             "reschedule" => Body::Reschedule(Reschedule {
                 task_id: self.task(words.at(1)).to_vec(),
                 exclude_agents: words.list("without").into_iter().map(str::to_owned).collect(),
-                priority: None,
+                priority: words.number("priority").map(|priority| priority as i32),
                 not_before_wall_us: words.number("wait_ms").map(|ms| self.cluster.wall_us + ms * 1_000),
             }),
-            // Syntax: `retry TASK [data=JSON] [limits=UNIT:LIMIT,...] [from=NUMBER]`
+            // Syntax: `retry TASK [data=JSON] [limits=UNIT:LIMIT,...] [from=NUMBER [result=JSON generation=]]`
             "retry" => Body::Retry(Retry {
                 task_id: self.task(words.at(1)).to_vec(),
                 payload: words.options.get("data").map(|json| json.as_bytes().to_vec()),
                 limits: budgets::amounts(words.options.get("limits").copied().unwrap_or_default()),
                 from_step: words.number("from").unwrap_or(0) as u32,
+                replacement: replacement(words),
             }),
             // Syntax: `offer TASK deadline_ms=`
             "offer" => {
@@ -224,6 +236,15 @@ impl Scenario {
         keys.next().and_then(|(key, _)| row::index::conflict_at_end(key)).unwrap_or_default()
     }
 
+    /// Parses the option `read=KEY[:REVISION]`. The revision defaults to the key's current one.
+    fn reads(&self, words: &Words<'_>) -> Vec<KeyRead> {
+        let read = words.options.get("read").map(|read| match read.split_once(':') {
+            Some((key, revision)) => KeyRead { key: key.into(), revision: revision.parse().expect("a revision") },
+            None => KeyRead { key: (*read).into(), revision: self.cluster.key_revision(read) },
+        });
+        read.into_iter().collect()
+    }
+
     /// Parses the commands with which an agent reports on an attempt.
     pub(crate) fn attempt_command(&mut self, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
@@ -232,21 +253,31 @@ impl Scenario {
                 let (task_id, epoch, agent_id) = self.claim(words);
                 Body::Start(Start { task_id, epoch, agent_id })
             }
-            // Syntax: `progress TASK [at=BASIS_POINTS] [sequence=] [checkpoint=]`
+            // Syntax: `progress TASK [at=BASIS_POINTS] [sequence=] [checkpoint=] [read=KEY[:REVISION]]`
             "progress" => {
                 let (task_id, epoch, agent_id) = self.claim(words);
                 let progress_bp = Some(words.number("at").unwrap_or(5_000) as u32);
                 let (sequence, checkpoint) = (words.number("sequence").unwrap_or(0), words.options.get("checkpoint"));
                 let checkpoint = checkpoint.map(|json| json.as_bytes().to_vec());
-                Body::Progress(Progress { task_id, epoch, agent_id, progress_bp, checkpoint, sequence, ..Progress::default() })
+                Body::Progress(Progress {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    progress_bp,
+                    checkpoint,
+                    sequence,
+                    reads: self.reads(words),
+                    ..Progress::default()
+                })
+            }
+            // `stopped TASK epoch= agent=` confirms that a revoked attempt has stopped.
+            "stopped" => {
+                let (task_id, epoch, agent_id) = self.claim(words);
+                Body::ConfirmStop(ConfirmStop { task_id, epoch, agent_id })
             }
             "complete" => {
                 let (task_id, epoch, agent_id) = self.claim(words);
-                let read = words.options.get("read").map(|read| match read.split_once(':') {
-                    Some((key, revision)) => KeyRead { key: key.into(), revision: revision.parse().expect("a revision") },
-                    None => KeyRead { key: (*read).into(), revision: self.cluster.key_revision(read) },
-                });
-                let (result, reads) = (b"1".to_vec(), read.into_iter().collect());
+                let (result, reads) = (words.options.get("result").copied().unwrap_or("1").into(), self.reads(words));
                 Body::Complete(Complete { task_id, epoch, agent_id, result, reads, cost: cost(words), quality_bp: None })
             }
             "fail" => {

@@ -26,6 +26,11 @@ impl Scenario {
                 let answers = self.cluster.rows.get(Cf::Value, &key).expect("memory can be read").unwrap_or_default();
                 Some(String::from_utf8(answers).expect("text"))
             }
+            // Syntax: `checkpoint TASK`
+            "checkpoint" => {
+                let task = self.task(words.at(1));
+                Some(self.cluster.value(task, ValueKind::Checkpoint).unwrap_or("none".into()))
+            }
             // `warnings TASK` prints the code and the first clause of each warning.
             "warnings" => {
                 let key = row::key::value(self.task(words.at(1)), ValueKind::Warnings, 0);

@@ -1,6 +1,8 @@
-//! Replays logs written by the last release of machine version 6. This release must reach the same state after every entry.
+//! Replays logs of earlier machine versions. This release must reach the same state after every entry.
 //!
-//! Commit b6dcb7e wrote the files in `tests/version_6` from the random histories of its property test. Never regenerate them.
+//! Commit b6dcb7e wrote the files in `tests/version_6` from the random histories of its property test. Those in
+//! `tests/version_10` are histories of the module `promises`, with the hashes that version 10 computes. Never regenerate them.
+//!
 //! Each file is a sequence of records that consist of an entry's length (four bytes), the entry, and the state hash after it. The
 //! hash covers all rows, events and outcomes.
 
@@ -11,10 +13,10 @@ use machine::Machine;
 use crate::common;
 
 /// Replays one log, and returns the names of its commands.
-fn replay(name: &str, mut bytes: &[u8]) -> Vec<&'static str> {
+fn replay(machine_version: u32, name: &str, mut bytes: &[u8]) -> Vec<&'static str> {
     let mut rows = common::first_rows();
     let stored = rows.0.get_mut(&(Cf::Meta, Vec::new())).expect("the meta row");
-    *stored = row::encode(&MetaRow { machine_version: 6, ..row::decode(stored).expect("a row") });
+    *stored = row::encode(&MetaRow { machine_version, ..row::decode(stored).expect("a row") });
     let mut machine = Machine::load(&rows).expect("the first rows load");
     let mut commands = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
@@ -22,7 +24,11 @@ fn replay(name: &str, mut bytes: &[u8]) -> Vec<&'static str> {
         let (hash, rest) = rest.split_first_chunk::<16>().expect("a hash");
         let (payload, index) = (EntryPayload::decode(entry).expect("an entry"), machine.applied_index() + 1);
         rows.write(&machine.apply(&rows, index, 1, &payload).expect("memory can be read").changes);
-        assert_eq!(machine.hash(), *hash, "entry {index} of {name} has a different effect than in version 6: {payload:?}");
+        assert_eq!(
+            machine.hash(),
+            *hash,
+            "entry {index} of {name} has a different effect than in version {machine_version}: {payload:?}"
+        );
         commands.extend(payload.commands.iter().filter_map(|command| Some(command.body.as_ref()?.name())));
         bytes = rest;
     }
@@ -30,12 +36,23 @@ fn replay(name: &str, mut bytes: &[u8]) -> Vec<&'static str> {
     commands
 }
 
+fn replay_all(version: u32) -> Vec<&'static str> {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/version_{version}"));
+    let paths = std::fs::read_dir(folder).expect("the folder").map(|entry| entry.expect("an entry").path());
+    paths.flat_map(|path| replay(version, &path.to_string_lossy(), &std::fs::read(&path).expect("a log"))).collect()
+}
+
+#[test]
+fn version_10_logs_replay_to_the_same_state() {
+    let commands = replay_all(10);
+    for name in ["retry", "reschedule", "fork", "plan", "fire_schedule", "progress", "revoke", "cancel"] {
+        assert!(commands.contains(&name), "no log has the command {name}");
+    }
+}
+
 #[test]
 fn version_6_logs_replay_to_the_same_state() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/version_6");
-    let paths = std::fs::read_dir(folder).expect("the folder").map(|entry| entry.expect("an entry").path());
-    let commands: Vec<_> =
-        paths.flat_map(|path| replay(&path.to_string_lossy(), &std::fs::read(&path).expect("a log"))).collect();
+    let commands = replay_all(6);
     for name in ["record_steps", "call_tasks", "await_steps", "forget_steps", "suspend", "give_input", "send_signal", "retry"] {
         assert!(commands.contains(&name), "no log has the command {name}");
     }

@@ -1,0 +1,46 @@
+//! Samples for stopping attempts, scheduled runs and reopened tasks, which were added in machine version 11.
+
+use codec::command::*;
+use codec::frame::FrameKind;
+use codec::row::*;
+
+use super::commands::entry;
+use super::sample::*;
+
+pub fn confirm_stop() -> Body {
+    Body::ConfirmStop(ConfirmStop { task_id: id(1), epoch: 2, agent_id: text("agent") })
+}
+
+pub fn replacing_bodies() -> [(&'static str, Body); 2] {
+    let replacement = || Some(Replacement { value: b"{}".to_vec(), generation: 2 });
+    [
+        ("command_retry_replacement", Body::Retry(Retry { replacement: replacement(), ..Retry::default() })),
+        ("command_fork_replacement", Body::Fork(Fork { replacement: replacement(), ..Fork::default() })),
+    ]
+}
+
+pub fn samples() -> Vec<Sample> {
+    let reads = || vec![KeyRead { key: text("price"), revision: 3 }];
+    let task = TaskRow {
+        restart_revision: 1,
+        has_old_inputs: true,
+        dependent_positions: Some(Positions { start: 2, end: 3 }),
+        run: Some(ScheduledRun { schedule: 4, turn: 5 }),
+        checkpoint_reads: reads(),
+        has_forgotten_steps: true,
+        held_back: HeldBack::Stopping as i32,
+        ..TaskRow::default()
+    };
+    let occupant = TaskRow { assigned_agent_id: text("agent"), ..TaskRow::default() };
+    let rows = [
+        row_sample("task_restarted", task),
+        row_sample("stopping", StoppingRow { task_id: id(1), epoch: 2, until_cluster_us: 3, occupant }),
+        row_sample("meta_restored", MetaRow { restored_revision: 1, ..MetaRow::default() }),
+    ];
+    let tasks = vec![TaskSpec { has_priority: true, ..TaskSpec::default() }];
+    let bodies = replacing_bodies().into_iter().chain([
+        ("command_progress_reads", Body::Progress(Progress { reads: reads(), ..Progress::default() })),
+        ("command_submit_has_priority", Body::Submit(Submit { tasks, ..Submit::default() })),
+    ]);
+    rows.into_iter().chain(bodies.map(|(name, body)| frame_sample(name, FrameKind::EntryPayload, entry(body)))).collect()
+}

@@ -1,0 +1,85 @@
+//! Makes the runs of one schedule execute one after the other (invariants.md: runs-take-turns).
+//!
+//! A run lasts as long as any of its tasks is live or any of their attempts is stopping. The tasks of later runs are blocked. All
+//! decisions here read the committed index, so the command that ends a run only sets a timer, which starts the next one.
+
+use std::collections::BTreeSet;
+
+use codec::TaskId;
+use codec::row::{AdmissionBacklogRow, ScheduledRun};
+
+use crate::admission::hold_index::Tenures;
+use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::core::machine::Machine;
+
+/// Prefix of the names of the timers. Like the timer of the deadlock search, they are stored as an `AdmissionBacklogRow`.
+const TIMER: &[u8] = &[0, 0xfd];
+
+pub(super) fn schedule_of_timer(name: &[u8]) -> Option<u64> {
+    name.strip_prefix(TIMER)?.try_into().ok().map(u64::from_be_bytes)
+}
+
+#[derive(Default)]
+pub(super) struct RunEdits {
+    /// The tasks and stopping attempts that the command has ended.
+    ended: BTreeSet<(ScheduledRun, TaskId)>,
+    /// True if the command has made a task wait for an earlier run.
+    has_new_waiter: bool,
+}
+
+impl Machine {
+    /// Returns the live tasks and the aliases of the stopping attempts of a schedule's runs, starting with the first run.
+    pub(crate) fn runs_of(&self, schedule: u64) -> impl Iterator<Item = (ScheduledRun, TaskId)> + '_ {
+        let from = (ScheduledRun { schedule, turn: 0 }, TaskId([0; 16]));
+        self.holds.runs.range(from..).copied().take_while(move |(run, _)| run.schedule == schedule)
+    }
+}
+
+impl ApplyContext<'_> {
+    /// Returns whether a task of this run must be blocked, because an earlier run has not finished.
+    pub(crate) fn waits_for_turn(&mut self, run: Option<ScheduledRun>) -> bool {
+        let waits = run.is_some_and(|run| self.machine.runs_of(run.schedule).next().is_some_and(|(first, _)| first < run));
+        self.admission.runs.has_new_waiter |= waits;
+        waits
+    }
+
+    pub(crate) fn leave_run(&mut self, run: Option<ScheduledRun>, id: TaskId) {
+        self.admission.runs.ended.extend(run.map(|run| (run, id)));
+    }
+
+    /// Sets the timer of each schedule whose first run the command may have finished while another one waits.
+    pub(crate) fn wake_next_runs(&mut self) {
+        if self.admission.runs.ended.is_empty() {
+            return;
+        }
+        let RunEdits { ended, has_new_waiter } = std::mem::take(&mut self.admission.runs);
+        for schedule in ended.iter().map(|(run, _)| run.schedule).collect::<BTreeSet<_>>() {
+            let first = self.machine.runs_of(schedule).next().map(|(run, _)| run);
+            let remaining = self.machine.runs_of(schedule).find(|entry| !ended.contains(entry));
+            if remaining.map_or(has_new_waiter, |(run, _)| Some(run) != first) {
+                self.set_run_timer(schedule);
+            }
+        }
+    }
+
+    fn set_run_timer(&mut self, schedule: u64) {
+        let since_cluster_us = self.state.cluster_us;
+        self.state.upsert([TIMER, &schedule.to_be_bytes()].concat(), AdmissionBacklogRow { since_cluster_us });
+    }
+
+    /// Unblocks the tasks of a schedule's first run.
+    pub(super) fn start_first_run(&mut self, schedule: u64) -> ApplyResult {
+        let machine = self.machine;
+        let first = machine.runs_of(schedule).next().map(|(run, _)| run);
+        for (_, id) in machine.runs_of(schedule).take_while(|(run, _)| Some(*run) == first) {
+            if self.has_had_its_portion() {
+                self.set_run_timer(schedule);
+                break;
+            }
+            if self.tenure(id).is_some_and(|tenure| tenure.awaits_turn) && !self.has_pending_cancel(id) {
+                self.requeue(id, "")?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,76 @@
+//! Stores a task's checkpoint together with the keys on which it rests, so that a stale read can discard it.
+
+use codec::command::KeyRead;
+use codec::row::{Cf, ValueKind, key};
+use codec::{Refusal, TaskId};
+
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
+use crate::core::limits::READS_MAX;
+use crate::steps::record::check_reads;
+
+impl ApplyContext<'_> {
+    pub(crate) fn save_checkpoint(&mut self, id: TaskId, checkpoint: &[u8]) -> ApplyResult {
+        let knows_journal = self.state.knows_journal();
+        let row = self.task(id)?;
+        row.has_checkpoint = true;
+        if let Some(steps) = row.steps.as_mut().filter(|_| knows_journal) {
+            steps.checkpoint_number = steps.last_number;
+        }
+        self.forget_losses(id)?;
+        self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), Some(checkpoint.to_vec()))
+    }
+
+    /// Records the keys on which the next checkpoint rests. Each checkpoint builds on the previous one, so the first revision of a
+    /// key counts. The last checkpoint that rests on no key is kept for a rollback.
+    pub(super) fn add_checkpoint_reads(&mut self, id: TaskId, reads: &[KeyRead]) -> ApplyResult {
+        if reads.is_empty() || !self.state.keeps_constraints() {
+            return Ok(());
+        }
+        check_reads(reads)?;
+        let (row, state) = self.task_and_state(id)?;
+        if row.checkpoint_reads.is_empty() && row.has_checkpoint {
+            let checkpoint = state.written_or_stored(Cf::Value, &key::value(id, ValueKind::Checkpoint, 0))?;
+            state.replace(Cf::Value, key::value(id, ValueKind::CheckpointBeforeReads, 0), checkpoint)?;
+        }
+        for read in reads {
+            if let Err(at) = row.checkpoint_reads.binary_search_by(|known| known.key.cmp(&read.key)) {
+                row.checkpoint_reads.insert(at, read.clone());
+            }
+        }
+        if row.checkpoint_reads.len() > READS_MAX {
+            return refuse(Refusal::Invalid, "/read_revisions", format!("at most {READS_MAX} keys"));
+        }
+        Ok(())
+    }
+
+    /// Goes back to the last checkpoint that the task saved before it read a key, or to none.
+    pub(crate) fn roll_back_checkpoint(&mut self, id: TaskId) -> ApplyResult {
+        let earlier = self.state.written_or_stored(Cf::Value, &key::value(id, ValueKind::CheckpointBeforeReads, 0))?;
+        self.restore_checkpoint(id, earlier)
+    }
+
+    pub(super) fn discard_checkpoint(&mut self, id: TaskId) -> ApplyResult {
+        self.restore_checkpoint(id, None)
+    }
+
+    fn restore_checkpoint(&mut self, id: TaskId, checkpoint: Option<Vec<u8>>) -> ApplyResult {
+        self.forget_checkpoint_reads(id)?;
+        self.task(id)?.has_checkpoint = checkpoint.is_some();
+        self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), checkpoint)
+    }
+
+    /// Saves the checkpoint that replaces a task's steps. A stale read never goes back beyond it, because the effects among those
+    /// steps would be repeated.
+    pub(crate) fn save_final_checkpoint(&mut self, id: TaskId, checkpoint: &[u8]) -> ApplyResult {
+        self.forget_checkpoint_reads(id)?;
+        self.task(id)?.has_forgotten_steps = self.state.keeps_constraints();
+        self.save_checkpoint(id, checkpoint)
+    }
+
+    fn forget_checkpoint_reads(&mut self, id: TaskId) -> ApplyResult {
+        if std::mem::take(&mut self.task(id)?.checkpoint_reads).is_empty() {
+            return Ok(());
+        }
+        self.state.replace(Cf::Value, key::value(id, ValueKind::CheckpointBeforeReads, 0), None)
+    }
+}
