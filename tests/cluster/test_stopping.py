@@ -32,6 +32,9 @@ class Stubborn:
             self.may_return.wait(TIMEOUT_S)
         self.events.append(f"{data} ends")
 
+    async def run_as_step(self, ctx, data):
+        await ctx.step("write", lambda: self.run(ctx, data))
+
     def wait_for(self, event):
         until(lambda: event in self.events, event)
 
@@ -58,6 +61,24 @@ def test_the_next_task_starts_when_a_killed_function_has_returned(shared, client
         work.may_return.set()
         client.wait(following.id, timeout_s=TIMEOUT_S)
     assert work.events == ["slow starts", "slow should stop", "slow ends", "next starts", "next ends"]
+
+
+@pytest.mark.parametrize("kill", [True, False])
+def test_a_plain_step_of_an_interrupted_async_function_keeps_the_claims(shared, client, kill):
+    work = Stubborn(shared, slots=3)
+    work.agent.add("stepwise", work.run_as_step)
+    with agent_in_thread(work.agent):
+        slow = client.submit(Task("stepwise", "slow", writes=[work.type]))
+        work.wait_for("slow starts")
+        following = client.submit(Task(work.type, "next", writes=[work.type]))
+        client.cancel(slow.id, kill=kill)
+        work.wait_for("slow should stop")
+        # These tasks give the agent the time in which it would report the stop.
+        for _ in range(5):
+            client.submit(Task(work.type, "unrelated"), wait=True)
+        work.may_return.set()
+        client.wait(following.id, timeout_s=TIMEOUT_S)
+    assert work.events.index("slow ends") < work.events.index("next starts")
 
 
 def test_the_wait_ends_after_the_time_in_the_agents_label(shared, client):

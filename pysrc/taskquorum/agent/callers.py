@@ -25,6 +25,8 @@ from taskquorum.agent.threads import Threads
 T = TypeVar("T")
 
 _threads: Final = Threads("taskquorum-task")
+unfinished_calls: Final[contextvars.ContextVar[set[object] | None]] = contextvars.ContextVar("unfinished_calls", default=None)
+"""The calls of the current task function that are running in pooled threads. Cancelling the function does not stop them."""
 _background: Final[set[asyncio.Task[Any]]] = set()
 """Strong references to running asyncio tasks, because the event loop only keeps weak ones."""
 replies: Final[weakref.WeakSet[asyncio.Future[Any]]] = weakref.WeakSet()
@@ -104,7 +106,21 @@ def await_or_block(result: Future[T]) -> Any:
     return reply
 
 
-def run_in_thread(function: Callable[[], T], start: Callable[[Callable[[], None]], None] = _threads.call) -> asyncio.Future[T]:
+def _start_in_pool(work: Callable[[], None]) -> None:
+    calls = unfinished_calls.get()
+    if calls is None:
+        _threads.call(work)
+        return
+
+    def tracked() -> None:
+        work()
+        calls.discard(work)
+
+    calls.add(work)
+    _threads.call(tracked)
+
+
+def run_in_thread(function: Callable[[], T], start: Callable[[Callable[[], None]], None] = _start_in_pool) -> asyncio.Future[T]:
     """Calls a plain function in another thread, with the caller's context variables."""
     loop, context = asyncio.get_running_loop(), contextvars.copy_context()
     done: asyncio.Future[T] = EngineFuture(loop=loop)

@@ -20,7 +20,7 @@ from types import MethodType
 from typing import Any
 
 from taskquorum.agent.attempt import Ended, Stop, ended_by
-from taskquorum.agent.callers import is_async
+from taskquorum.agent.callers import is_async, unfinished_calls
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.invocation import invoke
@@ -40,6 +40,7 @@ CLEANUP_S = 10.0
 """Seconds that an interrupted function gets to clean up before it is interrupted again."""
 CLOSE_S = 3.0
 """Seconds that a stopping agent waits for interrupted functions to clean up."""
+THREAD_CHECK_S = 0.02
 
 log = logging.getLogger("taskquorum.agent")
 
@@ -234,6 +235,8 @@ class Executor:
 
     async def _invoke(self, run: Run, function: Callable[[Context, Any], Any], is_coroutine: bool) -> None:
         context, data = run.attempt.context, run.attempt.assignment.get("task_data")
+        calls: set[object] = set()
+        unfinished_calls.set(calls)
         try:
             if run.attempt.stop is not None and not context._state.is_cancel_pending:
                 raise asyncio.CancelledError  # The attempt was stopped before its function started.
@@ -249,7 +252,15 @@ class Executor:
         # A question outside the journal is sent together with the checkpoint.
         context._state.release(keeps_checkpoint=ended.question is not None and "await" not in ended.question)
         if not run.attempt.ended:
-            self._end(run.attempt, ended)
+            self._end_after_threads(run.attempt, ended, calls)
+
+    def _end_after_threads(self, attempt: Attempt, ended: Ended, calls: set[object]) -> None:
+        """Ends an interrupted attempt only when its plain step functions have returned, because they still use its claims."""
+        if calls and (attempt.stop is not None or ended.is_lost):
+            attempt.task = None
+            self._loop.call_later(THREAD_CHECK_S, self._end_after_threads, attempt, ended, calls)
+        else:
+            self._end(attempt, ended)
 
     def _keep(self, run: Run, suspension: Suspended) -> None:
         """Suspends the attempt, but keeps its function in memory at the point where it is waiting."""
