@@ -431,6 +431,9 @@ class StateReader:
         """Returns the totals by task type as JSON: those for Prometheus, or one tenant's totals of the day."""
     def has_journal(self) -> bool:
         """Returns whether the cluster can record steps, which needs state machine version 7 or later."""
+    def has_new_inputs(self, task_id: bytes, reopens_graph: bool) -> bool:
+        """Returns whether a retried dependency makes the task's steps outdated."""
+
     def task_steps(self, task_id: bytes, after: int) -> tuple[int, bytes | None]:
         """Reads a page of the steps with numbers above `after`. The JSON is None if the task is unknown."""
 

@@ -50,3 +50,23 @@ def test_a_waiting_function_starts_again_when_its_dependency_is_retried(shared):
         until(lambda: client.get(second).status == "delayed", "the report sleeps")
         client.retry(first)
         assert client.wait(graph.id, timeout_s=TIMEOUT_S).result == {"report": [7, 7]}
+
+
+def test_the_preview_shows_that_steps_run_again_if_the_retry_reopens_a_dependency(shared):
+    agent = Agent(shared.leader().url)
+
+    @agent.task
+    async def failing(ctx, data):
+        await ctx.step("think", lambda: 1)
+        await ctx.effect("pay", lambda: 2)
+        raise TaskFailed("offline", retryable=False)
+
+    first, second = str(uuid4()), str(uuid4())
+    tasks = [
+        Task("failing", id=first, name="first"),
+        Task("failing", id=second, dependencies=["first"], on_dependency_failure="run"),
+    ]
+    with Client(shared.leader().url) as client, agent_in_thread(agent):
+        client.submit(Dag(tasks), wait=True)
+        actions = [[step["action"] for step in client.preview_retry(task)["steps"]] for task in (first, second)]
+    assert actions == [["keep", "keep"], ["run_again", "keep"]]

@@ -13,7 +13,7 @@ def test_deeply_nested_steps_are_previewed_in_linear_time() -> None:
         for n in range(DEPTH)
     }
     with patch.object(rewind, "entry_id", wraps=rewind.entry_id) as lookups:
-        assert set(rewind.actions(rows, None, has_returned=False, keeps_waits=False).values()) == {"keep"}
+        assert set(rewind.actions(rows, set(), has_returned=False, keeps_waits=False).values()) == {"keep"}
         assert lookups.call_count <= DEPTH
         assert rewind.replaceable(rows) == set(rows)
         assert lookups.call_count <= 2 * DEPTH

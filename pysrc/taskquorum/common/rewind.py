@@ -119,16 +119,20 @@ def _is_state_log(row: Mapping[str, Any]) -> bool:
     return set(row.get("notes", ())) == {"optional", "unordered"}
 
 
-def actions(rows: Rows, start: EntryId | None, *, has_returned: bool, keeps_waits: bool) -> dict[EntryId, Action]:
+def based_on_inputs(rows: Rows) -> set[EntryId]:
+    """Returns the entries that are undone when the task's inputs change, which are all except received answers and signals."""
+    return {entry for entry, row in rows.items() if row.get("kind") not in ("question", "signal") or row["status"] != "completed"}
+
+
+def actions(rows: Rows, undone: set[EntryId], *, has_returned: bool, keeps_waits: bool) -> dict[EntryId, Action]:
     """Returns what happens to each entry when the task runs again.
 
     Args:
         rows: The task's rows.
-        start: The step from which the task runs again, or None for a plain retry.
+        undone: The entries that the retry undoes, from `rewound` or `based_on_inputs`.
         has_returned: Whether the task's function has returned, and has therefore handled all recorded errors.
         keeps_waits: Whether unfinished children and open questions stay as they are, as in the retry of a parked task.
     """
-    undone = set() if start is None else set(rewound(rows, start))
     last_called_after = max((row["number"] if has_returned else row.get("called_after", 0) for row in rows.values()), default=0)
     found: dict[EntryId, Action] = {}
     for entry, row in rows.items():

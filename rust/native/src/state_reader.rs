@@ -200,6 +200,11 @@ impl StateReader {
         Ok(self.read(py, query::has_journal)?.1)
     }
 
+    fn has_new_inputs(&self, py: Python<'_>, task_id: &[u8], reopens_graph: bool) -> PyResult<bool> {
+        let id = self::task_id(task_id)?;
+        Ok(self.read(py, |rows| query::has_new_inputs(rows, id, reopens_graph))?.1)
+    }
+
     fn task_steps<'py>(&self, py: Python<'py>, task_id: &[u8], after: u32) -> PyResult<Found<'py>> {
         let id = self::task_id(task_id)?;
         self.found(py, |rows| query::task_steps(rows, id, after))

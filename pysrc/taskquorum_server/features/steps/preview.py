@@ -40,6 +40,7 @@ class Recorded(NamedTuple):
     status: str
     generation: int
     rows: dict[rewind.EntryId, dict[str, Any]]
+    has_new_inputs: bool
 
     def check_retry(self, has_step: bool) -> None:
         """Raises ConflictError if the task's status does not allow a retry."""
@@ -60,7 +61,7 @@ class Recorded(NamedTuple):
         return entry
 
 
-def read_recorded(call: Call, task_id: str, then: Callable[[Recorded], None]) -> None:
+def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recorded], None]) -> None:
     """Reads a task's status and all its steps, and passes them to `then`."""
     raw, state = uuid_bytes(task_id), call.state
 
@@ -79,7 +80,9 @@ def read_recorded(call: Call, task_id: str, then: Callable[[Recorded], None]) ->
             generation, after = page.generation, page.next_after
         if task is None:
             raise unknown_task()
-        return Recorded(revision, msgspec.json.decode(task, type=_Task).status, generation, rows)
+        return Recorded(
+            revision, msgspec.json.decode(task, type=_Task).status, generation, rows, state.has_new_inputs(raw, not is_fork)
+        )
 
     call.read(lambda: reads.run(call, read, then))
 
@@ -95,17 +98,21 @@ def preview(call: Call) -> None:
         start = None if number is None else rewind.numbered(rows, number, "from_step")
         if not is_fork:
             recorded.check_retry(start is not None)
+        if recorded.has_new_inputs and (is_fork or replaces):
+            detail = "the task's steps are outdated, because a dependency has been retried. Retry the task without a result"
+            raise ConflictError(detail, code="wrong_state", task_status=recorded.status)
+        undone = set() if start is None else set(rewind.rewound(rows, start))
+        undone |= rewind.based_on_inputs(rows) if recorded.has_new_inputs else set()
         actions = rewind.actions(
-            rows, start, has_returned=recorded.status == "completed", keeps_waits=recorded.status == "parked" and not is_fork
+            rows, undone, has_returned=recorded.status == "completed", keeps_waits=recorded.status == "parked" and not is_fork
         )
         if replaces and number is not None:
             replaced = recorded.replaceable(number, "replace", "from_step")
             actions |= dict.fromkeys(rows.keys() & rewind.with_nested(rows, [replaced]), "keep")
             actions[replaced] = "replace"
-        undone = set() if start is None else set(rewind.rewound(rows, start))
         call.object(_summary(recorded, actions, undone), recorded.revision)
 
-    read_recorded(call, call.task_id(), show)
+    read_recorded(call, call.task_id(), is_fork, show)
 
 
 def _summary(recorded: Recorded, actions: dict[rewind.EntryId, rewind.Action], undone: set[rewind.EntryId]) -> Preview:

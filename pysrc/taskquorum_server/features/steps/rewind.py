@@ -140,7 +140,7 @@ def _with_replacement(
         else:
             then((cmd.SignalTask(target, REPLACEMENT_SIGNAL, encoded),))
 
-    read_recorded(call, command.task_id, on_read)
+    read_recorded(call, command.task_id, isinstance(command, cmd.Fork), on_read)
 
 
 def _checked(outcomes: Sequence[Outcome]) -> Outcome:

@@ -338,8 +338,7 @@ pub struct TaskRow {
     pub has_blobs: bool,
     #[prost(message, optional, boxed, tag = "190")]
     pub spending: Option<Box<Spending>>,
-    /// The revision at which the task was last reopened, or last began to wait for a reopened dependency. 0 for never. The task's
-    /// work is outdated if a dependency has restarted later than the task itself.
+    /// The revision at which the task was last reopened, or last began to wait for a reopened dependency. 0 for never.
     #[prost(uint64, tag = "200")]
     pub restart_revision: u64,
     /// True if a dependency was reopened while this task was running or parked. Its next attempt starts from the beginning.
@@ -358,6 +357,9 @@ pub struct TaskRow {
     /// True if the task has replaced its steps with a checkpoint, so that the work before that point cannot be rolled back.
     #[prost(bool, tag = "205")]
     pub has_forgotten_steps: bool,
+    /// The revision at which the task was last reopened after it had ended, or 0.
+    #[prost(uint64, tag = "206")]
+    pub reopen_revision: u64,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.
@@ -370,17 +372,27 @@ pub struct Positions {
 }
 
 /// Identifies one run of a schedule, which consists of the submitted task and all its descendants.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct ScheduledRun {
-    /// The `create_revision` of the schedule.
-    #[prost(uint64, tag = "1")]
-    pub schedule: u64,
+    /// The key of the schedule's row, which stays the same if the schedule is deleted and created again.
+    #[prost(bytes = "vec", tag = "1")]
+    pub schedule: Vec<u8>,
     /// The revision at which the run was submitted or last retried. Runs execute in this order.
     #[prost(uint64, tag = "2")]
     pub turn: u64,
 }
 
 impl TaskRow {
+    /// Returns whether the task may have used its inputs. A fork has steps before its first attempt.
+    pub fn has_work(&self) -> bool {
+        self.attempts > 0 || self.steps.is_some()
+    }
+
+    /// The task's work is outdated if the `reopen_revision` of a dependency is later than this revision.
+    pub fn inputs_revision(&self) -> u64 {
+        self.restart_revision.max(self.submit_revision)
+    }
+
     /// Returns whether the task declares resources in `reads` or `writes`.
     pub fn has_claims(&self) -> bool {
         self.sharing.as_ref().is_some_and(|sharing| !sharing.reads.is_empty() || !sharing.writes.is_empty())

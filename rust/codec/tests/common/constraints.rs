@@ -23,9 +23,10 @@ pub fn samples() -> Vec<Sample> {
     let reads = || vec![KeyRead { key: text("price"), revision: 3 }];
     let task = TaskRow {
         restart_revision: 1,
+        reopen_revision: 6,
         has_old_inputs: true,
         dependent_positions: Some(Positions { start: 2, end: 3 }),
-        run: Some(ScheduledRun { schedule: 4, turn: 5 }),
+        run: Some(ScheduledRun { schedule: id(4), turn: 5 }),
         checkpoint_reads: reads(),
         has_forgotten_steps: true,
         held_back: HeldBack::Stopping as i32,

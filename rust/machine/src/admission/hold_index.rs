@@ -65,7 +65,7 @@ impl Tenure {
             occupies_key: key.is_some() && (keeps_key || status.held()),
             key,
             keeps_key,
-            run: row.run,
+            run: row.run.clone(),
             awaits_turn: row.run.is_some() && status == Status::Blocked && row.open_dependencies == 0,
             is_keeper: keeps_claims || keeps_key || holding.is_some_and(|holding| holding.wanted_lock.is_some()),
             queued_on_quota: (is_queued && !row.quota.is_empty()).then(|| key::tenant_scoped(&row.tenant, &row.quota)),
@@ -101,7 +101,7 @@ impl HoldIndex {
     }
 
     fn set(&mut self, id: TaskId, tenure: &Tenure, present: bool) {
-        self.set_run(tenure.run, id, present);
+        self.set_run(tenure.run.clone(), id, present);
         if tenure.is_keeper && present {
             self.keepers.insert(id);
         } else if tenure.is_keeper {

@@ -118,6 +118,8 @@ pub(crate) struct AdmissionEdits {
     pub(super) claims: ClaimEdits,
     /// Changes to the claims of the attempts that are still stopping.
     pub(super) stopping: ClaimEdits,
+    /// The delayed writers that this command has submitted. The committed index of writers lacks them.
+    pub(super) delayed_writers: super::claims::Claims,
     pub(super) holds: HoldEdits,
     pub(super) runs: RunEdits,
     /// The net change to the number of running attempts, by concurrency key.

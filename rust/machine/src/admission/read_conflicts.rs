@@ -90,6 +90,14 @@ impl ApplyContext<'_> {
         self.answer_with_conflict(id, conflict_name(found)).map(Some)
     }
 
+    /// Discards the checkpoint of a retried task if its result would be rejected for a stale read in the end.
+    pub(crate) fn discard_stale_checkpoint(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let Some((read, _)) = state.first_stale(&row.tenant, &row.checkpoint_reads)? else { return Ok(()) };
+        let rule = self.rule_for(id, ConflictKind::State, &format!("state/{}", read.key))?;
+        if verdict(rule).is_some() { self.roll_back_stale_work(id, true) } else { Ok(()) }
+    }
+
     fn roll_back_stale_work(&mut self, id: TaskId, is_checkpoint_stale: bool) -> ApplyResult {
         if is_checkpoint_stale {
             self.roll_back_checkpoint(id)?;

@@ -15,8 +15,8 @@ use crate::core::machine::Machine;
 /// Prefix of the names of the timers. Like the timer of the deadlock search, they are stored as an `AdmissionBacklogRow`.
 const TIMER: &[u8] = &[0, 0xfd];
 
-pub(super) fn schedule_of_timer(name: &[u8]) -> Option<u64> {
-    name.strip_prefix(TIMER)?.try_into().ok().map(u64::from_be_bytes)
+pub(super) fn schedule_of_timer(name: &[u8]) -> Option<&[u8]> {
+    name.strip_prefix(TIMER)
 }
 
 #[derive(Default)]
@@ -29,16 +29,16 @@ pub(super) struct RunEdits {
 
 impl Machine {
     /// Returns the live tasks and the aliases of the stopping attempts of a schedule's runs, starting with the first run.
-    pub(crate) fn runs_of(&self, schedule: u64) -> impl Iterator<Item = (ScheduledRun, TaskId)> + '_ {
-        let from = (ScheduledRun { schedule, turn: 0 }, TaskId([0; 16]));
-        self.holds.runs.range(from..).copied().take_while(move |(run, _)| run.schedule == schedule)
+    pub(crate) fn runs_of(&self, schedule: &[u8]) -> impl Iterator<Item = &(ScheduledRun, TaskId)> {
+        let from = (ScheduledRun { schedule: schedule.to_vec(), turn: 0 }, TaskId([0; 16]));
+        self.holds.runs.range(from..).take_while(move |(run, _)| run.schedule == schedule)
     }
 }
 
 impl ApplyContext<'_> {
     /// Returns whether a task of this run must be blocked, because an earlier run has not finished.
     pub(crate) fn waits_for_turn(&mut self, run: Option<ScheduledRun>) -> bool {
-        let waits = run.is_some_and(|run| self.machine.runs_of(run.schedule).next().is_some_and(|(first, _)| first < run));
+        let waits = run.is_some_and(|run| self.machine.runs_of(&run.schedule).next().is_some_and(|(first, _)| *first < run));
         self.admission.runs.has_new_waiter |= waits;
         waits
     }
@@ -53,7 +53,7 @@ impl ApplyContext<'_> {
             return;
         }
         let RunEdits { ended, has_new_waiter } = std::mem::take(&mut self.admission.runs);
-        for schedule in ended.iter().map(|(run, _)| run.schedule).collect::<BTreeSet<_>>() {
+        for schedule in ended.iter().map(|(run, _)| &run.schedule).collect::<BTreeSet<_>>() {
             let first = self.machine.runs_of(schedule).next().map(|(run, _)| run);
             let remaining = self.machine.runs_of(schedule).find(|entry| !ended.contains(entry));
             if remaining.map_or(has_new_waiter, |(run, _)| Some(run) != first) {
@@ -62,16 +62,16 @@ impl ApplyContext<'_> {
         }
     }
 
-    fn set_run_timer(&mut self, schedule: u64) {
+    fn set_run_timer(&mut self, schedule: &[u8]) {
         let since_cluster_us = self.state.cluster_us;
-        self.state.upsert([TIMER, &schedule.to_be_bytes()].concat(), AdmissionBacklogRow { since_cluster_us });
+        self.state.upsert([TIMER, schedule].concat(), AdmissionBacklogRow { since_cluster_us });
     }
 
     /// Unblocks the tasks of a schedule's first run.
-    pub(super) fn start_first_run(&mut self, schedule: u64) -> ApplyResult {
+    pub(super) fn start_first_run(&mut self, schedule: &[u8]) -> ApplyResult {
         let machine = self.machine;
         let first = machine.runs_of(schedule).next().map(|(run, _)| run);
-        for (_, id) in machine.runs_of(schedule).take_while(|(run, _)| Some(*run) == first) {
+        for &(_, id) in machine.runs_of(schedule).take_while(|(run, _)| Some(run) == first) {
             if self.has_had_its_portion() {
                 self.set_run_timer(schedule);
                 break;

@@ -40,7 +40,7 @@ fn occupant(row: &TaskRow, agent: &str) -> TaskRow {
         requirements: row.requirements.clone(),
         start: concurrency.is_some().then(|| StartRules { concurrency, ..StartRules::default() }.into()),
         sharing: row.sharing.as_deref().map(claims).map(Box::new),
-        run: row.run,
+        run: row.run.clone(),
         epoch: StoppingRow::OCCUPANT_EPOCH,
         ..TaskRow::default()
     }
@@ -94,7 +94,7 @@ impl ApplyContext<'_> {
         self.state.signals.extend(concurrency_of(task).map(|(key, _)| Signal::KeyPlaces { key }));
         self.admission.stopping.set(row.alias(), None);
         self.state.free(&task.tenant, HeldBack::Stopping, &id.to_string());
-        self.leave_run(task.run, row.alias());
+        self.leave_run(task.run.clone(), row.alias());
         self.state.signals.push(Signal::Stopped(row));
         Ok(())
     }
@@ -160,6 +160,6 @@ impl Machine {
         if let Some(claimant) = claims::of_stopping(row) {
             self.stopping_claims.set(&claimant, present);
         }
-        self.holds.set_run(row.occupant.run, row.alias(), present);
+        self.holds.set_run(row.occupant.run.clone(), row.alias(), present);
     }
 }

@@ -22,6 +22,14 @@ fn supersedes(rule: ConflictRule) -> bool {
 }
 
 impl ApplyContext<'_> {
+    /// Lets the later tasks of the same command replace a new, delayed task.
+    pub(crate) fn note_delayed_writer(&mut self, id: TaskId) -> ApplyResult {
+        if let Some(writer) = claims::writer(id, self.task(id)?) {
+            self.admission.delayed_writers.set(&writer, true);
+        }
+        Ok(())
+    }
+
     pub(super) fn supersede_older_writers(&mut self, id: TaskId) -> ApplyResult {
         let machine = self.machine;
         let (row, state) = self.task_and_state(id)?;
@@ -32,10 +40,12 @@ impl ApplyContext<'_> {
         }
         let Some(mine) = claims::writer(id, row) else { return Ok(()) };
         let mut older = BTreeMap::new();
-        machine.writers.clashing(&mine, &self.admission.claims.effort, &mut |clash| {
-            older.insert((clash.task(), clash.resource.clone()), clash);
-            false
-        });
+        for writers in [&machine.writers, &self.admission.delayed_writers] {
+            writers.clashing(&mine, &self.admission.claims.effort, &mut |clash| {
+                older.insert((clash.task(), clash.resource.clone()), clash);
+                false
+            });
+        }
         let root = self.ancestors(id).take_while(|above| self.is_live(*above)).last().unwrap_or(id);
         let root_revision = self.task(root)?.submit_revision;
         for clash in older.values() {

@@ -33,7 +33,7 @@ impl ApplyContext<'_> {
                 row.last_wall_us = last_wall_us;
             }
         }
-        let schedule = row.create_revision;
+        let schedule = &row_key;
         let is_busy = last.is_some() || self.machine.runs_of(schedule).next().is_some();
         if let Some(submit) = command.submit.as_ref().filter(|_| !(is_busy && overlap == Overlap::Skip)) {
             // A run from before machine version 11 is not in the index of runs, so the next run has to depend on it.
@@ -41,8 +41,9 @@ impl ApplyContext<'_> {
             if overlap == Overlap::Cancel {
                 self.cancel_runs(schedule, unlisted)?;
             }
-            let run = self.state.keeps_constraints().then_some(ScheduledRun { schedule, turn: self.state.revision });
-            outcome = self.submit_run(unlisted.map(|last| after(submit, last)).as_ref().unwrap_or(submit), run)?;
+            let run =
+                self.state.keeps_constraints().then_some(ScheduledRun { schedule: schedule.clone(), turn: self.state.revision });
+            outcome = self.submit_run(unlisted.map(|last| after(submit, last)).as_ref().unwrap_or(submit), run.as_ref())?;
             row.last_task_id = outcome.task_ids.first().cloned().unwrap_or_default();
         }
         self.state.write_document(row_key, command.due_wall_us, &row)?;
@@ -50,9 +51,9 @@ impl ApplyContext<'_> {
         Ok(outcome)
     }
 
-    fn cancel_runs(&mut self, schedule: u64, unlisted: Option<TaskId>) -> ApplyResult {
+    fn cancel_runs(&mut self, schedule: &[u8], unlisted: Option<TaskId>) -> ApplyResult {
         let machine = self.machine;
-        let roots = machine.runs_of(schedule).map(|(_, id)| id).filter(|id| machine.parent(*id).is_none());
+        let roots = machine.runs_of(schedule).map(|(_, id)| *id).filter(|id| machine.parent(*id).is_none());
         for id in unlisted.into_iter().chain(roots) {
             if !self.is_live(id) {
                 continue;

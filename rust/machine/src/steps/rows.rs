@@ -131,7 +131,13 @@ impl ApplyContext<'_> {
         if step.order == 0 && step.state().has_outcome() && !step.is_old() {
             step.order = number;
         }
-        self.steps_of(id)?.last_number = number;
+        // An attempt that resumes from a checkpoint does not know which keys the checkpoint rests on.
+        let follows_read = !self.task(id)?.checkpoint_reads.is_empty();
+        let steps = self.steps_of(id)?;
+        steps.last_number = number;
+        if follows_read && steps.reads_from_number == 0 && before.is_none() {
+            steps.reads_from_number = number;
+        }
         self.write_step(id, number, before, &step)
     }
 

@@ -276,7 +276,7 @@ impl ApplyContext<'_> {
         };
         row.completed_wall_us = wall_us;
         row.delayed_until_cluster_us = 0;
-        let run = row.run;
+        let run = row.run.clone();
         self.leave_run(run, id);
         self.transition(id, status, kind, reason)?;
         self.graph.ended.push_back(id);

@@ -172,7 +172,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         (row.open_dependencies, row.restart_revision) = (open, state.revision);
-        if has_work(row) {
+        if row.has_work() {
             self.end_attempt(id, None, None, true)?;
             self.drop_children(id)?;
             self.discard_work(id)?;
@@ -185,12 +185,12 @@ impl ApplyContext<'_> {
     /// Returns whether a dependency has been reopened since the task last started from the beginning.
     pub(crate) fn have_inputs_changed(&mut self, id: TaskId) -> ApplyResult<bool> {
         let (row, state) = self.task_and_state(id)?;
-        if !state.keeps_constraints() || !has_work(row) || row.has_old_inputs {
+        if !state.keeps_constraints() || !row.has_work() || row.has_old_inputs {
             return Ok(row.has_old_inputs);
         }
-        let since = row.restart_revision.max(row.submit_revision);
+        let since = row.inputs_revision();
         for dependency in dependencies_of(row).collect::<Vec<_>>() {
-            if self.find_task(dependency)?.is_some_and(|edit| edit.row.restart_revision > since) {
+            if self.find_task(dependency)?.is_some_and(|edit| edit.row.reopen_revision > since) {
                 return Ok(true);
             }
         }
@@ -199,6 +199,13 @@ impl ApplyContext<'_> {
 
     /// Deletes the task's checkpoint and steps, except for its effects and the answers that it has received.
     pub(super) fn discard_work(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let has_called = row.steps.as_ref().is_some_and(|steps| steps.calls_ended > 0 || steps.calls_open > 0);
+        if state.keeps_constraints() && (row.has_forgotten_steps || has_called || row.children > 0) {
+            let message = "The task starts again, because a dependency was retried. The effects of its children, and those before \
+                           forget_steps, run again too.";
+            self.warn(id, "effects_may_repeat", message)?;
+        }
         self.roll_back_steps(id, 0)?;
         self.discard_checkpoint(id)?;
         let (row, state) = self.task_and_state(id)?;
@@ -209,9 +216,4 @@ impl ApplyContext<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns whether the task may have used its inputs. A fork has steps before its first attempt.
-fn has_work(row: &TaskRow) -> bool {
-    row.attempts > 0 || row.steps.is_some()
 }

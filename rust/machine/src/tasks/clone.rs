@@ -36,7 +36,7 @@ fn clone_row(task: &TaskRow, id: TaskId) -> TaskRow {
         has_checkpoint: task.has_checkpoint,
         start: concurrency.map(|concurrency| StartRules { concurrency: Some(concurrency), ..StartRules::default() }.into()),
         clone_of: id.to_vec(),
-        run: task.run,
+        run: task.run.clone(),
         checkpoint_reads: task.checkpoint_reads.clone(),
         status: Status::Ready as i32,
         ..TaskRow::default()

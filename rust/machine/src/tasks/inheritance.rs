@@ -75,7 +75,7 @@ impl Inheritance {
             tenant: parent_row.tenant.clone(),
             priority: if has_priority { row.priority } else { parent_row.priority },
             labels: if row.labels.is_empty() { parent_row.labels.clone() } else { self.with_inherited(row.labels) },
-            run: parent_row.run,
+            run: parent_row.run.clone(),
             deadline_wall_us: or(row.deadline_wall_us, parent_row.deadline_wall_us),
             ..row
         }

@@ -97,6 +97,9 @@ impl ApplyContext<'_> {
     fn plan_reopening(&mut self, id: TaskId, opens: Opens, plan: &mut Reopening) -> ApplyResult {
         let has_planned = opens == Opens::AsGraph && self.task(id)?.plans;
         let opens = if !has_planned && self.have_inputs_changed(id)? { Opens::Anew } else { opens };
+        if status_of(self.task(id)?) == Status::Completed {
+            self.check_deadline_for_retry(id)?;
+        }
         plan.order.push(id);
         plan.opens.insert(id, opens);
         plan.rows += self.task(id)?.steps.as_ref().map_or(0, |steps| steps.count.min(STEPS_MAX) as usize);
@@ -156,6 +159,8 @@ impl ApplyContext<'_> {
             dependents.extend(dependencies_of(row).map(|dependency| (dependency, *child)));
             if status_of(row) != Status::Completed {
                 again.insert(*child, if is_graph(row) { Opens::AsGraph } else { Opens::AsTask });
+            } else if !row.plans && self.have_inputs_changed(*child)? {
+                again.insert(*child, Opens::Anew);
             }
         }
         let mut changed: Vec<TaskId> = again.keys().copied().collect();
@@ -208,6 +213,7 @@ impl ApplyContext<'_> {
             self.discard_work(id)?;
         }
         if opens != Opens::AsGraph {
+            self.discard_stale_checkpoint(id)?;
             self.prepare_steps_for_retry(id)?;
             self.discard_result(id)?;
         }
@@ -231,10 +237,10 @@ impl ApplyContext<'_> {
     /// Records the restart. A reopened run of a schedule goes behind the schedule's other runs.
     fn note_restart(&mut self, id: TaskId) -> ApplyResult {
         let parent = parent_of(self.task(id)?).filter(|parent| self.is_live(*parent));
-        let parent_run = parent.and_then(|parent| self.tenure(parent)?.run);
+        let parent_run = parent.and_then(|parent| self.tenure(parent)?.run.clone());
         let (row, state) = self.task_and_state(id)?;
-        row.restart_revision = state.revision;
-        row.run = parent_run.or(row.run.map(|run| ScheduledRun { turn: state.revision, ..run }));
+        (row.restart_revision, row.reopen_revision) = (state.revision, state.revision);
+        row.run = parent_run.or(row.run.take().map(|run| ScheduledRun { turn: state.revision, ..run }));
         Ok(())
     }
 

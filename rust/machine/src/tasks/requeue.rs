@@ -21,6 +21,9 @@ impl ApplyContext<'_> {
             None => self.next_status(id, "")?,
         };
         self.task(id)?.status = status as i32;
+        if status == Status::Delayed {
+            self.note_delayed_writer(id)?;
+        }
         self.emit_event(id, EventKind::TaskSubmitted)?;
         self.enter_status(id, kind, reason)?;
         decided.map_or(Ok(()), |decided| self.end_dependent(id, decided))
@@ -42,7 +45,7 @@ impl ApplyContext<'_> {
 
     fn next_status<'r>(&mut self, id: TaskId, reason: &'r str) -> ApplyResult<(Status, EventKind, &'r str)> {
         let (row, state) = self.task_and_state(id)?;
-        let (open, run, is_early) = (row.open_dependencies, row.run, row.not_before_wall_us > state.wall_us);
+        let (open, run, is_early) = (row.open_dependencies, row.run.clone(), row.not_before_wall_us > state.wall_us);
         Ok(if open > 0 {
             (Status::Blocked, EventKind::TaskBlocked, reason)
         } else if self.waits_for_turn(run) {

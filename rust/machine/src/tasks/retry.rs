@@ -124,6 +124,7 @@ impl ApplyContext<'_> {
         if status == Status::Failed {
             self.reopen_v10(id)?;
         }
+        self.discard_stale_checkpoint(id)?;
         self.prepare_steps_for_retry(id)?;
         self.reset_attempts(id)?;
         let row = self.task(id)?;

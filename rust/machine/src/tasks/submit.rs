@@ -49,7 +49,7 @@ impl ApplyContext<'_> {
     }
 
     /// Submits tasks, which form a run of a schedule if `run` is given.
-    pub(crate) fn submit_run(&mut self, command: &Submit, run: Option<ScheduledRun>) -> ApplyResult<Outcome> {
+    pub(crate) fn submit_run(&mut self, command: &Submit, run: Option<&ScheduledRun>) -> ApplyResult<Outcome> {
         if command.tenant.len() > limits::NAME_BYTES_MAX {
             return refuse(Refusal::Invalid, "/tenant", format!("at most {} bytes", limits::NAME_BYTES_MAX));
         }
@@ -82,7 +82,7 @@ impl ApplyContext<'_> {
             row.submit_position = u32::try_from(position).unwrap_or(u32::MAX);
             row.body_hash = if position == 0 { command.body_hash.clone() } else { Vec::new() };
             row.tenant = command.tenant.clone();
-            row.run = run;
+            row.run = run.cloned();
             funding.pass_to(&mut row);
             self.insert(*id, row, &spec.payload)?;
             if position == 0 && spec.join.is_some() {
