@@ -3,15 +3,21 @@
 import json
 import math
 import struct
+from collections import defaultdict
 from dataclasses import dataclass, field
+from unittest import mock
 
 import numpy as np
 
 from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling import partitions
 from taskquorum_server.scheduling.columns import Times
 from taskquorum_server.scheduling.feed import ArrayBatch
 from taskquorum_server.scheduling.prediction import Predictor
+from taskquorum_server.scheduling.reliability import Reliability
 
+undivided = mock.patch.object(partitions, "FORMS_MAX", 0)
+"""Keeps the policy from dividing the cluster, so that it can be compared with the model."""
 OPS = {"ready": 1, "gone": 2, "taken": 3, "freed": 4}
 
 
@@ -108,25 +114,62 @@ def lane_of(priority: int) -> int:
     return 0 if priority >= 9 else 1 if priority >= 5 else 2 if priority >= 0 else 3
 
 
+class Account:
+    """The usage of either the tenants or the lanes."""
+
+    def __init__(self):
+        self.used, self.last, self.competing = defaultdict(float), defaultdict(float), set()
+
+    def rejoin(self, party, waiting=frozenset()):
+        before, level = self.used[party], min((self.used[other] for other in self.competing), default=-math.inf)
+        if before < level:
+            for other in waiting - self.competing:
+                if self.used[other] > before:
+                    self.used[other] = max(self.used[other], level + min(self.used[other] - before, self.last[other]))
+            self.used[party] = level
+        self.competing.add(party)
+
+    def serve(self, party, waiting, rivals):
+        self.rejoin(party, waiting)
+        self.competing &= {party} | rivals
+
+    def charge(self, party, amount, is_new):
+        self.used[party] += amount
+        if is_new:
+            self.last[party] = amount
+
+
+@dataclass(eq=False)
+class Reservation:
+    task: dict
+    at: int
+    agent: int
+    extra: dict[str, int]
+    wanted: list[int]
+
+
 class Model:
-    """Implements the state transitions and choices described in docs/concepts/scheduling.md, using dicts instead of arrays."""
+    """Implements the state transitions and choices described in docs/concepts/scheduling.md, using dicts instead of arrays.
+
+    It has one partition, and no limits or gangs. test_fleets.py covers those.
+    """
 
     def __init__(self) -> None:
         self.classes: dict[int, dict] = {}
         self.agents: dict[int, dict] = {}
         self.tasks: dict[int, dict] = {}
         self.load: dict[int, list[int]] = {}
-        self.results: dict[int, list[int]] = {}
-        self.virtual: dict[int, float] = {}
-        self.passed = [0.0] * 4
+        self.reliability = Reliability()
+        self.records: dict[tuple[int, int], tuple[int, int]] = {}
+        """The success rate of a (task type, agent) pair, and whether the agent is paused."""
+        self.tenants, self.lanes = Account(), Account()
         self.mean_us = 0.0
         self.finished = 0
         self.predictor = Predictor()
         self.weights = k.WEIGHTS
-        self.hard: dict | None = None
-        """The critical task that holds a reservation until it starts."""
-        self.barred: dict[int, int] = {}
-        """For the tasks of the latest round that a reservation kept off an agent, that agent."""
+        self.reservations: list[Reservation] = []
+        self.barred: dict[int, list[int]] = {}
+        """For each task of the latest round, the agents that reservations kept it off."""
         self.outcomes: dict[tuple[int, str], tuple[float, float]] = {}
         """The weighted number of outcomes and their mean quality, for each agent and capability."""
         self.offered: set[str] = set()
@@ -164,6 +207,8 @@ class Model:
             self.predictor.learn(self.kind, self.times, one[0], one[1], np.array([size]), *one[2:])
         if ended:
             self._predict(now)
+        if (table := self.reliability.table(now)) is not None:
+            self.records = {(kind, agent): (rate, paused) for kind, agent, rate, paused in table.tolist()}
         for hexed, agent_ids in batch.told_excluded:
             for number, task in self.tasks.items():
                 if task_id(number).hex() == hexed:
@@ -187,15 +232,17 @@ class Model:
             else:
                 self._end(row["task"], 0)
                 self.tasks[row["task"]] = {**row, "state": "held"}
+                self._serve(row, [])
                 self._start(self.tasks[row["task"]], now)
         else:
             run_us = row.get("run_us", 0)
             if run_us:
-                self.results.setdefault(row["agent"], [0, 0])[0 if row.get("success") else 1] += 1
                 self.finished += 1
                 self.mean_us += (run_us - self.mean_us) / min(self.finished, k.MEAN_SAMPLES)
                 if known:
                     self._observe(known["klass"], row)
+                    success = np.array([row.get("success", 0)], np.uint8)
+                    self.reliability.observe(self.kind[[known["klass"]]], np.array([row["agent"]]), success, now)
                     held = known["state"] in ("held", "pending")
                     expected, bound = (max(1, known["ends"] - known["since"]), known["bound"]) if held else (0, 0)
                     ended.append((known["klass"], run_us, ln_size(known), expected, bound, now - known["since"] if held else 0))
@@ -222,22 +269,20 @@ class Model:
         level = int(min(max(mean, declared - k.LEARNED_REACH, 0.0), declared + k.LEARNED_REACH, k.SCALE) + 1e-6)
         return level // k.QUANTUM * k.QUANTUM
 
-    def _of_tenant(self, tenant: int) -> bool:
-        return any(task.get("tenant", 0) == tenant for task in self.tasks.values())
+    def _waiting(self) -> list[dict]:
+        return [task for task in self.tasks.values() if task["state"] in ("queued", "stalled")]
 
-    def _of_lane(self, lane: int) -> bool:
-        """Returns whether any task in the lane is waiting or holding slots."""
-        return any(lane_of(task.get("priority", 0)) == lane for task in self.tasks.values())
+    def _accounts(self) -> list[tuple]:
+        return [(self.tenants, lambda task: task.get("tenant", 0)), (self.lanes, lambda task: lane_of(task.get("priority", 0)))]
 
     def _wait(self, row: dict) -> None:
-        tenant, lane = row.get("tenant", 0), lane_of(row.get("priority", 0))
-        if not self._of_tenant(tenant):
-            others = {task.get("tenant", 0) for task in self.tasks.values()}
-            least = min((self.virtual.get(other, 0.0) for other in others), default=0.0)
-            self.virtual[tenant] = max(self.virtual.get(tenant, 0.0), least)
-        if not self._of_lane(lane):
-            others = {lane_of(task.get("priority", 0)) for task in self.tasks.values()}
-            self.passed[lane] = max(self.passed[lane], min((self.passed[other] for other in others), default=0.0))
+        for account, party_of in self._accounts():
+            if party_of(row) not in map(party_of, self._waiting()):
+                account.rejoin(party_of(row))
+
+    def _serve(self, task: dict, rivals: list[dict]) -> None:
+        for account, party_of in self._accounts():
+            account.serve(party_of(task), set(map(party_of, self._waiting())), set(map(party_of, rivals)))
 
     def duration(self, task: dict) -> float:
         if task.get("expected"):
@@ -257,9 +302,9 @@ class Model:
 
     def _charge(self, task: dict, used: float) -> None:
         more = used - task.get("charge", 0.0)
-        self.virtual[task.get("tenant", 0)] = self.virtual.get(task.get("tenant", 0), 0.0) + more
-        lane = lane_of(task.get("priority", 0))
-        self.passed[lane] += more / k.LANE_WEIGHTS[lane]
+        lane, is_new = lane_of(task.get("priority", 0)), not task.get("charge")
+        self.tenants.charge(task.get("tenant", 0), more, is_new)
+        self.lanes.charge(lane, more / k.LANE_WEIGHTS[lane], is_new)
         task["charge"] = used
 
     def _start(self, task: dict, now: int) -> None:
@@ -312,18 +357,26 @@ class Model:
             return k.SCALE
         return int((weights * declared).sum() // weights.sum()) // k.QUANTUM * k.QUANTUM
 
+    def _record(self, task: dict, agent: int) -> tuple[int, int]:
+        return self.records.get((int(self.kind[task["klass"]]), agent), (k.SCALE, 0))
+
+    def _eligible(self, task: dict) -> list[int]:
+        able = [
+            n for n, agent in self.agents.items() if agent["placeable"] and self.match(self.classes[task["klass"]], agent) >= 0
+        ]
+        working = [n for n in able if not self._record(task, n)[1]] or able
+        return [n for n in working if self.agents[n]["agent_id"] not in task.get("excluded", ())]
+
     def candidates(self, task: dict) -> list[tuple[int, int, str, int, list[int]]]:
         """Returns (−score, free share, agent id, agent, terms) for every agent that can take the task now, best first."""
         klass = self.classes[task["klass"]]
         demand = dict(klass["resources"])
         found = []
-        for number, agent in self.agents.items():
-            match = self.match(klass, agent)
-            if match < 0 or not agent["placeable"] or agent["agent_id"] in task.get("excluded", ()):
-                continue
+        for number in self._eligible(task):
+            agent = self.agents[number]
             if any(amount > 0 and amount > self.free(number, name) for name, amount in demand.items()):
                 continue
-            terms = self.terms(number, demand, match)
+            terms = self.terms(number, demand, self.match(klass, agent), self._record(task, number)[0])
             score = int(np.dot(self.weights, terms))
             # The kernels only have columns for resources that some class requires.
             asked = {name for klass in self.classes.values() for name, _ in klass["resources"]} | {"slots"}
@@ -335,9 +388,8 @@ class Model:
             found.append((-score, tight, agent["agent_id"], number, terms))
         return sorted(found)
 
-    def terms(self, number: int, demand: dict[str, int], match: int) -> list[int]:
+    def terms(self, number: int, demand: dict[str, int], match: int, success: int) -> list[int]:
         agent = self.agents[number]
-        succeeded, failed = self.results.get(number, [0, 0])
         totals = dict(agent["resources"])
         slots = totals.get("slots", 0)
         busy = max(self.load.get(number, [0, 0, 0]))
@@ -355,7 +407,7 @@ class Model:
             spread = min(max(k.SCALE - sum(self.leased(peer, "slots") for peer in peers) * k.SCALE // of_node, 0), k.SCALE)
         return [
             match,
-            k.SCALE * (1 + succeeded) // (2 + succeeded + failed) // k.QUANTUM * k.QUANTUM,
+            success,
             (k.SCALE - min(busy, k.SCALE)) // k.QUANTUM * k.QUANTUM,
             k.NEUTRAL if not shares else k.SCALE - min(sum(shares) // len(shares), k.SCALE),
             k.NEUTRAL,
@@ -371,8 +423,8 @@ class Model:
             area = area / (1.0 + turns * turns)
         return area / k.PRIORITY_FACTOR ** (priority - (9, 5, 0, -10)[lane_of(priority)])
 
-    def _next(self, closed: set, now: int) -> int | None:
-        """Returns the next task to schedule, ignoring the groups in `closed`."""
+    def _competing(self, closed: set) -> list[tuple[int, dict]]:
+        """Returns the tasks that may be scheduled next, ignoring the groups in `closed`."""
         waiting = [
             (number, task) for number, task in self.tasks.items() if task["state"] == "queued" and group_of(task) not in closed
         ]
@@ -385,12 +437,14 @@ class Model:
         )
         if len(lanes) > 1 and critical >= k.CRITICAL_SLOTS * slots:
             lanes.discard(0)
-        if not lanes:
-            return None
-        lane = min(lanes, key=lambda lane: (self.passed[lane], lane))
+        return [(number, task) for number, task in waiting if lane_of(task.get("priority", 0)) in lanes]
+
+    def _next(self, waiting: list[tuple[int, dict]], now: int) -> int:
+        lanes = {lane_of(task.get("priority", 0)) for _, task in waiting}
+        lane = min(lanes, key=lambda lane: (self.lanes.used[lane], lane))
         waiting = [(number, task) for number, task in waiting if lane_of(task.get("priority", 0)) == lane]
         tenants = {task.get("tenant", 0) for _, task in waiting}
-        tenant = min(tenants, key=lambda tenant: (self.virtual.get(tenant, 0.0), tenant))
+        tenant = min(tenants, key=lambda tenant: (self.tenants.used[tenant], tenant))
         waiting = [(number, task) for number, task in waiting if task.get("tenant", 0) == tenant]
         groups: dict[tuple, tuple] = {}
         for number, task in waiting:
@@ -427,57 +481,58 @@ class Model:
         decided: list[tuple[int, int, list[int]]] = []
         closed: set[tuple] = set()
         self.barred = {}
-        reserved: tuple[int, str, int, dict] | None = None
+        if not self._waiting():
+            self.reservations = []
         if not any(agent["placeable"] and self.leased(n, "slots") < dict(agent["resources"]).get("slots", 0)
                    for n, agent in self.agents.items()):  # fmt: skip
             return []
-        hard = self.hard
-        if hard is not None and (hard["state"] != "queued" or all(task is not hard for task in self.tasks.values())):
-            hard = self.hard = None
-        if hard is not None:
-            asked = {name: amount for name, amount in self.classes[hard["klass"]]["resources"] if amount > 0}
-            reserved = self._reserve(hard, asked, now, True)
-        while len(decided) < limit and (number := self._next(closed, now)) is not None:
+        earlier, self.reservations = self.live_reservations(), []
+        for reservation in earlier:
+            if lane_of(reservation.task.get("priority", 0)) == 0:
+                self._reserve(reservation.task, now)
+        while len(decided) < limit and (competing := self._competing(closed)):
+            number = self._next(competing, now)
             task = self.tasks[number]
-            demand = {name: amount for name, amount in self.classes[task["klass"]]["resources"] if amount > 0}
-            found = self.candidates(task)
-            ends = now + self.duration(task)
-            passes = reserved is None or task is hard or ends <= reserved[0] or all(
-                amount <= reserved[3].get(name, 0) for name, amount in demand.items()
-            )  # fmt: skip
-            if not passes:
-                self.barred[number] = reserved[2]
-            allowed = [one for one in found if one[3] != self.barred.get(number)]
-            if allowed:
+            demand, others = self._demand(task), [one for one in self.reservations if one.task is not task]
+            self.barred[number] = [
+                one.agent
+                for one in others
+                if now + self.duration(task) > one.at and any(amount > one.extra.get(name, 0) for name, amount in demand.items())
+            ]
+            if allowed := [one for one in self.candidates(task) if one[3] not in self.barred[number]]:
                 *_, agent, terms = allowed[0]
+                self._serve(task, [rival for _, rival in competing])
                 task.update(state="pending", agent=agent)
                 self._start(task, now)
-                if task is hard:
-                    hard = self.hard = reserved = None
-                elif reserved and agent == reserved[2] and task["ends"] > reserved[0]:
-                    for name, amount in demand.items():
-                        reserved[3][name] -= amount
+                self.reservations = others
+                for one in others:
+                    if agent == one.agent and task["ends"] > one.at:
+                        one.extra = {name: amount - demand.get(name, 0) for name, amount in one.extra.items()}
                 decided.append((number, agent, terms))
-            elif task.get("excluded"):
-                task["state"] = "stalled"  # A task with excluded agents blocks no other task and gets no reservation.
+                continue
+            if demand.get("slots", 0) > 1 or len(demand) > 1:
+                self._reserve(task, now)
+            if task.get("excluded"):
+                task["state"] = "stalled"  # A task with excluded agents does not hold up the rest of its group.
             else:
-                if not found and reserved is None and (demand.get("slots", 0) > 1 or len(demand) > 1):
-                    critical = lane_of(task.get("priority", 0)) == 0
-                    reserved = self._reserve(task, demand, now, critical)
-                    if critical:
-                        self.hard = task
                 closed.add(group_of(task))
-        for task in self.tasks.values():
-            if task["state"] == "stalled":
-                task["state"] = "queued"
+        for task in self._waiting():
+            task["state"] = "queued"
         return decided
 
-    def _reserve(self, task: dict, demand: dict[str, int], now: int, late: bool) -> tuple[int, str, int, dict] | None:
-        can = [
-            n for n, agent in self.agents.items() if agent["placeable"] and self.match(self.classes[task["klass"]], agent) >= 0
-        ]
+    def live_reservations(self) -> list[Reservation]:
+        return [one for one in self.reservations if any(task is one.task for task in self._waiting())]
+
+    def _demand(self, task: dict) -> dict[str, int]:
+        return {name: amount for name, amount in self.classes[task["klass"]]["resources"] if amount > 0}
+
+    def _reserve(self, task: dict, now: int) -> None:
+        can = [n for n in self._eligible(task) if all(n not in one.wanted for one in self.reservations)]
+        demand, late = self._demand(task), lane_of(task.get("priority", 0)) == 0
         found = [(at[0], self.agents[n]["agent_id"], n, at[1]) for n in can if (at := self._room_at(n, demand, now, late))]
-        return min(found, key=lambda one: one[:2]) if found else None
+        if found:
+            at, _, agent, extra = min(found, key=lambda one: one[:2])
+            self.reservations.append(Reservation(task, at, agent, extra, can))
 
 
 def group_of(task: dict) -> tuple:

@@ -154,3 +154,12 @@ def test_waiting_tasks_are_assigned_directly_only_if_they_are_alike() -> None:
         assert decisions is not None and len(decisions) == 2
         told = json.loads(leader.policy.direct.with_decision(decisions.rows, leader.now_us) or b"[]")
         assert told == ([["t", [[0, 10]], alike_until]] if alike_until else [])
+
+
+def test_a_new_agent_is_nominated_beside_one_with_many_successes():
+    leader = Leader([class_told(0)], [agent_told(0)])
+    for _ in range(30):
+        leader.task()
+    leader.tell(FakeBatch(told_agents=[agent_told(1)]))
+    assert leader.changed() == [("t", [])]
+    assert leader.task() == [("t", [[0, 10], [1, 11]])]

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from model import FakeBatch, Model, agent_told, class_told, task_id
+from model import FakeBatch, Model, agent_told, class_told, task_id, undivided
 from test_policy import histories, pairs, start
 
 from taskquorum.common.protocol import SCORE_TERMS
@@ -58,6 +58,7 @@ def test_outcomes_do_not_count_for_a_capability_that_no_agent_had_declared() -> 
     assert told(policy, 2)["candidates"][0]["terms"][SCORE_TERMS[k.MATCH]] == 0.8
 
 
+@undivided
 def explain_and_decide(batches: list[FakeBatch]) -> tuple[dict[int, list[int]], list[tuple[int, int]]]:
     """Explains each waiting task before every slice and compares the result with the reference model.
 
@@ -76,21 +77,23 @@ def explain_and_decide(batches: list[FakeBatch]) -> tuple[dict[int, list[int]], 
         for number in waiting:
             found = told(policy, number, now)
             able = [one for one in found["candidates"] if one["feasible"]]
-            expected = model.candidates(model.tasks[number])
+            reserved = [one.agent for one in model.live_reservations() if one.task is not model.tasks[number]]
+            with_room = model.candidates(model.tasks[number])
+            expected = [one for one in with_room if one[3] not in reserved]
             assert [one["agent_id"] for one in able] == [agent_id for _, _, agent_id, *_ in expected]
             assert [[round(one["terms"][name] * k.SCALE) for name in SCORE_TERMS] for one in able] == [
                 one[-1] for one in expected
             ]
             blocked = sum(reason["agents"] for reason in found["agents"]["blocked"])
             assert found["agents"]["feasible"] + blocked == found["agents"]["known"] == len(model.agents)
-            named[number] = [agent for _, _, _, agent, _ in expected]
+            named[number] = [agent for _, _, _, agent, _ in with_room]
         decisions = policy.decide(now)
         decided = pairs(decisions)
         assert decided == model.decide(k.SLICE_TASKS, now)
         if decisions is not None:
             task, agent, _ = decided[0]
             other = np.frombuffer(decisions.others, np.int32)[0]
-            allowed = [one for one in named[task] if one != model.barred.get(task)]
+            allowed = [one for one in named[task] if one not in model.barred[task]]
             assert [agent] + [int(other)] * int(other >= 0) == allowed[:2]
     return named, [(task, agent) for task, agent, _ in decided]
 

@@ -223,3 +223,19 @@ def test_an_agent_that_was_slow_recovers_while_nothing_runs() -> None:
         now += k.MOVE_BEAT_US
         policy.revoke(now)
     assert policy.decide(now) is not None
+
+
+def test_only_tasks_that_can_start_preempt_others():
+    """Tasks 10 to 39 fit no agent, 40 waits for its key, and 41 and 42 share a key with one free place."""
+    policy, batch = begin(1, slots=4)
+    batch.told_classes.append(class_told(1, labels=[["gpu", "yes"]]))
+    batch.told_limits = [{"limit": 1, "key": 1, "max": 1}, {"limit": 2, "key": 2, "max": 1}]
+    batch.add("taken", 0, agent=0, priority=5, limit=1)
+    for task in (1, 2, 3):
+        batch.add("taken", task, agent=0, priority=-1, flags=col.PREEMPTIBLE)
+    for task in range(10, 40):
+        batch.add("ready", task, klass=1, priority=8)
+    for task, limit in ((40, 1), (41, 2), (42, 2)):
+        batch.add("ready", task, priority=5, limit=limit)
+    policy.apply(batch, 0)
+    assert [len(items(policy.revoke(now))) for now in (SECOND_US, 2 * SECOND_US)] == [1, 0]

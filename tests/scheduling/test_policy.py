@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from model import FakeBatch, Model, agent_told, class_told, task_id
+from model import FakeBatch, Model, agent_told, class_told, task_id, undivided
 
 from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.columns import LANES
 from taskquorum_server.scheduling.policy import Decisions, Policy
 from taskquorum_server.scheduling.runner import run_policy
 
@@ -103,6 +104,7 @@ def histories(draw: st.DrawFn) -> list[FakeBatch]:
     return batches
 
 
+@undivided
 @settings(max_examples=200, deadline=None)
 @given(histories(), st.randoms(use_true_random=False))
 def test_the_kernels_decide_like_the_reference_model(batches: list[FakeBatch], random) -> None:
@@ -155,7 +157,7 @@ def test_predictions_are_refreshed_by_a_new_class_but_not_by_an_agent(change: di
         model.apply(batch, now)
     shares = policy.view.shares
     assert (shares.median[0] > 2 * k.DURATION_US) == is_refreshed
-    assert (shares.median[0], shares.virtual[0]) == pytest.approx((model.median[0], model.virtual[0]))
+    assert (shares.median[0], shares.accounts.used[0, LANES]) == pytest.approx((model.median[0], model.tenants.used[0]))
 
 
 def test_equal_tasks_are_scheduled_by_priority_and_then_by_submit_order() -> None:

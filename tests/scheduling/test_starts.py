@@ -178,10 +178,29 @@ def test_a_critical_task_keeps_its_reservation_until_it_starts() -> None:
     batch.add("ready", 1, klass=2, priority=9)
     policy.apply(batch, 0)
     assert policy.decide(0) is None
-    policy.view.shares.lane_pass[col.CRITICAL] = 1e18
+    policy.view.shares.accounts.used[0, col.CRITICAL] = 1e18
     policy.apply(told("ready", 2, 3, priority=5), 0)
     assert policy.decide(0) is None
     policy.apply(told("freed", 9, agent=0, run_us=5, success=1), 5)
-    policy.view.shares.lane_pass[col.CRITICAL] = 0
+    policy.view.shares.accounts.used[0, col.CRITICAL] = 0
     assert numbers(policy.decide(5)) == [1]
-    assert policy.view.queue.cell[col.HARD_ROW] == -1
+    assert policy.view.queue.cell[col.RESERVED_COUNT] == 0
+
+
+def test_two_gangs_with_the_same_id_both_start():
+    policy, batch = begin(4, told_gangs=[{"gang": 1, "size": 2}])
+    for number in range(4):
+        batch.add("ready", number, gang=1)
+    policy.apply(batch, 0)
+    assert sorted(numbers(policy.decide(0)) + numbers(policy.decide(0))) == [0, 1, 2, 3]
+
+
+def test_a_gang_of_the_largest_size_fits_exactly():
+    """Half of the members need the agents that the other half would take first."""
+    agents = [agent_told(n, resources=[["slots", 1]], task_types=["t", "other"] if n < 32 else ["t"]) for n in range(64)]
+    policy, batch = begin(1, told_gangs=[{"gang": 1, "size": 64}])
+    batch.told_agents = agents
+    for number in range(64):
+        batch.add("ready", number, gang=1, klass=int(number < 32))
+    policy.apply(batch, 0)
+    assert len(numbers(policy.decide(0))) == 64

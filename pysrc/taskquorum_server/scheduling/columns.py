@@ -8,6 +8,7 @@ Terms used in this package:
 * A *class* is a task type together with one set of requirements.
 * A *form* is a set of classes that differ only in their preferences, so that the same agents can run all of them.
 * A *lane* is a service class (critical, interactive, batch or best effort). It follows from a task's priority.
+* A *partition* is a set of agents together with the classes that they can run. No class can run in two partitions.
 * A *slice* is a batch of up to SLICE_TASKS tasks whose placement is optimised together.
 * A task's *area* is its dominant share of the cluster times its predicted duration, in share-microseconds.
 * A *cell* is a scalar that is stored in an array so that a kernel can update it.
@@ -97,8 +98,8 @@ GROUPS_FREE: Final = 12
 MATCH_ASKED: Final = 13
 """Number of lookups in the match cache. `MATCH_MADE` counts the misses."""
 MATCH_MADE: Final = 14
-KEPT: Final = 15
-"""Agent that the last scheduling round reserved for a task that does not fit yet, or −1 if none was reserved."""
+RESERVED_COUNT: Final = 15
+"""Number of agents in `Reservations.agents`."""
 BESIDE_COUNT: Final = 16
 """Number of groups in `Groups.beside`."""
 LIMIT_OPENED: Final = 17
@@ -109,8 +110,6 @@ WAKE_AT: Final = 18
 """Earliest time at which a rate limit that has been reached allows another task to start, or 0 if no task waits for one."""
 SLACK_AT: Final = 19
 """Time of the next deadline check, or 0 if no queued task has a deadline."""
-HARD_ROW: Final = 20
-"""Row of the critical or urgent task for which an agent stays reserved until the task starts, or −1 if there is none."""
 SETTLED: Final = 21
 """Set to 1 if the last batch of placed tasks did not compete for capacity. Each task then has its best agent, so there is no need
 to look for a better assignment.
@@ -211,6 +210,8 @@ class Tasks(NamedTuple):
     """
     excluded: I64
     """Offset of the task's excluded agents in `Queue.pool`, or −1 if it has none. Each list in the pool ends with −1."""
+    failed_on: I64
+    """Agent on which the task's previous attempt failed, or −1."""
     child: I64
     sibling: I64
     after: I64
@@ -229,6 +230,8 @@ class Gangs(NamedTuple):
     """Row of the first waiting member, or −1. The members are linked through `Tasks.after`."""
     leader: I64
     """Row of the member that represents the gang in the queue, or −1."""
+    blocked: I64
+    """Value of the `CAPACITY` counter when the gang last did not fit."""
 
 
 class Queue(NamedTuple):
@@ -325,6 +328,31 @@ class Times(NamedTuple):
     """Whether a task of the class has finished since its prediction was last computed."""
 
 
+class Accounts(NamedTuple):
+    """Records the usage of service classes and tenants for fair sharing (see share_kernels.py).
+
+    Row 0 covers the whole cluster, and each further row one partition. The columns are called parties. The first LANES parties
+    are the service classes, and the tenants follow.
+    """
+
+    used: F64
+    """Usage so far (fraction of the cluster × microseconds) divided by the party's weight. The lowest value is served first."""
+    last: F64
+    """The amount that the party's latest task added to `used` when it was placed."""
+    competed: I64
+    """The latest value of `turn` at which the party had a task that could have been placed."""
+    turn: I64
+    """Number of tasks placed so far, for each row."""
+    slots: I64
+    """Number of slots, for each row."""
+    critical: I64
+    """Number of slots that critical tasks occupy, for each row."""
+    waiting: I64
+    """Number of waiting tasks in the whole cluster, for each party."""
+    partition: I64
+    """The row of each task class. It is 0 if the cluster is not divided, or if no agent can run the class."""
+
+
 class Shares(NamedTuple):
     """Tracks how much capacity each service class, tenant and concurrency or rate limit has used. Also holds the predicted
     duration and resource needs of each task class.
@@ -332,21 +360,7 @@ class Shares(NamedTuple):
 
     weight: F64
     """Fair-share weight of each tenant."""
-    virtual: F64
-    """Each tenant's usage so far (fraction of the cluster × microseconds) divided by its weight. The tenant with the lowest value
-    is served first.
-    """
-    queued: I64
-    """Number of queued or stalled tasks of each tenant."""
-    leased: I64
-    """Number of pending or assigned tasks of each tenant."""
-    lane_pass: F64
-    """Each service class's usage so far (fraction of the cluster × microseconds) divided by its weight. The service class with
-    the lowest value is served first.
-    """
-    lane_queued: I64
-    lane_slots: I64
-    """Number of agent slots that the tasks of each service class occupy."""
+    accounts: Accounts
     median: F64
     """Predicted median duration of each class, in microseconds."""
     late: F64
@@ -386,7 +400,9 @@ class Classes(NamedTuple):
     demand: I64
     labels: U64
     kind: I64
-    """Index of the task type."""
+    """The task type's bit in `Agents.kinds`."""
+    task_type: I64
+    """Index of the task type in `Fleet.kind_names`."""
     form: I64
     """Index of the class's "form", which is shared by all classes that differ only in their preferences and can therefore run on
     the same agents. It is 0 if the scheduler has not received the class's description yet.
@@ -423,6 +439,8 @@ class Agents(NamedTuple):
     """Position of the agent when sorted by id. It is the final tie-breaker."""
     tasks: I64
     """First task in the agent's list of leased tasks, or −1. The list is linked through `Tasks.after`."""
+    reserved_for: I64
+    """Row of the waiting task for which the last scheduling round reserved the agent, or −1."""
     succeeded: I64
     failed: I64
     node_total: I64
@@ -435,7 +453,7 @@ class Agents(NamedTuple):
     device_leased: I64
     """Leased amount of each device. The array has no columns until an agent with devices registers."""
     changed: I64
-    """Counter that increases whenever the agent's leases or its number of finished attempts change."""
+    """Counter that increases whenever the agent's leases change."""
     most: I64
     """Largest amount of each resource on any single agent. Indexed by resource, not by agent."""
     measured: I64
@@ -481,7 +499,13 @@ class Match(NamedTuple):
     """Caches how well each recently used class matches each agent, regardless of current load."""
 
     value: I16
-    """Match in basis points, or −1 if the agent can never run the class."""
+    """Match in basis points, or −1 if the agent cannot run the class even when idle."""
+    success: I16
+    """The `success` score term, by row and agent."""
+    records: I64
+    """The recent failures of agents, sorted by task type. The columns are the task type, the agent, its success rate in basis
+    points, and 1 if the agent is paused for that type (see reliability.py).
+    """
     at: I64
     """Value of `Agents.version` when the row was computed."""
     owner: I64
@@ -547,6 +571,23 @@ class Scores(NamedTuple):
     """Counters, indexed by the SCORED_* constants."""
 
 
+class Reservations(NamedTuple):
+    """Holds the reservations of the latest scheduling round (see reserve_kernels.py)."""
+
+    agents: I64
+    """The reserved agents, in the order in which they were reserved."""
+    at: I64
+    """For each reserved agent, the time until which other tasks may use all of its free capacity."""
+    extra: I64
+    """For each reserved agent, the amount of each resource that other tasks may use for longer than that."""
+    wanted_by: I64
+    """For each agent, the first task with a reservation that could run on it, or −1."""
+    searches: I64
+    """For each partition, the number of searches for a reservation since its first reservation in this round."""
+    closed: I64
+    """Scratch space for the reserved agents that one task must not use. The list ends with −1."""
+
+
 class Slice(NamedTuple):
     """Holds the output of one scheduling round, with one row per placed task in the order of placement, and the round's scratch
     space.
@@ -566,10 +607,4 @@ class Slice(NamedTuple):
     flows: I64
     spread: I64
     """The `spread` score term of each node."""
-    extra: I64
-    """Amount of each resource that will still be free on the reserved agent after the task that it is reserved for has started.
-    """
-    members: I64
-    """Task rows of the gang that is waiting for capacity."""
-    waits: I64
-    """Two values: the gang that is waiting for capacity, and the number of its members for which capacity is already held."""
+    reservations: Reservations

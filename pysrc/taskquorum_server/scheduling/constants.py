@@ -172,6 +172,10 @@ OVERDUE: Final = 0.25
 """A task that has passed its predicted finish time is expected to continue for this fraction of its run time so far."""
 RESERVE_AGENTS: Final = 256
 """Maximum number of agents that are examined when one is reserved for a task that does not fit anywhere yet."""
+RESERVE_SEARCHES: Final = 32
+"""Maximum number of waiting tasks and gangs of one partition for which a scheduling round tries to reserve agents."""
+GANG_STEPS: Final = 20_000
+"""Maximum number of (member, agent) pairs that the search for a gang's placement tries, beyond one pass over the agents."""
 
 # Deadlines (see slack_kernels.py).
 SLACK_LOOK_US: Final = 1_000_000

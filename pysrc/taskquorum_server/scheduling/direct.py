@@ -9,6 +9,7 @@ A list is only sent if no queued task can run on its agents, or if all queued ta
 agent that finishes a task gets the next one in the same command.
 """
 
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -72,8 +73,10 @@ class DirectAssignment:
         """The list of agents that was last sent for each task type, and the time at which it was sent. The oldest entry comes
         first.
         """
-        self._classes = 0
-        """Number of distinct sets of task requirements (classes) at the last call of `updates`. A change triggers a recheck."""
+        self._seen = (0, 0)
+        """The number of classes and the version of the agents at the last review. A change of either starts another review."""
+        self._unreviewed: dict[int, None] = {}
+        self._review_at_us = 0
         self._next_check_us = 0
 
     def clear(self) -> None:
@@ -118,21 +121,31 @@ class DirectAssignment:
     def updates(self, now_us: int) -> bytes:
         """Returns urgent changes to the lists of agents that may receive tasks directly, or b"" if there are none.
 
-        A list must change when one of its agents stops accepting tasks, or when the tasks of its type no longer all have the same
-        requirements.
+        An agent that stops accepting tasks is removed from its lists. A list is withdrawn if other agents have become the best
+        choice, so that the type's next task goes through the scheduler, which then sends a new list.
         """
         fleet = self._view.fleet
-        placeable, epoch = fleet.agents.placeable, fleet.agents.epoch
+        placeable, seen = fleet.agents.placeable, (fleet.class_count, int(fleet.agents.version[0]))
+        if seen != self._seen or now_us >= self._review_at_us:
+            self._unreviewed |= dict.fromkeys(self._announced)
+            self._seen, self._review_at_us = seen, now_us + RENEWAL_US
         changes_by_type: dict[int, _Agents] = {}
         for kind, (agents, _) in self._announced.items():
-            # An agent that has re-registered can stay on the list. Its entry has an old epoch, so the state machine ignores it.
-            kept = tuple(named for named in agents if placeable[named[0]] or epoch[named[0]] != named[1])
-            if kept and self._classes != fleet.class_count and not self._equivalent_agents(kind):
-                kept = ()
-            if kept != agents:
+            if (kept := tuple(named for named in agents if placeable[named[0]])) != agents:
                 changes_by_type[kind] = kept
-        self._classes = fleet.class_count
+        for kind in list(islice(self._unreviewed, TYPES_CHECKED_MAX)):
+            del self._unreviewed[kind]
+            if kind in self._announced and not self._is_best(kind, changes_by_type.get(kind, self._announced[kind][0])):
+                changes_by_type[kind] = ()
         return self._announce(changes_by_type, now_us)
+
+    @property
+    def is_reviewing(self) -> bool:
+        """Whether `updates` has more lists to check."""
+        return bool(self._unreviewed)
+
+    def _is_best(self, kind: int, agents: _Agents) -> bool:
+        return set(agents) == set(self._equivalent_agents(kind))
 
     def _announce(self, changes_by_type: dict[int, _Agents], now_us: int, alike_until_us: int = 0) -> bytes:
         for kind, agents in changes_by_type.items():

@@ -1,8 +1,7 @@
 """Explains why a task is waiting: the constraints that each agent fails, its queue position and its estimated start.
 
-An agent passes all constraints exactly when it is eligible for the task and has room for it now. Reservations are not among the
-constraints, because each scheduling round works them out as it goes through the queue (`reserve_kernels`). Scores and order come
-from the kernels (`explain_kernels`), and this module only labels them. Levels range from 0 to 1, as in the API.
+An agent passes all constraints exactly when it is eligible for the task and has room for it now. Scores and order come from
+the kernels (`explain_kernels`), and this module only labels them. Levels range from 0 to 1, as in the API.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,9 +18,9 @@ from taskquorum_server.scheduling.feed import AgentUpdate, ClassSpec
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.kernels import (
     explain_kernels,
+    gang_kernels,
     group_kernels,
     limit_kernels,
-    queue_kernels,
 )
 from taskquorum_server.scheduling.name_columns import NOBODY, SHARED, TENANT
 from taskquorum_server.scheduling.policy import Policy
@@ -29,6 +28,10 @@ from taskquorum_server.scheduling.view import View
 
 LANES: Final = ("critical", "interactive", "batch", "best-effort")
 _STATES: Final = {col.QUEUED: "queued", col.STALLED: "queued", col.GATHERED: "queued", col.PENDING: "proposed", col.HELD: "held"}
+_DETAILS: Final = {
+    "failing": "paused for up to a minute, because it keeps failing tasks of this type",
+    "reserved": "reserved for a larger task or a gang that is ahead in the queue",
+}
 
 
 class Test(NamedTuple):
@@ -49,6 +52,8 @@ class Test(NamedTuple):
                 f"the scheduler has reached its limit of distinct requirement names, so {self.name!r} must wait until "
                 "tasks that require other names have finished"
             )
+        elif self.constraint in _DETAILS:
+            shown["detail"] = _DETAILS[self.constraint]
         return shown if agent is None else {**shown, "has": self.has(agent)}
 
 
@@ -174,8 +179,8 @@ def explain(
 
     def answer(policy: Policy, now_us: int) -> dict[str, Any]:
         view = policy.view
-        hi, lo = np.frombuffer(task_id, np.uint64)
-        row = int(queue_kernels.find(view.tasks, view.queue.table, hi, lo))
+        view.refresh(now_us)
+        row = view.row_of(task_id)
         klass = int(view.tasks.klass[row]) if row >= 0 else view.fleet.class_of(task_type, requirements, tenant)
         found: dict[str, Any] = {"state": _STATES[int(view.tasks.state[row])] if row >= 0 else None}
         if klass is None:
@@ -186,8 +191,7 @@ def explain(
         if row >= 0 and found["state"] == "held":
             found["ends_in_ms"] = max(0, int(view.tasks.ends[row]) - now_us) / 1000
             return found
-        excluded = _excluded(view, row) if row >= 0 else frozenset()
-        found |= _agents(view, klass, excluded, shown, tenant if hide_others else None)
+        found |= _agents(view, klass, row, shown, tenant if hide_others else None)
         if found["state"] == "queued":
             found["held_back"] = _held_back(view, row, now_us)
             found |= _queue(policy, row, klass, now_us, found["agents"]["feasible"] > 0)
@@ -219,6 +223,14 @@ def _held_back(view: View, row: int, now_us: int) -> list[dict[str, Any]]:
                 "detail": f"only {ready} of the {size} tasks in its gang are ready",
             }
         )
+    elif gang:
+        members = np.empty(size, np.int64)
+        gang_kernels.list_members(t, view.queue, gang, members)
+        are_open = gang_kernels.are_limits_open(t, view.queue, limits, members, now_us)
+        cause = "the agents have no room for" if are_open else "a concurrency or rate limit does not allow"
+        reasons.append(
+            {"constraint": "gang", "needs": size, "has": ready, "detail": f"{cause} all {size} tasks of its gang at once"}
+        )
     return reasons
 
 
@@ -244,15 +256,20 @@ def _full_key(most: int, running: int, kept: int, keepers: tuple[str, ...]) -> d
     return reason
 
 
-def _excluded(view: View, row: int) -> frozenset[int]:
-    start = int(view.tasks.excluded[row])
-    if start < 0:
-        return frozenset()
-    pool = view.queue.pool[start:]
-    return frozenset(pool[: int(np.argmax(pool < 0))].tolist())
+def _temporary_tests(view: View, klass: int, row: int, is_matched: NDArray[np.bool_]) -> list[Test]:
+    """Returns the conditions that the scheduler itself imposes for a while. `row` is −1 for a task that is not queued."""
+    fleet, t = view.fleet, view.tasks
+    records, holders = fleet.match.records, fleet.agents.reserved_for[: fleet.agent_count]
+    is_paused = np.zeros(fleet.agent_count, np.bool_)
+    is_paused[records[(records[:, 0] == fleet.class_kind[klass]) & (records[:, 3] != 0), 1]] = True
+    is_reserved = (row >= 0) & (holders >= 0) & (holders != row) & np.isin(t.state[holders], (col.QUEUED, col.STALLED))
+    if t.gang[row]:
+        is_reserved &= t.gang[holders] != t.gang[row]
+    nothing = _declared(fleet, lambda agent: None)
+    return [Test("failing", None, None, nothing, is_matched | ~is_paused), Test("reserved", None, None, nothing, ~is_reserved)]
 
 
-def _agents(view: View, klass: int, excluded: frozenset[int], shown: int, tenant: str | None) -> dict[str, Any]:
+def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None) -> dict[str, Any]:
     """Counts the agents that could take the task and those that fail each constraint, and describes the best `shown` agents.
 
     If `tenant` is given, only the agents that may work for that tenant are included.
@@ -263,12 +280,13 @@ def _agents(view: View, klass: int, excluded: frozenset[int], shown: int, tenant
     def is_listed(spec: AgentUpdate | None) -> bool:
         return spec is not None and spec.status != "left" and (tenant is None or spec.tenant in ("", tenant))
 
-    listed = np.array([is_listed(fleet.agent_spec(row)) for row in range(m)], np.bool_)
-    tests = tests_of(view, klass, excluded)
-    failed = np.array([~test.met for test in tests]).reshape(len(tests), m)
+    listed = np.array([is_listed(fleet.agent_spec(agent)) for agent in range(m)], np.bool_)
     scores, free = np.zeros(m, np.int64), np.zeros(m, np.int64)
     terms = np.zeros((m, k.TERMS), np.int64)
     explain_kernels.weigh(fleet.classes, fleet.agents, fleet.match, view.queue.cell, view.weights, m, klass, scores, terms, free)
+    tests = tests_of(view, klass, frozenset(view.excluded_agents(row) if row >= 0 else ()))
+    tests += _temporary_tests(view, klass, row, terms[:, k.MATCH] >= 0)
+    failed = np.array([~test.met for test in tests]).reshape(len(tests), m)
     # An agent can have enough free capacity in total but not on a single device.
     split_devices = (scores < 0) & ~failed.any(axis=0)
     if split_devices.any():

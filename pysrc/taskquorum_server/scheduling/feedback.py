@@ -9,6 +9,7 @@ from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import F64, I64
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.kernels import feedback_kernels as kernels
+from taskquorum_server.scheduling.reliability import Reliability
 
 
 class Feedback:
@@ -18,6 +19,7 @@ class Feedback:
         self.pairs: F64 = np.zeros((k.PAIRS, kernels.PAIR_CELLS))
         self.keys: I64 = np.full(k.PAIRS, -1, np.int64)
         self._room: I64 = np.array([k.PAIRS * 3 // 4], np.int64)
+        self._reliability = Reliability()
         self._folded_us = 0
         self._resets: dict[int, int] = {}
 
@@ -29,9 +31,19 @@ class Feedback:
         kernels.observe(
             fleet.classes, fleet.agents, self.pairs, self.keys, self._room, klass, agent, success, quality, run_us, expected
         )
+        self._reliability.observe(fleet.class_kind[klass], agent, success, now_us)
         if now_us - self._folded_us >= k.LEARNED_EVERY_US:
             self._folded_us = now_us
             self.fold(fleet)
+
+    def apply_failures(self, fleet: Fleet, now_us: int) -> bool:
+        """Brings the success rates and pauses that the kernels use up to date. Returns whether they have changed."""
+        records = self._reliability.table(now_us)
+        if records is None or np.array_equal(records, fleet.match.records):
+            return False
+        fleet.match = fleet.match._replace(records=records)
+        fleet.agents.version[0] += 1
+        return True
 
     def fold(self, fleet: Fleet) -> None:
         """Recomputes the agents' capability levels from task outcomes, and invalidates the `Match` cache if any level changed."""
@@ -44,6 +56,7 @@ class Feedback:
             agent = fleet.agent_spec(row)
             if agent is not None and agent.reset != self._resets.get(row, agent.reset):
                 kernels.forget(fleet.agents, self.pairs, self.keys, row)
+                self._reliability.forget(row)
             if agent is not None:
                 self._resets[row] = agent.reset
         self.fold(fleet)

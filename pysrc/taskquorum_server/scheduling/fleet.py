@@ -81,8 +81,6 @@ class Fleet:
         self._agent_specs: list[AgentUpdate | None] = []
         self._agent_at: dict[str, int] = {}
         self.names = NameColumns()
-        self.class_kind = zeros(i64, classes)
-        """Task type index of each class."""
         self.demand_added: list[tuple[int, int]] = []
         """Resource demands that the scheduler only started to track after their requirement class was added, as (class, resource
         column) pairs. `View._lease_added_demands` processes and clears this list.
@@ -98,6 +96,15 @@ class Fleet:
         """Number of requirement names that had an array column when the agents' rows were last filled in. If more names have a
         column now, the rows must be filled in again.
         """
+
+    @property
+    def class_kind(self) -> NDArray[np.int64]:
+        """Task type index of each class."""
+        return self.classes.task_type
+
+    @property
+    def form_count(self) -> int:
+        return len(self._forms)
 
     def class_of(self, task_type: str, requirements: Mapping[str, Any], tenant: str = "") -> int | None:
         """Returns the class of tasks with these requirements, or None if there has been no such task.
@@ -241,8 +248,8 @@ class Fleet:
                 need_from=grown(c.need_from, (count,), 0), need_count=grown(c.need_count, (count,), 0),
                 demand=grown(c.demand, (count, 0), 0), labels=grown(c.labels, (count, 0), 0), kind=grown(c.kind, (count,), 0),
                 form=grown(c.form, (count,), 0), match_row=grown(c.match_row, (count,), -1), seen=grown(c.seen, (count,), 0),
+                task_type=grown(c.task_type, (count,), 0),
             )  # fmt: skip
-            self.class_kind = grown(self.class_kind, (count,), 0)
             # `peer` has one entry per form (a set of classes with the same mandatory requirements). Each class adds at most one
             # form, and entry 0 is for classes whose requirements are not known yet.
             self.match = self.match._replace(peer=grown(self.match.peer, (self.classes.form.size + 1,), -1))
@@ -316,9 +323,11 @@ class Fleet:
                 tasks=grown(a.tasks, one, -1), succeeded=grown(a.succeeded, one, 0), failed=grown(a.failed, one, 0),
                 device_size=grown(a.device_size, rows, 0), device_from=grown(a.device_from, rows, 0),
                 device_leased=grown(a.device_leased, rows, 0), changed=grown(a.changed, one, 0),
+                reserved_for=grown(a.reserved_for, one, -1),
             )  # fmt: skip
             self.match = self.match._replace(
                 value=grown(self.match.value, (0, a.epoch.size), -1),
+                success=grown(self.match.success, (0, a.epoch.size), 0),
                 level=aligned(grown(self.match.level, (0, a.epoch.size), 0)),
                 weighted=grown(self.match.weighted, (a.epoch.size,), 0),
             )  # fmt: skip
@@ -493,6 +502,10 @@ class Fleet:
         opened = bool((placeable > self.agents.placeable).any())
         self.scores.seen[changed] = -1
         self.agents.placeable[:] = placeable
+        if self.match.records[:, 3].any():
+            # Whether an agent's pause applies depends on the other agents that are available.
+            self.agents.version[0] += 1
+            return True
         return opened
 
 

@@ -25,7 +25,7 @@ def no_classes(classes: int) -> Classes:
         need_from=zeros(i64, classes), need_count=zeros(i64, classes), need_dimension=zeros(i64, 64),
         need_min=zeros(i64, 64), need_weight=zeros(i64, 64), demand=zeros(i64, classes, 4),
         labels=zeros(u64, classes, 4), kind=zeros(i64, classes), form=zeros(i64, classes),
-        match_row=filled(i64, -1, classes), seen=zeros(i64, classes),
+        match_row=filled(i64, -1, classes), seen=zeros(i64, classes), task_type=zeros(i64, classes),
     )  # fmt: skip
 
 
@@ -37,7 +37,7 @@ def no_agents(agents: int) -> Agents:
         worth=np.zeros((agents, 4)), total=zeros(i64, agents, 4), leased=zeros(i64, agents, 4),
         labels=zeros(u64, agents, 4), kinds=zeros(u64, agents, 4), placeable=zeros(u8, agents), epoch=zeros(i64, agents),
         load=zeros(np.int32, agents, 3), node=zeros(i64, agents), rank=zeros(i64, agents),
-        tasks=filled(i64, -1, agents), succeeded=zeros(i64, agents),
+        tasks=filled(i64, -1, agents), reserved_for=filled(i64, -1, agents), succeeded=zeros(i64, agents),
         failed=zeros(i64, agents), device_size=zeros(i64, agents, 4), device_from=zeros(i64, agents, 4),
         device_leased=zeros(i64, agents, 0), changed=zeros(i64, agents), most=zeros(i64, 4), node_total=zeros(i64, 4),
         node_leased=zeros(i64, 4), measured=filled(i64, -1, 4),
@@ -50,6 +50,7 @@ def no_match(classes: int, agents: int) -> Match:
     i64, u8 = np.int64, np.uint8
     return Match(
         value=filled(np.int16, -1, k.MATCH_ROWS, agents), at=filled(i64, -1, k.MATCH_ROWS),
+        success=zeros(np.int16, k.MATCH_ROWS, agents), records=zeros(i64, 0, 4),
         owner=filled(i64, -1, k.MATCH_ROWS), peer=filled(i64, -1, classes + 1), level=zeros(np.int32, 2, BLOCK),
         level_at=filled(i64, -1, 2), pair=zeros(i64, 2), weight=zeros(np.int32, 2), weighted=zeros(np.int32, BLOCK),
         fit=zeros(np.int16, k.MATCH_ROWS, 0), fit_at=zeros(i64, k.MATCH_ROWS, 0),

@@ -22,7 +22,7 @@ from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.array_growth import grown
 from taskquorum_server.scheduling.columns import F64, I64
 from taskquorum_server.scheduling.feed import Batch, column, has_rows
-from taskquorum_server.scheduling.kernels import match_kernels, pace_kernels, queue_kernels
+from taskquorum_server.scheduling.kernels import match_kernels, pace_kernels
 from taskquorum_server.scheduling.kernels.group_kernels import lane_of
 from taskquorum_server.scheduling.kernels.pace_kernels import Paces
 from taskquorum_server.scheduling.view import View
@@ -31,6 +31,8 @@ PREEMPTED: Final = 0
 REBALANCED: Final = 1
 DRAINED: Final = 2
 """PREEMPTED, REBALANCED and DRAINED are the reason codes that the log stores for a revocation."""
+PREEMPT_SEARCHES: Final = 128
+"""Maximum number of waiting tasks for which one check looks for a victim. Equal tasks that find none count once."""
 STOPPING_EPOCH: Final = 2**32 - 1
 """The feed shows a revoked attempt that is still stopping as a held task with this epoch (`OCCUPANT_EPOCH`)."""
 _FULL_SPEED: Final = 0.99
@@ -78,6 +80,18 @@ class _Reservation:
     """
 
 
+def _are_open(limits: col.Limits, limit: I64, now_us: int) -> NDArray[np.bool_]:
+    """Returns which of the limits in `limit` allow a start now."""
+    key, rate = limits.key[limit], limits.rate[limit]
+    has_place: NDArray[np.bool_] = (key == 0) | (limits.running[key] < limits.most[limit])
+    return has_place & ((rate == 0) | (limits.next_at[rate] <= now_us))
+
+
+def _count_start(limits: col.Limits, limit: int, now_us: int) -> None:
+    limits.running[limits.key[limit]] += 1
+    limits.next_at[limits.rate[limit]] = now_us + limits.interval[limit]
+
+
 class Movement:
     """Tracks the progress of attempts and chooses the ones to revoke or clone. Only the policy thread uses it."""
 
@@ -106,7 +120,7 @@ class Movement:
         have a queued task.
         """
         row = int(np.flatnonzero(self._view.tasks.state == col.QUEUED)[0])
-        self._agents_with_room(int(self._view.tasks.klass[row]))
+        self._agents_with_room(row)
         self._reserve(row, 0, 0)
         self.place_reserved(0)
 
@@ -172,7 +186,7 @@ class Movement:
         agents: list[int] = []
         terms: list[NDArray[np.int16]] = []
         for task_id, reservation in list(self._reservations.items()):
-            row = self._row(task_id)
+            row = self._view.row_of(task_id)
             waits = row >= 0 and view.tasks.state[row] == col.QUEUED
             moving = reservation.klass >= 0 and row >= 0 and not waits
             if (not waits and not moving) or now_us >= reservation.until_us:
@@ -186,7 +200,7 @@ class Movement:
             view.ensure_tasks(1)
             new = pace_kernels.place(
                 view.tasks, view.queue, view.fleet.classes, view.fleet.agents, view.fleet.match, view.shares,
-                view.fleet.agent_count, self._row(task_id), reservation.agent, now_us, terms_row,
+                view.fleet.agent_count, self._view.row_of(task_id), reservation.agent, now_us, terms_row,
             )  # fmt: skip
             if new >= 0:
                 self._reservations.pop(task_id, None)
@@ -194,10 +208,6 @@ class Movement:
                 agents.append(reservation.agent)
                 terms.append(terms_row[0])
         return rows, agents, terms
-
-    def _row(self, task_id: bytes) -> int:
-        hi, lo = np.frombuffer(task_id, np.uint64)
-        return int(queue_kernels.find(self._view.tasks, self._view.queue.table, hi, lo))
 
     def _reserve(self, row: int, agent: int, now_us: int, klass: int = -1) -> None:
         self._reservations[self._id(row)] = _Reservation(agent, now_us + k.PENDING_US, klass)
@@ -280,7 +290,7 @@ class Movement:
         rows: list[int] = []
         agents: list[int] = []
         for row in held[straggles][np.argsort(-remaining_us[straggles], kind="stable")].tolist():
-            fits = self._agents_with_room(int(t.klass[row])) & (self._slow[:count] > k.SLOWED)
+            fits = self._agents_with_room(row) & (self._slow[:count] > k.SLOWED)
             fits[[int(t.agent[row]), *agents]] = False
             if self._id(row) in self._cloned or not fits.any():
                 continue
@@ -300,7 +310,7 @@ class Movement:
         )
 
     def _runs(self, task_id: bytes, epoch: int) -> bool:
-        row = self._row(task_id)
+        row = self._view.row_of(task_id)
         return row >= 0 and bool(self._view.tasks.state[row] == col.HELD) and int(self._view.tasks.epoch[row]) == epoch
 
     def _speed(self, count: int) -> F64:
@@ -308,10 +318,10 @@ class Movement:
         found: F64 = np.exp(self._ratio[:count, 0] / (self._ratio[:count, 1] + k.SPEED_SAMPLES))
         return found
 
-    def _agents_with_room(self, klass: int, freed: I64 | None = None) -> NDArray[np.bool_]:
-        """Returns which agents have room for a class, optionally counting `freed` (i64[agents, resources]) as free."""
+    def _agents_with_room(self, task: int, freed: I64 | None = None) -> NDArray[np.bool_]:
+        """Returns which agents can take a task now, optionally counting `freed` (i64[agents, resources]) as free."""
         fleet = self._view.fleet
-        a, count = fleet.agents, fleet.agent_count
+        a, count, klass = fleet.agents, fleet.agent_count, int(self._view.tasks.klass[task])
         row = match_kernels.match_row(fleet.classes, a, fleet.match, self._view.queue.cell, count, klass)
         free = (a.total - a.leased)[:count]
         if freed is not None:
@@ -319,6 +329,7 @@ class Movement:
         fits: NDArray[np.bool_] = (
             (fleet.match.value[row, :count] >= 0) & (a.placeable[:count] != 0) & (free >= fleet.classes.demand[klass]).all(axis=1)
         )
+        fits[self._view.excluded_agents(task)] = False
         return fits
 
     def _preempt(self, held: I64, now_us: int) -> Iterable[int]:
@@ -338,32 +349,44 @@ class Movement:
         # Preempt the attempts that cost least to lose first: those in the lowest service class, and then those that have run the
         # shortest.
         order = np.lexsort((ran_us, -lane))
-        critical = int(s.lane_slots[col.CRITICAL])
-        taken: set[int] = set()
-        for row in waiting[np.lexsort((t.ready[waiting], -t.priority[waiting]))][: k.PREEMPT_MAX].tolist():
-            own, klass, demand = int(_LANE_OF[t.priority[row] + 10]), int(t.klass[row]), view.fleet.classes.demand[t.klass[row]]
-            capped = own == col.CRITICAL and critical >= k.CRITICAL_SLOTS * s.total[0]
-            if capped or self._id(row) in self._reservations or self._agents_with_room(klass).any():
+        victims, victim_lanes = held[order][may_preempt[order]], lane[order][may_preempt[order]]
+        critical = s.accounts.critical.copy()
+        limits = s.limits._replace(running=s.limits.running.copy(), next_at=s.limits.next_at.copy())
+        reserved = [row for task_id in self._reservations if (row := view.row_of(task_id)) >= 0]
+        for row in reserved:
+            _count_start(limits, int(t.limit[row]), now_us)
+        waiting = waiting[~np.isin(waiting, reserved)]
+        waiting = waiting[np.lexsort((t.ready[waiting], -t.priority[waiting]))]
+        waiting, preempted = waiting[_are_open(limits, t.limit[waiting], now_us)], 0
+        for _ in range(PREEMPT_SEARCHES):
+            if waiting.size == 0 or victims.size == 0 or preempted == k.PREEMPT_MAX:
+                return
+            row, waiting = int(waiting[0]), waiting[1:]
+            own, klass = int(_LANE_OF[t.priority[row] + 10]), int(t.klass[row])
+            partition = s.accounts.partition[klass]
+            capped = own == col.CRITICAL and critical[partition] >= k.CRITICAL_SLOTS * s.accounts.slots[partition]
+            victim = None if capped else self._find_victim(row, victims[victim_lanes >= own + k.PREEMPT_LANES])
+            if victim is None:
+                if t.excluded[row] < 0:
+                    waiting = waiting[(t.klass[waiting] != klass) | (t.priority[waiting] != t.priority[row])]
                 continue
-            for at in order.tolist():
-                victim = int(held[at])
-                if lane[at] < own + k.PREEMPT_LANES:
-                    break
-                if not may_preempt[at] or victim in taken or not self._makes_room(victim, klass):
-                    continue
-                taken.add(victim)
-                critical += demand[0] if own == col.CRITICAL else 0
-                self._reserve(row, int(t.agent[victim]), now_us)
-                yield victim
-                break
+            victims, victim_lanes, preempted = victims[victims != victim], victim_lanes[victims != victim], preempted + 1
+            critical[partition] += view.fleet.classes.demand[klass, 0] if own == col.CRITICAL else 0
+            _count_start(limits, int(t.limit[row]), now_us)
+            waiting = waiting[_are_open(limits, t.limit[waiting], now_us)]
+            self._reserve(row, int(t.agent[victim]), now_us)
+            yield victim
 
-    def _makes_room(self, victim: int, klass: int) -> bool:
-        """Returns whether a task of class `klass` would fit on the agent that runs task `victim` if that task were preempted."""
-        view = self._view
-        agent = int(view.tasks.agent[victim])
-        freed = np.zeros((view.fleet.agent_count, view.fleet.agents.total.shape[1]), np.int64)
-        freed[agent] = view.fleet.classes.demand[view.tasks.klass[victim]]
-        return bool(self._agents_with_room(klass, freed)[agent])
+    def _find_victim(self, row: int, victims: I64) -> int | None:
+        """Returns the first of `victims` whose preemption makes room for a task, or None. A task that has room needs none."""
+        if victims.size == 0 or self._agents_with_room(row).any():
+            return None
+        t, fleet = self._view.tasks, self._view.fleet
+        a, demand, agents = fleet.agents, fleet.classes.demand, t.agent[victims]
+        is_eligible = self._agents_with_room(row, a.leased[: fleet.agent_count])[agents]
+        makes_room = (a.total[agents] - a.leased[agents] + demand[t.klass[victims]] >= demand[t.klass[row]]).all(axis=1)
+        found = victims[is_eligible & makes_room]
+        return int(found[0]) if found.size else None
 
     def _drain(self, held: I64, now_us: int) -> Iterable[int]:
         """Yields the rows of attempts that will not finish before their node's drain deadline and could run elsewhere."""
@@ -374,9 +397,8 @@ class Movement:
             return
         remaining_us, _, _ = self._remaining(held, now_us)
         for row in held[now_us + remaining_us > until].tolist():
-            klass = int(view.tasks.klass[row])
             whole = view.fleet.agents.leased[: view.fleet.agent_count]
-            if self._agents_with_room(klass, whole).any():
+            if self._agents_with_room(row, whole).any():
                 yield row
 
     def _rebalance(self, held: I64, now_us: int) -> Iterable[int]:
@@ -399,7 +421,7 @@ class Movement:
         speed = self._speed(count)
         for at in np.argsort(-remaining_us, kind="stable").tolist():
             row, klass = int(held[at]), int(t.klass[held[at]])
-            fits = self._agents_with_room(klass) & (slow > k.SLOWED)
+            fits = self._agents_with_room(row) & (slow > k.SLOWED)
             if not fits.any():
                 continue
             target = int(np.argmax(np.where(fits, speed * slow, 0.0)))

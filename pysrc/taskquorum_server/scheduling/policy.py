@@ -70,19 +70,26 @@ class Policy:
         self.direct = DirectAssignment(self.view)
         self.order = order
         self._matches = matches
-        self._slice = self._allocate_slice()
+        self._slice = self._allocate_slice(np.zeros(0, np.int64))
 
-    def _allocate_slice(self) -> col.Slice:
-        """Allocates the scratch arrays for one scheduling pass, sized for the current queue, tenants, nodes and resources."""
+    def _allocate_slice(self, reserved: col.I64) -> col.Slice:
+        """Allocates the scratch arrays for one scheduling pass, sized for the current queue, tenants, nodes and resources.
+
+        `reserved` lists the agents that the previous pass has reserved.
+        """
         groups, i64 = self.view.groups.root.size, np.int64
         tasks, agents = k.DECISION_TASKS, self.view.fleet.agents
+        rows, partitions = agents.epoch.size, self.view.shares.accounts.turn.size
+        reservations = col.Reservations(
+            agents=np.pad(reserved, (0, rows - reserved.size)), at=np.zeros(rows, i64), extra=np.zeros_like(agents.total),
+            wanted_by=np.zeros(rows, i64), searches=np.zeros(partitions, i64), closed=np.zeros(rows + 1, i64),
+        )  # fmt: skip
         return col.Slice(
             task=np.zeros(tasks, i64), agent=np.zeros(tasks, i64), terms=np.zeros((tasks, k.TERMS), np.int16),
             other=np.zeros(tasks, i64), other_terms=np.zeros((tasks, k.TERMS), np.int16), values=np.zeros(groups),
             places=np.zeros((groups, 3), i64), heaps=np.zeros(groups, i64),
-            flows=np.zeros((col.LANES * self.view.shares.weight.size, 4), i64),
-            spread=np.zeros(agents.node_total.size, i64), extra=np.zeros(agents.total.shape[1], i64),
-            members=np.zeros(k.SLICE_TASKS, i64), waits=np.zeros(2, i64),
+            flows=np.zeros((min(groups, partitions * col.LANES * self.view.shares.weight.size), 5), i64),
+            spread=np.zeros(agents.node_total.size, i64), reservations=reservations,
         )  # fmt: skip
 
     def apply(self, batch: Batch, now_us: int) -> None:
@@ -103,13 +110,15 @@ class Policy:
 
     def _resize_slice(self) -> None:
         view, room, agents = self.view, self._slice, self.view.fleet.agents
+        partitions = view.shares.accounts.turn.size
         if (
             room.values.size != view.groups.root.size
-            or len(room.flows) != col.LANES * view.shares.weight.size
+            or len(room.flows) != min(room.values.size, partitions * col.LANES * view.shares.weight.size)
+            or room.reservations.searches.size != partitions
             or room.spread.size != agents.node_total.size
-            or room.extra.size != agents.total.shape[1]
+            or room.reservations.extra.shape != agents.total.shape
         ):
-            self._slice = self._allocate_slice()
+            self._slice = self._allocate_slice(room.reservations.agents[: view.queue.cell[col.RESERVED_COUNT]])
 
     def decide(self, now_us: int) -> Decisions | None:
         """Chooses agents for up to DECISION_TASKS tasks and reserves capacity on them. Returns None if no task can be placed.
@@ -117,13 +126,15 @@ class Policy:
         `now_us` is the cluster time in microseconds. It is used for waiting times and to expire unconfirmed decisions.
         """
         view = self.view
-        if view.fleet.refresh_placeable(now_us):
-            view.queue.cell[col.CAPACITY] += 1
+        view.refresh(now_us)
         if self._movement is not None and self._movement.has_reservations:
             rows, agents, terms = self._movement.place_reserved(now_us)
             self._resize_slice()
             if rows:
                 return self._decisions(np.array(rows, np.int64), np.array(agents, np.int64), np.array(terms, np.int16))
+        if view.queue.cell[col.RESERVED_COUNT] > 0:
+            # Reservations can end or move without any change in capacity, so the tasks that they held up get another try.
+            view.queue.cell[col.STALLED_AT] = view.queue.gangs.blocked[:] = -1
         if view.queue.cell[col.STALLED_COUNT] > 0:
             queue_kernels.unstall(view.tasks, view.queue, view.groups)
         if 0 < view.queue.cell[col.SLACK_AT] <= now_us:
@@ -132,6 +143,7 @@ class Policy:
             slack_kernels.promote(view.tasks, view.queue, view.groups, view.shares, now_us)
         requeued = self._prefetcher.requeue_first()
         if view.queued == 0:
+            view.end_reservations()
             return None
         found, count = self._slice, self._place(now_us)
         if requeued is not None:
@@ -173,6 +185,7 @@ class Policy:
             if count or not flow_sizes.any():
                 return count
             passed = int(np.count_nonzero(view.queue.blocked == cell[col.CAPACITY]) + cell[col.STALLED_COUNT])
+            passed += int(np.count_nonzero(view.queue.gangs.blocked == cell[col.CAPACITY]))
             if not self._unmatched.find() and passed <= passed_before:
                 return 0
             passed_before = passed
@@ -261,6 +274,8 @@ class Policy:
         movement_at = self._movement.next_check_us if self._movement is not None and self.view.held else 0
         opens_at, late_at = self.view.fleet.next_uncordon_us(now_us), self._deadlines.next_check_us
         times = (int(cell[col.WAKE_AT]), int(cell[col.SLACK_AT]), movement_at, opens_at, late_at)
+        if self.direct.is_reviewing:
+            return 1
         times_left_us = [at - now_us for at in times if at > now_us]
         return min(k.IDLE_WAIT_MS, (min(times_left_us, default=k.IDLE_WAIT_MS * 1000) + 999) // 1000)
 

@@ -131,7 +131,7 @@ class Prefetch:
         cell, fleet = view.queue.cell, view.fleet
         if not self._has_candidates or (view.queued == 0 and not self._has_prefetched):
             return None
-        if not fleet.prefetch.any() or cell[col.KEPT] >= 0 or cell[col.HARD_ROW] >= 0 or view.queue.gangs.waiting.any():
+        if not fleet.prefetch.any() or cell[col.RESERVED_COUNT] > 0 or view.queue.gangs.waiting.any():
             return None
         count = fleet.agent_count
         self._has_prefetched = (
@@ -196,11 +196,11 @@ class Prefetch:
         accepted = np.zeros(rows.size, np.uint8)
         # Prefetch nothing if an agent is reserved for a waiting task, because that task needs the slots that are about to become
         # free.
-        if cell[col.KEPT] < 0:
+        if cell[col.RESERVED_COUNT] == 0:
             prefetch_kernels.lend(
                 view.tasks, view.queue, fleet.classes, fleet.agents, view.shares, rows, agents, self._prefetched, now_us, accepted
             )
-        cell[col.KEPT] = cell[col.HARD_ROW] = -1
+        view.end_reservations()
         chosen: NDArray[np.bool_] = accepted != 0
         self._has_prefetched |= bool(chosen.any())
         queue_kernels.requeue(view.tasks, view.queue, view.groups, fleet.classes, fleet.agents, view.shares, rows[~chosen])

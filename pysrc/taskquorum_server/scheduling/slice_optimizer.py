@@ -15,7 +15,6 @@ from taskquorum_server.scheduling.columns import (
     CAPACITY,
     I16,
     I64,
-    KEPT,
 )
 from taskquorum_server.scheduling.kernels import slice_kernels
 from taskquorum_server.scheduling.view import View
@@ -30,23 +29,22 @@ def optimize_slice(view: View, rows: I64, agents: I64, terms: I16) -> int:
     if rows.size < 2 or fleet.agent_count < 2:
         return 0
     picks = np.empty(rows.size, np.int64)
-    kept = int(cell[KEPT])
-    count, shape = slice_kernels.shape_of(view.tasks, fleet.classes, fleet.agents, rows, agents, kept, picks)
+    count, shape = slice_kernels.shape_of(view.tasks, fleet.classes, fleet.agents, rows, agents, picks)
     if shape == slice_kernels.SETTLED:
         return 0
     gained = slice_kernels.rematch(
-        view.tasks, fleet.classes, fleet.agents, fleet.match, cell, view.weights, fleet.agent_count, kept, rows, picks, count,
+        view.tasks, fleet.classes, fleet.agents, fleet.match, cell, view.weights, fleet.agent_count, rows, picks, count,
         agents, terms,
     )  # fmt: skip
     if gained < 0 and shape == slice_kernels.UNEQUAL:
-        gained = by_sizes(view, kept, rows, picks, count, agents, terms)
+        gained = by_sizes(view, rows, picks, count, agents, terms)
     if gained > 0:
         # The moves may have made room for tasks that were blocked.
         cell[CAPACITY] += 1
     return max(0, int(gained))
 
 
-def by_sizes(view: View, kept: int, rows: I64, picks: I64, count: int, agents: I64, terms: I16) -> int:
+def by_sizes(view: View, rows: I64, picks: I64, count: int, agents: I64, terms: I16) -> int:
     """Reassigns the tasks at positions `picks` by solving a generalised assignment problem, and returns the gain in score.
 
     Only the tasks' current agents and their best-scoring agents are considered.
@@ -56,7 +54,7 @@ def by_sizes(view: View, kept: int, rows: I64, picks: I64, count: int, agents: I
     klasses = slice_kernels.classes_of(t, rows, picks, count, kind)
     slice_kernels.take_out(t, c, a, rows, picks, count, agents, old)
     cost = np.empty((klasses.size, view.fleet.agent_count), np.int64)
-    slice_kernels.score_classes(c, a, m, view.queue.cell, view.weights, view.fleet.agent_count, kept, klasses, cost)
+    slice_kernels.score_classes(c, a, m, view.queue.cell, view.weights, view.fleet.agent_count, klasses, cost)
     best = np.argsort(np.where(cost < 0, np.iinfo(np.int64).max, cost), axis=1, kind="stable")[:, : k.GAP_AGENTS]
     near = np.union1d(old, best)
     new = old

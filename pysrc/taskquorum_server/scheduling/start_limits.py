@@ -25,7 +25,9 @@ def no_limits() -> Limits:
 def no_gangs() -> Gangs:
     """Returns gang arrays with only row 0, which means "no gang"."""
     i64 = np.int64
-    return Gangs(size=zeros(i64, 1), waiting=zeros(i64, 1), first=filled(i64, -1, 1), leader=filled(i64, -1, 1))
+    return Gangs(
+        size=zeros(i64, 1), waiting=zeros(i64, 1), first=filled(i64, -1, 1), leader=filled(i64, -1, 1), blocked=filled(i64, -1, 1)
+    )
 
 
 def limit_specs(batch: Batch) -> list[LimitSpec]:
@@ -66,6 +68,7 @@ def with_new_gangs(gangs: Gangs, batch: Batch) -> Gangs:
         gangs = Gangs(
             size=grown(gangs.size, gang_rows, 0), waiting=grown(gangs.waiting, gang_rows, 0),
             first=grown(gangs.first, gang_rows, -1), leader=grown(gangs.leader, gang_rows, -1),
+            blocked=grown(gangs.blocked, gang_rows, -1),
         )  # fmt: skip
         gangs.size[spec.gang] = spec.size
     return gangs

@@ -4,6 +4,8 @@ No Python code runs per task. A batch of changes of any size takes only a few ar
 a fixed cost that exceeds its work on a typical batch, so operations on columns that are empty or all zero are skipped.
 """
 
+from itertools import takewhile
+
 import msgspec
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
@@ -34,6 +36,7 @@ from taskquorum_server.scheduling.feedback import Feedback
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.fleet_arrays import filled, zeros
 from taskquorum_server.scheduling.kernels import group_kernels, queue_kernels
+from taskquorum_server.scheduling.partitions import Partitions, grown_accounts, no_accounts
 from taskquorum_server.scheduling.prediction import Predictor
 from taskquorum_server.scheduling.start_limits import (
     limit_specs,
@@ -56,7 +59,7 @@ _TASK_COLUMNS: dict[str, tuple[DTypeLike, int]] = {
     "expected": (np.int64, 0), "size": (np.float64, 0), "bound": (np.int64, 0), "epoch": (np.int64, 0), "state": (np.uint8, 0),
     "agent": (np.int64, -1), "devices": (np.int64, 0), "since": (np.int64, 0),
     "ends": (np.int64, 0), "charge": (np.float64, 0), "excluded": (np.int64, -1), "child": (np.int64, -1),
-    "sibling": (np.int64, -1), "after": (np.int64, -1), "previous": (np.int64, -1),
+    "sibling": (np.int64, -1), "after": (np.int64, -1), "previous": (np.int64, -1), "failed_on": (np.int64, -1),
 }  # fmt: skip
 """NumPy type and fill value of each column of `Tasks`."""
 
@@ -103,12 +106,10 @@ class View:
         self.queue.cell[col.FREE_HEAD] = -1
         self.queue.cell[col.GROUPS_FREE] = -1
         self.queue.cell[col.CAPACITY] = 1
-        self.queue.cell[col.HARD_ROW] = -1
-        self.queue.cell[col.KEPT] = -1
         self.fleet = Fleet()
+        self._partitions = Partitions(self.fleet)
         self.shares = Shares(
-            weight=np.ones(1), virtual=np.zeros(1), queued=zeros(i64, 1), leased=zeros(i64, 1), lane_pass=np.zeros(col.LANES),
-            lane_queued=zeros(i64, col.LANES), lane_slots=zeros(i64, col.LANES),
+            weight=np.ones(1), accounts=no_accounts(classes),
             median=np.full(classes, float(k.DURATION_US)), late=np.full(classes, float(k.DURATION_US)),
             share=np.zeros(classes), total=zeros(i64, 4), mean=np.zeros(col.MEANS), limits=no_limits(),
             times=Times(
@@ -120,6 +121,8 @@ class View:
         self.units = UnitCosts(area=np.zeros(4), since=zeros(i64, 4))
         self.ended: list[tuple[col.I64, col.I64, col.I64]] = []
         """Classes, agents and durations (µs) of the attempts that finished in the latest batch."""
+        self.has_failures = False
+        """Whether an attempt failed in the latest batch."""
         self.have_matches_changed = False
         """Whether the latest batch may have changed which agents can run an existing class."""
         self.kept_places: dict[int, tuple[int, tuple[str, ...]]] = {}
@@ -163,12 +166,14 @@ class View:
         if batch.reset:
             self.clear()
         self.ended.clear()
+        self.has_failures = False
         self._apply_settings(batch, now_us)
         op = column(batch, "op")
+        klass = column(batch, "klass").astype(np.int64)
         if op.size == 0:
+            self._update_partitions(op, klass, now_us)
             return
         agent = column(batch, "agent")
-        klass = column(batch, "klass").astype(np.int64)
         run_us = column(batch, "run_us")
         tenant = column(batch, "tenant")
         unit = column(batch, "unit").astype(np.int64)
@@ -179,6 +184,7 @@ class View:
         self.ensure_tasks(op.size)
         self._ensure_tenants(rows_for(tenant))
         self._ensure_units(rows_for(unit))
+        self._update_partitions(op, klass, now_us)
         size = sizes(batch)
         if not is_zero(batch, "size_hint"):
             self._mean_sizes(op, klass, size)
@@ -208,10 +214,41 @@ class View:
             self._update_graphs(deltas)
         self._apply_excluded(batch.objects("excluded"))
 
+    def _update_partitions(self, op: col.I8, klass: col.I64, now_us: int) -> None:
+        if self.fleet.form_count < 2:
+            return
+        arriving, s = klass[(op == col.OP_READY) | (op == col.OP_TAKEN)], self.shares
+        if self._partitions.is_outdated(arriving, self.have_matches_changed, now_us):
+            state = self.tasks.state[: self.queue.cell[col.USED]]
+            unqueued = self.tasks.klass[np.flatnonzero((state == col.STALLED) | (state == col.GATHERED))]
+            queued = self.groups.klass[np.flatnonzero(self.groups.root[: self.queue.cell[col.GROUPS_USED]] >= 0)]
+            in_use = np.concatenate((arriving, queued, unqueued, np.flatnonzero(s.times.running)))
+            self.shares = s._replace(accounts=self._partitions.divide(s.accounts, self.tasks, in_use, now_us))
+
+    def refresh(self, now_us: int) -> None:
+        """Applies the changes that come with time: late heartbeats, cordons, and the pauses of failing agents."""
+        if self.fleet.refresh_placeable(now_us) | self.feedback.apply_failures(self.fleet, now_us):
+            self.queue.cell[col.CAPACITY] += 1
+
+    def end_reservations(self) -> None:
+        if self.queue.cell[col.RESERVED_COUNT] > 0:
+            self.fleet.agents.reserved_for[:] = self.queue.gangs.blocked[:] = self.queue.cell[col.STALLED_AT] = -1
+            self.queue.cell[col.RESERVED_COUNT] = 0
+
+    def row_of(self, task_id: bytes) -> int:
+        """Returns the row of a task, or −1 if the task is unknown."""
+        hi, lo = np.frombuffer(task_id, np.uint64)
+        return int(queue_kernels.find(self.tasks, self.queue.table, hi, lo))
+
+    def excluded_agents(self, row: int) -> list[int]:
+        start = int(self.tasks.excluded[row])
+        return [] if start < 0 else list(takewhile(lambda agent: agent >= 0, map(int, self.queue.pool[start:])))
+
     def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
         """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`."""
         klass, agent, run_us = deltas.klass[ended], deltas.agent[ended].astype(np.int64), deltas.run_us[ended].astype(np.int64)
         expected = deltas.expected[ended]
+        self.has_failures = 0 in deltas.success[ended].tobytes()
         self.ended.append((klass, agent, run_us))
         self.predictor.learn(
             self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended],
@@ -370,6 +407,7 @@ class View:
         total, share = self.fleet.shares()
         self.shares = self.shares._replace(total=total)
         self.shares.share[: share.size] = share
+        self.shares.accounts.slots[0] = total[0]
 
     def task_id(self, rows: NDArray[np.int64]) -> bytes:
         """Returns the concatenated 16-byte task ids of the given rows."""
@@ -404,17 +442,14 @@ class View:
             times = {name: grown(array, (classes,), 0) for name, array in s.times._asdict().items()}
             self.shares = s._replace(
                 median=grown(s.median, (classes,), k.DURATION_US), late=grown(s.late, (classes,), k.DURATION_US),
-                share=grown(s.share, (classes,), 0), times=Times(**times),
+                share=grown(s.share, (classes,), 0), times=Times(**times), accounts=grown_accounts(s.accounts, classes=classes),
             )  # fmt: skip
 
     def _ensure_tenants(self, count: int) -> None:
         s = self.shares
         if count > s.weight.size:
-            one = (count,)
-            self.shares = s._replace(
-                weight=grown(s.weight, one, 1), virtual=grown(s.virtual, one, 0), queued=grown(s.queued, one, 0),
-                leased=grown(s.leased, one, 0),
-            )  # fmt: skip
+            weight = grown(s.weight, (count,), 1)
+            self.shares = s._replace(weight=weight, accounts=grown_accounts(s.accounts, tenants=weight.size))
 
     def _ensure_units(self, count: int) -> None:
         u = self.units
@@ -423,8 +458,7 @@ class View:
 
     def _apply_excluded(self, encoded: bytes) -> None:
         for task_id, agent_ids in _EXCLUDED.decode(encoded) if encoded else ():
-            hi, lo = np.frombuffer(bytes.fromhex(task_id.replace("-", "")), np.uint64)
-            row = queue_kernels.find(self.tasks, self.queue.table, hi, lo)
+            row = self.row_of(bytes.fromhex(task_id.replace("-", "")))
             agents = [at for agent_id in agent_ids if (at := self.fleet.agent_at(agent_id)) is not None]
             if row < 0 or not agents:
                 continue

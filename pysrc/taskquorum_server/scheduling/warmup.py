@@ -16,7 +16,7 @@ from taskquorum.common.process import end_with_parent
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.explain import explain
 from taskquorum_server.scheduling.feed import ArrayBatch, column
-from taskquorum_server.scheduling.kernels import flow_kernels, group_kernels, library, limit_kernels, prebuilt
+from taskquorum_server.scheduling.kernels import flow_kernels, gang_kernels, group_kernels, library, limit_kernels, prebuilt
 from taskquorum_server.scheduling.kernels.jit import use_machine_code
 from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.slice_optimizer import by_sizes
@@ -160,7 +160,7 @@ def call_all_kernels() -> None:
     decisions = policy.decide(0)
     assert decisions is not None and len(decisions) == 3, "kernel warm-up should place three tasks; please report this bug"
     agents, picks = np.frombuffer(decisions.agents, np.uint32).astype(np.int64), np.arange(3)
-    by_sizes(policy.view, -1, decisions.rows, picks, 3, agents, np.zeros((3, k.TERMS), np.int16))
+    by_sizes(policy.view, decisions.rows, picks, 3, agents, np.zeros((3, k.TERMS), np.int16))
     policy.view.predictor.forecast(0, 0)
     policy = Policy()
     policy.apply(_FullAgentsBatch(), 0)
@@ -179,6 +179,8 @@ def _call_remaining_kernels(policy: Policy) -> None:
 
     group_kernels.stepped(ones(1), k.ESTIMATE_STEPS)
     limit_kernels.opens_at(policy.view.shares.limits, 0, 0)
+    gang_kernels.list_members(policy.view.tasks, policy.view.queue, 0, ones(1))
+    gang_kernels.are_limits_open(policy.view.tasks, policy.view.queue, policy.view.shares.limits, ones(0), 0)
     group_kernels.shuffled(column(_WarmupBatch(), "task").reshape(-1, 2))
     flow_kernels.assign(ones(1, 1), ones(1), ones(1), ones(1), k.FLOW_WORK, 0 * ones(1, 1), 0 * ones(1, 1), 0 * ones(1))
 

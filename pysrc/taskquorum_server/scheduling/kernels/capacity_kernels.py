@@ -11,6 +11,8 @@ import numpy as np
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import (
     CAPACITY,
+    CRITICAL,
+    LANES,
     LIMIT_OPENED,
     MEAN_COUNT,
     MEAN_RUN_US,
@@ -23,6 +25,7 @@ from taskquorum_server.scheduling.columns import (
 from taskquorum_server.scheduling.kernels.device_kernels import choose_devices, hold_devices
 from taskquorum_server.scheduling.kernels.group_kernels import lane_of
 from taskquorum_server.scheduling.kernels.jit import inlined
+from taskquorum_server.scheduling.kernels.share_kernels import add_critical_slots, add_usage, take_turn
 
 _LANE_WEIGHTS = np.array(k.LANE_WEIGHTS)
 
@@ -77,6 +80,15 @@ def unlink(t: Tasks, a: Agents, row: int) -> None:
 
 
 @inlined
+def begin_turn(t: Tasks, s: Shares, row: int) -> None:
+    """Records that a task's service class and tenant are being served. Call it before `lease` charges them."""
+    partition, lane = s.accounts.partition[t.klass[row]], lane_of(t.priority[row])
+    take_turn(s.accounts, 0, lane, t.tenant[row])
+    if partition > 0:
+        take_turn(s.accounts, partition, lane, t.tenant[row])
+
+
+@inlined
 def lease(t: Tasks, c: Classes, a: Agents, s: Shares, row: int, agent: int, now_us: int) -> None:
     """Takes the capacity that a task needs from an agent, and charges the predicted usage to the task's tenant and service class.
 
@@ -97,9 +109,8 @@ def lease(t: Tasks, c: Classes, a: Agents, s: Shares, row: int, agent: int, now_
     t.bound[row] = int(min(duration * s.times.width[klass], max(duration, s.times.most[klass])))
     s.times.running[klass] += 1
     s.times.started[klass] += now_us
-    lane = lane_of(t.priority[row])
-    s.leased[t.tenant[row]] += 1
-    s.lane_slots[lane] += c.demand[klass, 0]
+    if lane_of(t.priority[row]) == CRITICAL:
+        add_critical_slots(s.accounts, s.accounts.partition[klass], c.demand[klass, 0])
     t.charge[row] = 0.0
     if t.limit[row] > 0:
         s.limits.running[s.limits.key[t.limit[row]]] += 1
@@ -113,8 +124,9 @@ def charge(t: Tasks, s: Shares, row: int, used: float) -> None:
     """
     more = used - t.charge[row]
     lane = lane_of(t.priority[row])
-    s.virtual[t.tenant[row]] += more / s.weight[t.tenant[row]]
-    s.lane_pass[lane] += more / _LANE_WEIGHTS[lane]
+    partition, is_new = s.accounts.partition[t.klass[row]], t.charge[row] == 0.0
+    add_usage(s.accounts, partition, LANES + t.tenant[row], more / s.weight[t.tenant[row]], is_new)
+    add_usage(s.accounts, partition, lane, more / _LANE_WEIGHTS[lane], is_new)
     t.charge[row] = used
 
 
@@ -133,8 +145,8 @@ def release(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, row: int, run_
     charge(t, s, row, s.share[klass] * run_us)
     s.times.running[klass] -= 1
     s.times.started[klass] -= t.since[row]
-    s.leased[t.tenant[row]] -= 1
-    s.lane_slots[lane_of(t.priority[row])] -= c.demand[klass, 0]
+    if lane_of(t.priority[row]) == CRITICAL:
+        add_critical_slots(s.accounts, s.accounts.partition[klass], -c.demand[klass, 0])
     if t.limit[row] > 0:
         s.limits.running[s.limits.key[t.limit[row]]] -= 1
         q.cell[LIMIT_OPENED] = 1

@@ -7,12 +7,11 @@ later task, unless the capacity is reserved for an earlier task that does not fi
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import (
     CAPACITY,
-    HARD_ROW,
     I64,
-    KEPT,
     PENDING,
     PENDING_COUNT,
     QUEUED_COUNT,
+    RESERVED_COUNT,
     SCORED_MADE,
     SETTLED,
     STALLED,
@@ -22,6 +21,7 @@ from taskquorum_server.scheduling.columns import (
     Groups,
     Match,
     Queue,
+    Reservations,
     Scores,
     Shares,
     Slice,
@@ -29,22 +29,23 @@ from taskquorum_server.scheduling.columns import (
     UnitCosts,
 )
 from taskquorum_server.scheduling.kernels.capacity_kernels import duration_of, lease
-from taskquorum_server.scheduling.kernels.gang_kernels import place_gang, unseat
 from taskquorum_server.scheduling.kernels.group_kernels import head, pop, uncount_queued
 from taskquorum_server.scheduling.kernels.jit import inlined, kernel
 from taskquorum_server.scheduling.kernels.limit_kernels import is_closed, start_with
-from taskquorum_server.scheduling.kernels.match_kernels import match_row, write_terms
+from taskquorum_server.scheduling.kernels.match_kernels import write_terms
 from taskquorum_server.scheduling.kernels.order_kernels import (
     next_flow,
     open_flows,
     put,
+    serve,
     sift_down,
 )
 from taskquorum_server.scheduling.kernels.reserve_kernels import (
-    is_hard,
-    kept_for,
-    may_pass,
+    close_reserved,
+    may_search,
     needs_reservation,
+    note_placement,
+    renew,
     reserve,
 )
 from taskquorum_server.scheduling.kernels.score_kernels import (
@@ -53,6 +54,7 @@ from taskquorum_server.scheduling.kernels.score_kernels import (
     follow_lease,
     row_of,
 )
+from taskquorum_server.scheduling.kernels.seat_kernels import place_gang
 
 
 @kernel
@@ -77,20 +79,17 @@ def decide(
     """
     if not _has_slot(a, agents):
         return 0
-    heaps, flows, spread, extra, waits = out.heaps, out.flows, out.spread, out.extra, out.waits
+    heaps, flows, spread, r = out.heaps, out.flows, out.spread, out.reservations
+    renew(t, q, c, a, m, s, r, agents, now_us)
     flow_count = open_flows(t, q, g, s, u, now_us, order, out.values, out.places, heaps, flows)
     follow(c, a, m, v, weights, agents, spread)
-    waits[0] = 0
-    reserved, reserved_at = -1, 0
-    kept = kept_for(t, q)
-    if kept >= 0:
-        reserved, reserved_at = _reserve_for(t, q, c, a, m, s, t.klass[kept], is_hard(t, kept), agents, now_us, extra)
-    free_choice = kept < 0
+    free_choice = q.cell[RESERVED_COUNT] == 0
+    searched = -1
     end = min(k.SLICE_TASKS, out.task.size)
     placed = 0
     work = 0
     while placed < end and work < k.DECISION_WORK:
-        flow = next_flow(s, flows, flow_count, s.total[0])
+        flow = next_flow(g, s.accounts, out, flow_count)
         if flow < 0:
             break
         group = heaps[flows[flow, 2]]
@@ -104,94 +103,65 @@ def decide(
             free_choice = False
             if placed + q.gangs.size[t.gang[row]] > end:
                 break
-            placed += _decide_gang(t, q, g, c, a, m, s, u, v, out, weights, flow, reserved, placed, agents, now_us, order)
-            work += agents * q.gangs.size[t.gang[row]]
+            was_blocked = q.gangs.blocked[t.gang[row]] == q.cell[CAPACITY]
+            found = place_gang(t, q, g, c, a, m, s, v, out, flow_count, group, placed, agents, now_us)
+            if found > 0 or (not was_blocked and q.gangs.blocked[t.gang[row]] == q.cell[CAPACITY]):
+                work += agents * q.gangs.size[t.gang[row]]
+            if found == 0:
+                _close(g, out, flow)
+            else:
+                placed += max(found, 0)
+                _advance(t, q, g, s, u, out, flow, now_us, order)
             continue
-        demand = c.demand[klass]
-        guarded = reserved if row != kept else -1
-        agent, other, blocked, cost = _choose_agent(t, q, c, a, m, s, v, klass, row, agents, now_us, guarded, reserved_at, extra)
+        agent, other, cost = _choose_agent(t, q, c, a, m, s, v, r, row, agents, now_us)
         work += cost
         if agent < 0:
             free_choice = False
+            if needs_reservation(c.demand[klass]) and c.form[klass] != searched and may_search(s, r, klass):
+                searched = c.form[klass] if t.excluded[row] < 0 else -1
+                reserve(t, q, c, a, m, s, r, row, agents, now_us)
+                work += agents
             if t.excluded[row] >= 0:
                 _stall(t, q, g, group, row)
                 _advance(t, q, g, s, u, out, flow, now_us, order)
-                continue
-            if reserved < 0 and blocked and needs_reservation(demand):
-                hard = is_hard(t, row)
-                reserved, reserved_at = _reserve_for(t, q, c, a, m, s, klass, hard, agents, now_us, extra)
-                if hard:
-                    q.cell[HARD_ROW] = row
-                work += agents
-            _close(g, out, flow)
+            else:
+                _close(g, out, flow)
             continue
+        serve(t, s, flows, flow_count, row)
         _assign(t, q, g, c, a, m, s, v, out, group, agent, other, placed, now_us)
         placed += 1
-        if row == kept:
-            reserved = kept = q.cell[HARD_ROW] = -1
-        elif agent == reserved and t.ends[row] > reserved_at:
-            for r in range(demand.size):
-                extra[r] -= demand[r]
+        if q.cell[RESERVED_COUNT] > 0:
+            note_placement(t, q, c, a, r, row)
+            searched = -1
         follow_lease(c, a, m, v, agents, agent, spread)
         _advance(t, q, g, s, u, out, flow, now_us, order)
         if placed == end and free_choice and _have_room(t, c, a, out, end - k.SLICE_TASKS, end):
             end = min(end + k.SLICE_TASKS, out.task.size)
-    _end_slice(t, q, c, a, s, out, reserved, placed)
+    last = max(0, placed - 1) // k.SLICE_TASKS * k.SLICE_TASKS
+    q.cell[SETTLED] = 1 if _have_room(t, c, a, out, last, placed) else 0
     return placed
 
 
 @inlined
-def _reserve_for(
-    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, klass: int, hard: bool, agents: int, now_us: int, extra: I64
-) -> tuple[int, int]:
-    """Returns the agent to reserve for a task of this class, and the time at which that agent will have room."""
-    matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
-    return reserve(t, c, a, s, matches, c.demand[klass], agents, now_us, hard, extra)
-
-
-@inlined
-def _decide_gang(
-    t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, m: Match, s: Shares, u: UnitCosts, v: Scores, out: Slice, weights: I64,
-    flow: int, reserved: int, placed: int, agents: int, now_us: int, order: int,
-) -> int:  # fmt: skip
-    """Places all members of the gang that is next in one tenant's queue (`flow`), or none of them. Returns the number of tasks
-    placed.
-    """
-    group = out.heaps[out.flows[flow, 2]]
-    found = place_gang(
-        t, q, g, c, a, m, s, v, agents, now_us, group, reserved, out.spread, out.members, out.waits, out.task[placed:],
-        out.agent[placed:], out.terms[placed:],
-    )  # fmt: skip
-    follow(c, a, m, v, weights, agents, out.spread)
-    if found == 0:
-        _close(g, out, flow)
-    else:
-        _advance(t, q, g, s, u, out, flow, now_us, order)
-    return max(found, 0)
-
-
-@inlined
 def _choose_agent(
-    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, klass: int, row: int, agents: int, now_us: int,
-    reserved: int, reserved_at: int, extra: I64,
-) -> tuple[int, int, bool, int]:  # fmt: skip
-    """Chooses an agent for a task. Returns the best agent and the runner-up (each -1 if there is none), whether no agent has room
-    for any task of this class, and the work to count against DECISION_WORK.
-    """
-    agent = other = -1
-    work = 0
-    blocked = q.blocked[klass] == q.cell[CAPACITY]
-    if not blocked:
-        made = v.cell[SCORED_MADE]
-        closed = -1
-        if reserved >= 0 and not may_pass(c.demand[klass], now_us + duration_of(t, s, row), reserved_at, extra):
-            closed = reserved
-        agent, other = choose(q, c, a, m, v, agents, klass, t.excluded[row], closed)
-        work = agents * (1 + k.SCORING * (v.cell[SCORED_MADE] - made))
-        if agent < 0 and t.excluded[row] < 0 and (closed < 0 or v.value[row_of(v, c.form[klass]), closed] < 0):
-            blocked = True
+    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, r: Reservations, row: int, agents: int, now_us: int
+) -> tuple[int, int, int]:
+    """Returns the agent for a task and the runner-up (each −1 if there is none), and the work to count against DECISION_WORK."""
+    klass, made = t.klass[row], v.cell[SCORED_MADE]
+    if q.blocked[klass] == q.cell[CAPACITY]:
+        return -1, -1, 0
+    close_reserved(q, a, r, row, c.demand[klass], now_us + duration_of(t, s, row))
+    agent, other = choose(q, c, a, m, v, agents, klass, t.excluded[row], r.closed)
+    if other >= 0 and agent == t.failed_on[row]:
+        agent, other = other, agent
+    if agent < 0 and t.excluded[row] < 0:
+        at = 0
+        while r.closed[at] >= 0 and v.value[row_of(v, c.form[klass]), r.closed[at]] < 0:
+            at += 1
+        # If a reserved agent has room, a shorter task of the same class may still use it.
+        if r.closed[at] < 0:
             q.blocked[klass] = q.cell[CAPACITY]
-    return agent, other, blocked, work
+    return agent, other, agents * (1 + k.SCORING * (v.cell[SCORED_MADE] - made))
 
 
 @inlined
@@ -216,19 +186,6 @@ def _assign(
     q.cell[PENDING_COUNT] += 1
     lease(t, c, a, s, row, agent, now_us)
     start_with(s.limits, t.limit[row], now_us)
-
-
-@inlined
-def _end_slice(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, out: Slice, reserved: int, placed: int) -> None:
-    """Finishes a scheduling round. Frees any capacity held for a gang that could not start, records which agent is reserved, and
-    records whether the last batch of tasks competed for capacity.
-    """
-    waits = out.waits
-    if waits[0] > 0:
-        unseat(t, q, c, a, s, waits[0], out.members, waits[1])
-    q.cell[KEPT] = reserved
-    last = max(0, placed - 1) // k.SLICE_TASKS * k.SLICE_TASKS
-    q.cell[SETTLED] = 1 if _have_room(t, c, a, out, last, placed) else 0
 
 
 @inlined

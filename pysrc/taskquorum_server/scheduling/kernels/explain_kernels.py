@@ -31,7 +31,7 @@ from taskquorum_server.scheduling.kernels.match_kernels import (
     stand,
 )
 from taskquorum_server.scheduling.kernels.order_kernels import value_of
-from taskquorum_server.scheduling.kernels.reserve_kernels import reserve
+from taskquorum_server.scheduling.kernels.reserve_kernels import first_with_room
 
 
 @allocating
@@ -50,7 +50,7 @@ def weigh(
     for agent in range(agents):
         spread = spread_of(a, a.node[agent])
         terms[agent, 0] = matches[agent]
-        terms[agent, 1] = standings[agent, 1]
+        terms[agent, 1] = m.success[c.match_row[klass], agent]
         terms[agent, 2] = standings[agent, 2]
         terms[agent, 3] = fit_now(c, a, m, klass, agent) if matches[agent] >= 0 else -1
         terms[agent, 4] = k.NEUTRAL
@@ -69,7 +69,7 @@ def room_from(
     """
     extra = np.zeros(c.demand.shape[1], np.int64)
     matches = m.value[match_row(c, a, m, cell, agents, klass)]
-    agent, at = reserve(t, c, a, s, matches, c.demand[klass], agents, now_us, late, extra)
+    agent, at = first_with_room(t, c, a, s, matches, c.demand[klass], agents, now_us, late, extra)
     return at if agent >= 0 else -1
 
 

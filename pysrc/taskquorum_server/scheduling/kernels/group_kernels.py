@@ -21,6 +21,7 @@ from taskquorum_server.scheduling.columns import (
     GROUPS_USED,
     I64,
     INTERACTIVE,
+    LANES,
     QUEUED,
     QUEUED_COUNT,
     U64,
@@ -30,6 +31,7 @@ from taskquorum_server.scheduling.columns import (
     Tasks,
 )
 from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
+from taskquorum_server.scheduling.kernels.share_kernels import count_waiting
 
 _MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
 _SHIFT = np.uint64(32)
@@ -193,36 +195,17 @@ def free_row(t: Tasks, q: Queue, row: int) -> None:
 
 @inlined
 def count_queued(t: Tasks, s: Shares, row: int) -> None:
-    """Adds a task to the counts of waiting tasks of its tenant and service class.
-
-    If the tenant was idle, its recorded usage is raised to that of the least served busy tenant. Otherwise it could save up its
-    share while idle and then crowd out the others. The same applies to the service class.
-    """
-    tenant = t.tenant[row]
-    lane = lane_of(t.priority[row])
-    if s.queued[tenant] == 0 and s.leased[tenant] == 0:
-        least = np.inf
-        for other in range(s.virtual.size):
-            if (s.queued[other] > 0 or s.leased[other] > 0) and s.virtual[other] < least:
-                least = s.virtual[other]
-        if least < np.inf and s.virtual[tenant] < least:
-            s.virtual[tenant] = least
-    s.queued[tenant] += 1
-    if s.lane_queued[lane] == 0 and s.lane_slots[lane] == 0:
-        least = np.inf
-        for other in range(s.lane_pass.size):
-            if (s.lane_queued[other] > 0 or s.lane_slots[other] > 0) and s.lane_pass[other] < least:
-                least = s.lane_pass[other]
-        if least < np.inf and s.lane_pass[lane] < least:
-            s.lane_pass[lane] = least
-    s.lane_queued[lane] += 1
+    """Adds a task to the counts of waiting tasks of its tenant and service class."""
+    partition = s.accounts.partition[t.klass[row]]
+    count_waiting(s.accounts, partition, lane_of(t.priority[row]))
+    count_waiting(s.accounts, partition, LANES + t.tenant[row])
 
 
 @inlined
 def uncount_queued(t: Tasks, s: Shares, row: int) -> None:
     """Stops counting a task as waiting."""
-    s.queued[t.tenant[row]] -= 1
-    s.lane_queued[lane_of(t.priority[row])] -= 1
+    s.accounts.waiting[lane_of(t.priority[row])] -= 1
+    s.accounts.waiting[LANES + t.tenant[row]] -= 1
 
 
 # ---- Hash table of groups ----

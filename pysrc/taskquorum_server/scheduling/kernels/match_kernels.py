@@ -148,9 +148,45 @@ def _make_row(c: Classes, a: Agents, m: Match, cell: I64, agents: int, klass: in
         c.match_row[klass] = row
     if not known or not _match_as(c, a, m, klass, agents, m.value[peer], m.value[row]):
         match(c, a, klass, agents, m.value[row])
+    _apply_records(m.records, c.task_type[klass], a.placeable, agents, m.value[row], m.success[row])
     m.at[row] = a.version[0]
     m.peer[form] = row
     return row
+
+
+@kernel
+def _apply_records(records: I64, task_type: int, placeable: I8, agents: int, matches: I16, success: I16) -> None:
+    """Writes the agents' success rates for a task type. Paused agents become ineligible, unless no other agent is eligible."""
+    for agent in range(agents):
+        success[agent] = _SCALE
+    first, end = _first_record(records, task_type), _first_record(records, task_type + 1)
+    paused = eligible = 0
+    for at in range(first, end):
+        agent = records[at, 1]
+        success[agent] = records[at, 2]
+        if records[at, 3] and matches[agent] >= 0 and placeable[agent]:
+            paused += 1
+    if paused == 0:
+        return
+    for agent in range(agents):
+        if matches[agent] >= 0 and placeable[agent]:
+            eligible += 1
+    for at in range(first, end):
+        if records[at, 3] and eligible > paused:
+            matches[records[at, 1]] = -1
+
+
+@inlined
+def _first_record(records: I64, task_type: int) -> int:
+    """Returns the first row whose task type is at least `task_type`."""
+    low, high = 0, records.shape[0]
+    while low < high:
+        middle = (low + high) // 2
+        if records[middle, 0] < task_type:
+            low = middle + 1
+        else:
+            high = middle
+    return low
 
 
 @allocating
@@ -166,17 +202,15 @@ def match_mix(c: Classes, a: Agents, agents: int, mix: I64, able: I8) -> None:
 def stand(a: Agents, first: int, end: int, standings: I64) -> None:
     """Computes the score terms that do not depend on the class, for agents `first` to `end`.
 
-    Column 1 receives the success term, which is the mean of Beta(1 + successes, 1 + failures). Column 2 receives 1 − load, where
-    load is the larger of the reported load and the fraction of slots leased, so that equal agents fill evenly. Column 6 receives
-    the tie-breaker, which is the sum of the free fractions of all resources. A lower sum means a tighter fit.
+    Column 2 receives 1 − load, where load is the larger of the reported load and the fraction of slots leased, so that equal
+    agents fill evenly. Column 6 receives the tie-breaker, which is the sum of the free fractions of all resources. A lower sum
+    means a tighter fit.
     """
-    succeeded, failed, load, total, leased = a.succeeded, a.failed, a.load, a.total, a.leased
+    load, total, leased = a.load, a.total, a.leased
     for agent in range(first, end):
         busy = max(load[agent, 0], load[agent, 1], load[agent, 2])
         if total[agent, 0] > 0:
             busy = max(busy, leased[agent, 0] * _SCALE // total[agent, 0])
-        success = _SCALE * (1 + succeeded[agent]) // (2 + succeeded[agent] + failed[agent])
-        standings[agent, 1] = success // _QUANTUM * _QUANTUM
         standings[agent, 2] = (_SCALE - min(max(busy, 0), _SCALE)) // _QUANTUM * _QUANTUM
         free = 0
         for r in range(total.shape[1]):
@@ -246,7 +280,7 @@ def write_terms(
 ) -> None:  # fmt: skip
     """Writes the score terms of a class on an agent to row `at` of `terms`. Call it before leasing the capacity."""
     terms[at, k.MATCH] = m.value[c.match_row[klass], agent]
-    terms[at, k.SUCCESS] = standings[agent, k.SUCCESS]
+    terms[at, k.SUCCESS] = m.success[c.match_row[klass], agent]
     terms[at, k.LOAD] = standings[agent, k.LOAD]
     terms[at, k.FIT] = fit_now(c, a, m, klass, agent)
     terms[at, k.DATA] = _NEUTRAL
@@ -262,7 +296,7 @@ def evaluate(
     Scores are in basis points times SCALE and exclude the spread term. The class must be in the `Match` cache.
     """
     row = c.match_row[klass]
-    matches, demand = m.value[row], c.demand[klass]
+    matches, success, demand = m.value[row], m.success[row], c.demand[klass]
     in_devices = a.device_leased.shape[1] > 0
     fits, fit_at, changed = m.fit[row], m.fit_at[row], a.changed
     total, leased, load, measured, placeable = a.total, a.leased, a.load, a.measured, a.placeable
@@ -276,7 +310,7 @@ def evaluate(
             if fitting >= 0:
                 scores[agent] = (
                     weights[k.MATCH] * matches[agent]
-                    + weights[k.SUCCESS] * standings[agent, 1]
+                    + weights[k.SUCCESS] * success[agent]
                     + weights[k.LOAD] * standings[agent, 2]
                     + weights[k.FIT] * fitting
                     + constant

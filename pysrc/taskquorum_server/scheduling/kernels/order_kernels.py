@@ -4,8 +4,11 @@ The choice has four steps. It picks the service class, and then the tenant, that
 picks that tenant's group of tasks with the least predicted work, discounted by waiting time, and finally the first task of that
 group.
 
-The groups of one tenant in one service class are called a *flow*. Waiting changes their order, so they are sorted again in every
-scheduling round. That costs O(groups) per round and O(log groups) per task.
+Each partition makes this choice with its own accounts. The accounts of the whole cluster then pick one of the partitions, which
+matters only if their tasks share a concurrency or rate limit.
+
+The groups of one tenant in one service class and partition are called a *flow*. Waiting changes their order, so they are sorted
+again in every scheduling round. That costs O(groups) per round and O(log groups) per task.
 """
 
 import numpy as np
@@ -21,16 +24,19 @@ from taskquorum_server.scheduling.columns import (
     LANES,
     MEAN_COUNT,
     MEAN_RUN_US,
+    Accounts,
     Groups,
     Queue,
     Shares,
+    Slice,
     Tasks,
     UnitCosts,
 )
-from taskquorum_server.scheduling.kernels.capacity_kernels import duration_of
+from taskquorum_server.scheduling.kernels.capacity_kernels import begin_turn, duration_of
 from taskquorum_server.scheduling.kernels.group_kernels import head, lane_of, step_of
 from taskquorum_server.scheduling.kernels.jit import allocating, inlined
 from taskquorum_server.scheduling.kernels.limit_kernels import come_back, step_aside
+from taskquorum_server.scheduling.kernels.share_kernels import keep_competing
 
 _BY_STEP = k.PRIORITY_FACTOR ** -np.arange(11.0)
 """Multiplier for a task's sort key, indexed by its priority level within its service class. Higher priorities get smaller keys.
@@ -118,15 +124,14 @@ def open_flows(
     t: Tasks, q: Queue, g: Groups, s: Shares, u: UnitCosts, now_us: int, order: int, values: F64, places: I64, heaps: I64,
     flows: I64,
 ) -> int:  # fmt: skip
-    """Builds one heap of task groups for each combination of tenant and service class (a "flow"), and returns the number of
-    heaps.
+    """Builds one heap of task groups for each flow, and returns the number of heaps.
 
     Groups that are blocked by a concurrency or rate limit are left out. `values` and `places` receive the groups' sort keys, and
-    `heaps` (i64[group rows]) receives the heaps. Each row of `flows` (i64[flows, 4]) receives a heap's service class, tenant,
-    start and size. The orders used as benchmark baselines put all groups in one heap.
+    `heaps` (i64[group rows]) receives the heaps. Each row of `flows` (i64[flows, 5]) receives a heap's service class, tenant,
+    start, size and partition. The orders used as benchmark baselines put all groups in one heap.
     """
-    tenants = s.virtual.size
-    count = np.zeros(LANES * tenants, np.int64)
+    tenants = s.weight.size
+    count = np.zeros(s.accounts.turn.size * LANES * tenants, np.int64)
     come_back(q, g, s.limits, now_us)
     i = 0
     while i < q.cell[ACTIVE_COUNT]:
@@ -134,23 +139,24 @@ def open_flows(
         if head(t, q, g, group) < 0 or step_aside(q, g, s.limits, group, now_us):
             continue  # The group was removed from `active`, and another group moved to index i.
         put(t, g, s, u, group, now_us, order, values, places)
-        count[_flow_of(g, group, tenants, order)] += 1
+        count[_flow_of(g, s, group, tenants, order)] += 1
         i += 1
     found = 0
     start = 0
-    place = np.empty(LANES * tenants, np.int64)
+    place = np.empty(count.size, np.int64)
     for flow in range(count.size):
         if count[flow] > 0:
-            flows[found, 0] = flow // tenants
+            flows[found, 0] = flow // tenants % LANES
             flows[found, 1] = flow % tenants
             flows[found, 2] = start
             flows[found, 3] = 0
+            flows[found, 4] = flow // tenants // LANES
             place[flow] = found
             start += count[flow]
             found += 1
     for i in range(q.cell[ACTIVE_COUNT]):
         group = g.active[i]
-        at = place[_flow_of(g, group, tenants, order)]
+        at = place[_flow_of(g, s, group, tenants, order)]
         heaps[flows[at, 2] + flows[at, 3]] = group
         flows[at, 3] += 1
     for at in range(found):
@@ -160,35 +166,68 @@ def open_flows(
 
 
 @inlined
-def _flow_of(g: Groups, group: int, tenants: int, order: int) -> int:
+def _flow_of(g: Groups, s: Shares, group: int, tenants: int, order: int) -> int:
     if order != BY_AREA:
         return 0
-    return lane_of(g.priority[group]) * tenants + g.tenant[group]
+    return (s.accounts.partition[g.klass[group]] * LANES + lane_of(g.priority[group])) * tenants + g.tenant[group]
 
 
 @inlined
-def next_flow(s: Shares, flows: I64, count: int, slots: int) -> int:
-    """Returns the row of `flows` (one tenant's tasks in one service class) to serve next, or −1 if all are empty.
-
-    It picks the service class that has used the least of its fair share, and then the tenant that has used the least of its
-    share. While other service classes are waiting, critical tasks may occupy at most the fraction CRITICAL_SLOTS of `slots`.
-    """
-    best = -1
-    others = False
-    for at in range(count):
-        if flows[at, 3] > 0 and flows[at, 0] != CRITICAL:
-            others = True
-    capped = others and s.lane_slots[CRITICAL] >= k.CRITICAL_SLOTS * slots
-    for at in range(count):
-        if flows[at, 3] == 0 or (capped and flows[at, 0] == CRITICAL):
-            continue
-        if best < 0:
-            best = at
-            continue
-        lane, best_lane = flows[at, 0], flows[best, 0]
-        if lane != best_lane:
-            if s.lane_pass[lane] < s.lane_pass[best_lane]:
+def next_flow(g: Groups, f: Accounts, out: Slice, count: int) -> int:
+    """Returns the row of `out.flows` to serve next, or −1 if the first `count` are all empty."""
+    flows, best, first = out.flows, -1, 0
+    while first < count:
+        end = first + 1
+        while end < count and flows[end, 4] == flows[first, 4]:
+            end += 1
+        at, first = _next_in_partition(f, flows, first, end), end
+        if at < 0 or best < 0:
+            best = max(at, best)
+        elif flows[at, 0] == flows[best, 0] and flows[at, 1] == flows[best, 1]:
+            if _less(g, out.values, out.places, out.heaps[flows[at, 2]], out.heaps[flows[best, 2]]):
                 best = at
-        elif s.virtual[flows[at, 1]] < s.virtual[flows[best, 1]]:
+        elif _has_used_less(f.used[0], flows, at, best):
             best = at
     return best
+
+
+@inlined
+def _next_in_partition(f: Accounts, flows: I64, first: int, end: int) -> int:
+    """Picks among the flows `first` to `end`. Critical tasks that have reached their share of the slots come last."""
+    best = capped = -1
+    used = f.used[flows[first, 4]]
+    for at in range(first, end):
+        if flows[at, 3] == 0:
+            continue
+        if _is_capped(f, flows, at):
+            if capped < 0 or _has_used_less(used, flows, at, capped):
+                capped = at
+        elif best < 0 or _has_used_less(used, flows, at, best):
+            best = at
+    return best if best >= 0 else capped
+
+
+@inlined
+def _is_capped(f: Accounts, flows: I64, at: int) -> bool:
+    return flows[at, 0] == CRITICAL and f.critical[flows[at, 4]] >= k.CRITICAL_SLOTS * f.slots[flows[at, 4]]
+
+
+@inlined
+def _has_used_less(used: F64, flows: I64, at: int, other: int) -> bool:
+    """Compares two flows by their service classes, or by their tenants if those are equal. Ties go to the lower index."""
+    one, two = flows[at, 0], flows[other, 0]
+    if one == two:
+        one, two = LANES + flows[at, 1], LANES + flows[other, 1]
+    return used[one] < used[two] or (used[one] == used[two] and one < two)
+
+
+@inlined
+def serve(t: Tasks, s: Shares, flows: I64, count: int, row: int) -> None:
+    """Gives the turn to a task that is about to be placed. The flows that are still open have competed for it."""
+    f = s.accounts
+    begin_turn(t, s, row)
+    for at in range(count):
+        if flows[at, 3] > 0 and (lane_of(t.priority[row]) == CRITICAL or not _is_capped(f, flows, at)):
+            keep_competing(f, 0, flows[at, 0], flows[at, 1])
+            if flows[at, 4] == f.partition[t.klass[row]]:
+                keep_competing(f, flows[at, 4], flows[at, 0], flows[at, 1])

@@ -14,7 +14,6 @@ from taskquorum_server.scheduling.columns import (
     FREE,
     FREE_HEAD,
     GATHERED,
-    HARD_ROW,
     HELD,
     HELD_COUNT,
     I64,
@@ -40,7 +39,7 @@ from taskquorum_server.scheduling.columns import (
     Tasks,
     UnitCosts,
 )
-from taskquorum_server.scheduling.kernels.capacity_kernels import learn_mean, lease, release
+from taskquorum_server.scheduling.kernels.capacity_kernels import begin_turn, learn_mean, lease, release
 from taskquorum_server.scheduling.kernels.gang_kernels import gather, lead, part
 from taskquorum_server.scheduling.kernels.group_kernels import (
     count_queued,
@@ -113,7 +112,7 @@ def new_row(t: Tasks, q: Queue) -> int:
     else:
         row = q.cell[USED]
         q.cell[USED] += 1
-    t.excluded[row] = -1
+    t.excluded[row] = t.failed_on[row] = -1
     t.agent[row] = -1
     t.since[row] = 0
     return row
@@ -135,6 +134,7 @@ def twin(t: Tasks, q: Queue, row: int) -> int:
     t.limit[new], t.gang[new], t.flags[new], t.deadline[new] = t.limit[row], t.gang[row], t.flags[row], t.deadline[row]
     t.path[new], t.unit[new], t.first[new], t.second[new] = t.path[row], t.unit[row], t.first[row], t.second[row]
     t.ready[new], t.expected[new], t.epoch[new], t.excluded[new] = t.ready[row], t.expected[row], t.epoch[row], t.excluded[row]
+    t.size[new], t.failed_on[new] = t.size[row], t.failed_on[row]
     table_remove(t, q.table, row)
     table_insert(t, q.table, new)
     t.state[row] = DEAD
@@ -149,8 +149,6 @@ def _leave(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares, row:
     list.
     """
     table_remove(t, q.table, row)
-    if q.cell[HARD_ROW] == row:
-        q.cell[HARD_ROW] = -1
     if t.state[row] == PENDING or t.state[row] == HELD:
         q.cell[PENDING_COUNT if t.state[row] == PENDING else HELD_COUNT] -= 1
         release(t, q, c, a, s, row, run_us)
@@ -228,6 +226,7 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                 row = _enter(t, q, u, d, i)
                 t.state[row] = HELD
                 q.cell[HELD_COUNT] += 1
+                begin_turn(t, s, row)
                 lease(t, c, a, s, row, int(np.int64(d.agent[i])), now_us)
         elif d.op[i] == OP_FREED:
             d.klass[i] = -1
@@ -239,7 +238,6 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                     d.since[i] = t.since[row]
             if d.run_us[i] > 0:
                 learn_mean(s, int(np.int64(d.run_us[i])))
-                a.changed[d.agent[i]] += 1
                 if d.success[i]:
                     a.succeeded[d.agent[i]] += 1
                 else:

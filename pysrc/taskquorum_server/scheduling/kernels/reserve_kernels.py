@@ -1,28 +1,35 @@
 """Reserves an agent for the next task in line when that task does not fit yet, and decides what may run there meanwhile.
 
-This is EASY backfilling (Lifka, JSSPP 1995). Only one agent is reserved at a time. The reservation is normally made anew in every
-scheduling round, for the task that is then next in line. Critical tasks and tasks close to their deadline keep their reservation
-until they start. For them, the running tasks are assumed to take their p90 duration.
+This is EASY backfilling (Lifka, JSSPP 1995), applied separately to unrelated agents. A later task can reserve only an agent on
+which no earlier task with a reservation could run. Equal agents therefore have one reservation among them.
+
+Reservations are normally made anew in every scheduling round. Critical tasks and tasks close to their deadline keep theirs until
+they start. For them, the running tasks are assumed to take their p90 duration.
 """
 
 import numpy as np
 
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import (
+    CAPACITY,
     CRITICAL,
-    HARD_ROW,
     I16,
     I64,
     QUEUED,
+    RESERVED_COUNT,
     URGENT,
     Agents,
     Classes,
+    Match,
     Queue,
+    Reservations,
     Shares,
     Tasks,
 )
 from taskquorum_server.scheduling.kernels.group_kernels import lane_of
 from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
+from taskquorum_server.scheduling.kernels.limit_kernels import is_closed
+from taskquorum_server.scheduling.kernels.match_kernels import is_excluded, match_row
 
 
 @inlined
@@ -44,14 +51,6 @@ def is_hard(t: Tasks, row: int) -> bool:
     and for tasks close to their deadline.
     """
     return lane_of(t.priority[row]) == CRITICAL or t.flags[row] & URGENT != 0
-
-
-@inlined
-def kept_for(t: Tasks, q: Queue) -> int:
-    """Returns the task for which an earlier scheduling round reserved an agent, or −1 if no such task is still queued."""
-    if q.cell[HARD_ROW] >= 0 and t.state[q.cell[HARD_ROW]] != QUEUED:
-        q.cell[HARD_ROW] = -1
-    return q.cell[HARD_ROW]
 
 
 @kernel
@@ -103,7 +102,7 @@ def room_at(
 
 
 @allocating
-def reserve(
+def first_with_room(
     t: Tasks, c: Classes, a: Agents, s: Shares, matches: I16, demand: I64, agents: int, now_us: int, late: bool, extra: I64
 ) -> tuple[int, int]:  # fmt: skip
     """Returns the eligible agent that will first have room for `demand` and the time in µs, or (−1, 0) if there is none.
@@ -128,14 +127,100 @@ def reserve(
     return best, best_at
 
 
+@allocating
+def renew(t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, r: Reservations, agents: int, now_us: int) -> None:
+    """Ends the previous round's reservations, and reserves agents again for the tasks that keep theirs."""
+    holders = np.empty(q.cell[RESERVED_COUNT], np.int64)
+    for i in range(holders.size):
+        holders[i] = a.reserved_for[r.agents[i]]
+        a.reserved_for[r.agents[i]] = -1
+    q.cell[RESERVED_COUNT] = 0
+    r.wanted_by[:] = -1
+    r.searches[:] = 0
+    for row in holders:
+        keeps = t.state[row] == QUEUED and t.gang[row] == 0 and is_hard(t, row)
+        if keeps and not is_closed(q, s.limits, t.limit[row], now_us):
+            reserve(t, q, c, a, m, s, r, row, agents, now_us)
+
+
 @inlined
-def may_pass(demand: I64, ends_us: float, reserved_at_us: int, extra: I64) -> bool:
-    """Returns whether a task may run on an agent that is reserved for another task without delaying that task. It must either
-    finish before the reserved start time, or fit in the capacity that the other task will leave free.
+def may_search(s: Shares, r: Reservations, klass: int) -> bool:
+    """Counts a search for a reservation, and returns whether the class's partition has any searches left in this round."""
+    partition = s.accounts.partition[klass]
+    if r.searches[partition] > 0:
+        r.searches[partition] += 1
+    return r.searches[partition] <= k.RESERVE_SEARCHES
+
+
+@allocating
+def reserve(
+    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, r: Reservations, row: int, agents: int, now_us: int
+) -> None:
+    """Reserves the agent that will first have room for a task, among those that no earlier reservation concerns."""
+    klass = t.klass[row]
+    matches = m.value[match_row(c, a, m, q.cell, agents, klass)].copy()
+    for agent in range(agents):
+        if r.wanted_by[agent] >= 0 or is_excluded(q.pool, t.excluded[row], agent):
+            matches[agent] = -1
+    extra = np.empty(c.demand.shape[1], np.int64)
+    best, at = first_with_room(t, c, a, s, matches, c.demand[klass], agents, now_us, is_hard(t, row), extra)
+    if best >= 0:
+        hold(t, q, a, s, r, row, best, at, extra)
+        for agent in range(agents):
+            if matches[agent] >= 0:
+                r.wanted_by[agent] = row
+
+
+@inlined
+def hold(t: Tasks, q: Queue, a: Agents, s: Shares, r: Reservations, row: int, agent: int, at_us: int, extra: I64) -> None:
+    r.agents[q.cell[RESERVED_COUNT]] = agent
+    q.cell[RESERVED_COUNT] += 1
+    a.reserved_for[agent], r.at[agent] = row, at_us
+    for resource in range(extra.size):
+        r.extra[agent, resource] = max(0, extra[resource])
+    partition = s.accounts.partition[t.klass[row]]
+    r.searches[partition] = max(1, r.searches[partition])
+
+
+@inlined
+def close_reserved(q: Queue, a: Agents, r: Reservations, row: int, demand: I64, ends_us: float) -> None:
+    """Lists in `r.closed` the agents on which a task would delay another task's reserved start.
+
+    A task causes no delay if it finishes before that start, or fits in the capacity that the other task will leave free.
     """
-    if ends_us <= reserved_at_us:
-        return True
-    for r in range(demand.size):
-        if demand[r] > extra[r]:
+    count = 0
+    for i in range(q.cell[RESERVED_COUNT]):
+        agent = r.agents[i]
+        if a.reserved_for[agent] != row and ends_us > r.at[agent] and not fits_in(demand, r.extra[agent]):
+            r.closed[count] = agent
+            count += 1
+    r.closed[count] = -1
+
+
+@inlined
+def fits_in(demand: I64, room: I64) -> bool:
+    for resource in range(demand.size):
+        if demand[resource] > max(0, room[resource]):
             return False
     return True
+
+
+@kernel
+def note_placement(t: Tasks, q: Queue, c: Classes, a: Agents, r: Reservations, row: int) -> None:
+    """Ends the reservation of a task that has been placed, and counts what it takes from another task's reserved agent."""
+    count = 0
+    for i in range(q.cell[RESERVED_COUNT]):
+        agent = r.agents[i]
+        if a.reserved_for[agent] == row:
+            a.reserved_for[agent] = -1
+            q.cell[CAPACITY] += 1
+            for other in range(r.wanted_by.size):
+                if r.wanted_by[other] == row:
+                    r.wanted_by[other] = -1
+            continue
+        r.agents[count] = agent
+        count += 1
+        if agent == t.agent[row] and t.ends[row] > r.at[agent]:
+            for resource in range(c.demand.shape[1]):
+                r.extra[agent, resource] -= c.demand[t.klass[row], resource]
+    q.cell[RESERVED_COUNT] = count

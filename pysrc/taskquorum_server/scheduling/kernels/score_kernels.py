@@ -119,12 +119,13 @@ def _score_form(c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: 
 
 @inlined
 def choose(
-    q: Queue, c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int, excluded: int, closed: int
+    q: Queue, c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int, excluded: int, closed: I64
 ) -> tuple[int, int]:
     """Returns the best and second-best agent for a class, each −1 if there is none. Ties go to the tightest fit, then the lowest
     id.
 
-    `excluded` is the offset of a list of excluded agents in `Queue.pool`, and `closed` is one more agent to skip. Both may be −1.
+    `excluded` is the offset of a list of excluded agents in `Queue.pool`, or −1. `closed` lists more agents to skip, and
+    ends with −1.
     """
     matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
     row = row_of(v, c.form[klass])
@@ -132,8 +133,10 @@ def choose(
         row = _score_form(c, a, m, v, agents, klass)
     v.klass[row] = klass
     _add_up(v.value[row], matches, v.spread, np.int32(v.weights[k.MATCH]), agents, v.total)
-    if closed >= 0:
-        v.total[closed] = -1
+    for agent in closed:
+        if agent < 0:
+            break
+        v.total[agent] = -1
     if excluded >= 0:
         while q.pool[excluded] >= 0:
             v.total[q.pool[excluded]] = -1

@@ -1,7 +1,7 @@
 """Improves the placement of a batch of tasks (a "slice") by assigning all of them to agents together.
 
 The initial, greedy placement gives each task in turn its best agent. These kernels undo it and look for a better combination for
-the same tasks. The new placement is only used if its total score is higher. Tasks that exclude agents, use devices or were placed
+the same tasks. The new placement is only used if its total score is higher. Tasks that avoid agents, use devices or were placed
 on an agent that is reserved for a waiting task are not moved.
 """
 
@@ -37,11 +37,11 @@ UNEQUAL = 2
 
 
 @kernel
-def shape_of(t: Tasks, c: Classes, a: Agents, rows: I64, chosen: I64, kept: int, picks: I64) -> tuple[int, int]:
+def shape_of(t: Tasks, c: Classes, a: Agents, rows: I64, chosen: I64, picks: I64) -> tuple[int, int]:
     """Finds the tasks of a batch that may be moved to another agent, and decides how to optimise their placement.
 
     Writes their positions to `picks` (i64[n]). Returns their number and one of SETTLED (no improvement is possible), UNIT_SLOTS
-    (each task needs just one slot) and UNEQUAL (other sizes). `kept` is the agent that is reserved for a waiting task, or −1.
+    (each task needs just one slot) and UNEQUAL (other sizes).
     """
     count = 0
     shape = SETTLED
@@ -49,7 +49,7 @@ def shape_of(t: Tasks, c: Classes, a: Agents, rows: I64, chosen: I64, kept: int,
     full = False
     for i in range(rows.size):
         klass = t.klass[rows[i]]
-        if t.excluded[rows[i]] >= 0 or t.devices[rows[i]] != 0 or chosen[i] == kept:
+        if t.excluded[rows[i]] >= 0 or t.failed_on[rows[i]] >= 0 or t.devices[rows[i]] != 0 or a.reserved_for[chosen[i]] >= 0:
             continue
         for r in range(c.demand.shape[1]):
             if c.demand[klass, r] != (1 if r == 0 else 0):
@@ -88,7 +88,7 @@ def settle(
             return -1
         stand(a, agent, agent + 1, standings)
         terms[i, k.MATCH] = m.value[c.match_row[klass], agent]
-        terms[i, k.SUCCESS] = standings[agent, k.SUCCESS]
+        terms[i, k.SUCCESS] = m.success[c.match_row[klass], agent]
         terms[i, k.LOAD] = standings[agent, k.LOAD]
         terms[i, k.FIT] = fitting
         terms[i, k.DATA] = k.NEUTRAL
@@ -100,9 +100,7 @@ def settle(
 
 
 @allocating
-def score_classes(
-    c: Classes, a: Agents, m: Match, cell: I64, weights: I64, agents: int, kept: int, klasses: I64, cost: I64
-) -> None:
+def score_classes(c: Classes, a: Agents, m: Match, cell: I64, weights: I64, agents: int, klasses: I64, cost: I64) -> None:
     """Writes the cost of running each task class on each agent to `cost` (i64[classes, agents]). The cost is the highest possible
     score minus the agent's score, or −1 if the class does not fit on the agent.
     """
@@ -113,7 +111,7 @@ def score_classes(
         match_row(c, a, m, cell, agents, klasses[i])
         evaluate(c, a, m, klasses[i], standings, weights, 0, agents, cost[i])
         for agent in range(agents):
-            if agent == kept:
+            if a.reserved_for[agent] >= 0:
                 cost[i, agent] = -1
             elif cost[i, agent] >= 0:
                 cost[i, agent] = best - cost[i, agent] - weights[k.SPREAD] * spread_of(a, a.node[agent])
@@ -231,7 +229,7 @@ def put_back(
 
 @allocating
 def rematch(
-    t: Tasks, c: Classes, a: Agents, m: Match, cell: I64, weights: I64, agents: int, kept: int, rows: I64, picks: I64, count: int,
+    t: Tasks, c: Classes, a: Agents, m: Match, cell: I64, weights: I64, agents: int, rows: I64, picks: I64, count: int,
     chosen: I64, terms: I16,
 ) -> int:  # fmt: skip
     """Moves the tasks in `picks` to the agents that give the highest total score, and returns the gain in score.
@@ -245,7 +243,7 @@ def rematch(
     klasses = classes_of(t, rows, picks, count, kind)
     take_out(t, c, a, rows, picks, count, chosen, old)
     cost = np.empty((klasses.size, agents), np.int64)
-    score_classes(c, a, m, cell, weights, agents, kept, klasses, cost)
+    score_classes(c, a, m, cell, weights, agents, klasses, cost)
     if not _by_flow(c, a, weights, klasses, cost, kind, old, new):
         put_back(t, c, a, m, weights, rows, picks, count, old, old, chosen, terms)
         return -1
