@@ -94,6 +94,7 @@ tests:
       - {series: 'taskquorum_http_answers_total{job="t",instance="bad",path="/x",status="200"}', values: "0+98x12 1176x100"}
       - {series: 'taskquorum_http_answers_total{job="t",instance="bad",path="/x",status="503"}', values: "0+2x12 24x100"}
       - {series: 'taskquorum_http_answers_total{job="t",instance="idle",path="/x",status="503"}', values: "0 4x100"}
+      - {series: 'taskquorum_http_answers_total{job="t",instance="election",path="/x",status="503"}', values: "0x2 20 40x100"}
     alert_rule_test:
       - eval_time: 1m
         alertname: availability

@@ -60,13 +60,16 @@ groups:
 
       - alert: availability
         # Intentional rejections (429 for limits, 507 for a full disk, 503 from a probe) are not failures. At least 10 requests
-        # are needed.
+        # are needed. The failures must fall into three intervals of 15 s, so that one election does not fire the alert.
         expr: >-
           1 - sum by (job, instance) (
             increase(taskquorum_http_answers_total{status=~"5..",status!="507",path!~".*/(healthz|readyz)"}[5m])
           ) / (sum by (job, instance) (
             increase(taskquorum_http_answers_total{status!~"429|507",path!~".*/(healthz|readyz)"}[5m])
           ) >= 10) < 0.99
+          and on (job, instance) changes((sum by (job, instance) (
+            taskquorum_http_answers_total{status=~"5..",status!="507",path!~".*/(healthz|readyz)"}
+          ))[5m:15s]) >= 3
         keep_firing_for: 30s
         labels: {severity: critical}
         annotations:

@@ -120,6 +120,13 @@ def test_the_availability_alert_needs_at_least_ten_requests() -> None:
     assert run([(0, CALM), (1, Sample(requests=10, errors=10))]) == [[], ["availability"]]
 
 
+def test_one_burst_of_failed_requests_is_not_critical():
+    alerts = Alerts(Limits())
+    errors_at = {0: 0, 1: 20, 4: 30, 60: 30, 61: 31}
+    found = [alerts.observe(Sample(requests=errors * 2, errors=errors), at, START) for at, errors in errors_at.items()]
+    assert [alert.severity for firing in found for alert in firing] == ["warning", "warning", "warning", "critical"]
+
+
 def test_quantiles_are_computed_as_in_prometheus() -> None:
     buckets = [(100, 10), (200, 20), (None, 20)]
     assert (quantile(0.5, buckets), quantile(0.75, buckets), quantile(1.0, buckets)) == (100, 150, 200)

@@ -66,6 +66,8 @@ WITHOUT_NAMES: Final = {
 """Summaries shown to a token that is limited to one tenant. The full summaries can contain other tenants' names."""
 REQUESTS_MIN: Final = 10
 """Minimum number of requests in the window for the availability to be evaluated."""
+BURST_S: Final = 15.0
+"""Failed requests that all fall within this many seconds, as during one election, raise only a warning."""
 POINTS_MAX: Final = 300
 """Maximum number of samples that a sliding window keeps."""
 CERTIFICATE_CRITICAL_DAYS: Final = 3
@@ -251,6 +253,8 @@ class Alerts:
         self._elections = _Window(limits.election_window_s)
         self._placements = _Window(limits.assignment_window_s)
         self._answers = _Window(limits.availability_window_s)
+        self._errors = 0
+        self._errors_at_s: deque[float] = deque(maxlen=POINTS_MAX)
         self._inconsistent = _Duration()
         self._unplaceable = _Duration()
         self._blobs_missing = _Duration()
@@ -308,7 +312,21 @@ class Alerts:
         requests, errors = self._answers.growth(now_s, (sample.requests, sample.errors))
         share = 1 - errors / requests if requests >= REQUESTS_MIN else 1.0
         text = f"{errors} of {requests} requests to this node failed in {limits.availability_window_s:g} s. Check the node's log."
-        yield AVAILABILITY, _Finding(share < limits.availability, share, limits.availability, text)
+        yield (
+            AVAILABILITY,
+            _Finding(
+                share < limits.availability, share, limits.availability, text, self._severity_of_errors(sample.errors, now_s)
+            ),
+        )
+
+    def _severity_of_errors(self, errors: int, now_s: float) -> str:
+        times, window_s = self._errors_at_s, self._limits.availability_window_s
+        if errors > self._errors:
+            times.append(now_s)
+        self._errors = errors
+        while times and times[0] < now_s - window_s:
+            times.popleft()
+        return "critical" if times and times[-1] - times[0] > min(BURST_S, window_s / 2) else "warning"
 
     def _judge_node(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         """Evaluates the rules about this node's own machine and settings."""

@@ -267,6 +267,9 @@ impl Driver {
             }
             if view.raft_id == leader {
                 view.role = Role::Leader.name();
+            } else if view.role == Role::Leader.name() {
+                // The role comes from the member's last report, which a former leader cannot update while it is down.
+                view.role = Role::Follower.name();
             }
             if self.is_leader()
                 && let Some(p) = progress.iter().find(|p| p.raft_id == view.raft_id)

@@ -65,6 +65,7 @@ pub(super) struct Host {
     pub clock: Clock,
     /// When the agents' task slots were last counted for the metrics.
     pub slots_at: Option<Instant>,
+    pub are_slots_outdated: bool,
     pub attempts: Attempts,
     /// The latest term that this process has led, or 0.
     pub led_term: u64,
@@ -90,7 +91,7 @@ impl ApplyThread {
         let mut first = None;
         loop {
             if let Some(machine) = self.apply.machine().filter(|_| self.host.is_newly_loaded) {
-                self.host.is_newly_loaded = false;
+                (self.host.is_newly_loaded, self.host.are_slots_outdated) = (false, true);
                 self.host.metrics.usage.loaded(machine.revision(), machine.wall_us());
                 self.host.metrics.askers.load(machine);
                 self.host.metrics.budget_questions.load(machine);
@@ -99,8 +100,9 @@ impl ApplyThread {
                 let _ = self.host.raft.send(ToRaft::Halt(error.to_string()));
                 return;
             }
+            let count_in = self.apply.machine().and_then(|machine| self.host.count_slots(machine));
             let Some(request) = self.apply.take(|| first.take().or_else(|| self.requests.try_recv().ok())) else {
-                let received = receive(&self.requests, (!self.host.retired.is_empty()).then_some(RETIRED_INTERVAL));
+                let received = receive(&self.requests, (!self.host.retired.is_empty()).then_some(RETIRED_INTERVAL).or(count_in));
                 if matches!(received, Err(RecvTimeoutError::Disconnected)) {
                     return;
                 }
@@ -234,14 +236,25 @@ impl Host {
         // Ignore read errors here. The only consequence is that one attempt is missing from the failure statistics.
         let tenant_of = |task| crate::query::tenant_unless_cancelled(self.state.as_ref(), task).ok().flatten();
         self.metrics.failures.observe(&batch.signals, machine.cluster_us(), tenant_of);
-        if self.slots_at.is_none_or(|at| at.elapsed() >= SLOTS_INTERVAL) {
-            self.slots_at = Some(Instant::now());
-            let (total, taken) = slots(machine);
-            self.metrics.slots_total.store(total, Ordering::Relaxed);
-            self.metrics.slots_taken.store(taken, Ordering::Relaxed);
-            let ready = machine.meta().tasks_by_status.get(Status::Ready as usize).copied().unwrap_or_default();
-            self.metrics.slots_waited_for.store(ready, Ordering::Relaxed);
+        self.are_slots_outdated = true;
+    }
+
+    /// Counts the agents' slots if the state has changed, at most once per [`SLOTS_INTERVAL`]. Returns the time until a count
+    /// that had to be put off is due.
+    fn count_slots(&mut self, machine: &Machine) -> Option<Duration> {
+        if !self.are_slots_outdated {
+            return None;
         }
+        if let Some(left) = self.slots_at.and_then(|at| SLOTS_INTERVAL.checked_sub(at.elapsed())) {
+            return Some(left);
+        }
+        (self.slots_at, self.are_slots_outdated) = (Some(Instant::now()), false);
+        let (total, taken) = slots(machine);
+        self.metrics.slots_total.store(total, Ordering::Relaxed);
+        self.metrics.slots_taken.store(taken, Ordering::Relaxed);
+        let ready = machine.meta().tasks_by_status.get(Status::Ready as usize).copied().unwrap_or_default();
+        self.metrics.slots_waited_for.store(ready, Ordering::Relaxed);
+        None
     }
 
     fn save_usage(&mut self) {

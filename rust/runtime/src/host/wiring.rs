@@ -134,6 +134,7 @@ impl Common {
                 retired: Vec::new(),
                 clock: self.clock,
                 slots_at: None,
+                are_slots_outdated: true,
                 attempts: Attempts::default(),
                 led_term: 0,
                 is_newly_loaded: true,
