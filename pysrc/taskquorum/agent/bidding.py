@@ -66,16 +66,17 @@ class Bid:
 
     p90_ms: int
     """The time in milliseconds within which the task will finish in nine out of ten cases, measured from its start."""
-    cost: int = 0
-    """The price of running the task, in any unit that all bidding agents share."""
+    cost: float = 0
+    """The price of running the task, in any unit that all bidding agents share. Nine decimal places count."""
     start_ms: int = 0
     """The time in milliseconds between winning the task and being able to start it."""
     valid_ms: int = 60_000
     """How long the offer remains valid, in milliseconds."""
 
-    def to_wire(self) -> dict[str, Any]:
+    def to_wire(self, has_fractions: bool = False) -> dict[str, Any]:
         amounts = {"p90_ms": self.p90_ms, "cost": self.cost, "start_ms": self.start_ms, "valid_ms": self.valid_ms}
-        return {name: max(0, round(amount)) for name, amount in amounts.items()}
+        wire: dict[str, Any] = {name: max(0, round(amount)) for name, amount in amounts.items()}
+        return wire | {"cost": max(0.0, float(self.cost))} if has_fractions else wire
 
 
 BidFunction = Callable[[Call], "Bid | str | Awaitable[Bid | str | None] | None"]
@@ -88,6 +89,9 @@ def _refusal(reason: str) -> dict[str, str]:
 
 class Bidding:
     """Responds to each call for bids once, and keeps the bids until they have been sent in a report."""
+
+    has_fractions = False
+    """Whether the cluster accepts prices that are not whole numbers."""
 
     def __init__(self, functions: Mapping[str, BidFunction], wake: Callable[[], None]) -> None:
         self._functions = functions
@@ -116,7 +120,7 @@ class Bidding:
                 # Run a plain function in a thread, so that a slow one does not block the event loop.
                 given = function(call) if inspect.iscoroutinefunction(function) else await asyncio.to_thread(function, call)
                 bid = await given if inspect.isawaitable(given) else given
-                answer = bid.to_wire() if isinstance(bid, Bid) else _refusal(str(bid or "no reason given"))
+                answer = bid.to_wire(self.has_fractions) if isinstance(bid, Bid) else _refusal(str(bid or "no reason given"))
             except asyncio.CancelledError:
                 raise
             except BaseException as error:

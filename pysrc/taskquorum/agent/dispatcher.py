@@ -200,6 +200,7 @@ class Dispatcher:
 
     def on_calls(self, calls: Sequence[Mapping[str, Any]]) -> None:
         if calls:
+            self._bidding.has_fractions = self._calls.machine_version >= CONSTRAINTS_VERSION
             self._bidding.on_calls(calls)
 
     def on_heartbeat(self, reply: Mapping[str, Any]) -> None:

@@ -21,6 +21,7 @@ pub(crate) fn bids(rng: &mut Rng, agent_id: &str, state: &dyn StateRead) -> Vec<
     scanned.expect("the state should be usable");
     called.retain(|_| rng.chance(8_000));
     let bid = |id: &TaskId| Bid {
+        cost_nanos: 0,
         task_id: id.to_vec(),
         round: 1,
         cost: rng.below(10),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from fractions import Fraction
 
 from msgspec import UNSET, Raw
 
@@ -75,7 +76,8 @@ def bid_of(bid: Bid, index: int) -> cmd.Bid:
             code="missing_field",
             field=f"/bids/{index}/p90_ms",
         )
-    return cmd.Bid(bid.task_id, bid.round, bid.cost, bid.start_ms, bid.p90_ms, bid.valid_ms)
+    cost, nanos = divmod(round(Fraction(bid.cost) * 10**9), 10**9)
+    return cmd.Bid(bid.task_id, bid.round, cost, bid.start_ms, bid.p90_ms, bid.valid_ms, cost_nanos=nanos)
 
 
 def result_command(agent_id: str, item: TaskFinished, index: int) -> cmd.Command:

@@ -111,7 +111,7 @@ class Bid(Struct, forbid_unknown_fields=True):
 
     task_id: Uuid
     round: Annotated[int, Meta(ge=1, le=3)]
-    cost: Amount = 0
+    cost: Amount | Annotated[float, Meta(ge=0, le=INTEGER_MAX)] = 0
     start_ms: Milliseconds = 0
     p90_ms: Milliseconds | UnsetType = UNSET
     valid_ms: Annotated[int, Meta(ge=1, le=TEN_YEARS_MS)] = 60_000

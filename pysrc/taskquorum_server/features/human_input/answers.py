@@ -57,7 +57,7 @@ class BidShown(Struct):
 
     agent_id: str
     round: int
-    cost: int | UnsetType = UNSET
+    cost: float | UnsetType = UNSET
     start_ms: int | UnsetType = UNSET
     p90_ms: int | UnsetType = UNSET
     trust: float | UnsetType = UNSET

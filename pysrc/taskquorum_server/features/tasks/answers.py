@@ -339,10 +339,10 @@ class Constraint(Struct):
     """A reason why a task cannot run.
 
     For an agent, `constraint` is one of `status`, `task_type`, `label`, `capability`, `resource` (the agent is too small even
-    when idle), `excluded`, `busy`, `devices` (its free capacity is spread over several devices) and `too_many_names`
-    (docs/concepts/scheduling.md). For a task that is held back, it is one of `pause`, `concurrency`, `rate`, `gang`, `budget`,
-    `quota`, `negotiation`, `claim` (another task holds a resource that it reads or writes) and `lock` (another task holds the
-    lock that it is waiting for).
+    when idle), `excluded`, `busy`, `failing`, `reserved`, `devices` (its free capacity is spread over several devices) and
+    `too_many_names` (docs/concepts/scheduling.md). For a task that is held back, it is one of `pause`, `concurrency`, `rate`,
+    `gang`, `budget`, `quota`, `negotiation`, `claim` (another task holds a resource that it reads or writes), `stopping` (a
+    revoked attempt still holds that resource) and `lock` (another task holds the lock that it is waiting for).
     """
 
     constraint: str

@@ -112,6 +112,7 @@ class Bid(Part):
     p90_ms: int = 0
     valid_ms: int = 0
     refusal: str = ""
+    cost_nanos: int = 0
 
 
 class PlaceBids(Command):

@@ -99,6 +99,9 @@ pub struct Bid {
     /// If not empty, the reason that the agent declines to bid or gives back a task that it was awarded.
     #[prost(string, tag = "7")]
     pub refusal: String,
+    /// The fractional part of the price, in billionths. Ignored before machine version 11.
+    #[prost(uint32, tag = "8")]
+    pub cost_nanos: u32,
 }
 
 /// Sets a new deadline for a task under negotiation, and starts the next round of bidding.

@@ -204,6 +204,9 @@ pub struct AgentRow {
     /// otherwise. See `TaskRow::suspect`.
     #[prost(bytes = "vec", tag = "103")]
     pub isolates: Vec<u8>,
+    /// True if the agent was draining when it lost its lease.
+    #[prost(bool, tag = "200")]
+    pub was_draining: bool,
 }
 
 /// The label that dedicates an agent to a single tenant.

@@ -74,4 +74,7 @@ pub struct BidRow {
     /// scaled up if this is low.
     #[prost(uint32, tag = "10")]
     pub trust_bp: u32,
+    /// The fractional part of `cost`, in billionths.
+    #[prost(uint32, tag = "20")]
+    pub cost_nanos: u32,
 }

@@ -396,7 +396,16 @@ fn negotiation() -> Vec<Body> {
         Body::PlaceBids(PlaceBids {
             agent_id: text("agent"),
             agent_epoch: 2,
-            bids: vec![Bid { task_id: id(1), round: 2, cost: 3, start_ms: 4, p90_ms: 5, valid_ms: 6, refusal: text("busy") }],
+            bids: vec![Bid {
+                cost_nanos: 0,
+                task_id: id(1),
+                round: 2,
+                cost: 3,
+                start_ms: 4,
+                p90_ms: 5,
+                valid_ms: 6,
+                refusal: text("busy"),
+            }],
         }),
         Body::OfferDeadline(OfferDeadline { task_id: id(1), deadline_wall_us: 2 }),
     ]

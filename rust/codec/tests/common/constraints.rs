@@ -36,10 +36,16 @@ pub fn samples() -> Vec<Sample> {
     let rows = [
         row_sample("task_restarted", task),
         row_sample("stopping", StoppingRow { task_id: id(1), epoch: 2, until_cluster_us: 3, occupant }),
+        row_sample("agent_lost_draining", AgentRow { was_draining: true, ..AgentRow::default() }),
+        row_sample("bid_fraction", BidRow { cost_nanos: 5, ..BidRow::default() }),
         row_sample("meta_restored", MetaRow { restored_revision: 1, ..MetaRow::default() }),
     ];
     let tasks = vec![TaskSpec { has_priority: true, ..TaskSpec::default() }];
     let bodies = replacing_bodies().into_iter().chain([
+        (
+            "command_place_bids_fraction",
+            Body::PlaceBids(PlaceBids { bids: vec![Bid { cost_nanos: 5, ..Bid::default() }], ..PlaceBids::default() }),
+        ),
         ("command_progress_reads", Body::Progress(Progress { reads: reads(), ..Progress::default() })),
         ("command_submit_has_priority", Body::Submit(Submit { tasks, ..Submit::default() })),
     ]);

@@ -144,6 +144,7 @@ fn lock_outcome() -> Outcome {
 
 fn agent_row() -> AgentRow {
     AgentRow {
+        was_draining: false,
         node_id: text("node-1"),
         agent_epoch: 2,
         capabilities: vec![amount()],
@@ -243,6 +244,7 @@ fn allowed_row() -> TaskRow {
 
 fn negotiation_row() -> NegotiationRow {
     let bid = BidRow {
+        cost_nanos: 0,
         agent_id: text("agent"),
         agent_epoch: 2,
         round: 3,

@@ -12,6 +12,7 @@ use codec::row::{HeldBack, ScheduledRun, Status, TaskRow, key};
 use crate::admission::start_limits::concurrency_of;
 use crate::core::apply_context::ApplyContext;
 use crate::core::machine::Machine;
+use crate::tasks::gang::{GangKey, GangMembers, gang_of};
 use crate::tasks::task::{parent_of, status_of};
 
 /// A summary of the shared resources that a task holds, and the id of its parent. This is enough to work out which other tasks it
@@ -34,6 +35,7 @@ pub(crate) struct Tenure {
     pub(crate) run: Option<ScheduledRun>,
     /// True if the task waits only for the earlier runs of its schedule.
     pub(super) awaits_turn: bool,
+    gang: Option<Box<GangKey>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +68,7 @@ impl Tenure {
             key,
             keeps_key,
             run: row.run.clone(),
+            gang: gang_of(row).map(Box::new),
             awaits_turn: row.run.is_some() && status == Status::Blocked && row.open_dependencies == 0,
             is_keeper: keeps_claims || keeps_key || holding.is_some_and(|holding| holding.wanted_lock.is_some()),
             queued_on_quota: (is_queued && !row.quota.is_empty()).then(|| key::tenant_scoped(&row.tenant, &row.quota)),
@@ -85,6 +88,7 @@ pub(crate) struct HoldIndex {
     pub(super) queued_on_quota: TasksByName,
     /// The live tasks and stopping attempts of all scheduled runs.
     pub(super) runs: BTreeSet<(ScheduledRun, TaskId)>,
+    pub(crate) gang_members: GangMembers,
 }
 
 impl HoldIndex {
@@ -102,6 +106,9 @@ impl HoldIndex {
 
     fn set(&mut self, id: TaskId, tenure: &Tenure, present: bool) {
         self.set_run(tenure.run.clone(), id, present);
+        if let Some(member) = tenure.gang.clone().map(|gang| (*gang, tenure.parent, id)) {
+            let _ = if present { self.gang_members.insert(member) } else { self.gang_members.remove(&member) };
+        }
         if tenure.is_keeper && present {
             self.keepers.insert(id);
         } else if tenure.is_keeper {

@@ -191,7 +191,7 @@ impl ApplyContext<'_> {
     }
 
     /// Keeps the task out of the queue until the resource identified by `why` and `name` becomes available.
-    pub(super) fn hold_back(&mut self, id: TaskId, why: HeldBack, name: String) -> ApplyResult {
+    pub(crate) fn hold_back(&mut self, id: TaskId, why: HeldBack, name: String) -> ApplyResult {
         let row = self.task(id)?;
         if row.held_back != why as i32 || row.held_back_by != name {
             (row.held_back, row.held_back_by) = (why as i32, name);

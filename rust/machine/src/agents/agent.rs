@@ -158,8 +158,12 @@ impl ApplyContext<'_> {
             self.end_stopping_on(&id)?;
         }
         let (revision, wall_us) = (self.state.revision, self.state.wall_us);
+        let keeps_drain = self.state.keeps_constraints() && !command.process.is_empty();
         let agent = self.agents.edit(&id);
         let row = Arc::make_mut(&mut agent.row);
+        let was_lost_draining = std::mem::take(&mut row.was_draining) && agent_status(row) == AgentStatus::Lost;
+        let is_draining =
+            keeps_drain && row.process == command.process && (was_lost_draining || agent_status(row) == AgentStatus::Draining);
         row.node_id.clone_from(&command.node_id);
         row.agent_epoch = revision;
         row.capabilities.clone_from(&command.capabilities);
@@ -174,11 +178,14 @@ impl ApplyContext<'_> {
         row.prefetch = command.prefetch;
         row.process.clone_from(&command.process);
         row.request.clone_from(&command.request);
-        row.status = AgentStatus::Up as i32;
+        row.status = if is_draining { AgentStatus::Draining } else { AgentStatus::Up } as i32;
         row.registered_wall_us = wall_us;
         row.changed_wall_us = wall_us;
         agent.used = vec![0; agent.row.resources.len()];
         self.agents.record_event(&mut self.state, &id, EventKind::AgentRegistered);
+        if is_draining {
+            self.agents.record_event(&mut self.state, &id, EventKind::AgentDraining);
+        }
         Ok(Outcome { agent_epoch: revision, agent_id: command.agent_id.clone(), ..Outcome::accepted(revision) })
     }
 
@@ -257,7 +264,9 @@ impl ApplyContext<'_> {
             }
         }
         self.end_stopping_on(&id)?;
-        Arc::make_mut(&mut self.agents.edit(&id).row).leases_lost += lost.len() as u64;
+        let row = Arc::make_mut(&mut self.agents.edit(&id).row);
+        row.leases_lost += lost.len() as u64;
+        row.was_draining = self.state.keeps_constraints() && agent_status(row) == AgentStatus::Draining;
         if !blameless {
             self.agents.count_loss(&self.state, &id);
         }

@@ -8,6 +8,9 @@ use codec::row::{BidRow, NegotiationRow};
 use crate::core::limits::BID_GAP_BP_MAX;
 
 const WHOLE_BP: u64 = 10_000;
+pub(super) const NANOS: u32 = 1_000_000_000;
+/// Time that is allowed for passing an award on to the next bidder.
+const HANDOVER_MS: u64 = 1_000;
 
 /// The best valid bid of the current round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +24,11 @@ pub(super) struct Best {
 /// the larger the result.
 fn expected(promised: u64, trust_bp: u32) -> u64 {
     promised.saturating_mul(WHOLE_BP) / u64::from(trust_bp).max(1)
+}
+
+fn expected_cost_nanos(bid: &BidRow) -> u128 {
+    let nanos = u128::from(bid.cost) * u128::from(NANOS) + u128::from(bid.cost_nanos);
+    nanos * u128::from(WHOLE_BP) / u128::from(bid.trust_bp.max(1))
 }
 
 fn expected_end_ms(bid: &BidRow) -> u64 {
@@ -37,8 +45,11 @@ fn stands(bid: &BidRow, round: u32, cluster_us: u64) -> bool {
 /// then the lowest agent id. `left_ms` is the time until the task's deadline, or `None` if it has no deadline.
 pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, cluster_us: u64) -> Option<Best> {
     let late = |bid: &BidRow| left_ms.is_some_and(|left| expected_end_ms(bid) > left);
+    // Logs from before machine version 11 have only whole prices, and must keep their rounding.
+    let has_fractions = row.bids.iter().any(|bid| bid.cost_nanos > 0);
+    let cost_of = |bid: &BidRow| if has_fractions { expected_cost_nanos(bid) } else { expected(bid.cost, bid.trust_bp).into() };
     let order = |a: &BidRow, b: &BidRow| -> Ordering {
-        let cost = expected(a.cost, a.trust_bp).cmp(&expected(b.cost, b.trust_bp));
+        let cost = cost_of(a).cmp(&cost_of(b));
         let end = expected_end_ms(a).cmp(&expected_end_ms(b));
         let terms = if matter == Matter::Writes { end.then(cost) } else { cost.then(end) };
         late(a).cmp(&late(b)).then(terms).then_with(|| a.agent_id.cmp(&b.agent_id))
@@ -46,6 +57,18 @@ pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, c
     let standing = row.bids.iter().enumerate().filter(|(_, bid)| stands(bid, row.round, cluster_us));
     let (at, bid) = standing.min_by(|(_, a), (_, b)| order(a, b))?;
     Some(Best { at, keeps_deadline: !late(bid) })
+}
+
+/// Returns the cluster time until which a task waits for the winner of `row.bids[at]` to have room. The wait ends early while the
+/// next best bid can still meet the task's deadline.
+pub(super) fn award_until(row: &NegotiationRow, at: usize, matter: Matter, left_ms: Option<u64>, cluster_us: u64) -> u64 {
+    let mut others = row.clone();
+    let winner = others.bids.remove(at);
+    let next = best(&others, matter, left_ms, cluster_us).filter(|next| next.keeps_deadline);
+    let Some((next, left_ms)) = next.map(|next| &others.bids[next.at]).zip(left_ms) else { return winner.valid_until_cluster_us };
+    let latest_start_us = cluster_us.saturating_add(left_ms.saturating_sub(expected_end_ms(next).max(winner.p90_ms)) * 1_000);
+    let until = latest_start_us.min(next.valid_until_cluster_us).saturating_sub(HANDOVER_MS * 1_000);
+    until.max(cluster_us + 1).min(winner.valid_until_cluster_us)
 }
 
 /// Returns how much longer an attempt ran than its bid promised, in basis points. Finishing early counts as 0.
@@ -93,6 +116,15 @@ mod tests {
         assert_eq!(winner(&bids, Matter::Deadline, Some(50)), Some(("c".into(), false)), "no bid meets the deadline");
         assert_eq!(winner(&bids, Matter::Capability, None), Some(("c".into(), true)));
         assert_eq!(winner(&bids, Matter::Writes, None), Some(("a".into(), true)));
+    }
+
+    #[test]
+    fn fractions_of_a_price_count() {
+        let cents = |agent, cents: u32| BidRow { cost_nanos: cents * (NANOS / 100), ..bid(agent, 0, 100, 10_000) };
+        assert_eq!(
+            winner(&[cents("a", 45), cents("b", 2), bid("c", 1, 1, 10_000)], Matter::Capability, None),
+            Some(("b".into(), true))
+        );
     }
 
     #[test]

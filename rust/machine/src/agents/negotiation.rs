@@ -20,13 +20,14 @@ use codec::row::{
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
+use crate::admission::holds::change_holding;
 use crate::admission::queue::Blocked;
 use crate::agents::agent::{mismatch, tasks_at_once};
-use crate::agents::bids::{best, gap_bp, learned, trust_bp};
+use crate::agents::bids::{NANOS, award_until, best, gap_bp, learned, trust_bp};
 use crate::cluster::shares::Stock;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{
-    CALL_SCAN_MAX, CALLED_MAX, DURATION_MS_MAX, MESSAGE_BYTES_MAX, ROUND_MS, ROUND_MS_DEFAULT, ROUNDS_MAX,
+    CALL_SCAN_MAX, CALLED_MAX, DURATION_MS_MAX, EXCLUDED_AGENTS_MAX, MESSAGE_BYTES_MAX, ROUND_MS, ROUND_MS_DEFAULT, ROUNDS_MAX,
 };
 use crate::state::entities::{Entity, TableEntity};
 use crate::tasks::attempts::cut;
@@ -34,6 +35,7 @@ use crate::tasks::task::status_of;
 
 /// First machine version that does not invite bids from agents that are dedicated to another tenant.
 const OWN_AGENTS_VERSION: u32 = 3;
+const NO_ROOM: &str = "it had no room while its bid stood";
 const NOT_TAKEN_UP: &str = "it did not take the task up";
 
 impl Entity for NegotiationRow {
@@ -235,6 +237,7 @@ impl ApplyContext<'_> {
             agent_epoch: command.agent_epoch,
             round: row.round,
             cost: bid.cost,
+            cost_nanos: if self.state.keeps_constraints() { bid.cost_nanos.min(NANOS - 1) } else { 0 },
             start_ms: ms(bid.start_ms),
             p90_ms: ms(bid.p90_ms),
             valid_until_cluster_us: self.state.cluster_us + ms(bid.valid_ms) * 1_000,
@@ -255,19 +258,25 @@ impl ApplyContext<'_> {
         if let Some(at) = (row.awarded as usize).checked_sub(1) {
             let bid = &mut row.bids[at];
             if bid.forfeited.is_empty() {
-                bid.forfeited = "it had no room while its bid stood".into();
+                bid.forfeited = NO_ROOM.into();
             } else if bid.forfeited == NOT_TAKEN_UP {
                 let agent = bid.agent_id.clone();
                 self.update_trust(&agent, gap_bp(0, u64::MAX));
             }
             row.awarded = 0;
+            // The task must stop waiting for the former winner, or only that agent's next free slot would wake it.
+            if self.state.keeps_constraints() && self.task(id)?.held_back() == HeldBack::Negotiation {
+                self.hold_back(id, HeldBack::Negotiation, id.to_string())?;
+            }
         }
         let (wall_us, cluster_us) = (self.state.wall_us, self.state.cluster_us);
         let deadline = self.task(id)?.deadline_wall_us;
         let left_ms = (deadline > 0).then(|| deadline.saturating_sub(wall_us) / 1_000);
         let matter = Matter::try_from(terms(&row).matter).unwrap_or(Matter::Deadline);
         let Some(best) = best(&row, matter, left_ms, cluster_us) else {
-            if let Some(Blocked::Fails(error)) = self.end_without_bids(id, row, "nobody bids")? {
+            if self.state.keeps_constraints() && row.bids.iter().any(|bid| bid.forfeited == NO_ROOM) {
+                self.queue_for_bidders(id, row, "the bids expired before the task could start: it goes through the queue")?;
+            } else if let Some(Blocked::Fails(error)) = self.end_without_bids(id, row, "nobody bids")? {
                 let code = error.code.clone();
                 self.task(id)?.error = Some(error.into());
                 return self.end_task(id, Status::Failed, EventKind::TaskFailed, &code);
@@ -291,7 +300,7 @@ impl ApplyContext<'_> {
         }
         .into();
         row.awarded = best.at as u32 + 1;
-        row.until_cluster_us = row.bids[best.at].valid_until_cluster_us;
+        row.until_cluster_us = award_until(&row, best.at, matter, left_ms.filter(|_| self.state.keeps_constraints()), cluster_us);
         self.save_negotiation(id, Some(row))?;
         self.emit_negotiation_event(id, EventKind::TaskAwarded)?;
         self.state.free("", HeldBack::Negotiation, &id.to_string());
@@ -363,6 +372,10 @@ impl ApplyContext<'_> {
         let Some(bid) = awarded(&row).filter(|bid| bid.forfeited.is_empty()).cloned() else {
             return Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))));
         };
+        if self.state.keeps_constraints() && self.task(id)?.start.as_ref().is_some_and(|rules| rules.rate_limit.is_some()) {
+            self.queue_for_bidders(id, row, "it has a rate limit: it goes through the queue")?;
+            return Ok(None);
+        }
         let waits = Blocked::Waits((HeldBack::Negotiation, bid.agent_id.clone()));
         if !self.admission.admitting {
             // The command may still change the agent, so defer the check until the end of the command.
@@ -377,8 +390,7 @@ impl ApplyContext<'_> {
         let agent = self.agents.row(&bid.agent_id);
         if self.is_schedulable(&agent) && agent.agent_epoch == bid.agent_epoch {
             if self.is_blocked_otherwise(id)? {
-                let why = "its concurrency key is full, or it is paused: it goes through the queue".to_owned();
-                self.end_negotiation(id, NegotiationRow { why, ..row })?;
+                self.queue_for_bidders(id, row, "its concurrency key is full, or it is paused: it goes through the queue")?;
                 return Ok(None);
             }
             return Ok(Some(waits));
@@ -387,6 +399,33 @@ impl ApplyContext<'_> {
         row.until_cluster_us = self.state.cluster_us.max(1);
         self.save_negotiation(id, Some(row))?;
         Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))))
+    }
+
+    /// Ends a negotiation that had a winner, and leaves the task to the scheduler. The scheduler prefers the winner if it has room.
+    fn queue_for_bidders(&mut self, id: TaskId, row: NegotiationRow, why: &str) -> ApplyResult {
+        self.exclude_decliners(id, &row)?;
+        if let Some(bid) = awarded(&row).filter(|_| self.state.keeps_constraints()) {
+            change_holding(self.task(id)?, |holding| holding.last_agent_id.clone_from(&bid.agent_id));
+        }
+        self.end_negotiation(id, NegotiationRow { why: why.into(), ..row })
+    }
+
+    /// Keeps the task's later attempts away from the agents that declined it in the last round.
+    fn exclude_decliners(&mut self, id: TaskId, row: &NegotiationRow) -> ApplyResult {
+        let (task, state) = self.task_and_state(id)?;
+        for bid in row.bids.iter().filter(|bid| state.keeps_constraints() && bid.round == row.round && !bid.refusal.is_empty()) {
+            if task.excluded_agents.len() < EXCLUDED_AGENTS_MAX && !task.excluded_agents.contains(&bid.agent_id) {
+                task.excluded_agents.push(bid.agent_id.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the award of an assigned task that is being rescheduled, so that its winner is not blamed for failing to start it.
+    pub(crate) fn withdraw_award(&mut self, id: TaskId) -> ApplyResult {
+        let Some(row) = self.negotiation(id)?.filter(|_| self.state.keeps_constraints()) else { return Ok(()) };
+        self.exclude_decliners(id, &row)?;
+        self.end_negotiation(id, NegotiationRow { why: "the task was rescheduled: it goes through the queue".into(), ..row })
     }
 
     /// Returns whether the task is paused or has reached its concurrency limit. The caller then ends the negotiation and queues
@@ -440,6 +479,7 @@ impl ApplyContext<'_> {
             Some(false) => self.update_trust(&ran.agent, gap_bp(0, u64::MAX)),
             None => {}
         }
+        self.exclude_decliners(id, &row)?;
         self.end_negotiation(id, row)
     }
 

@@ -14,6 +14,7 @@ use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::REOPENED_ROWS_MAX;
 use crate::steps::rows::end_function;
 use crate::tasks::dag::{Verdict, pairs_of, verdict};
+use crate::tasks::gang::{GangKey, INCOMPLETE, gang_of};
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
 /// The state of a search for the ended tasks of a running graph that depend on a retried one.
@@ -26,6 +27,8 @@ struct Search {
     links: BTreeSet<(TaskId, TaskId)>,
     /// For each dependent, the dependencies that may still prevent it from running.
     unchecked: BTreeMap<TaskId, Vec<TaskId>>,
+    /// The siblings that failed because their gang had lost a member.
+    abandoned: BTreeMap<GangKey, Vec<TaskId>>,
     reopened: BTreeSet<TaskId>,
 }
 
@@ -61,11 +64,19 @@ impl ApplyContext<'_> {
     /// that another failed dependency still prevents from running.
     pub(super) fn ended_dependents(&mut self, root: TaskId) -> ApplyResult<Vec<TaskId>> {
         let (row, state) = self.task_and_state(root)?;
-        let has_none = row.call.is_some() || row.dependent_positions == Some(Positions::default());
+        let has_none = row.call.is_some() || (row.dependent_positions == Some(Positions::default()) && gang_of(row).is_none());
         let Some(parent) = parent_of(row).filter(|_| state.keeps_constraints() && !has_none) else { return Ok(Vec::new()) };
         let parent_row = self.task(parent)?.clone();
         let (unread, reopened) = ((1..=parent_row.children).collect(), [root].into());
-        let mut search = Search { parent, parent_row, unread, links: BTreeSet::new(), unchecked: BTreeMap::new(), reopened };
+        let mut search = Search {
+            parent,
+            parent_row,
+            unread,
+            links: BTreeSet::new(),
+            unchecked: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
+            reopened,
+        };
         let (mut found, mut changed) = (Vec::new(), VecDeque::from([root]));
         while let Some(dependency) = changed.pop_front() {
             self.read_possible_dependents(dependency, &mut search)?;
@@ -81,7 +92,10 @@ impl ApplyContext<'_> {
     }
 
     fn read_possible_dependents(&mut self, dependency: TaskId, search: &mut Search) -> ApplyResult {
-        let range = self.task(dependency)?.dependent_positions.map_or(0..u32::MAX, |positions| positions.start..positions.end);
+        let row = self.task(dependency)?;
+        let gang = gang_of(row);
+        let range =
+            row.dependent_positions.filter(|_| gang.is_none()).map_or(0..u32::MAX, |positions| positions.start..positions.end);
         while let Some(&position) = search.unread.range(range.clone()).next() {
             search.unread.remove(&position);
             let prefix = [&index::by_parent_prefix(search.parent)[..], &position.to_be_bytes()].concat();
@@ -90,9 +104,15 @@ impl ApplyContext<'_> {
                 let row = self.task(id)?;
                 if search.parent_row.joins(row) && status_of(row) != Status::Cancelled && !row.plans {
                     search.links.extend(dependencies_of(row).map(|dependency| (dependency, id)));
+                    if let Some(gang) = gang_of(row).filter(|_| row.error.as_ref().is_some_and(|error| error.code == INCOMPLETE))
+                    {
+                        search.abandoned.entry(gang).or_default().push(id);
+                    }
                 }
             }
         }
+        let members = gang.and_then(|gang| search.abandoned.remove(&gang)).unwrap_or_default();
+        search.links.extend(members.into_iter().map(|id| (dependency, id)));
         Ok(())
     }
 

@@ -19,6 +19,7 @@ use codec::{Outcome, Refusal, TaskId};
 use crate::Signal;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::DURATION_MS_MAX;
+use crate::tasks::gang::{GangMembers, gang_of};
 use crate::tasks::last_attempt::deserves_last_attempt;
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
@@ -118,6 +119,7 @@ pub(crate) struct GraphEdits {
     pub(super) new_links: BTreeSet<(TaskId, TaskId)>,
     /// Pairs of (parent, child) for the tasks that this command submits.
     pub(super) new_children: BTreeSet<(TaskId, TaskId)>,
+    pub(super) new_gang_members: GangMembers,
 }
 
 impl GraphEdits {
@@ -130,6 +132,7 @@ impl GraphEdits {
     pub(super) fn link(&mut self, id: TaskId, row: &TaskRow) {
         self.new_links.extend(dependencies_of(row).map(|dependency| (dependency, id)));
         self.new_children.extend(parent_of(row).map(|parent| (parent, id)));
+        self.new_gang_members.extend(gang_of(row).map(|gang| (gang, parent_of(row), id)));
     }
 }
 
@@ -138,6 +141,7 @@ impl ApplyContext<'_> {
     pub(crate) fn cascade(&mut self) -> ApplyResult {
         while let Some(id) = self.graph.ended.pop_front() {
             self.notify_dependents(id)?;
+            self.end_gang(id)?;
             self.child_ended(id)?;
             self.end_calls(id)?;
         }

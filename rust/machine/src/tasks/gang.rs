@@ -1,26 +1,61 @@
 //! Gangs, which are groups of tasks that must all start together.
+//!
+//! If a member ends before its gang has started, the other members fail, because they would wait for it forever.
 
 use std::collections::BTreeSet;
 
 use codec::TaskId;
 use codec::command::Assignment;
-use codec::row::TaskRow;
+use codec::row::{EventKind, Status, TaskError, TaskRow};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::tasks::attempts::SlotReservation;
+use crate::tasks::task::{parent_of, status_of};
+
+pub(super) const INCOMPLETE: &str = "gang_incomplete";
 
 /// Identifies a gang (a group of tasks that must start together) by tenant, id and size. Tasks with the same id but a different
 /// size form a separate gang.
-type GangKey = (String, String, u32);
+pub(crate) type GangKey = (String, String, u32);
+/// The gang, the parent and the id of each member that has not started.
+pub(crate) type GangMembers = BTreeSet<(GangKey, Option<TaskId>, TaskId)>;
 
 /// Returns the gang (the group of tasks that must start together) that this task is waiting for. Returns `None` for a task that
 /// has run before. It restarts alone, because the rest of its gang has already started.
-fn gang_of(row: &TaskRow) -> Option<GangKey> {
+pub(crate) fn gang_of(row: &TaskRow) -> Option<GangKey> {
     let gang = row.start.as_ref()?.gang.as_ref().filter(|_| row.attempts == 0)?;
     Some((row.tenant.clone(), gang.id.clone(), gang.size))
 }
 
 impl ApplyContext<'_> {
+    /// Fails the rest of the gang of a task that has just ended, if too few members are left.
+    pub(super) fn end_gang(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let Some(gang) = gang_of(row).filter(|_| state.keeps_constraints()) else { return Ok(()) };
+        let (parent, status) = (parent_of(row), status_of(row));
+        // A client that cancels a member outside a graph may go on to submit a replacement.
+        if (parent.is_none() && status == Status::Cancelled) || row.error.as_ref().is_some_and(|error| error.code == INCOMPLETE) {
+            return Ok(());
+        }
+        if parent.is_some_and(|parent| !self.is_live(parent)) {
+            return Ok(());
+        }
+        // Several graphs may use the same gang id at once, so only the task's own siblings fail.
+        let range = (gang.clone(), parent, TaskId([0; 16]))..=(gang.clone(), parent, TaskId([0xff; 16]));
+        let all = self.machine.holds.gang_members.range(range.clone()).chain(self.graph.new_gang_members.range(range));
+        let is_left = |member: &TaskId| self.is_live(*member) && !self.has_pending_cancel(*member);
+        let left: Vec<TaskId> = all.map(|(.., member)| *member).filter(is_left).take(gang.2 as usize).collect();
+        if left.len() == gang.2 as usize {
+            return Ok(());
+        }
+        for member in left {
+            let message = format!("its gang cannot start, because the member {id} is {}", status.name());
+            self.task(member)?.error = Some(TaskError { code: INCOMPLETE.into(), message, retryable: false }.into());
+            self.end_task(member, Status::Failed, EventKind::TaskFailed, INCOMPLETE)?;
+        }
+        Ok(())
+    }
+
     /// Returns the gang of the task in an assignment, or `None` if the task starts on its own.
     pub(super) fn gang_of_item(&mut self, item: &Assignment) -> ApplyResult<Option<GangKey>> {
         match TaskId::from_slice(&item.task_id) {

@@ -11,7 +11,7 @@ mod deadline;
 mod dependents;
 pub(crate) mod direct;
 pub(crate) mod expand;
-mod gang;
+pub(crate) mod gang;
 pub(crate) mod inheritance;
 mod isolation;
 mod last_attempt;

@@ -44,6 +44,7 @@ impl ApplyContext<'_> {
             keeps_start && status == Status::Delayed && (command.priority.is_some() || !command.exclude_agents.is_empty());
         self.state.clear_direct_agents();
         if status.held() {
+            self.withdraw_award(id)?;
             self.end_attempt(id, None, None, true)?;
             self.task(id)?.epoch += 1;
         }

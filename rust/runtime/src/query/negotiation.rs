@@ -64,7 +64,8 @@ fn write_bid(out: &mut Vec<u8>, bid: &BidRow) {
     object.text("agent_id", &bid.agent_id);
     object.number("round", bid.round.into());
     if bid.refusal.is_empty() {
-        object.number("cost", bid.cost);
+        let cost = format!("{}.{:09}", bid.cost, bid.cost_nanos);
+        object.raw("cost", cost.trim_end_matches('0').trim_end_matches('.').as_bytes());
         object.number("start_ms", bid.start_ms);
         object.number("p90_ms", bid.p90_ms);
         object.decimal("trust", bid.trust_bp.into(), 4);

@@ -105,6 +105,7 @@ impl History {
         let body = |(at, (agent_id, agent)): (usize, (&Arc<str>, &AgentState))| {
             let refusal = if refuses && at % 2 == 0 { "busy" } else { "" };
             let bid = |round| Bid {
+                cost_nanos: 0,
                 task_id: task.to_vec(),
                 round,
                 cost: cost + at as u64,

@@ -26,7 +26,7 @@ const FIELDS: [&[&str]; 9] = [
     ],
     &["idempotent"],
     &["optional"],
-    &["releases"],
+    &["releases", "releases", "negotiate=capability"],
     &["attempts=1"],
 ];
 
@@ -125,6 +125,10 @@ impl Generator<'_> {
         Some(match self.below(24) {
             0 => format!("revoke {} preempted", self.task(|row| row.status().held())?),
             1 | 2 => format!("clone {} {agent}", self.task(|row| row.status() == Status::Running && row.idempotent)?),
+            10 | 11 => {
+                let task = self.task(|row| row.held_back() == row::HeldBack::Negotiation)?;
+                format!("bid a {task} valid=1500\nbid b {task} cost=1\nbid c {task} refuse=no\nwait 1")
+            }
             3 => format!("lose {agent}\n{}", register(agent)),
             4..9 => format!("wait {}", self.one_of(&["0", "300", "300", "700"])),
             9 => format!("ahead {} {agent}", self.task(|row| row.status() == Status::Ready && row.idempotent)?),

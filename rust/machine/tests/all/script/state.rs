@@ -186,6 +186,7 @@ impl Scenario {
             p90_ms: words.number("p90").unwrap_or(100),
             valid_ms: words.number("valid").unwrap_or(60_000),
             refusal: words.options.get("refuse").map(|why| (*why).to_owned()).unwrap_or_default(),
+            cost_nanos: 0,
         };
         let agent_epoch = self.cluster.machine.agent(&agent_id).map_or(0, |a| a.row().agent_epoch);
         Body::PlaceBids(PlaceBids { agent_id, agent_epoch, bids: vec![bid] })
