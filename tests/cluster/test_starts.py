@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from taskquorum import Agent, Client, Context, Task
+from taskquorum import Agent, Bid, Client, Context, Task
 from taskquorum.client.task import Submitted
 from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -99,3 +100,18 @@ def test_a_full_agent_prefetches_a_task_until_another_agent_has_room(shared: Clu
     assert ("fetched_ahead", 0) in story(second.id) and ("assigned", 1) in story(second.id)
     told = story(third.id)
     assert told.index(("fetched_ahead", 0)) < told.index(("recalled", 1)) < told.index(("assigned", 2))
+
+
+def test_the_lowest_fractional_bid_wins_and_keeps_the_rate_limit(shared, serving):
+    url = shared.leader().url
+    agents = {cost: Agent(url, slots=3) for cost in (0.45, 0.02)}
+    for cost, agent in agents.items():
+        agent.add("priced", lambda ctx, data, cost=cost: cost)
+        agent.bid("priced")(lambda call, cost=cost: Bid(p90_ms=60_000, cost=cost))
+    terms = {"negotiate": {"about": "capability", "round_ms": 20_000}, "rate_limit": {"key": "priced", "per_minute": 120}}
+    with Client(url) as client, serving(agents[0.45]), serving(agents[0.02]):
+        until(lambda: sum(one["task_types"] == ["priced"] for one in client.agents().items) == 2, "both agents have registered")
+        began = time.monotonic()
+        tasks = client.submit_many([Task("priced", **terms) for _ in range(3)], wait=True)
+        assert time.monotonic() - began > 0.9
+    assert [task.result for task in tasks] == [0.02] * 3

@@ -242,7 +242,9 @@ class Model:
                 if known:
                     self._observe(known["klass"], row)
                     success = np.array([row.get("success", 0)], np.uint8)
-                    self.reliability.observe(self.kind[[known["klass"]]], np.array([row["agent"]]), success, now)
+                    self.reliability.observe(
+                        np.array([row["task"]]), self.kind[[known["klass"]]], np.array([row["agent"]]), success, now
+                    )
                     held = known["state"] in ("held", "pending")
                     expected, bound = (max(1, known["ends"] - known["since"]), known["bound"]) if held else (0, 0)
                     ended.append((known["klass"], run_us, ln_size(known), expected, bound, now - known["since"] if held else 0))

@@ -69,3 +69,9 @@ def test_no_pause_applies_if_every_agent_fails():
 def test_a_type_that_often_fails_needs_a_longer_streak():
     fleet = TwoAgents()
     assert {fleet.run(success) for success in (False, False, True, False, False, False, True)} == {ABLE}
+
+
+def test_the_attempts_of_one_bad_task_pause_no_agent():
+    fleet = TwoAgents()
+    fleet.tell("taken", agent=WEAK)
+    assert {fleet.run(False, is_retry=attempt > 0) for attempt in range(2 * STREAK_MIN)} == {ABLE}

@@ -204,3 +204,41 @@ def test_a_gang_of_the_largest_size_fits_exactly():
         batch.add("ready", number, gang=1, klass=int(number < 32))
     policy.apply(batch, 0)
     assert len(numbers(policy.decide(0))) == 64
+
+
+@pytest.mark.parametrize("shares", [(600, 600, 600), (600, 700, 600)])
+def test_a_gang_that_fits_no_set_of_devices_holds_up_nobody(shares):
+    policy, batch = begin(3, told_gangs=[{"gang": 1, "size": 3}])
+    batch.told_agents = [agent_told(0, resources=[["slots", 3], ["gpu", 2000], ["gpu/device", 1000]])]
+    for number, share in enumerate(shares):
+        batch.told_classes.append(class_told(2 + number, resources=[["slots", 1], ["gpu", share]]))
+        batch.add("ready", number, klass=2 + number, gang=1, priority=5)
+    batch.add("ready", 9)
+    policy.apply(batch, 0)
+    assert numbers(policy.decide(0)) == [9]
+
+
+def test_a_short_task_uses_the_seats_of_a_gang_that_must_wait_for_another_agent():
+    policy, batch = begin(1, told_gangs=[{"gang": 1, "size": 2}])
+    batch.told_agents = [agent_told(n, resources=[["slots", 1]], task_types=[name]) for n, name in enumerate(("t", "other"))]
+    batch.add("taken", 9, agent=0, expected=100 * SECOND_US)
+    batch.add("ready", 0, klass=0, gang=1, priority=5)
+    batch.add("ready", 1, klass=1, gang=1, priority=5)
+    batch.add("ready", 2, klass=1, expected=200 * SECOND_US)
+    policy.apply(batch, 0)
+    assert policy.decide(0) is None
+    policy.apply(told("ready", 3, klass=1, expected=SECOND_US), 0)
+    assert numbers(policy.decide(0)) == [3]
+
+
+def test_tasks_without_a_measured_run_time_share_by_their_weights():
+    policy, batch = begin(1)
+    for number in range(100):
+        batch.add("ready", number, priority=8 if number < 50 else -5, order=number)
+    policy.apply(batch, 0)
+    started = []
+    for turn in range(40):
+        started += numbers(policy.decide(turn * 20_000))
+        # One slow report gives one task a measured time, which must not outweigh all the others.
+        policy.apply(told("freed", started[-1], agent=0, run_us=1 if turn else 20_000, success=1), (turn + 1) * 20_000)
+    assert sum(number < 50 for number in started) == 32

@@ -6,7 +6,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.columns import F64, I64
+from taskquorum_server.scheduling.columns import F64, I64, U64
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.kernels import feedback_kernels as kernels
 from taskquorum_server.scheduling.reliability import Reliability
@@ -25,13 +25,13 @@ class Feedback:
 
     def observe(
         self, fleet: Fleet, klass: I64, agent: I64, success: NDArray[np.uint8], quality: NDArray[np.int16], run_us: I64,
-        expected: I64, now_us: int,
+        expected: I64, ids: U64, now_us: int,
     ) -> None:  # fmt: skip
         """Adds finished attempts, one per array element. Scores are updated at most once per LEARNED_EVERY_US."""
         kernels.observe(
             fleet.classes, fleet.agents, self.pairs, self.keys, self._room, klass, agent, success, quality, run_us, expected
         )
-        self._reliability.observe(fleet.class_kind[klass], agent, success, now_us)
+        self._reliability.observe(ids, fleet.class_kind[klass], agent, success, now_us)
         if now_us - self._folded_us >= k.LEARNED_EVERY_US:
             self._folded_us = now_us
             self.fold(fleet)

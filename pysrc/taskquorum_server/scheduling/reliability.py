@@ -4,18 +4,18 @@ A broken agent fails quickly and therefore always has room. A lower score would 
 working agents are busy. `match_kernels` ignores a pause if no other agent can run the task.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import numpy as np
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.columns import I8, I64
+from taskquorum_server.scheduling.columns import I8, I64, U64
 
 STREAK_MIN: Final = 3
 STREAK_MAX: Final = 20
-"""An agent is paused after STREAK_MIN failures in a row. Some types fail often on every agent, so the number rises to twice the
-longest streak that has ended in a success, up to STREAK_MAX.
+"""An agent is paused after STREAK_MIN failed tasks in a row. Some types fail often on every agent, so the number rises to twice
+the longest streak that has ended in a success, up to STREAK_MAX.
 """
 PAUSE_FIRST_US: Final = 5_000_000
 PAUSE_MAX_US: Final = 60_000_000
@@ -30,7 +30,8 @@ RECORDS_MAX: Final = 4_096
 @dataclass(slots=True)
 class _Record:
     success_rate: float = 1.0
-    streak: int = 0
+    streak: set[bytes] = field(default_factory=set)
+    """The tasks that have failed since the last success. The attempts of one bad task count once."""
     failed_at_us: int = 0
     pause_us: int = 0
     paused_until_us: int = 0
@@ -44,35 +45,38 @@ class Reliability:
         self._streak_limits: dict[int, int] = {}
         self._due_us: int | None = None
 
-    def observe(self, task_types: I64, agents: I64, successes: I8, now_us: int) -> None:
+    def observe(self, ids: U64, task_types: I64, agents: I64, successes: I8, now_us: int) -> None:
         """Adds finished attempts, one per array element."""
         if not self._records and 0 not in successes.tobytes():
             return
-        for task_type, agent, success in zip(task_types.tolist(), agents.tolist(), successes.tolist(), strict=True):
+        for task_id, task_type, agent, success in zip(ids, task_types.tolist(), agents.tolist(), successes.tolist(), strict=True):
             if not success:
-                self._add_failure(task_type, agent, now_us)
+                self._add_failure(task_id.tobytes(), task_type, agent, now_us)
             elif (record := self._records.get((task_type, agent))) is not None:
                 self._add_success(task_type, record)
 
-    def _add_failure(self, task_type: int, agent: int, now_us: int) -> None:
+    def _add_failure(self, task_id: bytes, task_type: int, agent: int, now_us: int) -> None:
         # Inserting the record again keeps the records in the order of their latest failures.
         record = self._records[task_type, agent] = self._records.pop((task_type, agent), _Record())
         if len(self._records) > RECORDS_MAX:
             del self._records[next(iter(self._records))]
         record.success_rate *= 1 - OUTCOME_WEIGHT
-        record.streak, record.failed_at_us = record.streak + 1, now_us
+        record.failed_at_us = now_us
+        if len(record.streak) < STREAK_MAX:
+            record.streak.add(task_id)
         self._due_us = self._due_us or 0
-        if record.streak >= self._streak_limits.get(task_type, STREAK_MIN) and now_us >= record.paused_until_us:
+        if len(record.streak) >= self._streak_limits.get(task_type, STREAK_MIN) and now_us >= record.paused_until_us:
             record.pause_us = min(max(PAUSE_FIRST_US, 2 * record.pause_us), PAUSE_MAX_US)
             record.paused_until_us, self._due_us = now_us + record.pause_us, 0
 
     def _add_success(self, task_type: int, record: _Record) -> None:
         record.success_rate += (1 - record.success_rate) * OUTCOME_WEIGHT
-        if 2 * record.streak > self._streak_limits.get(task_type, STREAK_MIN):
-            self._streak_limits[task_type] = min(2 * record.streak, STREAK_MAX)
+        if 2 * len(record.streak) > self._streak_limits.get(task_type, STREAK_MIN):
+            self._streak_limits[task_type] = min(2 * len(record.streak), STREAK_MAX)
         if record.pause_us:
             self._due_us = 0
-        record.streak = record.pause_us = record.paused_until_us = 0
+        record.streak.clear()
+        record.pause_us = record.paused_until_us = 0
 
     def forget(self, agent: int) -> None:
         self._records = {key: record for key, record in self._records.items() if key[1] != agent}

@@ -254,7 +254,9 @@ class View:
             self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended],
             now_us - deltas.since[ended],
         )  # fmt: skip
-        self.feedback.observe(self.fleet, klass, agent, deltas.success[ended], quality_bp, run_us, expected, now_us)
+        self.feedback.observe(
+            self.fleet, klass, agent, deltas.success[ended], quality_bp, run_us, expected, deltas.ids[ended], now_us
+        )
         self._predict(now_us)
 
     def _apply_settings(self, batch: Batch, now_us: int) -> None:

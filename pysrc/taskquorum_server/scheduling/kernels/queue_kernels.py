@@ -245,7 +245,10 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
             # Only free the capacity if the task still holds it on this agent. A task that is back in the queue has already freed
             # it.
             if row >= 0 and (t.state[row] == HELD or t.state[row] == PENDING) and t.agent[row] == d.agent[i]:
-                _leave(t, q, g, c, a, s, row, int(np.int64(d.run_us[i])))
+                # An attempt that ends before its start is reported has a run time of 1 µs. Charge the time for which it held its
+                # slot, or short tasks would cost their priority and tenant nothing.
+                run_us = int(np.int64(d.run_us[i]))
+                _leave(t, q, g, c, a, s, row, max(1, now_us - t.since[row]) if run_us == 1 else run_us)
 
 
 @inlined

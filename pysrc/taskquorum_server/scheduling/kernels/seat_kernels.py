@@ -24,6 +24,7 @@ from taskquorum_server.scheduling.columns import (
     Tasks,
 )
 from taskquorum_server.scheduling.kernels.capacity_kernels import lease, release
+from taskquorum_server.scheduling.kernels.device_kernels import choose_devices, hold_devices
 from taskquorum_server.scheduling.kernels.gang_kernels import are_limits_open, join, lead, list_members, part
 from taskquorum_server.scheduling.kernels.group_kernels import pop, uncount_queued
 from taskquorum_server.scheduling.kernels.jit import allocating, inlined
@@ -33,6 +34,7 @@ from taskquorum_server.scheduling.kernels.order_kernels import serve
 from taskquorum_server.scheduling.kernels.packing_kernels import add_demand, pack
 from taskquorum_server.scheduling.kernels.reserve_kernels import (
     close_reserved,
+    first_with_room,
     fits_in,
     hold,
     may_search,
@@ -74,7 +76,7 @@ def place_gang(
         if may_start:
             q.gangs.blocked[gang] = q.cell[CAPACITY]
             if may_search(s, r, t.klass[leader]) and _plan(t, q, c, a, m, s, r, members, agents, now_us, False, seats):
-                _reserve_seats(t, q, c, a, m, s, r, members, seats, agents)
+                _reserve_seats(t, q, c, a, m, s, r, members, seats, agents, now_us)
         return 0
     pop(t, g, group)
     q.cell[QUEUED_COUNT] -= 1
@@ -136,11 +138,43 @@ def _plan(
                 cost[kind, agent] = 1
                 if needs_reservation(demand[kind]):
                     cost[kind, agent] += max(0, room_at(t, c, a, s, demand[kind], agent, now_us, False, extra) - now_us)
-    if not pack(kind_of, demand, cost, room, seats):
+    if starts_now:
+        return pack(kind_of, demand, cost, room, seats)
+    _round_to_devices(a, demand, room)
+    if not pack(kind_of, demand, cost, room, seats) or not _fits_idle_devices(a, kind_of, demand, seats):
         return False
-    if not starts_now:
-        _prefer_free_seats(a, kind_of, demand, cost, room, seats)
+    _prefer_free_seats(a, kind_of, demand, cost, room, seats)
     return True
+
+
+@inlined
+def _round_to_devices(a: Agents, demand: I64, room: I64) -> None:
+    """If all members that need a device need the same part of one, leaves out the remainder of each device."""
+    for resource in range(demand.shape[1]):
+        share = 0
+        for kind in range(demand.shape[0]):
+            if demand[kind, resource] > 0:
+                share = demand[kind, resource] if share == 0 or share == demand[kind, resource] else -1
+        for agent in range(room.shape[0]):
+            size = a.device_size[agent, resource]
+            if 0 < share < size:
+                room[agent, resource] -= room[agent, resource] // size * (size % share)
+
+
+@allocating
+def _fits_idle_devices(a: Agents, kind_of: I64, demand: I64, seats: I64) -> bool:
+    """Returns whether the members would fit on their agents' devices. It leaves the devices as they were."""
+    leased, fits = a.device_leased.copy(), True
+    a.device_leased[:] = 0
+    for member in range(seats.size):
+        devices = choose_devices(a, demand[kind_of[member]], seats[member])
+        fits = fits and devices >= 0
+        if devices > 0:
+            hold_devices(a, demand[kind_of[member]], seats[member], devices, 1)
+    for agent in range(leased.shape[0]):
+        for device in range(leased.shape[1]):
+            a.device_leased[agent, device] = leased[agent, device]
+    return fits
 
 
 @inlined
@@ -174,13 +208,20 @@ def _prefer_free_seats(a: Agents, kind_of: I64, demand: I64, cost: I64, room: I6
 
 @allocating
 def _reserve_seats(
-    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, r: Reservations, members: I64, seats: I64, agents: int
-) -> None:
-    """Reserves the planned seats. Short tasks may not use them either, because the gang starts as soon as any seats suffice."""
+    t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, r: Reservations, members: I64, seats: I64, agents: int,
+    now_us: int,
+) -> None:  # fmt: skip
+    """Reserves the planned seats. Other tasks may use them until every member could have an agent."""
+    earliest, extra = 0, np.empty(c.demand.shape[1], np.int64)
+    for i in range(members.size):
+        klass = t.klass[members[i]]
+        if i == 0 or klass != t.klass[members[i - 1]]:
+            matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
+            earliest = max(earliest, first_with_room(t, c, a, s, matches, c.demand[klass], agents, now_us, False, extra)[1])
     for i in range(members.size):
         agent, klass = seats[i], t.klass[members[i]]
         if a.reserved_for[agent] < 0:
-            hold(t, q, a, s, r, members[0], agent, 0, a.total[agent] - a.leased[agent])
+            hold(t, q, a, s, r, members[0], agent, earliest, a.total[agent] - a.leased[agent])
         for resource in range(c.demand.shape[1]):
             r.extra[agent, resource] = max(0, r.extra[agent, resource] - c.demand[klass, resource])
         matches = m.value[match_row(c, a, m, q.cell, agents, klass)]

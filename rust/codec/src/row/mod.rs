@@ -207,6 +207,9 @@ pub struct AgentRow {
     /// True if the agent was draining when it lost its lease.
     #[prost(bool, tag = "200")]
     pub was_draining: bool,
+    /// The cluster time until which the agent's bids come last, because it keeps failing the tasks that it wins.
+    #[prost(uint64, tag = "201")]
+    pub outranked_until_cluster_us: u64,
 }
 
 /// The label that dedicates an agent to a single tenant.

@@ -77,4 +77,7 @@ pub struct BidRow {
     /// The fractional part of `cost`, in billionths.
     #[prost(uint32, tag = "20")]
     pub cost_nanos: u32,
+    /// True if the agent kept failing the tasks that it won. Such a bid wins only if there is no other.
+    #[prost(bool, tag = "21")]
+    pub is_outranked: bool,
 }

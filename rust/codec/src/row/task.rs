@@ -360,6 +360,12 @@ pub struct TaskRow {
     /// The revision at which the task was last reopened after it had ended, or 0.
     #[prost(uint64, tag = "206")]
     pub reopen_revision: u64,
+    /// The entries of `excluded_agents` that were added because those agents declined to bid.
+    #[prost(string, repeated, tag = "207")]
+    pub declined_by: Vec<String>,
+    /// The entries of `excluded_agents` that keep an awarded task for its winner while it waits in the queue.
+    #[prost(string, repeated, tag = "208")]
+    pub outbid: Vec<String>,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

@@ -38,6 +38,9 @@ pub fn samples() -> Vec<Sample> {
         row_sample("stopping", StoppingRow { task_id: id(1), epoch: 2, until_cluster_us: 3, occupant }),
         row_sample("agent_lost_draining", AgentRow { was_draining: true, ..AgentRow::default() }),
         row_sample("bid_fraction", BidRow { cost_nanos: 5, ..BidRow::default() }),
+        row_sample("task_outbid", TaskRow { declined_by: vec![text("a")], outbid: vec![text("b")], ..TaskRow::default() }),
+        row_sample("agent_outranked", AgentRow { outranked_until_cluster_us: 1, ..AgentRow::default() }),
+        row_sample("bid_outranked", BidRow { is_outranked: true, ..BidRow::default() }),
         row_sample("meta_restored", MetaRow { restored_revision: 1, ..MetaRow::default() }),
     ];
     let tasks = vec![TaskSpec { has_priority: true, ..TaskSpec::default() }];

@@ -145,6 +145,7 @@ fn lock_outcome() -> Outcome {
 fn agent_row() -> AgentRow {
     AgentRow {
         was_draining: false,
+        outranked_until_cluster_us: 0,
         node_id: text("node-1"),
         agent_epoch: 2,
         capabilities: vec![amount()],
@@ -245,6 +246,7 @@ fn allowed_row() -> TaskRow {
 fn negotiation_row() -> NegotiationRow {
     let bid = BidRow {
         cost_nanos: 0,
+        is_outranked: false,
         agent_id: text("agent"),
         agent_epoch: 2,
         round: 3,

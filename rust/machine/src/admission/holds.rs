@@ -40,7 +40,7 @@ pub(super) fn keeps_claims(row: &TaskRow) -> bool {
 
 /// Applies `change` to the record of resources that the task keeps while suspended. The [`Holding`] is removed from the row if it
 /// ends up empty.
-pub(crate) fn change_holding<T>(row: &mut TaskRow, change: impl FnOnce(&mut Holding) -> T) -> T {
+pub(super) fn change_holding<T>(row: &mut TaskRow, change: impl FnOnce(&mut Holding) -> T) -> T {
     let mut holding = row.holding.take().unwrap_or_default();
     let result = change(&mut holding);
     row.holding = (*holding != Holding::default()).then_some(holding);

@@ -11,7 +11,7 @@ mod conflict_rules;
 pub(crate) mod cost_limit;
 mod hold_deadlocks;
 pub(crate) mod hold_index;
-pub(crate) mod holds;
+mod holds;
 pub(crate) mod key_places;
 mod lock_yield;
 pub(crate) mod queue;

@@ -290,6 +290,8 @@ impl ApplyContext<'_> {
         self.state.delete::<AdmissionBacklogRow>(name.to_vec());
         if name == SEARCH {
             self.admission.holds.is_search_due = true;
+        } else if let Some(id) = crate::agents::bid_exclusions::task_of_timer(name) {
+            self.expire_award(id)?;
         } else if let Some(schedule) = schedule_of_timer(name) {
             self.start_first_run(schedule)?;
         } else {

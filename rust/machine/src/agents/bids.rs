@@ -52,7 +52,7 @@ pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, c
         let cost = cost_of(a).cmp(&cost_of(b));
         let end = expected_end_ms(a).cmp(&expected_end_ms(b));
         let terms = if matter == Matter::Writes { end.then(cost) } else { cost.then(end) };
-        late(a).cmp(&late(b)).then(terms).then_with(|| a.agent_id.cmp(&b.agent_id))
+        (a.is_outranked, late(a)).cmp(&(b.is_outranked, late(b))).then(terms).then_with(|| a.agent_id.cmp(&b.agent_id))
     };
     let standing = row.bids.iter().enumerate().filter(|(_, bid)| stands(bid, row.round, cluster_us));
     let (at, bid) = standing.min_by(|(_, a), (_, b)| order(a, b))?;
@@ -69,6 +69,17 @@ pub(super) fn award_until(row: &NegotiationRow, at: usize, matter: Matter, left_
     let latest_start_us = cluster_us.saturating_add(left_ms.saturating_sub(expected_end_ms(next).max(winner.p90_ms)) * 1_000);
     let until = latest_start_us.min(next.valid_until_cluster_us).saturating_sub(HANDOVER_MS * 1_000);
     until.max(cluster_us + 1).min(winner.valid_until_cluster_us)
+}
+
+/// Returns the valid bids other than `winner` that can still meet the deadline.
+pub(super) fn others_in_time<'a>(
+    row: &'a NegotiationRow,
+    winner: &'a BidRow,
+    left_ms: u64,
+    cluster_us: u64,
+) -> impl Iterator<Item = &'a BidRow> {
+    let is_in_time = move |bid: &&BidRow| stands(bid, row.round, cluster_us) && expected_end_ms(bid) <= left_ms;
+    row.bids.iter().filter(is_in_time).filter(|bid| bid.agent_id != winner.agent_id && !bid.is_outranked)
 }
 
 /// Returns how much longer an attempt ran than its bid promised, in basis points. Finishing early counts as 0.

@@ -20,14 +20,13 @@ use codec::row::{
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
-use crate::admission::holds::change_holding;
 use crate::admission::queue::Blocked;
 use crate::agents::agent::{mismatch, tasks_at_once};
-use crate::agents::bids::{NANOS, award_until, best, gap_bp, learned, trust_bp};
+use crate::agents::bids::{NANOS, award_until, best, gap_bp, learned, others_in_time, trust_bp};
 use crate::cluster::shares::Stock;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{
-    CALL_SCAN_MAX, CALLED_MAX, DURATION_MS_MAX, EXCLUDED_AGENTS_MAX, MESSAGE_BYTES_MAX, ROUND_MS, ROUND_MS_DEFAULT, ROUNDS_MAX,
+    CALL_SCAN_MAX, CALLED_MAX, DURATION_MS_MAX, MESSAGE_BYTES_MAX, ROUND_MS, ROUND_MS_DEFAULT, ROUNDS_MAX,
 };
 use crate::state::entities::{Entity, TableEntity};
 use crate::tasks::attempts::cut;
@@ -35,6 +34,12 @@ use crate::tasks::task::status_of;
 
 /// First machine version that does not invite bids from agents that are dedicated to another tenant.
 const OWN_AGENTS_VERSION: u32 = 3;
+/// An agent whose trust is below this value bids last for [`OUTRANKED_US`] after each failure.
+/// Three failures in a row get it there.
+const OUTRANKED_BELOW_BP: u32 = 5_000;
+const OUTRANKED_US: u64 = 60_000_000;
+/// Interval at which an awarded task that is short of time looks for another bidder with room.
+const HANDOVER_CHECK_US: u64 = 250_000;
 const NO_ROOM: &str = "it had no room while its bid stood";
 const NOT_TAKEN_UP: &str = "it did not take the task up";
 
@@ -244,6 +249,8 @@ impl ApplyContext<'_> {
             refusal: cut(&bid.refusal, MESSAGE_BYTES_MAX),
             forfeited: String::new(),
             trust_bp,
+            is_outranked: trust_bp < OUTRANKED_BELOW_BP
+                && self.agents.row(&command.agent_id).outranked_until_cluster_us > self.state.cluster_us,
         });
         if unanswered(&row).is_empty() {
             row.until_cluster_us = self.state.cluster_us.max(1);
@@ -255,6 +262,9 @@ impl ApplyContext<'_> {
     /// Advances a negotiation when its round ends, the wait for a new deadline times out, or the winning bid expires.
     pub(crate) fn close_round(&mut self, id: TaskId) -> ApplyResult {
         let Some(mut row) = self.negotiation(id)? else { return Ok(()) };
+        if let Some(until_cluster_us) = self.extended_award(id, &row)? {
+            return self.save_negotiation(id, Some(NegotiationRow { until_cluster_us, ..row }));
+        }
         if let Some(at) = (row.awarded as usize).checked_sub(1) {
             let bid = &mut row.bids[at];
             if bid.forfeited.is_empty() {
@@ -305,6 +315,26 @@ impl ApplyContext<'_> {
         self.emit_negotiation_event(id, EventKind::TaskAwarded)?;
         self.state.free("", HeldBack::Negotiation, &id.to_string());
         Ok(())
+    }
+
+    /// If the winning bid is still valid and no other bidder could start the task in time now, returns when to check again.
+    fn extended_award(&mut self, id: TaskId, row: &NegotiationRow) -> ApplyResult<Option<u64>> {
+        let (now_us, wall_us) = (self.state.cluster_us, self.state.wall_us);
+        let stands = |bid: &&BidRow| bid.forfeited.is_empty() && bid.valid_until_cluster_us > now_us;
+        let Some(winner) = awarded(row).filter(stands).filter(|_| self.state.keeps_constraints()) else { return Ok(None) };
+        let task = self.task(id)?;
+        let (left_ms, waits_for_room) =
+            (task.deadline_wall_us.saturating_sub(wall_us) / 1_000, task.held_back() == HeldBack::Negotiation);
+        let mut until = winner.valid_until_cluster_us;
+        for other in others_in_time(row, winner, left_ms, now_us).filter(|_| waits_for_room) {
+            let item = self.award_of(id, other)?;
+            if let Some(place) = self.reserve_agent(id, &item)? {
+                self.free_slots(&place)?;
+                return Ok(None);
+            }
+            until = until.min(now_us + HANDOVER_CHECK_US);
+        }
+        Ok(Some(until))
     }
 
     /// Records a timing conflict for a task that is awarded although no bid meets its deadline.
@@ -401,24 +431,13 @@ impl ApplyContext<'_> {
         Ok(Some(Blocked::Waits((HeldBack::Negotiation, id.to_string()))))
     }
 
-    /// Ends a negotiation that had a winner, and leaves the task to the scheduler. The scheduler prefers the winner if it has room.
+    /// Ends a negotiation that had a winner, and leaves the task to the scheduler.
     fn queue_for_bidders(&mut self, id: TaskId, row: NegotiationRow, why: &str) -> ApplyResult {
         self.exclude_decliners(id, &row)?;
         if let Some(bid) = awarded(&row).filter(|_| self.state.keeps_constraints()) {
-            change_holding(self.task(id)?, |holding| holding.last_agent_id.clone_from(&bid.agent_id));
+            self.exclude_losers(id, &row, &bid.agent_id)?;
         }
         self.end_negotiation(id, NegotiationRow { why: why.into(), ..row })
-    }
-
-    /// Keeps the task's later attempts away from the agents that declined it in the last round.
-    fn exclude_decliners(&mut self, id: TaskId, row: &NegotiationRow) -> ApplyResult {
-        let (task, state) = self.task_and_state(id)?;
-        for bid in row.bids.iter().filter(|bid| state.keeps_constraints() && bid.round == row.round && !bid.refusal.is_empty()) {
-            if task.excluded_agents.len() < EXCLUDED_AGENTS_MAX && !task.excluded_agents.contains(&bid.agent_id) {
-                task.excluded_agents.push(bid.agent_id.clone());
-            }
-        }
-        Ok(())
     }
 
     /// Ends the award of an assigned task that is being rescheduled, so that its winner is not blamed for failing to start it.
@@ -476,7 +495,13 @@ impl ApplyContext<'_> {
         row.ran_ms = ran.run_us / 1_000;
         match ran.success {
             Some(true) => self.update_trust(&ran.agent, gap_bp(bid.p90_ms, row.ran_ms)),
-            Some(false) => self.update_trust(&ran.agent, gap_bp(0, u64::MAX)),
+            Some(false) => {
+                self.update_trust(&ran.agent, gap_bp(0, u64::MAX));
+                if self.state.keeps_constraints() {
+                    Arc::make_mut(&mut self.agents.edit(&ran.agent).row).outranked_until_cluster_us =
+                        self.state.cluster_us + OUTRANKED_US;
+                }
+            }
             None => {}
         }
         self.exclude_decliners(id, &row)?;

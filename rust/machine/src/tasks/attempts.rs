@@ -170,6 +170,7 @@ impl ApplyContext<'_> {
     pub(crate) fn assign_reserved(&mut self, place: SlotReservation, item: &Assignment) -> ApplyResult {
         let SlotReservation { task: id, agent: agent_id } = place;
         self.cancel_prefetch(id, "assigned")?;
+        self.readmit_losers(id)?;
         self.agents.edit(&agent_id).hold(id);
         let (cluster_us, keeps_past_cost) = (self.state.cluster_us, self.state.knows_cost_limits());
         let row = self.task(id)?;

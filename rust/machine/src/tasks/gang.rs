@@ -40,11 +40,11 @@ impl ApplyContext<'_> {
         if parent.is_some_and(|parent| !self.is_live(parent)) {
             return Ok(());
         }
-        // Several graphs may use the same gang id at once, so only the task's own siblings fail.
-        let range = (gang.clone(), parent, TaskId([0; 16]))..=(gang.clone(), parent, TaskId([0xff; 16]));
-        let all = self.machine.holds.gang_members.range(range.clone()).chain(self.graph.new_gang_members.range(range));
-        let is_left = |member: &TaskId| self.is_live(*member) && !self.has_pending_cancel(*member);
-        let left: Vec<TaskId> = all.map(|(.., member)| *member).filter(is_left).take(gang.2 as usize).collect();
+        // Several graphs may use the same gang id at once, so other graphs count only if the task has no sibling in the gang.
+        let mut left = self.waiting_members(&gang, parent, parent);
+        if left.is_empty() {
+            left = self.waiting_members(&gang, None, Some(TaskId([0xff; 16])));
+        }
         if left.len() == gang.2 as usize {
             return Ok(());
         }
@@ -54,6 +54,14 @@ impl ApplyContext<'_> {
             self.end_task(member, Status::Failed, EventKind::TaskFailed, INCOMPLETE)?;
         }
         Ok(())
+    }
+
+    /// Returns up to a whole gang of members that have not started, and whose parents are between `first` and `last`.
+    fn waiting_members(&self, gang: &GangKey, first: Option<TaskId>, last: Option<TaskId>) -> Vec<TaskId> {
+        let range = (gang.clone(), first, TaskId([0; 16]))..=(gang.clone(), last, TaskId([0xff; 16]));
+        let all = self.machine.holds.gang_members.range(range.clone()).chain(self.graph.new_gang_members.range(range));
+        let is_left = |member: &TaskId| self.is_live(*member) && !self.has_pending_cancel(*member);
+        all.map(|(.., member)| *member).filter(is_left).take(gang.2 as usize).collect()
     }
 
     /// Returns the gang of the task in an assignment, or `None` if the task starts on its own.

@@ -26,6 +26,8 @@ impl ApplyContext<'_> {
         if command.priority.is_some_and(|p| !(-10..=10).contains(&p)) {
             return refuse(Refusal::Invalid, "/priority", "must be from -10 to 10");
         }
+        self.reopen_bidding(id)?;
+        let row = self.task(id)?;
         for agent in &command.exclude_agents {
             if !row.excluded_agents.contains(agent) {
                 row.excluded_agents.push(agent.clone());
@@ -149,6 +151,7 @@ impl ApplyContext<'_> {
 
     /// Clears a task's error and its counts of failed and lost attempts, and restarts its total timeout.
     pub(super) fn reset_attempts(&mut self, id: TaskId) -> ApplyResult {
+        self.reopen_bidding(id)?;
         let cluster_us = self.state.cluster_us;
         let row = self.task(id)?;
         row.lost_agents.clear();

@@ -26,7 +26,7 @@ fn join_of(text: &str) -> Join {
 }
 
 impl Scenario {
-    /// Parses the options `limit=KEY:MAX` and `gang=ID:SIZE`.
+    /// Parses the options `limit=KEY:MAX`, `rate=KEY:PER_MINUTE` and `gang=ID:SIZE`.
     pub(crate) fn start_rules(words: &Words<'_>) -> Option<Box<StartRules>> {
         let pair = |name: &str| {
             let (text, number) = words.options.get(name)?.split_once(':')?;
@@ -34,7 +34,7 @@ impl Scenario {
         };
         let rules = StartRules {
             concurrency: pair("limit").map(|(key, max)| Concurrency { key, max }),
-            rate_limit: None,
+            rate_limit: pair("rate").map(|(key, per_minute)| RateLimit { key, per_minute }),
             gang: pair("gang").map(|(id, size)| Gang { id, size }),
         };
         (rules != StartRules::default()).then(|| rules.into())
