@@ -365,6 +365,10 @@ TASK_ERRORS: Final = {
         "With strict replay: the task lost a [lock](../guides/locks.md) between two steps inside the lock's block. Read and "
         "write the protected data in one step.",
     ),
+    "gang_incomplete": (
+        "no",
+        "Another member of the task's gang ended before the gang could start. Retry the graph, or each member outside a graph.",
+    ),
     "no_bids": (
         "no",
         "No agent [bid](../guides/negotiation.md) for the task, and `otherwise` is `fail`. Start an agent that bids, or "
@@ -433,12 +437,16 @@ WARNINGS_INTRODUCTION: Final = (
 )
 WARNINGS: Final = {
     "checkpoint_kept": (
-        "The task was retried or forked from a step, but kept a checkpoint that was saved after that step. Check that the "
-        "checkpoint still applies."
+        "The task was retried or forked from a step, or rolled back after a stale read, but kept a checkpoint from a later "
+        "point. Check that the checkpoint still applies."
     ),
     "cost_repeated": (
         "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step. Move the paid "
         "call into a step."
+    ),
+    "effects_may_repeat": (
+        "The task started again because a dependency was retried. The effects of its children, and those before `forget_steps`, "
+        "ran again."
     ),
     "hold_released": (
         "To resolve a deadlock, the task released its claims, its concurrency key or a lock while it waited. Another task may "
@@ -495,7 +503,10 @@ def _codes_of_tasks() -> set[str]:
     """Returns the error codes with which the state machine or an agent can fail a task."""
     found: set[str] = set()
     for path in (ROOT / "rust" / "machine" / "src").rglob("*.rs"):
-        found.update(re.findall(r'(?:TaskError \{ code: |[ (]error\()"(\w+)"', path.read_text(encoding="utf-8")))
+        source = path.read_text(encoding="utf-8")
+        constants = dict(re.findall(r'const (\w+): &str = "(\w+)"', source))
+        for literal, constant in re.findall(r'(?:TaskError \{ code: |[ (]error\()(?:"(\w+)"|([A-Z_]+)\b)', source):
+            found.add(literal or constants[constant])
     for path in (ROOT / "pysrc" / "taskquorum" / "agent").rglob("*.py"):
         found.update(_FAILS_TASK.findall(path.read_text(encoding="utf-8")))
     return {re.sub(r"{.*}", "*", code) for code in found}
