@@ -36,7 +36,6 @@ async def test_every_probe_works_on_this_python(unchecked):
 @pytest.mark.parametrize(
     ("name", "replacement", "subject"),
     [
-        ("_open_blocks", lambda coroutine: (), "asyncio timeouts"),
         ("_open_blocks", lambda coroutine: (), "`with` blocks"),
         ("_open_blocks", lambda coroutine: coroutine.missing, "`with` blocks"),
         ("_WRAPPERS", (), "asyncio.sleep"),
@@ -48,39 +47,6 @@ async def test_every_probe_works_on_this_python(unchecked):
 def test_a_probe_that_finds_nothing_is_reported(unchecked, monkeypatch, name, replacement, subject):
     monkeypatch.setattr(interpreter, name, replacement)
     assert subject in interpreter.broken_probes()
-
-
-async def test_the_earliest_open_timeout_counts():
-    async def inner(limit):
-        async with asyncio.timeout_at(limit - 1) as left:
-            pass
-        async with asyncio.timeout_at(limit), asyncio.timeout(None):
-            await asyncio.Event().wait()
-        return left
-
-    async def outer(limit):
-        async with asyncio.timeout_at(limit + 1):
-            await inner(limit)
-
-    limit = asyncio.get_running_loop().time() + 3_600
-    async with blocked(outer(limit)) as coroutine:
-        assert interpreter.wait_of(coroutine).expires_at == limit
-
-
-async def test_an_expired_timeout_of_as_completed_does_not_count():
-    has_expired = asyncio.Event()
-
-    async def work():
-        first = asyncio.as_completed([asyncio.Future()], timeout=0)
-        with pytest.raises(TimeoutError):
-            await next(iter(first))
-        has_expired.set()
-        for done in asyncio.as_completed([asyncio.Future()]):
-            await done
-
-    async with blocked(work()) as coroutine:
-        await has_expired.wait()
-        assert interpreter.wait_of(coroutine).expires_at is None
 
 
 @pytest.mark.parametrize("make", [threading.Lock, threading.RLock, threading.Semaphore, contextlib.nullcontext])

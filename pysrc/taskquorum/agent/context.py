@@ -27,6 +27,7 @@ from taskquorum.agent.interpreter import discards_result
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.steps import entries, recorded_inputs
 from taskquorum.agent.steps.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
+from taskquorum.agent.steps.input_changes import watched
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.retry import Retry
 from taskquorum.agent.steps.state_log import StateLog, open_log
@@ -520,6 +521,23 @@ class Context:
         """
         return recorded_inputs.choosing(bool(is_on))
 
+    @contextlib.contextmanager
+    def watching(self, **values: Any) -> Iterator[None]:
+        """Warns if a step that is called in this `with` block changes one of the values, because a replay would lose the change.
+
+        A step's own inputs are watched already, unless it has `match=`. An adapter uses this method for the state that a
+        framework passes to its tools. The values do not identify the step.
+
+        Args:
+            **values: The objects to watch, under the names that the warning shows.
+        """
+        outer = watched.get()
+        watched.set(values)
+        try:
+            yield
+        finally:
+            watched.set(outer)
+
     def note_model(self, model: str, *, input_tokens: int | None = None, output_tokens: int | None = None) -> None:
         """Records which model the current step calls, for the dashboard and the metrics. Outside a step, this does nothing.
 
@@ -927,6 +945,7 @@ class Context:
         state, replay = self._state, self._state.ensure_replay()
         if not replay.is_loaded:
             await replay.load()
+        replay.warn_about_lossy_errors()
         if replay.ending is not None or replay.is_closed:
             raise replay.interruption()
         if state.step is not None or replay.pending or any(not call.is_over for call in replay.running):
@@ -935,7 +954,7 @@ class Context:
                 "and await all other steps first."
             )
         replay.catch_up()
-        await replay.execution.spawn(replay.journal.forget(checkpoint))
+        await replay.execution.spawn(replay.journal.forget(checkpoint, replay.repeats.notes_to_keep(replay.calls)))
         state.begin_anew(checkpoint)
         replay.begin()
 

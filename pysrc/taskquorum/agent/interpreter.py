@@ -14,13 +14,14 @@ import functools
 import gc
 import inspect
 import itertools
+import sys
 import threading
 import types
 
 # These names are bound at import, because a user's test may replace `asyncio.sleep` while the probes are being checked.
 from asyncio import as_completed, gather, sleep, timeout, wait, wait_for
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 _WAITS_FOR_BRANCHES: Final = frozenset(
     {"TaskGroup.__aexit__", "TaskGroup._aexit", "_cancel_and_wait", "Semaphore.acquire", "Lock.acquire", "_wait", "wait_for"}
@@ -43,39 +44,22 @@ class Awaited(enum.Enum):
     """It waits for a timer, a thread or a stream."""
 
 
-class Wait(NamedTuple):
-    """Describes where a coroutine is blocked. The times are those of the event loop's clock."""
-
-    awaited: Awaited
-    wakes_at: float | None
-    """The end of the coroutine's `asyncio.sleep`."""
-    expires_at: float | None
-    """The end of the coroutine's earliest asyncio timeout."""
-
-
-def wait_of(coroutine: Any) -> Wait:
+def wait_of(coroutine: Any) -> Awaited:
     """Returns where a suspended coroutine is blocked."""
-    names, wakes_at, limits = [], None, []
-    for link, frame in _chain(coroutine):
-        timeouts = (block for block in _open_blocks(link) if type(block) is asyncio.Timeout and not block.expired())
-        limits += [when for block in timeouts if (when := block.when())]
-        if frame.f_globals.get("__package__") != "asyncio":
-            continue
-        names.append(frame.f_code.co_qualname)
-        if names[-1] == "sleep" and (timer := frame.f_locals.get("h")) is not None:
-            wakes_at = timer.when()
-        elif names[-1] in ("_wait", "wait_for") and (timer := frame.f_locals.get("timeout_handle")) is not None:
-            limits.append(timer.when())
+    names = [frame.f_code.co_qualname for frame in frames_of(coroutine) if frame.f_globals.get("__package__") == "asyncio"]
     if not names:
-        awaited = Awaited.UNCLEAR
-    elif "as_completed" in names[0] or "AsCompleted" in names[0]:
-        awaited = Awaited.BRANCHES
-        limits += [timer.when() for timer in _as_completed_timers(coroutine) if timer is not None]
-    elif names[-1] in _WAITS_FOR_BRANCHES:
-        awaited = Awaited.BRANCHES
-    else:
-        awaited = Awaited.UNCLEAR if names[-1] in _WAITS_FOR_ANYTHING else Awaited.WORK
-    return Wait(awaited, wakes_at, min(limits, default=None))
+        return Awaited.UNCLEAR
+    if "as_completed" in names[0] or "AsCompleted" in names[0] or names[-1] in _WAITS_FOR_BRANCHES:
+        return Awaited.BRANCHES
+    return Awaited.UNCLEAR if names[-1] in _WAITS_FOR_ANYTHING else Awaited.WORK
+
+
+def is_started_by_wait_for() -> bool:
+    """Returns whether `asyncio.wait_for` is creating the asyncio task for which a task factory has been called."""
+    frame = inspect.currentframe() if sys.version_info < (3, 12) else None
+    while frame is not None and not frame.f_code.co_flags & inspect.CO_COROUTINE:
+        frame = frame.f_back
+    return frame is not None and frame.f_code is wait_for.__code__
 
 
 def is_in_block(coroutine: Any) -> bool:
@@ -145,19 +129,6 @@ def _open_blocks(coroutine: Any) -> Iterator[Any]:
             yield following
 
 
-def _as_completed_timers(coroutine: Any) -> Iterator[asyncio.TimerHandle | None]:
-    """Yields the timer of each unfinished `asyncio.as_completed` iterator that a coroutine holds, or None if it has no timeout.
-
-    The iterator is a generator up to Python 3.12, and an object from 3.13 on.
-    """
-    for one in (one for link, _ in _chain(coroutine) for one in gc.get_referents(link)):
-        if type(one).__name__ == "_AsCompletedIterator" and getattr(one, "_todo", None):
-            yield getattr(one, "_timeout_handle", None)
-        elif type(one) is types.GeneratorType and one.__name__ == "as_completed" and one.gi_frame is not None:
-            variables = one.gi_frame.f_locals
-            yield variables.get("timeout_handle") if variables.get("todo") else None
-
-
 def _is_bookkeeping(callback: Any) -> bool:
     """Returns whether an asyncio task's done callback only keeps track of the task, as opposed to waiting for it.
 
@@ -174,7 +145,7 @@ def _is_bookkeeping(callback: Any) -> bool:
 
 @functools.cache
 def broken_probes() -> tuple[str, ...]:
-    """Returns what this module cannot see on the running interpreter, such as "asyncio timeouts". It is empty if all is well.
+    """Returns what this module cannot see on the running interpreter, such as "asyncio.sleep". It is empty if all is well.
 
     The first call takes a few milliseconds. The examples run in a thread, because the caller's event loop is busy with this call.
     """
@@ -226,23 +197,8 @@ def _unfinished() -> asyncio.Future[None]:
     return asyncio.get_running_loop().create_future()
 
 
-async def _sees_timeouts() -> bool:
-    async def collect() -> None:
-        for done in as_completed([_unfinished()], timeout=_EXAMPLE_S):
-            await done
-
-    limited = [
-        await _blocked_in(collect),
-        await _blocked_in(_unfinished, timeout(_EXAMPLE_S)),
-        await _blocked_in(lambda: wait_for(_unfinished(), _EXAMPLE_S)),
-        await _blocked_in(lambda: wait([_unfinished()], timeout=_EXAMPLE_S)),
-    ]
-    return all(wait_of(one).expires_at for one in limited) and not wait_of(await _blocked_in(_unfinished)).expires_at
-
-
 async def _sees_sleeps() -> bool:
-    seen = wait_of(await _blocked_in(lambda: sleep(_EXAMPLE_S)))
-    return seen.awaited is Awaited.WORK and seen.wakes_at is not None
+    return wait_of(await _blocked_in(lambda: sleep(_EXAMPLE_S))) is Awaited.WORK
 
 
 async def _sees_blocks() -> bool:
@@ -258,7 +214,7 @@ async def _sees_waits_for_branches() -> bool:
         asyncio.Event().wait,
         asyncio.Queue().get,
     ]
-    seen = [wait_of(await _blocked_in(one)).awaited for one in waits]
+    seen = [wait_of(await _blocked_in(one)) for one in waits]
     return seen == [Awaited.BRANCHES] * 3 + [Awaited.UNCLEAR] * 2 and is_gather(gather(_unfinished()))
 
 
@@ -273,7 +229,7 @@ async def _sees_awaited_tasks() -> bool:
 
     await _blocked_in(lambda: group(True))
     leaving = await _blocked_in(lambda: group(False))
-    return [is_awaited(one) for one in members] == [False, True] and wait_of(leaving).awaited is Awaited.BRANCHES
+    return [is_awaited(one) for one in members] == [False, True] and wait_of(leaving) is Awaited.BRANCHES
 
 
 async def _sees_bytecode() -> bool:
@@ -294,7 +250,6 @@ async def _sees_bytecode() -> bool:
 _examples_running: Final[set[asyncio.Task[None]]] = set()
 """The asyncio tasks that `broken_probes` has started. The event loop holds only weak references to them."""
 _EXAMPLES: Final = {
-    "asyncio timeouts": _sees_timeouts,
     "asyncio.sleep": _sees_sleeps,
     "`with` blocks": _sees_blocks,
     "waits for other coroutines": _sees_waits_for_branches,

@@ -31,6 +31,7 @@ def release_steps(replay: Replay) -> None:
     # The history is replaced instead of emptied, because that of a suspended task stays in the agent's cache.
     replay.journal.history = History()
     replay.begin()
+    replay.state.branches.digests.release()
 
 
 async def _release_later(replay: Replay) -> None:

@@ -33,6 +33,11 @@ def position(row: Mapping[str, Any]) -> int:
     return int(row["order" if "order" in row else "number"])
 
 
+def is_error_row(row: Mapping[str, Any]) -> bool:
+    """Returns whether the row holds the details of a large error. It is stored like an input, but a replay needs it."""
+    return is_input_row(row) and row["name"] == "error"
+
+
 def is_input_row(row: Mapping[str, Any]) -> bool:
     """Returns whether the row only holds the recorded input of the step around it."""
     return "is_input" in (row.get("notes") or ())

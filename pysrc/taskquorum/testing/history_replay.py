@@ -198,7 +198,7 @@ class _Run:
             finally:
                 sys.settrace(before)
 
-        return awaited if is_async(self._function) else plain
+        return functools.update_wrapper(awaited if is_async(self._function) else plain, self._function, (), ())
 
     def _report(self, engine: CheckedReplay, result: Any, error: BaseException | None) -> ReplayReport:
         is_suspended = isinstance(engine.ending, Suspended)

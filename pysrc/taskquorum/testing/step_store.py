@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from taskquorum.common.rewind import OUTCOMES as OUTCOMES
 from taskquorum.common.rewind import EntryId as EntryId
 from taskquorum.common.rewind import entry_id as entry_id
-from taskquorum.common.rewind import is_input_row
+from taskquorum.common.rewind import is_error_row, is_input_row
 from taskquorum.errors import ConflictError, InvalidError, StaleEpochError
 
 Row: TypeAlias = dict[str, Any]
@@ -170,7 +170,7 @@ class StepStore:
             )
         for entry in list(self.rows):
             self.delete(entry)
-        self.notes = {}
+        self.notes = body.get("notes", {})
         self.generation += 1
         return self._response()
 
@@ -190,7 +190,8 @@ class StepStore:
 
     def restore(self, page: Mapping[str, Any]) -> None:
         """Fills an empty journal with the rows of a task that has run in a cluster."""
-        for row in sorted((one for one in page["items"] if not is_input_row(one)), key=lambda one: one["number"]):
+        needed = (one for one in page["items"] if not is_input_row(one) or is_error_row(one))
+        for row in sorted(needed, key=lambda one: one["number"]):
             entry = entry_id(row)
             self.rows[entry] = dict(row)
             self.last_called_after = max(self.last_called_after, row.get("called_after", 0))

@@ -20,12 +20,13 @@ from enum import Enum
 from fractions import Fraction
 from hashlib import blake2b
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import orjson
 
 from taskquorum.agent.interpreter import assigned_cells
+from taskquorum.agent.steps.stable_values import defaults_of, fields_at_default, with_plain_exponents
 from taskquorum.client.task import DefaultPriority
 from taskquorum.common.non_finite import has_non_finite
 
@@ -40,16 +41,34 @@ _VOLATILE: Final = re.compile(
 """Matches UUIDs, timestamps and long decimal fractions, which typically come from clocks and random numbers."""
 
 
+_DEFAULTS_MAX: Final = 48
+_MARK_LENGTH: Final = 4
+
+
+class Stable(NamedTuple):
+    """A digest of inputs without the fields that have their default values."""
+
+    digest: str
+    defaults: str = ""
+    """Short digests of the omitted fields with their values, and of the names of the classes."""
+
+    def fits(self, other: Stable) -> bool:
+        """Returns whether two equal digests stand for the same inputs. Fields may be added or removed, but not changed."""
+        own, others = (set(re.findall("." * _MARK_LENGTH, one.defaults)) for one in (self, other))
+        return own <= others or others <= own
+
+
 class Inputs:
     """The inputs of one call, as they were at the moment of the call."""
 
-    __slots__ = ("left_out", "text")
+    __slots__ = ("_is_plain", "_values", "left_out", "text")
 
     def __init__(self, values: Any, function: Callable[..., Any] | None = None) -> None:
         self.left_out: list[Any] = []
         """The objects, such as clients, that were left out of the hash of the inputs."""
         if function is not None:
             values = (values, self._captured(function))
+        self._values, self._is_plain = values, True
         self.text = self._json(values) or self._written(values, frozenset()).encode(errors="backslashreplace")
 
     @property
@@ -60,6 +79,16 @@ class Inputs:
     def shape(self) -> str:
         """A digest that is equal for inputs which differ only in UUIDs and timestamps."""
         return _digest(_VOLATILE.sub(b"", self.text))
+
+    @property
+    def stable(self) -> Stable | None:
+        """A second digest that ordinary upgrades do not change. It is None if it would equal the fingerprint."""
+        if self._is_plain:
+            text, defaults = with_plain_exponents(self.text), ""
+        else:
+            lean = _LeanInputs(self._values, set(), [])
+            text, defaults = lean.text, lean.defaults
+        return None if text == self.text else Stable(_digest(text), defaults)
 
     def _json(self, values: Any) -> bytes | None:
         """Returns the values as canonical JSON, or None if JSON cannot represent them exactly."""
@@ -106,6 +135,7 @@ class Inputs:
 
     def _plain(self, value: Any) -> Any:
         kind = type(value)
+        self._is_plain &= not (isinstance(value, set | frozenset) or defaults_of(value.__class__))
         if isinstance(value, bytes | bytearray | memoryview):
             return _digest(bytes(value))
         if isinstance(value, set | frozenset):
@@ -147,6 +177,36 @@ class Inputs:
         if isinstance(value, list):
             return f"[{','.join(self._written(one, outer) for one in value)}]"
         return _digest(self._written(self._plain(value), outer).encode(errors="backslashreplace"))
+
+
+class _LeanInputs(Inputs):
+    """The inputs of a call without the fields that have their default values."""
+
+    __slots__ = ("_classes", "_omitted")
+
+    def __init__(self, values: Any, omitted: set[bytes], classes: list[str]) -> None:
+        self._omitted, self._classes = omitted, classes
+        super().__init__(values)
+        self.text = with_plain_exponents(self.text)
+
+    @property
+    def defaults(self) -> str:
+        # The classes count because two of them may differ only in a default, such as `kind="approve"` and `kind="reject"`.
+        parts = [" ".join(self._classes).encode(), *sorted(self._omitted)] if self._omitted else []
+        if len(parts) > _DEFAULTS_MAX:
+            parts = [b"".join(parts)]
+        return "".join(_digest(part)[:_MARK_LENGTH] for part in parts)
+
+    def _plain(self, value: Any) -> Any:
+        if isinstance(value, set | frozenset):
+            return sorted(_LeanInputs(one, self._omitted, []).fingerprint for one in value)
+        plain = super()._plain(value)
+        if type(plain) is dict:
+            self._classes.append(type(value).__name__)
+            for name in fields_at_default(value):
+                default = plain.pop(name, None)
+                self._omitted.add(name.encode() + (b"" if default is None else _LeanInputs(default, self._omitted, []).text))
+        return plain
 
 
 def _digest(text: bytes) -> str:

@@ -23,7 +23,7 @@ from taskquorum.agent.steps.older_servers import OlderServer, is_refusal_of_olde
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
 from taskquorum.common.json_values import encode
 from taskquorum.common.protocol import BATCH_ITEMS_MAX
-from taskquorum.common.rewind import is_input_row
+from taskquorum.common.rewind import is_error_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
 if TYPE_CHECKING:
@@ -151,7 +151,8 @@ class Journal:
                 return await self.begin({name: one for name, one in fields.items() if name != "borrows"}, wait_ms)
             raise for_function(error) from error
 
-    async def forget(self, checkpoint: bytes) -> None:
+    async def forget(self, checkpoint: bytes, notes: Mapping[str, Any]) -> None:
+        """Replaces the journal with a checkpoint, and the task's replay notes with `notes`."""
         await self.flush()
         await self._prepare()
         try:
@@ -162,6 +163,8 @@ class Journal:
         self.history, self._reads_sent = History(), set()
         self.older_server = self.older_server and OlderServer()
         await self._read(is_first=True)
+        if notes and not self.history.notes and self.older_server is None:
+            self.note(**notes)
 
     # ---- sending --------------------------------------------------------------------------------
 
@@ -266,7 +269,9 @@ class Journal:
         changed = []
         for write in rows:
             self.history.last_number += 1
-            if not is_input_row(write.wire):
+            if is_error_row(write.wire):
+                self.history.add_whole_error(write.wire["key"], write.result or b"null")
+            elif not is_input_row(write.wire):
                 changed.append(self._apply(write, self.history.last_number, response["cluster_us"]))
         self._on_change(changed)
         return None
