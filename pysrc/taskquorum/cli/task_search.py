@@ -33,9 +33,10 @@ _OPTIONS: Final = {
     "created_before": ("--until", "Only tasks created before this time, or longer ago than an age such as 7d."),
     "top_level": ("--top-level", "Only tasks that have no parent."),
     "has_children": ("--has-children", "Only tasks that have children."),
+    "has_warnings": ("--has-warnings", "Only tasks that have warnings."),
 }
 """The flag and the help text of each filter."""
-_SWITCHES: Final = ("top_level", "has_children")
+_SWITCHES: Final = ("top_level", "has_children", "has_warnings")
 
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="With filters, do not ask for confirmation.")]
 OptionalTaskArgument = Annotated[

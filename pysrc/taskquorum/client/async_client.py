@@ -428,6 +428,7 @@ class AsyncClient(
         error_message: str | None = None,
         top_level: bool = False,
         has_children: bool = False,
+        has_warnings: bool = False,
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
@@ -451,6 +452,7 @@ class AsyncClient(
             error_message: Only tasks with this error message, or in the group from `failures` that has this pattern.
             top_level: Only tasks that have no parent.
             has_children: Only tasks that have children.
+            has_warnings: Only tasks that have warnings.
             limit: The page size, at most 1,000.
             cursor: The `next_cursor` of the previous page.
             count: Whether to return the number of matching tasks in `Page.count`.
@@ -469,6 +471,7 @@ class AsyncClient(
             "error_message": error_message,
             "top_level": top_level,
             "has_children": has_children,
+            "has_warnings": has_warnings,
         }
         given = {"cursor": cursor, "tenant": self.tenant, "count": "true" if count else None, "limit": str(limit)}
         params = filter_params(filters) | {key: value for key, value in given.items() if value is not None}

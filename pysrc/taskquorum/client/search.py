@@ -45,6 +45,8 @@ class TaskFilter(TypedDict, total=False):
     """Selects only tasks that have no parent."""
     has_children: bool
     """Selects only tasks that have children."""
+    has_warnings: bool
+    """Selects only tasks that have warnings."""
 
 
 @dataclass(frozen=True, slots=True)

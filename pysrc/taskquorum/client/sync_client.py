@@ -1137,6 +1137,7 @@ class Client(SyncBase):
         error_message: str | None = None,
         top_level: bool = False,
         has_children: bool = False,
+        has_warnings: bool = False,
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
@@ -1160,6 +1161,7 @@ class Client(SyncBase):
             error_message: Only tasks with this error message, or in the group from `failures` that has this pattern.
             top_level: Only tasks that have no parent.
             has_children: Only tasks that have children.
+            has_warnings: Only tasks that have warnings.
             limit: The page size, at most 1,000.
             cursor: The `next_cursor` of the previous page.
             count: Whether to return the number of matching tasks in `Page.count`.
@@ -1179,6 +1181,7 @@ class Client(SyncBase):
                 error_message=error_message,
                 top_level=top_level,
                 has_children=has_children,
+                has_warnings=has_warnings,
                 limit=limit,
                 cursor=cursor,
                 count=count,

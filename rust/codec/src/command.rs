@@ -303,6 +303,7 @@ impl Body {
     fn is_of_version_11(&self) -> bool {
         match self {
             Self::ConfirmStop(_) => true,
+            Self::ForgetSteps(forget) => !forget.notes.is_empty(),
             Self::Retry(Retry { replacement, .. }) | Self::Fork(Fork { replacement, .. }) => replacement.is_some(),
             _ => false,
         }

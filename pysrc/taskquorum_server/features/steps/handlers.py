@@ -10,6 +10,7 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id, uuid_bytes
+from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps import records
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
@@ -155,5 +156,6 @@ def await_steps(call: Call) -> None:
 
 def forget(call: Call) -> None:
     task_id, body = call.task_id(), call.decode(_forget)
-    command = cmd.ForgetSteps(task_id, body.epoch, body.agent_id, body.generation, bounded(body.checkpoint, "/checkpoint"))
+    notes = records.task_notes(body.notes) if call.node.has_machine_version(CONSTRAINTS_VERSION) else None
+    command = cmd.ForgetSteps(task_id, body.epoch, body.agent_id, body.generation, bounded(body.checkpoint, "/checkpoint"), notes)
     call.propose(command, lambda outcome: _show(call, outcome))

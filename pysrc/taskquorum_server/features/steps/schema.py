@@ -159,12 +159,16 @@ class AwaitBody(Struct, forbid_unknown_fields=True):
 
 
 class ForgetBody(Struct, forbid_unknown_fields=True):
-    """Replaces the steps, answers and notes of `generation` with a checkpoint, and starts the next generation."""
+    """Replaces the steps, answers and notes of `generation` with a checkpoint, and starts the next generation.
+
+    `notes` becomes the task's notes. It is ignored before machine version 11.
+    """
 
     agent_id: Name
     epoch: Epoch
     generation: Count = 0
     checkpoint: Raw = msgspec.field(default_factory=json_null)
+    notes: Raw | UnsetType = UNSET
 
 
 class ForkBody(Struct, forbid_unknown_fields=True):

@@ -46,6 +46,7 @@ FILTERS: Final = (
     query.text("error_message", 4096, "The whole message of the task's error, or the pattern of a group of failures.", 0),
     query.boolean("top_level", "Return only tasks that have no parent."),
     query.boolean("has_children", "Return only tasks that have children."),
+    query.boolean("has_warnings", "Return only tasks that have warnings."),
     query.TENANT,
     query.CREATED_AFTER,
     query.Query(
@@ -79,6 +80,7 @@ class TaskFilter(Struct, forbid_unknown_fields=True):
     error_message: Text | UnsetType = UNSET
     top_level: bool = False
     has_children: bool = False
+    has_warnings: bool = False
 
 
 class FailureExample(Struct):

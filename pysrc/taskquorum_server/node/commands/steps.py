@@ -106,6 +106,7 @@ class ForgetSteps(Command):
     agent_id: str
     generation: int
     checkpoint: Raw
+    notes: Raw | None = None
 
 
 class Fork(Command):

@@ -295,4 +295,8 @@ pub struct ForgetSteps {
     #[prost(bytes = "vec", tag = "5")]
     #[serde(default = "json::null", deserialize_with = "json::raw")]
     pub checkpoint: Vec<u8>,
+    /// JSON that the SDK stores for the task in place of its deleted metadata. Added in machine version 11.
+    #[prost(bytes = "vec", tag = "6")]
+    #[serde(deserialize_with = "json::raw")]
+    pub notes: Vec<u8>,
 }

@@ -50,6 +50,7 @@ pub fn samples() -> Vec<Sample> {
             Body::PlaceBids(PlaceBids { bids: vec![Bid { cost_nanos: 5, ..Bid::default() }], ..PlaceBids::default() }),
         ),
         ("command_progress_reads", Body::Progress(Progress { reads: reads(), ..Progress::default() })),
+        ("command_forget_steps_notes", Body::ForgetSteps(ForgetSteps { notes: b"{}".to_vec(), ..ForgetSteps::default() })),
         ("command_submit_has_priority", Body::Submit(Submit { tasks, ..Submit::default() })),
     ]);
     rows.into_iter().chain(bodies.map(|(name, body)| frame_sample(name, FrameKind::EntryPayload, entry(body)))).collect()

@@ -76,7 +76,14 @@ pub fn bodies() -> Vec<Body> {
             cost: tokens(7),
             ..AwaitSteps::default()
         }),
-        Body::ForgetSteps(ForgetSteps { task_id: id(1), epoch, agent_id: agent(), generation, checkpoint: b"5".to_vec() }),
+        Body::ForgetSteps(ForgetSteps {
+            task_id: id(1),
+            epoch,
+            agent_id: agent(),
+            generation,
+            checkpoint: b"5".to_vec(),
+            notes: Vec::new(),
+        }),
         Body::AnswerBudget(AnswerBudget { tenant: text("default"), id: text("part"), question: 3, raise_by: tokens(4) }),
         Body::SkipTime(SkipTime { skip_ms: 1 }),
     ]

@@ -325,6 +325,7 @@ impl ApplyContext<'_> {
         }
         self.delete_steps(id)?;
         self.state.set_value(key::value(id, ValueKind::Notes, 0), None)?;
+        self.save_notes(id, &command.notes)?;
         self.forget_expired_signals(id)?;
         self.save_final_checkpoint(id, &command.checkpoint)?;
         if let Some(dialogue) = &mut self.task(id)?.dialogue {

@@ -34,6 +34,9 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         self.state.write_value(key, before.as_deref(), Some(row::encode(&stored)));
+        if count_before == 0 {
+            self.measure(id, crate::Measure::Warned)?;
+        }
         let row = self.task(id)?;
         row.has_warnings = true;
         // A task that is still being created has no status yet, so do not emit an event for the warning. Its first event follows

@@ -96,7 +96,14 @@ fn a_blob_can_be_deleted_only_when_neither_a_task_nor_its_fork_refers_to_it() {
     let result = |n, blob| StepRecord { result: blobs::reference(blob), ..entry(n, StepKind::Step) };
     cluster.run(vec![record(1, [result(0, 1), result(1, 2)]), fork(2)]);
     let (task_id, agent_id, checkpoint) = (id(1).to_vec(), "a".into(), b"1".to_vec());
-    cluster.run(vec![Body::ForgetSteps(ForgetSteps { task_id, epoch: 1, agent_id, generation: 0, checkpoint })]);
+    cluster.run(vec![Body::ForgetSteps(ForgetSteps {
+        task_id,
+        epoch: 1,
+        agent_id,
+        generation: 0,
+        checkpoint,
+        notes: Vec::new(),
+    })]);
     let delete = |number| Body::DeleteBlob(DeleteBlob { tenant: "default".into(), sha256: blobs::sha256(number) });
     let refusals: Vec<Refusal> =
         cluster.run(vec![delete(1), delete(2), delete(2)]).outcomes.iter().map(Outcome::refusal).collect();

@@ -62,7 +62,14 @@ fn a_task_at_the_step_limit_can_continue_after_discarding_its_steps() {
     assert_eq!(refusal(&mut cluster, record(0..1, 1, 0)), Refusal::None, "recording the same step again needs no space");
     assert_eq!(refusal(&mut cluster, call(1, STEPS_MAX)), Refusal::TooManySteps);
     let (task_id, agent_id, checkpoint) = (id(1).to_vec(), "a".into(), b"1".to_vec());
-    cluster.run(vec![Body::ForgetSteps(ForgetSteps { task_id, epoch: 1, agent_id, generation: 0, checkpoint })]);
+    cluster.run(vec![Body::ForgetSteps(ForgetSteps {
+        task_id,
+        epoch: 1,
+        agent_id,
+        generation: 0,
+        checkpoint,
+        notes: Vec::new(),
+    })]);
     assert_eq!(refusal(&mut cluster, record(0..1, 1, 1)), Refusal::None);
     assert_eq!(common::steps::rows_of(&cluster, id(1)).len(), 1);
     cluster.check();

@@ -50,6 +50,7 @@ pub struct TaskQuery {
     /// Leaves out children and clones.
     pub top_level: bool,
     pub has_children: bool,
+    pub has_warnings: bool,
     /// Leaves out tasks that are cancelled but still have to run their cleanup.
     pub skip_cancel_requested: bool,
     /// Exclusive bounds on the wall time of creation, in µs.

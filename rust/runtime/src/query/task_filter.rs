@@ -55,7 +55,7 @@ impl<'q> Filter<'q> {
         let texts = [&query.parent, &query.id, &query.name, &query.text, &query.error_code, &query.error_message];
         texts.iter().all(|text| text.is_none())
             && query.label.is_none()
-            && !(query.top_level || query.has_children || query.skip_cancel_requested)
+            && !(query.top_level || query.has_children || query.has_warnings || query.skip_cancel_requested)
             && (query.task_type.is_none() || query.status.is_none())
     }
 
@@ -82,6 +82,7 @@ impl<'q> Filter<'q> {
             && query.label.as_ref().is_none_or(|(key, value)| task.labels.iter().any(|l| l.key == *key && l.value == *value))
             && self.lowercase_name.as_ref().is_none_or(|wanted| task.name.to_lowercase().contains(wanted))
             && self.text.as_ref().is_none_or(has_text)
+            && (!query.has_warnings || task.has_warnings)
             && (!query.has_children || task.join.is_some() || task.steps.is_some())
             && query.error_code.as_ref().is_none_or(|wanted| code == wanted)
             && query.error_message.as_ref().is_none_or(|wanted| message == wanted || message_pattern(message) == *wanted)
@@ -127,6 +128,8 @@ pub(super) struct Searched {
     pub steps: Option<()>,
     #[prost(bool, tag = "170")]
     pub cancel_requested: bool,
+    #[prost(bool, tag = "171")]
+    pub has_warnings: bool,
 }
 
 /// The beginning or the end of a task id.

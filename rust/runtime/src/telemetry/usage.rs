@@ -54,6 +54,8 @@ struct ModelTotals {
 struct TypeTotals {
     outcomes: BTreeMap<String, u64>,
     retries: u64,
+    #[serde(default)]
+    warned: u64,
     duration: Times,
     run: Times,
     wait: Times,
@@ -118,6 +120,10 @@ fn add(totals: &mut TypeTotals, model_count: &mut usize, units: &mut BTreeSet<St
     let (success, cost, notes): (Option<bool>, &[Amount], Notes) = match measure {
         Measure::Waited { us } => return totals.wait.record(*us),
         Measure::Ran { us } => return totals.run.record(*us),
+        Measure::Warned => {
+            totals.warned += 1;
+            return;
+        }
         Measure::Retried => {
             totals.retries += 1;
             return;

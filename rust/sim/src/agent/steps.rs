@@ -197,9 +197,14 @@ impl Attempt<'_> {
         let generation = self.steps.generation;
         Some(match (instruction, recorded.as_ref().map(StepRow::state)) {
             (Instruction::Journal(instruction), _) => return self.journal_request(instruction, &id, rng),
-            (Instruction::Forget, _) => {
-                Body::ForgetSteps(ForgetSteps { task_id, epoch, agent_id, generation, checkpoint: b"1".to_vec() })
-            }
+            (Instruction::Forget, _) => Body::ForgetSteps(ForgetSteps {
+                task_id,
+                epoch,
+                agent_id,
+                generation,
+                checkpoint: b"1".to_vec(),
+                notes: Vec::new(),
+            }),
             (Instruction::Plain, None | Some(StepState::Open)) if rng.chance(1_500) => {
                 self.record(record(StepState::Failed), rng)
             }

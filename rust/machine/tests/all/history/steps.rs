@@ -84,7 +84,14 @@ impl History {
                 cost: Vec::new(),
                 ..AwaitSteps::default()
             }),
-            StepOp::Forget => Body::ForgetSteps(ForgetSteps { task_id, epoch, agent_id, generation, checkpoint: b"1".to_vec() }),
+            StepOp::Forget => Body::ForgetSteps(ForgetSteps {
+                task_id,
+                epoch,
+                agent_id,
+                generation,
+                checkpoint: b"1".to_vec(),
+                notes: Vec::new(),
+            }),
         }
     }
 

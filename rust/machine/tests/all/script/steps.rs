@@ -112,7 +112,14 @@ impl Scenario {
                 seen_number: words.number("seen").map(|number| number as u32),
                 ..AwaitSteps::default()
             }),
-            _ => Body::ForgetSteps(ForgetSteps { task_id, epoch, agent_id, generation, checkpoint: b"1".to_vec() }),
+            _ => Body::ForgetSteps(ForgetSteps {
+                task_id,
+                epoch,
+                agent_id,
+                generation,
+                checkpoint: b"1".to_vec(),
+                notes: Vec::new(),
+            }),
         }
     }
 
