@@ -396,6 +396,10 @@ TASK_ERRORS: Final = {
         "depends on the conflict policy",
         "A key that the result depends on changed while the task was running. Run the task again with the new value.",
     ),
+    "step_ambiguous": (
+        "no",
+        "With strict replay: parallel calls differ only in objects, such as clients, that a replay cannot compare. Pass `key`.",
+    ),
     "step_changed": (
         "no",
         "A call does not match its [recorded step](../guides/replay.md), because its kind or its arguments changed. Make the "
@@ -433,9 +437,14 @@ TASK_ERRORS: Final = {
 WARNINGS_INTRODUCTION: Final = (
     "A task's `warnings` describe problems that did not stop the task but may have made its result wrong. Each warning has a "
     "`code` and a `message`. If strict replay is off, the errors marked “With strict replay” are reported as warnings instead. "
-    "The same applies to `step_changed` when only the step's arguments changed. The following codes are always warnings."
+    "The same applies to `step_changed` when only the step's arguments changed. Codes marked “With `fail_on_warnings`” "
+    "become the task's error if that option is on."
 )
 WARNINGS: Final = {
+    "change_lost": (
+        "A step ran with a value that lacks the change of an earlier step, which a replay had skipped. Return the new value from "
+        "the earlier step. With `fail_on_warnings`, this fails the task."
+    ),
     "checkpoint_kept": (
         "The task was retried or forked from a step, or rolled back after a stale read, but kept a checkpoint from a later "
         "point. Check that the checkpoint still applies."
@@ -444,17 +453,41 @@ WARNINGS: Final = {
         "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step. Move the paid "
         "call into a step."
     ),
+    "effect_repeated": (
+        "An effect or a child started anew, although it may have run before the task's checkpoint. Skip it when there is a "
+        "checkpoint, or give it a `key`. With `fail_on_warnings`, this fails the task."
+    ),
     "effects_may_repeat": (
         "The task started again because a dependency was retried. The effects of its children, and those before `forget_steps`, "
         "ran again."
+    ),
+    "error_not_recorded": (
+        "The function handled an error of which a replay gets only a part. Catch the error inside the step, and return the "
+        "values that you need. With `fail_on_warnings`, this fails the task."
     ),
     "hold_released": (
         "To resolve a deadlock, the task released its claims, its concurrency key or a lock while it waited. Another task may "
         "have changed the protected data."
     ),
+    "input_changed": (
+        "A step got its recorded result, although an object or a captured value is different now. Pass the value as plain data, "
+        "or pass `match`. With `fail_on_warnings`, this fails the task."
+    ),
     "python_unsupported": (
         "The SDK cannot see what the function is waiting for on this Python, so an asyncio timeout may not expire. Upgrade "
         "taskquorum, or run the agent on a supported Python."
+    ),
+    "replay_differs": (
+        "With `check_replay`, a test replay of the finished run behaved differently. Correct the line that the message names. "
+        "With `fail_on_warnings`, this fails the task."
+    ),
+    "step_ambiguous": (
+        "Identical calls have no fixed order, so a replay may swap their results. Pass `key`. With `fail_on_warnings`, this "
+        "fails the task."
+    ),
+    "step_changes_input": (
+        "A step changed one of its inputs, and a replay loses that change. Return the new value. With `fail_on_warnings`, this "
+        "fails the task."
     ),
     "timeout_not_durable": (
         "An asyncio timeout was active when the task was suspended, and did not run during the wait. Use `ctx.timeout` instead."

@@ -34,7 +34,7 @@ from taskquorum.agent.config import (
     Isolation,
     TaskFunction,
     check_isolation,
-    strict_replay_by_default,
+    switch,
 )
 from taskquorum.agent.environment import apply_environment
 from taskquorum.agent.publishing import Publication
@@ -87,6 +87,8 @@ class Agent:
         max_idle_s: float | None = None,
         publish: bool = False,
         record_inputs: bool = False,
+        fail_on_warnings: bool | None = None,
+        check_replay: bool | None = None,
     ) -> None:
         """Creates an agent. It does not connect until `run` or `serve` is called.
 
@@ -118,6 +120,10 @@ class Agent:
             max_idle_s: The agent leaves after it has had no task to run for this many seconds.
             publish: Whether to publish all task types, so that MCP clients list them as tools (see `task`).
             record_inputs: Whether steps and model calls record their arguments, so that the dashboard can show them.
+            fail_on_warnings: Whether every replay warning fails the task, including those that strict replay allows. Defaults to
+                `TASKQUORUM_FAIL_ON_WARNINGS`.
+            check_replay: Whether to replay each task that has steps once after its function returns, and warn about any
+                difference. Code outside steps then runs one more time. Defaults to `TASKQUORUM_CHECK_REPLAY`.
 
         Raises:
             ValueError: An argument is invalid.
@@ -137,7 +143,9 @@ class Agent:
             isolation=isolation,
             task_logs=task_logs,
             typed=typed,
-            strict_replay=strict_replay_by_default() if strict_replay is None else strict_replay,
+            strict_replay=switch(strict_replay, "TASKQUORUM_STRICT_REPLAY"),
+            fail_on_warnings=switch(fail_on_warnings, "TASKQUORUM_FAIL_ON_WARNINGS"),
+            check_replay=switch(check_replay, "TASKQUORUM_CHECK_REPLAY"),
             max_tasks=max_tasks,
             max_idle_s=max_idle_s,
             publish=publish,
@@ -170,6 +178,7 @@ class Agent:
         description: str | None = None,
         input_schema: Mapping[str, Any] | None = None,
         record_inputs: bool | None = None,
+        fail_on_warnings: bool | None = None,
     ) -> Callable[[F], F]: ...
 
     @mistakes.explains_unknown_options
@@ -183,6 +192,7 @@ class Agent:
         description: str | None = None,
         input_schema: Mapping[str, Any] | None = None,
         record_inputs: bool | None = None,
+        fail_on_warnings: bool | None = None,
     ) -> F | Callable[[F], F]:
         """Decorator that registers a function to run the tasks of one type.
 
@@ -200,6 +210,7 @@ class Agent:
             description: Publishes the task type with this description instead of the function's docstring.
             input_schema: Publishes the task type with this JSON Schema instead of the schema of the annotation of `data`.
             record_inputs: Overrides the agent's `record_inputs` for this function.
+            fail_on_warnings: Overrides the agent's `fail_on_warnings` for this function.
 
         Returns:
             The function itself, or a decorator if no function was passed.
@@ -222,6 +233,7 @@ class Agent:
                 description=description,
                 input_schema=input_schema,
                 record_inputs=record_inputs,
+                fail_on_warnings=fail_on_warnings,
             )
             return function
 
@@ -243,6 +255,7 @@ class Agent:
         description: str | None = None,
         input_schema: Mapping[str, Any] | None = None,
         record_inputs: bool | None = None,
+        fail_on_warnings: bool | None = None,
     ) -> None:
         """Registers a function to run the tasks of one type. This is `task` without the decorator syntax.
 
@@ -255,6 +268,7 @@ class Agent:
             description: Publishes the task type with this description instead of the function's docstring.
             input_schema: Publishes the task type with this JSON Schema instead of the schema of the annotation of `data`.
             record_inputs: Overrides the agent's `record_inputs` for this function.
+            fail_on_warnings: Overrides the agent's `fail_on_warnings` for this function.
 
         Raises:
             TypeError: The task type is not a string, or `function` is not callable.
@@ -284,6 +298,8 @@ class Agent:
             self.typed[task_type] = typed
         if record_inputs is not None:
             self.config.record_inputs_by_type[task_type] = record_inputs
+        if fail_on_warnings is not None:
+            self.config.fail_on_warnings_by_type[task_type] = fail_on_warnings
         if not child_process.is_importing():
             mistakes.warn_about_function(task_type, function)
         self.functions[task_type] = function

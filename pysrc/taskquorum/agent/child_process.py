@@ -112,7 +112,7 @@ class _Child:
         self._attempt: Attempt | None = None
         self._log_level, self._task_logs = log_level, config.task_logs
         self._strict_replay: bool = config.strict_replay
-        self._records_inputs_of = config.records_inputs_of
+        self._apply_settings = config.apply_to
         guard(self._loop)
 
     def _load(self, pickled: bytes) -> Any:
@@ -147,7 +147,7 @@ class _Child:
 
         self._calls.has_free_slot = lambda: has_free_slot
         context = Context(assignment, inputs, self._lease, self._wake, self._calls, self._strict_replay)
-        context._state.records_inputs = self._records_inputs_of(context.task_type)
+        self._apply_settings(context)
         key = context._state.key
         assignment = {name: value for name, value in assignment.items() if name not in ("inputs", "run_ms")}
         attempt = Attempt(key, assignment, context, Entry(key, context._state.journal), self._loop.time())

@@ -81,6 +81,22 @@ class AgentConfig:
     """The `record_inputs` setting of each task type that overrides the default."""
     has_read_environment: bool = field(default=False, repr=False, compare=False)
     """Whether the `TASKQUORUM_AGENT_*` variables have been applied (see environment.py)."""
+    fail_on_warnings: bool = False
+    """Whether every replay warning fails the task. This includes strict replay."""
+    fail_on_warnings_by_type: dict[str, bool] = field(default_factory=dict)
+    """The `fail_on_warnings` setting of each task type that overrides the default."""
+    check_replay: bool = False
+    """Whether a task function is replayed once after it has returned, to find code that would fail in a real replay."""
+
+    def apply_to(self, context: Context) -> None:
+        """Gives a new attempt the settings of its task type."""
+        state = context._state
+        if self.record_inputs or self.record_inputs_by_type:
+            state.records_inputs = self.records_inputs_of(context.task_type)
+        if self.fail_on_warnings_by_type.get(state.branches.task_type, self.fail_on_warnings):
+            state.fails_on_warnings = state.strict_replay = True
+        if self.check_replay:
+            state.checks_replay = True
 
     def records_inputs_of(self, task_type: str) -> bool:
         return self.record_inputs_by_type.get(task_type, self.record_inputs)
@@ -105,11 +121,13 @@ class AgentConfig:
             raise ValueError(f"task_logs must be a logging level such as 'INFO', got {self.task_logs!r}")
 
 
-def strict_replay_by_default() -> bool:
-    """Returns the value of TASKQUORUM_STRICT_REPLAY. Raises ValueError if it is not a boolean."""
-    value = os.environ.get("TASKQUORUM_STRICT_REPLAY", "").strip().lower()
+def switch(given: bool | None, variable: str) -> bool:
+    """Returns `given`, or the environment variable if it is None. Raises ValueError if the variable is not a boolean."""
+    if given is not None:
+        return given
+    value = os.environ.get(variable, "").strip().lower()
     if value not in ("", "0", "false", "no", "off", "1", "true", "yes", "on"):
-        raise ValueError(f"TASKQUORUM_STRICT_REPLAY must be 1 or 0, got {value!r}")
+        raise ValueError(f"{variable} must be 1 or 0, got {value!r}")
     return value in ("1", "true", "yes", "on")
 
 

@@ -266,8 +266,7 @@ class Dispatcher:
             given, config = assignment.get("inputs"), self._config
             inputs = {name: entry.get("result") for name, entry in given.items()} if given else {}
             context = Context(assignment, inputs, self._lease, wake, self._calls, config.strict_replay)
-            if config.record_inputs or config.record_inputs_by_type:
-                context._state.records_inputs = config.records_inputs_of(context.task_type)
+            config.apply_to(context)
         else:
             context = kept.attempt.context
             context._state.resume(assignment, wake)

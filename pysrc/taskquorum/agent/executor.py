@@ -27,6 +27,7 @@ from taskquorum.agent.invocation import invoke
 from taskquorum.agent.kept_functions import KeptFunctions, Run
 from taskquorum.agent.persistence import persist
 from taskquorum.agent.release import release_frames
+from taskquorum.agent.replay_check import invoke_and_check
 from taskquorum.agent.results import completed
 from taskquorum.agent.running_attempt import Attempt
 from taskquorum.agent.tracing import running
@@ -235,16 +236,17 @@ class Executor:
 
     async def _invoke(self, run: Run, function: Callable[[Context, Any], Any], is_coroutine: bool) -> None:
         context, data = run.attempt.context, run.attempt.assignment.get("task_data")
+        call = invoke_and_check if context._state.checks_replay else invoke
         calls: set[object] = set()
         unfinished_calls.set(calls)
         try:
             if run.attempt.stop is not None and not context._state.is_cancel_pending:
                 raise asyncio.CancelledError  # The attempt was stopped before its function started.
             if context._state.trace is None:
-                result = await invoke(context, function, data, is_coroutine)
+                result = await call(context, function, data, is_coroutine)
             else:
                 with running(context):
-                    result = await invoke(context, function, data, is_coroutine)
+                    result = await call(context, function, data, is_coroutine)
             ended = await completed(context._state, result)
         except BaseException as error:  # noqa: BLE001 — whatever the function raises ends this attempt, and no other.
             ended = ended_by(error, run.attempt.stop)

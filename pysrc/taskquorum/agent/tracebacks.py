@@ -26,6 +26,12 @@ def users_frames(frames: Iterable[traceback.FrameSummary]) -> list[traceback.Fra
     return kept
 
 
+def users_line(frames: Iterable[traceback.FrameSummary]) -> str | None:
+    """Returns the file and line of the innermost frame that belongs to neither the SDK nor asyncio."""
+    own = [frame for frame in frames if not frame.filename.startswith((*_OWN, *_GLUE))]
+    return f"{own[-1].filename}:{own[-1].lineno}" if own else None
+
+
 def traceback_of(error: BaseException) -> str:
     """Formats the traceback as Python does, but without the SDK's frames. Never raises.
 

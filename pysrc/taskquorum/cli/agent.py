@@ -45,6 +45,8 @@ def agent(
     publish: Annotated[bool, typer.Option("--publish", help=HELP["publish"])] = False,
     strict_replay: Annotated[bool, typer.Option("--strict-replay", help=HELP["strict_replay"])] = False,
     record_inputs: Annotated[bool, typer.Option("--record-inputs", help=HELP["record_inputs"])] = False,
+    fail_on_warnings: Annotated[bool, typer.Option("--fail-on-warnings", help=HELP["fail_on_warnings"])] = False,
+    check_replay: Annotated[bool, typer.Option("--check-replay", help=HELP["check_replay"])] = False,
     tasks: Tasks = None,
     idle: Idle = None,
     grace: Grace = None,

@@ -34,6 +34,8 @@ HELP: Final = {
     "idle": "Exit after having no task to run for this many seconds.",
     "strict_replay": "Fail a task whose replay may be wrong, instead of warning. Same as TASKQUORUM_STRICT_REPLAY=1.",
     "record_inputs": "Record the arguments of steps and model calls, so that the dashboard can show them.",
+    "fail_on_warnings": "Fail a task at any replay warning. Same as TASKQUORUM_FAIL_ON_WARNINGS=1.",
+    "check_replay": "Replay each finished run once and warn about differences. Same as TASKQUORUM_CHECK_REPLAY=1.",
     "grace": "Seconds that running tasks have to finish after SIGTERM. The default is the agent's drain_grace_s, normally 30.",
     "verbose": "Log more details to standard error.",
     "log_format": "Log format: text, or json for one object per line.",
@@ -73,6 +75,8 @@ class AgentOptions(SharedOptions):
     typed: bool
     strict_replay: bool
     record_inputs: bool
+    fail_on_warnings: bool
+    check_replay: bool
 
 
 def run_agent(options: AgentOptions) -> None:
@@ -88,6 +92,8 @@ def run_agent(options: AgentOptions) -> None:
     config.typed = options.typed or config.typed
     config.strict_replay = options.strict_replay or config.strict_replay
     config.record_inputs = options.record_inputs or config.record_inputs
+    config.fail_on_warnings = options.fail_on_warnings or config.fail_on_warnings
+    config.check_replay = options.check_replay or config.check_replay
     configure(runner, options)
     runner.run()
     print_counts(runner, options)

@@ -59,7 +59,7 @@ def parse_agent(arguments: list[str]) -> AgentOptions:
     parser.option("targets", metavar="MODULE:FUNCTION", nargs="+")
     for flag in ("--task-type", "--isolation", "--task-logs"):
         parser.option(flag)
-    for flag in ("--typed", "--strict-replay", "--record-inputs"):
+    for flag in ("--typed", "--strict-replay", "--record-inputs", "--fail-on-warnings", "--check-replay"):
         parser.option(flag, action="store_true")
     return AgentOptions(**parser.checked(parser.parse_intermixed_args(arguments)))
 

@@ -7,7 +7,6 @@ results pass through JSON, and time in which the task only waits is skipped.
 from __future__ import annotations
 
 import asyncio
-import functools
 import os
 import threading
 from collections import Counter
@@ -36,6 +35,7 @@ from taskquorum.testing.exceptions import Crashed as Crashed
 from taskquorum.testing.exceptions import InputRequired as InputRequired
 from taskquorum.testing.exceptions import MissingChild as MissingChild
 from taskquorum.testing.interference import AtNames, Interference
+from taskquorum.testing.loops import background_loop, run_on_shared_loop
 from taskquorum.testing.memory_blobs import MemoryBlobs
 from taskquorum.testing.memory_calls import as_json
 from taskquorum.testing.scheduler import Scheduler
@@ -93,6 +93,8 @@ class TaskEnvironment:
         task_type: str = "test",
         typed: bool = False,
         strict_replay: bool = False,
+        fail_on_warnings: bool = False,
+        check_replay: bool = False,
     ) -> None:
         """Sets up the task's inputs and its simulated surroundings.
 
@@ -110,7 +112,9 @@ class TaskEnvironment:
             quota: The value of `ctx.quota`.
             task_type: The value of `ctx.task_type`.
             typed: Whether to convert data and results using the function's annotations, as in `Agent`.
-            strict_replay: Whether replay warnings fail the task, as in `Agent`.
+            strict_replay: Whether a replay that may be incorrect fails the task, as in `Agent`.
+            fail_on_warnings: Whether every replay warning fails the task, as in `Agent`.
+            check_replay: Whether to replay the function once after it has returned and warn about differences, as in `Agent`.
         """
         self.inputs, self.answers, self.keys = dict(inputs or {}), dict(answers or {}), dict(keys or {})
         self.children = children.prepared_functions() if isinstance(children, Agent) else dict(children or {})
@@ -118,6 +122,7 @@ class TaskEnvironment:
         self.max_cost = _limits_of(max_cost)
         """The task's own limits by unit, with money in millionths. Change them to continue a task that has reached one."""
         self.held_locks, self.strict_replay = set(held_locks), strict_replay
+        self.fail_on_warnings, self.check_replay = fail_on_warnings, check_replay
         self.checkpoint = round_trip(checkpoint, "checkpoint")
         """The checkpoint that was saved last."""
         self.attempts = 0
@@ -299,7 +304,7 @@ class TaskEnvironment:
         Returns:
             The `ctx` to pass to the function.
         """
-        task, loop = self._task, _background_loop()
+        task, loop = self._task, background_loop()
         for name, given in self.answers.items() if not self.attempts else ():
             for value in islice(given, _EARLY_ANSWERS_MAX) if isinstance(given, Iterator) else [given]:
                 task.memory.answers.append({"name": name, "value": as_json(value, "answer")})
@@ -394,6 +399,7 @@ class TaskEnvironment:
     def _relative(self, **options: Any) -> TaskEnvironment:
         """Returns a new environment that shares this one's children, answers, keys, budget, locks and blobs."""
         other = TaskEnvironment(strict_replay=self.strict_replay, **options)
+        other.fail_on_warnings, other.check_replay = self.fail_on_warnings, self.check_replay
         other.children, other._has_typed_children, other.blobs = self.children, self._has_typed_children, self.blobs
         other.answers, other.keys, other.budget, other.held_locks = self.answers, self.keys, self.budget, self.held_locks
         return other
@@ -448,18 +454,9 @@ def _run_to_end(work: Coroutine[Any, Any, Any], async_method: str) -> Any:
     if running_loop() is not None:
         work.close()
         raise RuntimeError(f"an event loop is already running in this thread. Use `await environment.{async_method}(…)` instead.")
-    return asyncio.run(work)
+    return run_on_shared_loop(work)
 
 
 def _is_plan(result: Any, returns: Any) -> bool:
     """Returns whether the result is an encoded `Dag`, which is left in the API's format instead of being converted."""
     return isinstance(result, dict) and (returns is Dag or (Dag in get_args(returns) and "tasks" in result))
-
-
-@functools.cache
-def _background_loop() -> asyncio.AbstractEventLoop:
-    """Returns the event loop that replaces the agent's loop when a test calls the task function itself."""
-    loop = asyncio.new_event_loop()
-    exit_guard.guard(loop)
-    threading.Thread(target=loop.run_forever, name="taskquorum-testing", daemon=True).start()
-    return loop

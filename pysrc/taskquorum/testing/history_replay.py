@@ -25,6 +25,7 @@ from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended
 from taskquorum.agent.invocation import invoke
 from taskquorum.agent.results import completed
+from taskquorum.agent.steps.checked_replay import CheckedReplay, Found, title
 from taskquorum.agent.steps.history import StepId
 from taskquorum.agent.tracebacks import users_frames
 from taskquorum.agent.typed_function import with_types
@@ -33,8 +34,8 @@ from taskquorum.common.rewind import entry_id
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.environment import TaskEnvironment
 from taskquorum.testing.exceptions import ReplayMismatch
+from taskquorum.testing.loops import PatientLoop
 from taskquorum.testing.memory_calls import as_json
-from taskquorum.testing.replay_engine import CheckedReplay, Found, PatientLoop, title
 from taskquorum.testing.step_store import StepStore
 
 Verdict = Literal["same", "different", "incomplete"]
@@ -250,7 +251,7 @@ class _Run:
             step, number = self._recorded(found)
             return Difference("error_changed", f"the function raises {_shown(error)}{before}.", step, number, place)
         if found is not None:
-            return Difference(found.code, found.message, *self._recorded(found), place)
+            return Difference(found.code, found.message, *self._recorded(found), found.line or place)
         new = [call for call in engine.held if call.id is None]
         if has_completed and new:
             message = f"the function calls {new[0].title}, which the recorded run did not call."

@@ -65,10 +65,14 @@ class MemoryCalls:
         """
         self._reserved: Counter[str] = Counter()
         self._lock = threading.Lock()
-        inputs, strict = as_json(self.environment.inputs, "inputs"), self.environment.strict_replay
+        inputs, strict = (
+            as_json(self.environment.inputs, "inputs"),
+            self.environment.strict_replay or self.environment.fail_on_warnings,
+        )
         self.machine_version = CONSTRAINTS_VERSION
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, cast("Calls", self), strict)
         self.state = self.context._state
+        self.state.fails_on_warnings, self.state.checks_replay = self.environment.fail_on_warnings, self.environment.check_replay
         self.state.pause = self._skip_backoff  # type: ignore[method-assign]
 
     # ---- ending the attempt -----------------------------------------------------------------------

@@ -13,6 +13,7 @@ from taskquorum.agent.callers import call_on
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.invocation import invoke
+from taskquorum.agent.replay_check import invoke_and_check
 from taskquorum.agent.results import completed
 from taskquorum.agent.steps.history import HistoryCache
 from taskquorum.common.ids import uuid7
@@ -109,7 +110,8 @@ class SimulatedTask:
         assert self.function is not None
         try:
             try:
-                result = await invoke(attempt.context, self.function, decode(self.data))
+                call = invoke_and_check if attempt.state.checks_replay else invoke
+                result = await call(attempt.context, self.function, decode(self.data))
                 return (await completed(attempt.state, result)).result
             finally:
                 attempt.end()

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from taskquorum.agent.branches import Branches
 from taskquorum.agent.steps.call import Call
-from taskquorum.agent.steps.digests import ANY, NAME_BYTES_MAX, shown
+from taskquorum.agent.steps.digests import ANY, NAME_BYTES_MAX, Digests, shown
 
 CHANGES_MAX: Final = 4
 """Maximum number of changed inputs that a step's record lists."""
@@ -21,7 +21,11 @@ class InputChanges:
     """Compares the inputs of each step before and after its function runs."""
 
     def __init__(self, branches: Branches, caution: Callable[[str, str], None]) -> None:
-        self._branches, self._digests, self._caution = branches, branches.digests, caution
+        self._branches, self._caution = branches, caution
+
+    @property
+    def _digests(self) -> Digests:
+        return self._branches.digests
 
     def before_run(self, call: Call) -> int:
         """Warns if the step is about to see a value that lacks an earlier change. Returns the argument for `after_run`."""

@@ -22,7 +22,7 @@ from taskquorum.agent.steps.history import Entry, History, StepId
 from taskquorum.agent.steps.older_servers import OlderServer, is_refusal_of_older_server
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
 from taskquorum.common.json_values import encode
-from taskquorum.common.protocol import BATCH_ITEMS_MAX
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION
 from taskquorum.common.rewind import is_error_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
@@ -156,7 +156,8 @@ class Journal:
         await self.flush()
         await self._prepare()
         try:
-            send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(checkpoint)}
+            kept = {"notes": notes} if notes and self._calls.machine_version >= CONSTRAINTS_VERSION else {}
+            send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(checkpoint), **kept}
             await persist(self._state, lambda: send_fitted(send, fields, lambda: self._state.blobs))
         except ProblemError as error:
             raise for_function(error) from error
@@ -164,7 +165,7 @@ class Journal:
         self.older_server = self.older_server and OlderServer()
         await self._read(is_first=True)
         if notes and not self.history.notes and self.older_server is None:
-            self.note(**notes)
+            self.note(**notes)  # The cluster is too old to store them together with the checkpoint.
 
     # ---- sending --------------------------------------------------------------------------------
 

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-import selectors
-import time
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from taskquorum.agent.attempt_state import AttemptState
+from taskquorum.agent.attempt_state import CAUTIONS, AttemptState
 from taskquorum.agent.exceptions import Suspended
 from taskquorum.agent.steps.call import THREAD, Call, title_of
 from taskquorum.agent.steps.history import Entry
@@ -26,6 +23,8 @@ class Found(NamedTuple):
     code: str
     message: str
     entry: Entry | None = None
+    line: str | None = None
+    """The file and line of the call that differs."""
 
 
 def title(entry: Entry) -> str:
@@ -35,7 +34,7 @@ def title(entry: Entry) -> str:
 class CheckedReplay(Replay):
     """Matches calls with records exactly as an agent does. A call that an agent would start is held instead."""
 
-    reopens_errors = False
+    reopens_errors, notes_lines = False, True
 
     def __init__(self, state: AttemptState, now_us: int) -> None:
         """Cluster time stands still at `now_us`, so that no sleep or `ctx.timeout` expires at a breakpoint."""
@@ -46,7 +45,8 @@ class CheckedReplay(Replay):
         self.notes: list[str] = []
         self.is_setup_missing = False
         """True if the function has stopped at a call whose record `forget_steps` may have deleted."""
-        self._claiming: Entry | None = None
+        self.cautions: list[Found] = []
+        self._claiming: tuple[Entry | None, str | None] = (None, None)
         state.replay, state.in_memory_s = self, 0
         state.doubt = state.warn = self._on_doubt  # type: ignore[method-assign]
         self.journal.cluster_us = lambda: now_us  # type: ignore[method-assign]
@@ -60,10 +60,12 @@ class CheckedReplay(Replay):
             self.refuse(code, message)
         else:
             self.note(message)
+            if code in CAUTIONS:
+                self.cautions.append(Found(code, message, *self._claiming))
 
     def refuse(self, code: str, message: str) -> None:
         if code in ("step_changed", "replay_diverged"):
-            self._stop(Found(code, message, self._claiming))
+            self._stop(Found(code, message, *self._claiming))
         else:
             super().refuse(code, message)
 
@@ -75,9 +77,9 @@ class CheckedReplay(Replay):
     def _claim(self, call: Call, match: Match) -> None:
         if match.entry in self.delivery._skipped and not match.doubt:
             self.note(f"{call.title} is now called later than in the recorded run. An agent would still reuse its record.")
-        self._claiming = match.entry
+        self._claiming = match.entry, call.line
         super()._claim(call, match)
-        self._claiming = None
+        self._claiming = None, None
 
     def _start(self, call: Call) -> None:
         self._startable.pop(call, None)
@@ -122,6 +124,7 @@ class CheckedReplay(Replay):
                     f"{call.title} is called with other inputs or another match= value than in the recorded run, so it would "
                     "run again.",
                     entry,
+                    call.line,
                 )
         sleeps = [one for one in matcher.unclaimed.values() if one.status == "sleeping" and one.cancelled_after is None]
         left = sorted(
@@ -135,7 +138,7 @@ class CheckedReplay(Replay):
         if not left:
             return None
         instead = f"calls {new[0].title} where the recorded run called" if new else "no longer calls"
-        return Found("replay_diverged", f"the function {instead} {title(left[0])}.", left[0])
+        return Found("replay_diverged", f"the function {instead} {title(left[0])}.", left[0], new[0].line if new else None)
 
     def _with_other_inputs(self, call: Call) -> Entry | None:
         matcher = self.matcher
@@ -144,27 +147,3 @@ class CheckedReplay(Replay):
             if not is_outdated and not matcher.is_before_checkpoint(entry) and "optional" not in entry.notes:
                 return entry
         return None
-
-
-class _IdleSelector(selectors.DefaultSelector):
-    idle_s = 0.0
-
-    def select(self, timeout: float | None = None) -> Any:
-        began = time.monotonic()
-        try:
-            return super().select(timeout)
-        finally:
-            # Count at most the timeout, in case a debugger has stopped all threads in the meantime.
-            waited_s = time.monotonic() - began
-            self.idle_s += waited_s if timeout is None else min(waited_s, timeout + 0.001)
-
-
-class PatientLoop(asyncio.SelectorEventLoop):
-    """An event loop whose clock runs only while the loop is idle, so that no timeout expires at a breakpoint."""
-
-    def __init__(self) -> None:
-        self._idle, self._began = _IdleSelector(), time.monotonic()
-        super().__init__(self._idle)
-
-    def time(self) -> float:
-        return self._began + self._idle.idle_s

@@ -1,0 +1,198 @@
+"""Tests that a replay is right or warns, for inputs, changes to inputs, identical calls, errors and checkpoints."""
+
+import asyncio
+import contextlib
+import functools
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from taskquorum import TaskFailed
+from taskquorum.testing import TaskEnvironment
+
+
+def run(function, **options):
+    task = TaskEnvironment(strict_replay=True, **options)
+    return task.run(function), sorted({one["code"] for one in task.warnings})
+
+
+def refusal(function, **options):
+    with pytest.raises(TaskFailed) as caught:
+        run(function, **options)
+    return caught.value
+
+
+class Chat:
+    def __init__(self, history=None):
+        self.history = history
+
+    @functools.cached_property
+    def model(self):
+        return "small"
+
+    def send(self, text):
+        self.history = [*(self.history or ()), text]
+        return len(self.history)
+
+
+def test_reordered_effects_that_differ_in_a_captured_value_happen_once():
+    paid = []
+
+    async def job(ctx, data):
+        for invoice in [{"id": "a"}, {"id": "b"}][:: 1 if ctx.attempt == 1 else -1]:
+            await ctx.effect("pay", lambda invoice=invoice: paid.append(invoice["id"]))
+            await ctx.sleep(60)
+
+    with contextlib.suppress(TaskFailed):
+        run(job)
+    assert paid in (["a"], ["a", "b"])
+
+
+@pytest.mark.parametrize("others", [0, 15])
+def test_a_changed_object_is_reported(others):
+    async def job(ctx, data):
+        await ctx.step("read", lambda *values: 1, *range(others), Chat([ctx.attempt]))
+        await ctx.sleep(60)
+
+    assert run(job) == (None, ["input_changed"])
+    assert ("one of its inputs" if others else "argument 1") in refusal(job, fail_on_warnings=True).message
+
+
+def test_a_step_that_changes_its_object_warns_in_the_first_run_and_again_when_the_change_is_lost():
+    async def job(ctx, data, waits):
+        chat = Chat()
+        await ctx.step("send", chat.send, "a")
+        if waits:
+            await ctx.sleep(60)
+        return await ctx.step("send", chat.send, "b")
+
+    assert run(functools.partial(job, waits=False)) == (2, ["step_changes_input"])
+    assert run(functools.partial(job, waits=True)) == (1, ["change_lost", "step_changes_input"])
+
+
+@pytest.mark.parametrize("writer", ["step", "branch"])
+def test_a_change_beside_other_code_warns_only_if_the_step_made_it(writer):
+    async def job(ctx, data):
+        found = []
+
+        async def search():
+            await asyncio.sleep(0.2)
+            found.extend(["x"] * (writer == "step"))
+
+        async def other():
+            await ctx.step("other", asyncio.sleep, 0)
+            found.extend(["x"] * (writer == "branch"))
+
+        await asyncio.gather(ctx.step("search", search), other())
+        await ctx.sleep(60)
+        return found
+
+    assert run(job) == (([], ["step_changes_input"]) if writer == "step" else (["x"], []))
+
+
+def test_caches_and_variables_outside_the_task_are_not_inputs():
+    calls = []
+
+    async def job(ctx, data):
+        chat = Chat()
+        await ctx.step("model", lambda: calls.append(chat.model))
+        await ctx.sleep(60)
+
+    assert run(job) == (None, []) and calls == ["small"]
+
+
+def test_watching_covers_a_step_with_match():
+    async def job(ctx, data):
+        cart = []
+        with ctx.watching(cart=cart):
+            await ctx.step("add", cart.append, 1, match=None)
+
+    assert "'cart'" in refusal(job, fail_on_warnings=True).message
+
+
+@pytest.mark.parametrize("wrap", [lambda work: work, lambda work: asyncio.wait_for(work, 60)])
+def test_siblings_keep_their_identical_calls_in_any_order(wrap):
+    seen = set()
+
+    async def job(ctx, data):
+        async def one(path):
+            seen.add((path, await ctx.uuid()))
+
+        await asyncio.gather(*(wrap(one(Path(name))) for name in ("abc" if ctx.attempt == 1 else "cab")))
+        await ctx.sleep(60)
+
+    assert run(job) == (None, []) and len(seen) == 3
+
+
+@pytest.mark.parametrize("has_scope", [False, True])
+def test_identical_calls_after_a_timer_need_a_scope(has_scope):
+    async def job(ctx, data):
+        queue = ["a", "b"]
+
+        async def worker():
+            await asyncio.sleep(0.01)
+            with ctx.scope(queue.pop()) if has_scope else contextlib.nullcontext():
+                await ctx.uuid()
+
+        await asyncio.gather(worker(), worker())
+
+    assert run(job) == (None, [] if has_scope else ["step_ambiguous"])
+
+
+@pytest.mark.parametrize("size", [30_000, 3_000_000, 9_000_000])
+def test_a_long_error_is_replayed_whole_or_warns(size):
+    def check():
+        raise subprocess.CalledProcessError(1, "tests", ". " * (size // 2) + "FAILED")
+
+    async def job(ctx, data):
+        try:
+            await ctx.step("check", check)
+        except subprocess.CalledProcessError as error:
+            await ctx.sleep(60)
+            return error.output.endswith("FAILED")
+
+    assert run(job) == ((True, []) if size < 8 << 20 else (False, ["error_not_recorded"]))
+
+
+def test_a_refusal_cannot_be_caught():
+    ran = []
+
+    def decline():
+        raise ExceptionGroup("all", [ValueError(Chat())])
+
+    async def job(ctx, data):
+        for function in (decline, lambda: ran.append(1)):
+            with contextlib.suppress(BaseException):
+                await ctx.step("work", function)
+
+    assert refusal(job, fail_on_warnings=True).code == "error_not_recorded" and not ran
+
+
+def billing(charges, *, varies="", forgets=False, is_guarded=False):
+    async def job(ctx, data):
+        first = ctx.checkpoint or 0
+        await ctx.step("quote", str, ctx.attempt if varies == "step" else 0)
+        if not (is_guarded and first):
+            await ctx.effect("charge", charges.append, ctx.attempt * (varies == "amount"), key=ctx.attempt * (varies == "key"))
+        for page in range(first, 2):
+            await ctx.effect("page", str, page)
+            await ctx.save_checkpoint(page + 1, forget_steps=forgets)
+        await ctx.sleep(60)
+
+    return job
+
+
+@pytest.mark.parametrize("options", [{}, {"varies": "step"}, {"forgets": True, "is_guarded": True}])
+def test_an_effect_before_a_checkpoint_happens_once(options):
+    assert run(billing(charges := [], **options)) == (None, []) and len(charges) == 1
+
+
+def test_a_changed_effect_before_a_checkpoint_is_refused():
+    assert refusal(billing(charges := [], varies="amount")).code == "step_changed" and len(charges) == 1
+
+
+@pytest.mark.parametrize("options", [{"varies": "key"}, {"forgets": True}])
+def test_an_effect_without_its_record_is_never_repeated_silently(options):
+    assert run(billing([], **options)) == (None, ["effect_repeated"])
+    assert refusal(billing(charges := [], **options), fail_on_warnings=True).code == "effect_repeated" and len(charges) == 1

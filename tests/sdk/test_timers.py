@@ -1,0 +1,52 @@
+"""Tests that the SDK sees the timeouts of a task function, however they are wrapped."""
+
+import asyncio
+import contextlib
+
+import anyio
+import pytest
+import uvloop
+
+from taskquorum.testing import TaskEnvironment
+
+
+async def in_stack(seconds, work):
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(asyncio.timeout(3_000))
+        await stack.enter_async_context(asyncio.timeout(seconds))
+        await work
+
+
+async def in_anyio(seconds, work):
+    with anyio.fail_after(seconds):
+        await work
+
+
+async def in_enumerate(seconds, work):
+    for _, done in enumerate(asyncio.as_completed([work], timeout=seconds)):
+        await done
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+@pytest.mark.parametrize("limited", [in_stack, in_anyio, in_enumerate, lambda seconds, work: asyncio.wait_for(work, seconds)])
+def test_a_short_timeout_expires_and_a_long_one_warns(limited, new_loop):
+    async def job(ctx, seconds):
+        await limited(seconds, ctx.sleep(3_600))
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        with pytest.raises(TimeoutError):
+            runner.run(TaskEnvironment().run_async(job, 0.2))
+        runner.run((task := TaskEnvironment()).run_async(job, 600))
+    assert [one["code"] for one in task.warnings] == ["timeout_not_durable"]
+
+
+def test_finished_timeouts_and_other_timers_do_not_count():
+    async def job(ctx, data):
+        await in_stack(600, asyncio.sleep(0))
+        with contextlib.suppress(TimeoutError):
+            await in_enumerate(0.001, asyncio.Future())
+        asyncio.get_running_loop().call_later(600, int)
+        await ctx.sleep(3_600)
+
+    (task := TaskEnvironment()).run(job)
+    assert (task.warnings, task.attempts) == ([], 2)
