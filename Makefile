@@ -276,13 +276,15 @@ REPLAY := $(BIN)/python -m tests.replay --processes $(or $(PROCESSES),$(CORES))
 test-replay: build
 	$(REPLAY) --mode strict --mix full --runs $(or $(REPLAY_RUNS),100000)
 	$(REPLAY) --mode default --mix full --runs 20000
+	$(REPLAY) --mode failing --mix full --runs 20000
 	$(BIN)/python -m tests.replay.planted_bugs
 	$(BIN)/python -m tests.replay.real_nodes
 
-##: test-replay-earlier	Check that programs that replay correctly on b6dcb7e still do (needs the git history) [REPLAY_RUNS=20000]
+##: test-replay-earlier	Check that programs that replay correctly on earlier SDKs still do (needs the git history) [REPLAY_RUNS=20000]
 .PHONY: test-replay-earlier
 test-replay-earlier: earlier
 	$(REPLAY) --compare --earlier build/earlier/b6dcb7e --mix compatible --runs $(or $(REPLAY_RUNS),20000)
+	$(REPLAY) --compare --earlier build/earlier/a3fc37f --strict --mix full --runs $(or $(REPLAY_RUNS),20000)
 
 ##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
 .PHONY: test-kills

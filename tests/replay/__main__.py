@@ -12,7 +12,6 @@ from tests.replay.comparison import compare
 from tests.replay.driver import Plan
 from tests.replay.explain import explain
 from tests.replay.programs import FEATURES, MIXES, Mix
-from tests.replay.verdicts import SILENTLY_WRONG, STUCK, WARNED
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -38,11 +37,12 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--runs", type=int, help="stop after the program that brings the total to this number of runs")
     parser.add_argument("--processes", type=int, default=1, help="how many processes share the work (default: 1)")
     parser.add_argument(
-        "--earlier", type=Path, metavar="FOLDER", help="the folder that contains the taskquorum package of commit b6dcb7e"
+        "--earlier", type=Path, metavar="FOLDER", help="the folder that contains the taskquorum package of b6dcb7e or a3fc37f"
     )
     parser.add_argument(
-        "--compare", action="store_true", help="list the programs that run correctly on commit b6dcb7e but not on this SDK"
+        "--compare", action="store_true", help="list the programs that run correctly on the earlier SDK but not on this SDK"
     )
+    parser.add_argument("--strict", action="store_true", help="with --earlier: use strict replay, which needs a3fc37f")
     parser.add_argument("--explain", type=int, metavar="SEED", help="describe the worst run of one program")
     parser.add_argument("--at", nargs="*", metavar="POINT[:EVENT]", help="with --explain: describe the run with these events")
     parser.add_argument("--upgrade-after", type=int, default=0, metavar="N", help="with --at: upgrade after this attempt")
@@ -52,14 +52,14 @@ def _parser() -> argparse.ArgumentParser:
 def main() -> int:
     """Runs the command and returns its exit status.
 
-    The status is 1 if a run hung or was silently wrong, if a run was wrong in strict mode, or if `--compare` found a regression.
+    The status is 1 if a run has a verdict that its mode forbids, or if `--compare` found a regression.
     """
     parser = _parser()
     options = parser.parse_args()
     if options.earlier is None and (options.compare or options.mode in ("earlier", "upgraded")):
-        parser.error("this mode needs the SDK of commit b6dcb7e. Pass the folder that contains its package with --earlier.")
+        parser.error("this mode needs an earlier SDK. Pass the folder that contains its package with --earlier.")
     mix, without = MIXES[options.mix], frozenset(options.without)
-    setup = Setup(options.mode, Mix(mix.always | set(options.features), mix.sometimes, without), options.earlier)
+    setup = Setup(options.mode, Mix(mix.always | set(options.features), mix.sometimes, without), options.earlier, options.strict)
     if options.explain is not None:
         events = {int(point): event or "crash" for point, _, event in (text.partition(":") for text in options.at or ())}
         print(explain(setup, options.explain, None if options.at is None else Plan(events, options.upgrade_after)))
@@ -70,7 +70,7 @@ def main() -> int:
         report, faults = str(comparison), len(comparison.regressions)
     else:
         tally = run_campaign(setup, seeds, options.runs, options.processes)
-        report, faults = str(tally), tally.count(SILENTLY_WRONG, STUCK, *[WARNED] * (options.mode == "strict"))
+        report, faults = str(tally), tally.count(*setup.faults)
     print(f"{report}\nThis took {time.monotonic() - started:.1f} s. Add --explain SEED to see a program and its worst run.")
     return 1 if faults else 0
 

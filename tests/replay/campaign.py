@@ -15,17 +15,18 @@ from typing import Final, TypeVar
 from tests.replay.driver import Plan, Run
 from tests.replay.oracle import Allowed, allowed_outcomes
 from tests.replay.programs import Mix, Program, generate
-from tests.replay.sdks import CurrentSdk, EarlierSdk, Sdk
-from tests.replay.verdicts import KINDS, RIGHT, Verdict, judge
+from tests.replay.sdks import CurrentSdk, Sdk, sdk_in
+from tests.replay.verdicts import CAUTIONED, KINDS, RIGHT, SILENTLY_WRONG, STUCK, WARNED, Verdict, judge
 from tests.replay.virtual_loop import abandoning_coroutines
 
 T = TypeVar("T")
 
 MODES: Final = {
     "strict": "this SDK with strict replay",
+    "failing": "this SDK with fail_on_warnings",
     "default": "this SDK in the default mode",
-    "earlier": "the SDK of b6dcb7e",
-    "upgraded": "the SDK of b6dcb7e, upgraded to this SDK after each attempt in turn",
+    "earlier": "the SDK that --earlier names",
+    "upgraded": "the earlier SDK, upgraded to this SDK after each attempt in turn",
 }
 RUNS_WITH_SEVERAL_CRASHES: Final = 3
 EXAMPLES_SHOWN: Final = 8
@@ -36,19 +37,30 @@ class Setup:
     mode: str
     mix: Mix
     earlier: Path | None = None
-    """Folder that contains the `taskquorum` package of commit b6dcb7e."""
+    """Folder that contains the `taskquorum` package of commit b6dcb7e or a3fc37f."""
+    is_strict: bool = False
+    """Whether the modes with an earlier SDK use strict replay."""
+
+    @property
+    def own_mode(self) -> str:
+        return "strict" if self.is_strict else "default"
+
+    @property
+    def faults(self) -> tuple[str, ...]:
+        """The kinds of verdict that no run may have in this mode."""
+        return SILENTLY_WRONG, STUCK, *{"strict": [WARNED], "failing": [WARNED, CAUTIONED]}.get(self.mode, [])
 
     def finish(self, run: Run) -> Run:
-        if self.mode in ("strict", "default"):
-            return run.finish(_current_sdk(self.mode == "strict"))
+        if self.mode in ("strict", "failing", "default"):
+            return run.finish(_current_sdk(self.mode))
         if self.earlier is None:
-            raise ValueError(f"The mode {self.mode!r} needs the SDK of b6dcb7e. Name its folder with --earlier.")
-        earlier = _earlier_sdk(self.earlier)
-        return run.finish(earlier if self.mode == "earlier" else _current_sdk(False), earlier)
+            raise ValueError(f"The mode {self.mode!r} needs an earlier SDK. Name its folder with --earlier.")
+        earlier = _earlier_sdk(self.earlier, self.own_mode)
+        return run.finish(earlier if self.mode == "earlier" else _current_sdk(self.own_mode), earlier)
 
 
-_current_sdk: Callable[[bool], Sdk] = functools.cache(CurrentSdk)
-_earlier_sdk: Callable[[Path], Sdk] = functools.cache(EarlierSdk)
+_current_sdk: Callable[[str], Sdk] = functools.cache(CurrentSdk)
+_earlier_sdk: Callable[[Path, str], Sdk] = functools.cache(sdk_in)
 
 
 def runs_of(program: Program, setup: Setup) -> Iterator[Run]:

@@ -1,8 +1,8 @@
-"""Finds programs that run correctly on commit b6dcb7e but fail or misbehave on this SDK in the default mode.
+"""Finds programs that run correctly on an earlier SDK but fail or misbehave on this one.
 
 Runs that are upgraded midway are included. The two SDKs write at different points, so their runs cannot be paired, and whole
-programs are compared instead. If a program's run without faults is correct on b6dcb7e, that run must be correct now. If all of a
-program's runs are correct on b6dcb7e, all of them must be correct now.
+programs are compared instead. If a program's run without faults was correct earlier, that run must be correct now. If all of a
+program's runs were correct earlier, all of them must be correct now.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Comparison:
     """Number of runs on this SDK that were compared."""
     regressions: list[str] = field(default_factory=list)
     other_races: list[int] = field(default_factory=list)
-    """Seeds of programs that completed on b6dcb7e but now fail legitimately, because a different order of events reaches a call
+    """Seeds of programs that completed earlier but now fail legitimately, because a different order of events reaches a call
     that always fails.
     """
 
@@ -38,11 +38,11 @@ class Comparison:
     def __str__(self) -> str:
         return "\n".join(
             [
-                f"Of {self.programs:,} programs, {self.right_undisturbed:,} are right on b6dcb7e without a disturbance, and "
+                f"Of {self.programs:,} programs, {self.right_undisturbed:,} were right earlier without a disturbance, and "
                 f"{self.always_right:,} of those in every run. They ran {self.runs:,} times on this SDK.",
                 f"{len(self.other_races):,} programs now lose a race and fail in a way that the oracle allows: "
                 f"{self.other_races[:20]}",
-                f"{len(self.regressions):,} programs are right on b6dcb7e, but fail or are wrong now.",
+                f"{len(self.regressions):,} programs were right earlier, but fail or are wrong now.",
                 *self.regressions[:30],
             ]
         )
@@ -58,7 +58,7 @@ def compare_seed(setup: Setup, seed: int) -> Comparison:
             return Comparison(programs=1)
         has_failed, is_always_right = before
         found = Comparison(programs=1, right_undisturbed=1, always_right=is_always_right)
-        for mode in ("default", "upgraded"):
+        for mode in (setup.own_mode, "upgraded"):
             for run in runs_of(program, replace(setup, mode=mode)):
                 if run.plan.events and not is_always_right:
                     break
@@ -66,12 +66,20 @@ def compare_seed(setup: Setup, seed: int) -> Comparison:
                 verdict = judge(run.observed, allowed)
                 fails_anew = run.result == FAILED and not has_failed
                 if verdict.kind not in (RIGHT, STEP_FAILED) or (fails_anew and not allowed.fails_without_bad_luck):
+                    if mode == "upgraded" and _is_wrong_after_restart(setup, run, allowed):
+                        continue
                     what = f"fails with {run.error['code']}" if verdict.kind == RIGHT else " ".join(verdict)
                     found.regressions.append(f"  seed {seed}, --mode {mode}, {run.plan}: {what}")
                     return found
                 if fails_anew:
                     found.other_races = [seed]
         return found
+
+
+def _is_wrong_after_restart(setup: Setup, run: Run, allowed: Allowed) -> bool:
+    """Returns whether the earlier SDK goes wrong too if it is only restarted, which replays a function that it had kept."""
+    control = replace(setup, mode="earlier").finish(Run(run.program, run.plan))
+    return "resuming" in run.program.features and judge(control.observed, allowed).kind != RIGHT
 
 
 def _right_runs(runs: Iterable[Run], allowed: Allowed) -> tuple[bool, bool] | None:

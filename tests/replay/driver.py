@@ -11,7 +11,7 @@ import contextlib
 import copy
 import gc
 import pickle
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, Final, TypeVar
@@ -140,7 +140,7 @@ class _Agent:
                 patches.enter_context(self._sdk.recording_reproducibly())
                 if self._run.story is None:  # Formatting tracebacks would take much of the time.
                     patches.enter_context(mock.patch.object(self._sdk.modules.attempt, "traceback_of", lambda error: ""))
-                if "plain" in self._run.program.features:
+                if self._run.program.features & {"plain", "threads"}:
                     patches.enter_context(threads_in_step(self.loop, self._sdk.caller_module))
                 if "resuming" in self._run.program.features:
                     patches.enter_context(self._sdk.keeping_every_function())
@@ -371,6 +371,10 @@ class _Agent:
 
     def report_lost_update(self, lock: str) -> None:
         self._world.violations.append(f"a rival was inside {lock} between the task's read and its write")
+
+    async def in_thread(self, function: Callable[[], T]) -> T:
+        result: T = await self._sdk.caller_module.run_in_thread(function)
+        return result
 
     def time(self) -> float:
         return self.loop.now

@@ -5,6 +5,7 @@ from __future__ import annotations
 import textwrap
 from typing import Final
 
+from tests.replay import hard_cases
 from tests.replay.interpreter import LOOP_ROUNDS
 from tests.replay.programs import Node, Program
 
@@ -27,6 +28,8 @@ _LEAVES: Final = {
     "signal": "wait_for_signal({name}, {x})",
     "sleep": "durable_sleep({name}, {seconds}, result={x})",
     "pause": "asyncio.sleep({seconds}, result={x})",
+    "setup_effect": "effect({name}, {x}, reference_that_changes_after_a_checkpoint)",
+    **{kind: f"step({{name}}, {{x}} + await HardCase.{kind}(), takes={{seconds}})" for kind in hard_cases.KINDS},
 }
 _RACE: Final = "winner, loser = await first_completed({a}, {b})\n%sreturn await step('{name}L' or '{name}R', winner.result())"
 _TIMED_OUT: Final = "except TimeoutError:\n    x += 'T'\n    return await {b}"

@@ -14,20 +14,23 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest import mock
 
-from taskquorum.agent import persistence
+from taskquorum.agent import lineage, persistence
 from taskquorum.agent.attempt_state import AttemptState
-from taskquorum.agent.steps import entries, failures, reopening
+from taskquorum.agent.steps import call as calls
+from taskquorum.agent.steps import entries, execution, failures, reopening
 from taskquorum.agent.steps.cancellations import Cancellations
 from taskquorum.agent.steps.delivery import Delivery, Event
+from taskquorum.agent.steps.input_changes import InputChanges
 from taskquorum.agent.steps.journal import Journal
 from taskquorum.agent.steps.matching import Matcher
+from taskquorum.agent.steps.repeated_effects import RepeatedEffects
 from taskquorum.agent.steps.replay import Replay
 from taskquorum.agent.steps.waits import Waits
 from taskquorum.client.lock_hold import Hold
 from tests.replay.campaign import Setup, prepare, runs_of
 from tests.replay.driver import Plan
 from tests.replay.programs import Mix, generate
-from tests.replay.verdicts import RIGHT, STEP_FAILED, judge
+from tests.replay.verdicts import RIGHT, SILENTLY_WRONG, STEP_FAILED, judge
 from tests.replay.virtual_loop import abandoning_coroutines
 
 SEARCHED_SEEDS: Final = 20_000
@@ -46,6 +49,8 @@ class Bug:
     needs: tuple[str, ...]
     """Space-separated lists of node kinds. A search only tries small programs that contain a node from each list."""
     seed: int
+    is_silent: bool = False
+    """True if only a silently wrong run detects the bug, because its programs may get a warning or a refusal anyway."""
 
     def planted(self) -> AbstractContextManager[Any]:
         original = getattr(self.target, self.name)
@@ -196,12 +201,77 @@ BUGS: Final = (
         ("nested_quota", "quota"),
         32,
     ),
+    Bug(
+        "inputs",
+        "Captured values and objects are not compared",
+        entries,
+        "as_note",
+        _returning({}),
+        ("objects",),
+        ("workers",),
+        4,
+    ),
+    Bug(
+        "changes",
+        "A step changes its input unnoticed",
+        InputChanges,
+        "after_run",
+        _returning(None),
+        ("mutations",),
+        ("mutation",),
+        4,
+        is_silent=True,
+    ),
+    Bug(
+        "order",
+        "Siblings are told apart by the order in which they start",
+        lineage,
+        "_is_same",
+        _returning(True),
+        ("twins",),
+        ("twins",),
+        7,
+        is_silent=True,
+    ),
+    Bug(
+        "order",
+        "Identical calls from threads get no warning",
+        calls,
+        "_relation",
+        _returning(None),
+        ("threads",),
+        ("threads",),
+        8,
+        is_silent=True,
+    ),
+    Bug(
+        "errors",
+        "A long error is cut",
+        execution,
+        "describe_whole",
+        _returning((b"", [])),
+        ("large-errors",),
+        ("long_error",),
+        4,
+        is_silent=True,
+    ),
+    Bug(
+        "effects",
+        "An effect is repeated after a checkpoint",
+        RepeatedEffects,
+        "may_repeat",
+        _returning(False),
+        ("setup-effects",),
+        (),
+        0,
+        is_silent=True,
+    ),
 )
 
 
-def first_fault(features: tuple[str, ...], seed: int) -> str | None:
+def first_fault(bug: Bug, seed: int) -> str | None:
     """Describes the program's first incorrect run under strict replay, or returns None if all runs are correct."""
-    setup = Setup("strict", Mix(frozenset(features)))
+    setup = Setup("strict", Mix(frozenset(bug.features)))
     with abandoning_coroutines():
         program, allowed = prepare(seed, setup.mix)
         for run in runs_of(program, setup) if allowed is not None else ():
@@ -209,6 +279,7 @@ def first_fault(features: tuple[str, ...], seed: int) -> str | None:
             verdict = judge(run.observed, allowed)
             # `lock_interrupted` is the correct result if the agent crashes while a replay reacquires the task's lock.
             is_expected = verdict.detail == "lock_interrupted" and run.plan != Plan()
+            is_expected |= bug.is_silent and verdict.kind != SILENTLY_WRONG
             if verdict.kind not in (RIGHT, STEP_FAILED) and not is_expected:
                 return f"{verdict.kind}{verdict.detail and f' ({verdict.detail})'}, {run.plan}"
     return None
@@ -217,8 +288,8 @@ def first_fault(features: tuple[str, ...], seed: int) -> str | None:
 def finding(bug: Bug, seed: int) -> str | None:
     """Describes how the program detects the bug. Returns None if it does not, or if it also goes wrong without the bug."""
     with bug.planted():
-        fault = first_fault(bug.features, seed)
-    return fault if fault is not None and first_fault(bug.features, seed) is None else None
+        fault = first_fault(bug, seed)
+    return fault if fault is not None and first_fault(bug, seed) is None else None
 
 
 def _is_promising(bug: Bug, seed: int) -> bool:

@@ -35,7 +35,15 @@ FEATURES: Final = {
     "manual-retries": "the task has one attempt, and an operator retries it",
     "outages": "the cluster is unreachable, or a request arrives twice, at every point",
     "resuming": "the agent keeps a suspended coroutine and resumes it",
+    "twins": "identical calls with different results, from branches that start in any order",
+    "objects": "steps that differ only in a captured list or an object, from workers that share a queue",
+    "mutations": "steps that change a list that they capture",
+    "threads": "identical calls with different results, from threads",
+    "large-errors": "handlers that read the end of a long error, or an object that it holds",
+    "setup-effects": "an effect with a varying argument before a loop that saves checkpoints",
 }
+HARD_CASES: Final = frozenset({"twins", "objects", "mutations", "threads", "large-errors", "setup-effects"})
+"""The features whose calls hard_cases.py makes."""
 ONLY_NEW: Final = frozenset({"matched", "signals", "durable-timeouts", "step-options", "scopes"})
 """The features that the SDK of b6dcb7e does not have."""
 _ONLY_IN_VIRTUAL_TIME: Final = frozenset(
@@ -57,8 +65,8 @@ MIXES: Final = {
     "basic": Mix(),
     "prototype": Mix(frozenset({"timers", "varying"})),
     "prototype-matched": Mix(frozenset({"timers", "matched"})),
-    "compatible": Mix(sometimes=frozenset(FEATURES) - ONLY_NEW),
-    "real-time": Mix(sometimes=frozenset(FEATURES) - _ONLY_IN_VIRTUAL_TIME),
+    "compatible": Mix(sometimes=frozenset(FEATURES) - ONLY_NEW - HARD_CASES),
+    "real-time": Mix(sometimes=frozenset(FEATURES) - HARD_CASES - _ONLY_IN_VIRTUAL_TIME),
     "full": Mix(sometimes=frozenset(FEATURES)),
 }
 
@@ -78,6 +86,11 @@ _ADDED_LEAVES: Final = {
     "signals": ("signal",) * 2,
     "deadlines": ("deadline",) * 2,
     "step-options": ("retried", "retried", "too_slow", "in_time"),
+    "twins": ("twins",) * 3,
+    "objects": ("workers",) * 3,
+    "mutations": ("mutation",) * 2,
+    "threads": ("threads",) * 2,
+    "large-errors": ("long_error", "long_error", "object_error"),
 }
 _ADDED_BRANCHES: Final = {
     "timers": ("wait_for", "timeout", "wait_timeout"),
@@ -125,7 +138,9 @@ def generate(seed: int, mix: Mix) -> Program:
     features -= mix.never
     if "plain" in features:
         # A plain function has no asyncio timers, and a cancellation reaches it as an exception that its handlers would catch.
-        features -= {"timers", "durable-timeouts", "cancels"}
+        features -= {"timers", "durable-timeouts", "cancels", *HARD_CASES}
+    if "setup-effects" in features:
+        features |= {"checkpoints"}
     grower = _Grower(random.Random(seed), features)
     tree = grower.tree()
     root = grower.make("sequence", tree, grower.make("sequence", grower.make("sleep", seconds=5), grower.make("step")))
@@ -154,7 +169,8 @@ class _Grower:
             return self._grow(self._chance.choice([2, 2, 3]), frozenset())
         # A checkpoint only describes the task's progress if no branch of an earlier round is still running.
         body = self._grow(self._chance.choice([1, 1, 2]), frozenset(self._branches) - _JOINED)
-        return self.make("forgetting_loop" if "forgetting" in self._features else "loop", body)
+        loop = self.make("forgetting_loop" if "forgetting" in self._features else "loop", body)
+        return self.make("sequence", self.make("setup_effect"), loop) if "setup-effects" in self._features else loop
 
     def _grow(self, depth: int, excluded: frozenset[str]) -> Node:
         if depth == 0 or self._chance.random() < 0.15:

@@ -11,7 +11,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -74,6 +74,9 @@ class _LedgerOutside:
 
     def report_lost_update(self, lock: str) -> None:
         raise AssertionError(f"the lock {lock} has no rival")
+
+    async def in_thread(self, function: Callable[[], T]) -> T:
+        return await asyncio.to_thread(function)
 
     def time(self) -> float:
         return time.time()

@@ -1,4 +1,4 @@
-"""Adapters that run one attempt on either the current SDK or the SDK of commit b6dcb7e, loaded into the same process."""
+"""Adapters that run one attempt on the current SDK or on that of commit a3fc37f or b6dcb7e, loaded into the same process."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import Any, Protocol
 from unittest import mock
 
+from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
 TaskFunction = Callable[[Any, Any], Any]
@@ -96,12 +97,21 @@ class Sdk:
         """Runs the task function and returns its result, or raises the exception that ends the attempt."""
         raise NotImplementedError
 
+    async def _with_own_errors(self, send: Callable[..., Awaitable[Any]], *request: Any, **options: Any) -> Any:
+        """Sends a request and converts its errors to the earlier release's own exception classes."""
+        try:
+            return await send(*request, **options)
+        except ProblemError as error:
+            raise getattr(self.modules.errors, type(error).__name__)(error.detail, code=error.code, **error.extra) from None
+        except ServerUnreachableError as error:
+            raise self.modules.errors.ServerUnreachableError(str(error)) from None
+
 
 class CurrentSdk(Sdk):
-    def __init__(self, strict: bool) -> None:
+    def __init__(self, mode: str) -> None:
         steps = ("agent.steps.failures", "agent.steps.replay", "agent.steps.waits")
         super().__init__(_modules(*_SHARED, "agent.invocation", "agent.callers", "agent.locks", *steps))
-        self._strict = strict
+        self._mode = mode
 
     @property
     def caller_module(self) -> Any:
@@ -135,14 +145,33 @@ class CurrentSdk(Sdk):
         )
         lock_link = _lock_link(link.call, link.loop)
         calls.lock = functools.partial(self.modules.locks.attempt_lock, *lock_link)
+        calls.machine_version = CONSTRAINTS_VERSION
         calls.emit = lambda *event: None  # Steps report their waits to followers.
-        return self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._strict)
+        context = self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._mode != "default")
+        context._state.fails_on_warnings = self._mode == "failing"
+        return context
 
     def state_of(self, context: Any) -> Any:
         return context._state
 
     async def run(self, context: Any, function: TaskFunction) -> Any:
         return await self.modules.invocation.invoke(context, function, None)
+
+
+class ReleasedSdk(CurrentSdk):
+    """The SDK of commit a3fc37f, imported from the `taskquorum` package in `folder`."""
+
+    def __init__(self, folder: Path, mode: str) -> None:
+        with _importing_from(folder):
+            super().__init__(mode)
+
+    def new_context(self, assignment: Mapping[str, Any], wake: Callable[[], None], link: Connection, histories: Any) -> Any:
+        request, call = (functools.partial(self._with_own_errors, send) for send in (link.request, link.call))
+        return super().new_context(assignment, wake, SimpleNamespace(loop=link.loop, request=request, call=call), histories)
+
+
+def sdk_in(folder: Path, mode: str) -> Sdk:
+    return ReleasedSdk(folder, mode) if (folder / "taskquorum/agent/invocation.py").is_file() else EarlierSdk(folder)
 
 
 class EarlierSdk(Sdk):
@@ -175,15 +204,6 @@ class EarlierSdk(Sdk):
         calls._link, calls._run = _lock_link(functools.partial(self._with_own_errors, link.call), link.loop)
         calls.lock = functools.partial(self.modules.attempt_calls.Calls.lock, calls)
         return self.modules.context.Context(assignment, {}, self.lease, wake, calls)
-
-    async def _with_own_errors(self, send: Callable[..., Awaitable[Any]], *request: Any, **options: Any) -> Any:
-        """Sends a request and converts its errors to the earlier release's own exception classes."""
-        try:
-            return await send(*request, **options)
-        except ProblemError as error:
-            raise getattr(self.modules.errors, type(error).__name__)(error.detail, code=error.code, **error.extra) from None
-        except ServerUnreachableError as error:
-            raise self.modules.errors.ServerUnreachableError(str(error)) from None
 
     def state_of(self, context: Any) -> Any:
         return context

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import UTC, datetime
 from typing import Any, Protocol, TypeVar
 
+from tests.replay import hard_cases
 from tests.replay.interpreter import Interpreter, label_of
 from tests.replay.oracle import NO_ANSWER
 from tests.replay.programs import Node, Program
@@ -25,6 +26,7 @@ class Outside(Protocol):
     def end_sleep(self, label: str, seconds: float) -> None: ...
     def rival_visits(self, lock: str) -> int: ...
     def report_lost_update(self, lock: str) -> None: ...
+    def in_thread(self, function: Callable[[], T]) -> Awaitable[T]: ...
     def time(self) -> float: ...
     def block_on(self, work: Coroutine[Any, Any, T]) -> T: ...
 
@@ -33,7 +35,11 @@ def task_function(program: Program, outside: Outside, task_class: Callable[..., 
     """Returns the task function for a program. `task_class` is the `Task` class of the SDK that will run it."""
 
     async def function(ctx: Any, data: Any) -> str:
-        return await Interpreter(program, _DurableOperations(program, outside, task_class, ctx)).run(program.root, "")
+        operations = _DurableOperations(program, outside, task_class, ctx)
+        if "setup-effects" in program.features and program.seed % 2:
+            # The interpreter makes every call from inside a loop, where the SDK cannot recognise an effect by its line.
+            await operations.leaf(program.root.children[0].children[0], "")
+        return await Interpreter(program, operations).run(program.root, "")
 
     def plain_function(ctx: Any, data: Any) -> str:
         return _without_loop(function(ctx, data))
@@ -58,9 +64,12 @@ class _DurableOperations:
 
     def __init__(self, program: Program, outside: Outside, task_class: Callable[..., Any], ctx: Any) -> None:
         self._features, self._outside, self._task_class, self._ctx = program.features, outside, task_class, ctx
-        self._is_plain = "plain" in program.features
+        self._is_plain, self._setup = "plain" in program.features, ""
         self._act = self._act_blocking if self._is_plain else self._act_async
         self._inserted_before = program.inserted_before if ctx.attempt > 1 else None
+
+    def close(self) -> None:
+        """Makes the SDK treat this object as a client, whose state is not an input of the steps that are its methods."""
 
     def _key(self, node: Node) -> str | None:
         return None if "no-keys" in self._features and node.kind not in ("varying", "matched") else node.name
@@ -81,6 +90,11 @@ class _DurableOperations:
         if node.name == self._inserted_before:
             value += await self._inserted_step(node, value)
         label = label_of(node, value)
+        if node.kind in hard_cases.KINDS:
+            label += await getattr(hard_cases.HardCase(self._ctx, label, self._outside.in_thread), node.kind)()
+        if node.kind == "setup_effect":
+            self._setup = self._setup or await self._setup_effect(label)
+            return self._setup
         if node.kind == "pause":
             await self._outside.pause(self._ctx, node.seconds)
             return value
@@ -92,6 +106,18 @@ class _DurableOperations:
             return value
         result = await self._value_of(self._call(node, label))
         return f"{label}={result}" if node.kind == "signal" else str(result)
+
+    async def _setup_effect(self, label: str) -> str:
+        """Makes an effect that has another argument, and no `verify`, once the task has a checkpoint."""
+        is_resumed = self._ctx.checkpoint is not None
+
+        async def verify(*arguments: object) -> str | bool:
+            return self._outside.has_acted(label) and label
+
+        reference = "r" * self._ctx.attempt if is_resumed else ""
+        return str(
+            await self._ctx.effect("setup", self._act, "effect", label, 0.05, reference, verify=None if is_resumed else verify)
+        )
 
     def _call(self, node: Node, label: str) -> Any:
         ctx, kind, key = self._ctx, node.kind, self._key(node)

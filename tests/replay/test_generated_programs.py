@@ -8,8 +8,8 @@ from tests.replay.campaign import Setup, run_campaign, runs_of
 from tests.replay.driver import Run
 from tests.replay.explain import explain
 from tests.replay.planted_bugs import BUGS, Bug, finding
-from tests.replay.programs import FEATURES, MIXES, Mix, generate
-from tests.replay.verdicts import REFUSED, RIGHT, SILENTLY_WRONG, STUCK, WARNED
+from tests.replay.programs import FEATURES, HARD_CASES, MIXES, Mix, generate
+from tests.replay.verdicts import CAUTIONED, REFUSED, RIGHT, SILENTLY_WRONG, STUCK, WARNED
 from tests.replay.virtual_loop import abandoning_coroutines
 
 
@@ -19,11 +19,21 @@ def test_no_run_is_wrong_under_strict_replay(position: int, feature: str) -> Non
     assert tally.runs.total() >= 60 and tally.count(SILENTLY_WRONG, WARNED, STUCK) == 0, (
         f"--mix basic --features {feature}\n{tally}"
     )
+    assert feature in HARD_CASES or tally.count(CAUTIONED) == 0, tally
+
+
+@pytest.mark.parametrize("feature", sorted(HARD_CASES))
+def test_no_run_is_wrong_when_warnings_are_failures(feature):
+    setup = Setup("failing", Mix(frozenset({feature})))
+    tally = run_campaign(setup, range(7, 12))
+    assert tally.runs.total() >= 40 and tally.count(*setup.faults) == 0, tally
 
 
 def test_strict_replay_refuses_no_program_without_timers_or_varying_arguments() -> None:
     tally = run_campaign(Setup("strict", MIXES["basic"]), range(20), runs=200)
-    assert tally.count(RIGHT) >= 150 and tally.count(REFUSED, SILENTLY_WRONG, WARNED, STUCK) == 0, f"--mix basic\n{tally}"
+    assert tally.count(RIGHT) >= 150 and tally.count(REFUSED, SILENTLY_WRONG, CAUTIONED, WARNED, STUCK) == 0, (
+        f"--mix basic\n{tally}"
+    )
 
 
 def test_the_default_mode_refuses_nothing_and_is_never_wrong_without_a_warning() -> None:
@@ -37,7 +47,7 @@ def test_the_generator_finds_a_planted_bug(bug: Bug) -> None:
 
 
 def test_every_rule_has_a_planted_bug() -> None:
-    assert {bug.rule for bug in BUGS} >= set("1234567")
+    assert {bug.rule for bug in BUGS} >= {*"1234567", "inputs", "changes", "order", "errors", "effects"}
 
 
 def test_a_run_from_a_snapshot_equals_the_run_from_the_beginning() -> None:
