@@ -99,6 +99,7 @@ nav:
       - reference/errors.md
       - reference/metrics.md
       - reference/limits.md
+      - reference/replay.md
       - reference/behaviour.md
       - reference/performance.md
       - reference/glossary.md

@@ -18,7 +18,7 @@ RUN_ELSEWHERE = {
 """Pages whose commands need other machines or clusters of their own, and the test that is responsible for them."""
 
 ALL_PAGES = ["README.md", *sorted(page.relative_to(ROOT).as_posix() for page in (ROOT / "docs").rglob("*.md"))]
-PAGES = [page for page in ALL_PAGES if not page.startswith(tuple(RUN_ELSEWHERE))]
+PAGES = [page for page in ALL_PAGES if not page.startswith(tuple(RUN_ELSEWHERE)) or page == "docs/reference/replay.md"]
 
 
 @pytest.mark.cluster
@@ -66,7 +66,10 @@ def test_output_must_match_except_at_an_ellipsis() -> None:
 
 
 def test_the_replay_guide_lists_the_warnings_of_the_sdk() -> None:
-    section = (ROOT / "docs/guides/replay.md").read_text().partition("## Warnings and strict replay")[2].partition("\n## ")[0]
-    listed = set(re.findall(r"^\| `([a-z_]+)` \|", section, re.MULTILINE))
+    listed = set()
+    for folder, title in (("guides", "Warnings and strict replay"), ("reference", "Differences that strict replay refuses")):
+        section = (ROOT / "docs" / folder / "replay.md").read_text().partition(f"## {title}")[2].partition("\n## ")[0]
+        table = section.partition("| Code |")[2].partition("\n\n")[0]
+        listed.update(re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", table, re.MULTILINE))))
     source = "".join(path.read_text() for path in Path(taskquorum.__file__).parent.glob("agent/**/*.py"))
-    assert listed == set(re.findall(r'\.(?:doubt|refuse)\(\s*"([a-z_]+)"', source))
+    assert listed == set(re.findall(r'\.(?:doubt|refuse|_?caution)\(\s*"([a-z_]+)"', source))
