@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from taskquorum import TaskFailed
+from taskquorum.agent.steps.value_walk import Walk
 from taskquorum.testing import TaskEnvironment
 
 
@@ -196,3 +197,114 @@ def test_a_changed_effect_before_a_checkpoint_is_refused():
 def test_an_effect_without_its_record_is_never_repeated_silently(options):
     assert run(billing([], **options)) == (None, ["effect_repeated"])
     assert refusal(billing(charges := [], **options), fail_on_warnings=True).code == "effect_repeated" and len(charges) == 1
+
+
+def test_a_loop_may_forget_its_steps_at_the_top():
+    paid = []
+
+    async def job(ctx, data):
+        for page in range(ctx.checkpoint or 0, 3):
+            await ctx.save_checkpoint(page, forget_steps=True)
+            await ctx.effect("pay", paid.append, page)
+            await ctx.sleep(60)
+
+    assert run(job) == (None, []) and paid == [0, 1, 2]
+
+
+async def instalments(ctx, data):
+    if not ctx.checkpoint:
+        await ctx.effect("charge", str, 50)
+        await ctx.save_checkpoint("deposit")
+    await ctx.sleep(60)
+    await ctx.effect("charge", str, 50)
+
+
+async def outer_loop(ctx, data):
+    first = ctx.checkpoint or 0
+    for customer in range(1):
+        await ctx.effect("charge", str, customer)
+        for page in range(first, 1):
+            await ctx.save_checkpoint(page + 1, forget_steps=True)
+            await ctx.sleep(60)
+
+
+async def new_reference(ctx, data):
+    for _ in range(2):
+        await ctx.effect("charge", str, await ctx.uuid(), verify=lambda reference: False)
+    if not ctx.checkpoint:
+        await ctx.save_checkpoint(1, forget_steps=True)
+        await ctx.sleep(60)
+
+
+async def other_tool(ctx, data):
+    for tool in [str.upper, str.lower][:: 1 if ctx.attempt == 1 else -1]:
+        await ctx.step("tool", tool, "aB")
+    await ctx.sleep(60)
+
+
+async def other_callback(ctx, data):
+    for one in [lambda: "a", lambda: "b"][:: 1 if ctx.attempt == 1 else -1]:
+        await ctx.step("apply", lambda given: given(), one)
+    await ctx.sleep(60)
+
+
+async def other_order(ctx, data):
+    await ctx.step("list", list, dict.fromkeys("ab" if ctx.attempt == 1 else "ba"))
+    await ctx.sleep(60)
+
+
+async def advanced_iterator(ctx, data):
+    await ctx.step("next", next, iter([1, 2]))
+
+
+async def callback(ctx, data):
+    await ctx.step("stream", lambda on_chunk: on_chunk("a"), [].append)
+
+
+async def cancelled_writer(ctx, data):
+    chunks = []
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(ctx.step("stream", lambda: chunks.append("a") or asyncio.sleep(60)), 0.5)
+    await ctx.sleep(60)
+
+
+@pytest.mark.parametrize(
+    ("job", "code"),
+    [
+        (instalments, "step_ambiguous"),
+        *((job, "effect_repeated") for job in (outer_loop, new_reference)),
+        *((job, "input_changed") for job in (other_tool, other_callback, other_order)),
+        *((job, "step_changes_input") for job in (advanced_iterator, callback, cancelled_writer)),
+    ],
+)
+def test_a_replay_that_goes_wrong_warns(job, code):
+    assert run(job) == (None, [code])
+
+
+def test_the_work_of_comparing_grows_only_with_the_number_of_steps(monkeypatch):
+    visits, parts = [], Walk._parts
+    monkeypatch.setattr(Walk, "_parts", lambda walk, value: visits.append(1) or parts(walk, value))
+
+    async def job(ctx, data):
+        rows = [Chat() for _ in range(2_000)]
+        for _ in range(200):
+            await ctx.step("read", bool, Chat(rows))
+
+    assert run(job) == (None, []) and len(visits) < 60_000
+
+
+def test_a_replayed_error_keeps_its_context():
+    def fetch():
+        try:
+            raise TimeoutError
+        finally:
+            raise RuntimeError
+
+    async def job(ctx, data):
+        try:
+            await ctx.step("fetch", fetch)
+        except RuntimeError as error:
+            await ctx.sleep(60)
+            return type(error.__context__).__name__
+
+    assert run(job) == ("TimeoutError", [])

@@ -783,7 +783,14 @@ class Context:
         wires, calls = [decode(encode(task.to_wire(), "task")) for task in tasks], []
         for task, wire in zip(tasks, wires, strict=True):
             call = entries.draw(
-                self._state, "child", task.name or task.task_type, key, (task.task_type, wire.get("task_data")), match
+                self._state,
+                "child",
+                task.name or task.task_type,
+                key,
+                (task.task_type, wire.get("task_data")),
+                match,
+                None,
+                (task.task_type, task.data),
             )
             call.request, call.cancels_child = {"task": wire}, cancel_child
             calls.append(call)
@@ -953,8 +960,12 @@ class Context:
                 "save_checkpoint(forget_steps=True) cannot be used while a step is in progress. Call it outside any step, "
                 "and await all other steps first."
             )
+        if state.is_resuming_from(checkpoint):
+            return  # An earlier attempt made this same call, and the journal holds the steps that followed it.
         replay.catch_up()
-        await replay.execution.spawn(replay.journal.forget(checkpoint, replay.repeats.notes_to_keep(replay.calls)))
+        if state.ensure_replay().ending is not None:
+            raise replay.interruption()
+        await replay.execution.spawn(replay.journal.forget(checkpoint, replay.repeats.notes_to_keep()))
         state.begin_anew(checkpoint)
         replay.begin()
 

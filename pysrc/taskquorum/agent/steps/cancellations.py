@@ -56,6 +56,9 @@ class Cancellations:
                     call.task.cancel()
                 elif await self._unwind(call):
                     return False
+            entry = replay.history.entries.get(call.id) if call.id else None
+            if is_recorded and call.task is None and entry is not None and "changed" in entry.notes:
+                replay.changes.on_replayed(call, entry.notes, after)
             replay.retire(call)
             if is_recorded and replay.ending is None and not replay.is_closed:
                 self._mark_cancelled(call, after, timing)

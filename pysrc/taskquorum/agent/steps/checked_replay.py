@@ -127,6 +127,8 @@ class CheckedReplay(Replay):
                     call.line,
                 )
         sleeps = [one for one in matcher.unclaimed.values() if one.status == "sleeping" and one.cancelled_after is None]
+        if self.state.resumed_from is not None:  # A function that resumes may skip the sleep that follows its checkpoint.
+            sleeps = []
         left = sorted(
             [*matcher.unreached(), *filter(matcher.is_expected, sleeps)], key=lambda one: (one.called_after, one.number)
         )

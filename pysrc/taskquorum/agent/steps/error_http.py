@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-_KEPT_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|errortype|^content-type$|^date$")
+_KEPT_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|errortype|^content-type$|^date$|^location$|^etag$")
 _HEADER_CLASSES: Final = frozenset(
     {"Headers", "CaseInsensitiveDict", "CIMultiDict", "CIMultiDictProxy", "HTTPMessage", "HTTPHeaderDict", "HeadersDict"}
 )

@@ -70,6 +70,8 @@ def _error(details: Mapping[str, Any]) -> Exception | None:
                     error = _fill(_instance(_with_text(kind, text), args), attributes)
             if "cause" in details:
                 error.__cause__ = rebuild(details["cause"])
+            if "context" in details:
+                error.__context__ = rebuild(details["context"])
             return error
     return None
 

@@ -37,9 +37,12 @@ class InputChanges:
             call.values = self._digests.again(call.values)
         return self._branches.runs
 
-    def after_run(self, call: Call, runs: int) -> None:
-        """Notes the inputs that have changed while the step ran, and warns if no other code can have changed them."""
-        pairs = zip(call.values, self._digests.again(call.values), strict=True)
+    def after_run(self, call: Call, runs: int, delivered: int) -> None:
+        """Notes the inputs that have changed while the step ran, and warns if no other code can have changed them.
+
+        `delivered` is the position of the last outcome that the function has received.
+        """
+        pairs = list(zip(call.values, self._digests.again(call.values), strict=True))
         changed = [old for old, new in pairs if old.digest != new.digest and ANY not in (old.digest, new.digest)][:CHANGES_MAX]
         if not changed:
             return
@@ -48,12 +51,23 @@ class InputChanges:
             for value in changed:
                 self._digests.mark(value)
             self._report(call, [one.name for one in changed])
+        else:
+            call.extra_notes["changed_to"] = [
+                delivered,
+                *(new.digest for old, new in pairs if any(old is one for one in changed)),
+            ]
 
-    def on_replayed(self, call: Call, changed: Mapping[str, str]) -> None:
-        """Warns if an input that changed during the recorded step is unchanged now, because then the step had changed it."""
+    def on_replayed(self, call: Call, notes: Mapping[str, Any], delivered: int) -> None:
+        """Warns if an input that changed during the recorded step lacks that change now, because then the step had made it."""
+        changed, (finished_at, *afterwards) = notes["changed"], notes.get("changed_to", [-1])
         suspects = [one for one in call.values if one.name[:NAME_BYTES_MAX] in changed and one.digest != ANY]
         pairs = zip(suspects, self._digests.again(suspects), strict=True)
-        lost = [now for before, now in pairs if now.digest in (before.digest, changed[now.name[:NAME_BYTES_MAX]])]
+        lost = [
+            now
+            for before, now in pairs
+            if now.digest in (before.digest, changed[now.name[:NAME_BYTES_MAX]])
+            or (finished_at == delivered and now.digest not in afterwards)
+        ]
         for value in lost:
             self._digests.mark(value, call.title)
         if lost:

@@ -160,6 +160,9 @@ class Journal:
             send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(checkpoint), **kept}
             await persist(self._state, lambda: send_fitted(send, fields, lambda: self._state.blobs))
         except ProblemError as error:
+            if kept and error.code == "unknown_field":  # An isolated process does not know the cluster's version.
+                await self.forget(checkpoint, {})
+                return self.note(**notes)
             raise for_function(error) from error
         self.history, self._reads_sent = History(), set()
         self.older_server = self.older_server and OlderServer()

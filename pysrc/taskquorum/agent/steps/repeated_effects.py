@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Mapping
 from typing import Any, Final
 
 from taskquorum.agent.steps.call import Call
 from taskquorum.agent.steps.digests import short_digest
-from taskquorum.agent.steps.history import Entry, History
+from taskquorum.agent.steps.history import Entry, Group, History
 from taskquorum.agent.steps.matching import Matcher
 
 KINDS: Final = ("effect", "child")
-FORGOTTEN_MAX: Final = 64
+FORGOTTEN_MAX: Final = 128
 """Maximum number of digests of deleted records that the task's notes keep."""
 
 
@@ -31,10 +31,10 @@ class RepeatedEffects:
 
     def may_repeat(self, call: Call) -> bool:
         """Returns whether a call without a record may have been made before. Each earlier record counts for one call."""
-        if call.kind not in KINDS or call.is_in_loop:
+        if call.kind not in KINDS:
             return False
-        if not call.extra_notes["saved"] and not set(_marks(call)).isdisjoint(self._history.notes.get("forgotten", ())):
-            return True
+        if self._is_forgotten(call) or call.is_in_loop:
+            return self._is_forgotten(call)
         matcher = self._matcher
         keys: list[tuple[Any, ...]] = [("site", call.name, call.site)]
         if call.kind == "effect" and not matcher.spans_checkpoints(call.group):
@@ -47,14 +47,32 @@ class RepeatedEffects:
                     return True
         return False
 
-    def notes_to_keep(self, calls: Iterable[Call]) -> dict[str, Any]:
+    def _is_forgotten(self, call: Call) -> bool:
+        forgotten = self._history.notes.get("forgotten")
+        return bool(forgotten and not call.extra_notes["saved"] and set(_marks(call.group, call.notes())).intersection(forgotten))
+
+    def can_verify(self, call: Call) -> bool:
+        """Returns whether `verify` can find the earlier call. It cannot if a deleted step has given that call other arguments."""
+        if call.work is None or call.work.verify is None:
+            return False
+        return not self._is_forgotten(call) or _marks(call.group, call.notes())[-1] in self._history.notes["forgotten"]
+
+    def notes_to_keep(self) -> dict[str, Any]:
         """Returns the notes by which a later attempt recognises these calls after `forget_steps` has deleted their records."""
-        setup = (call for call in calls if call.kind in KINDS and not call.is_in_loop and not call.extra_notes["saved"])
-        marks = dict.fromkeys([*self._history.notes.get("forgotten", ()), *(mark for call in setup for mark in _marks(call))])
-        return {"forgotten": list(marks)[:FORGOTTEN_MAX]} if marks else {}
+        found = [
+            _marks(one.group, one.notes) for one in self._history.entries.values() if one.kind in KINDS and one.status != "open"
+        ]
+        new = [*(mark for one in found for mark in one[:-1]), *(one[-1] for one in found if one)]
+        marks = list(dict.fromkeys([*self._history.notes.get("forgotten", ()), *new]))
+        # The oldest marks belong to the function's setup, and the newest to the current round.
+        del marks[FORGOTTEN_MAX // 2 : -FORGOTTEN_MAX // 2]
+        return {"forgotten": marks} if marks else {}
 
 
-def _marks(call: Call) -> list[str]:
-    same_inputs = call.group, call.fingerprint, sorted(call.inputs.items())
-    same_place: list[object] = [] if call.site is None else [call.group, (call.name, call.site)]
-    return [short_digest(ascii(one).encode()) for one in same_place or [same_inputs]]
+def _marks(group: Group, notes: Mapping[str, Any]) -> list[str]:
+    """Returns digests that a repetition of a call may share with it. The last one stands for exactly the same inputs."""
+    same_inputs = group, notes.get("fingerprint"), sorted(notes.get("inputs", {}).items())
+    marks: list[object] = [group, (group[0], notes["site"]), same_inputs] if "site" in notes else [group[0], same_inputs]
+    if "in_loop" in notes:
+        marks = [same_inputs] if "in_outer_loop" in notes else []
+    return [short_digest(ascii(one).encode()) for one in marks]
