@@ -32,6 +32,7 @@ CHOSEN_IDS = (
     cmd.PutBudget,
     cmd.DeleteBudget,
     cmd.AnswerBudget,
+    cmd.ResetBudget,
     cmd.StepRecord,
     cmd.BeginStep,
     cmd.ReportBlob,

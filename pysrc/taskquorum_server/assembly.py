@@ -21,6 +21,7 @@ from taskquorum_server.features.agents.registration import RegistrationRate
 from taskquorum_server.features.agents.stream import AgentStreams
 from taskquorum_server.features.blobs.operations import BlobOperations
 from taskquorum_server.features.blobs.service import NodeBlobs
+from taskquorum_server.features.budgets.renewals import RENEWAL_CHECK_S, Renewals
 from taskquorum_server.features.cluster import skip_time
 from taskquorum_server.features.cluster.leadership import transfer_if_drained
 from taskquorum_server.features.cluster.probes import ApplyLag
@@ -122,6 +123,7 @@ class Assembly:
         self.periodic: list[tuple[float, Callable[[], None]]] = [
             (FENCE_CHECK_S, end_if_fenced),
             (CHECK_S, alerts.check),
+            (RENEWAL_CHECK_S, Renewals(node, loop).check),
             (CONNECTED_S, heartbeats.report_connected),
         ]
         """The functions that the process must call repeatedly, each with its interval in seconds."""

@@ -23,14 +23,16 @@ from taskquorum.client.sync_client import Client
 from taskquorum.common.money import MONEY
 
 _NO_UNITS: Final = ("parent", "when_exhausted")
+_PERIOD_FIELDS: Final = ("period", "timezone")
 
 
 def _budget(body: Any) -> Any:
     """Moves the `UNIT=LIMIT` arguments into `limits`. A body that already has `limits` is sent unchanged."""
     if not isinstance(body, dict) or "limits" in body:
         return body
-    limits = {unit: limit for unit, limit in body.items() if unit not in _NO_UNITS}
-    return {"limits": limits} | {name: body[name] for name in _NO_UNITS if name in body}
+    options = [name for name, one in body.items() if name in _NO_UNITS or (name in _PERIOD_FIELDS and isinstance(one, str))]
+    limits = {unit: limit for unit, limit in body.items() if unit not in options}
+    return {"limits": limits} | {name: body[name] for name in options}
 
 
 def _readable(budget: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -41,6 +43,8 @@ def _readable(budget: Mapping[str, Any]) -> Mapping[str, Any]:
     currency, question = shown.pop("currency"), budget.get("question")
     money = {name: amount_text(MONEY, amount, currency) for name, amount in budget["units"][MONEY].items()}
     shown["units"] = {**budget["units"], MONEY: money}
+    if MONEY in (spent := budget.get("previous_spent", {})):
+        shown["previous_spent"] = {**spent, MONEY: amount_text(MONEY, spent[MONEY], currency)}
     if question and question["unit"] == MONEY:
         shown["question"] = {**question, "missing": amount_text(MONEY, question["missing"], currency)}
     return shown
@@ -55,7 +59,8 @@ budgets = commands(
     "Limit how many tokens, calls or other units tasks can spend.",
     "Fields: one UNIT=LIMIT for each unit (tokens, calls, money, or a name of your own), parent (a budget that is also "
     "charged), and when_exhausted (fail, the default, or ask to make tasks wait for `budget answer`). Write money as in "
-    "money='5.00 USD'. A plain integer is a number of millionths.",
+    "money='5.00 USD'. A plain integer is a number of millionths. With period (day, week or month) and timezone, the "
+    "budget renews.",
     ("id", "parent", "units", "question"),
     _budget,
     cells={"question": _question},
@@ -87,6 +92,17 @@ def answer(
     raise_by = read_amounts(amounts or ())
     with Client(server) as client:
         shown = client.answer_budget(name, raise_by, question=question or 0)
+    if json:
+        print_json(shown)
+    else:
+        print_fields(_readable(shown))
+
+
+@budgets.command()
+def reset(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Set the amounts that a budget has spent to zero."""
+    with Client(server) as client:
+        shown = client.reset_budget(name)
     if json:
         print_json(shown)
     else:

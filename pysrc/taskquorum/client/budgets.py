@@ -35,7 +35,14 @@ class BudgetCalls(ClientBase):
         return await self._documents().get("budgets", budget_id)
 
     async def put_budget(
-        self, budget_id: str, limits: Mapping[str, int | str], *, parent: str | None = None, when_exhausted: str = "fail"
+        self,
+        budget_id: str,
+        limits: Mapping[str, int | str],
+        *,
+        parent: str | None = None,
+        when_exhausted: str = "fail",
+        period: str | None = None,
+        timezone: str | None = None,
     ) -> Mapping[str, Any]:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
@@ -45,11 +52,24 @@ class BudgetCalls(ClientBase):
             parent: A budget that is also charged for everything spent from this one.
             when_exhausted: With `fail`, tasks that do not fit into the budget fail. With `ask`, they wait, and the budget has a
                 `question` until `answer_budget` is called.
+            period: With `day`, `week` or `month`, spending returns to zero at each midnight, Monday or first of the month.
+            timezone: The IANA time zone of the period, such as `Europe/Berlin`. Defaults to UTC.
         """
-        body: dict[str, Any] = {"limits": dict(limits)} | ({} if parent is None else {"parent": parent})
+        given = {"limits": dict(limits), "parent": parent, "period": period, "timezone": timezone}
+        body: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         return await self._documents().put(
             "budgets", budget_id, body | ({} if when_exhausted == "fail" else {"when_exhausted": when_exhausted})
         )
+
+    async def reset_budget(self, budget_id: str) -> Mapping[str, Any]:
+        """Sets a budget's spent amounts to zero, and returns the budget. Its `previous_spent` has the amounts from before.
+
+        Raises:
+            NotFoundError: The budget does not exist.
+        """
+        path, params = f"/budgets/{segment(budget_id)}/reset", self._documents().tenant_params("budgets")
+        shown: Mapping[str, Any] = (await self.link.call("POST", path, params=params)).body
+        return shown
 
     async def answer_budget(self, budget_id: str, raise_by: Mapping[str, int | str], *, question: int = 0) -> Mapping[str, Any]:
         """Answers the question of an exhausted budget by raising its limits, which resumes the waiting tasks.

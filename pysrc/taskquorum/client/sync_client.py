@@ -765,7 +765,14 @@ class Client(SyncBase):
         return self._run(self.aio.budget(budget_id))
 
     def put_budget(
-        self, budget_id: str, limits: Mapping[str, int | str], *, parent: str | None = None, when_exhausted: str = "fail"
+        self,
+        budget_id: str,
+        limits: Mapping[str, int | str],
+        *,
+        parent: str | None = None,
+        when_exhausted: str = "fail",
+        period: str | None = None,
+        timezone: str | None = None,
     ) -> Mapping[str, Any]:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
@@ -775,8 +782,20 @@ class Client(SyncBase):
             parent: A budget that is also charged for everything spent from this one.
             when_exhausted: With `fail`, tasks that do not fit into the budget fail. With `ask`, they wait, and the budget has a
                 `question` until `answer_budget` is called.
+            period: With `day`, `week` or `month`, spending returns to zero at each midnight, Monday or first of the month.
+            timezone: The IANA time zone of the period, such as `Europe/Berlin`. Defaults to UTC.
         """
-        return self._run(self.aio.put_budget(budget_id, limits, parent=parent, when_exhausted=when_exhausted))
+        return self._run(
+            self.aio.put_budget(budget_id, limits, parent=parent, when_exhausted=when_exhausted, period=period, timezone=timezone)
+        )
+
+    def reset_budget(self, budget_id: str) -> Mapping[str, Any]:
+        """Sets a budget's spent amounts to zero, and returns the budget. Its `previous_spent` has the amounts from before.
+
+        Raises:
+            NotFoundError: The budget does not exist.
+        """
+        return self._run(self.aio.reset_budget(budget_id))
 
     def answer_budget(self, budget_id: str, raise_by: Mapping[str, int | str], *, question: int = 0) -> Mapping[str, Any]:
         """Answers the question of an exhausted budget by raising its limits, which resumes the waiting tasks.

@@ -16,7 +16,9 @@ from taskquorum_server.turns import paced
 CurrencySource = Callable[[], str] | None
 """Returns the cluster's currency. With None, only the syntax of an amount is checked."""
 
-_AMOUNTS_FIELDS: Final = frozenset({"budget", "cost", "cost_estimate", "estimate", "limits", "max_cost", "needs", "raise_by"})
+_AMOUNTS_FIELDS: Final = frozenset(
+    {"budget", "ceiling", "enclosing", "cost", "cost_estimate", "estimate", "limits", "max_cost", "needs", "raise_by"}
+)
 """The fields of request bodies that map units to amounts."""
 _decode_object: Final = msgspec.json.Decoder(dict[str, Raw]).decode
 _decode_array: Final = msgspec.json.Decoder(list[Raw]).decode

@@ -58,6 +58,7 @@ class StepOutcome(NamedTuple):
     kept: Sequence[tuple[int, str, str, int]]
     """Effects that a retry or fork will not run again, each as (step number, name, key, occurrence)."""
     kept_count: int
+    reserved: Sequence[tuple[str, int]]
 
     @classmethod
     def of(cls, outcome: Outcome) -> StepOutcome:

@@ -38,7 +38,7 @@ pub use agent::{
 };
 pub use audit::Audit;
 pub use blob::{BeginBlob, BlobCopy, BlobId, DeleteBlob, ReportBlob};
-pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, Spend};
+pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, Renewal, ResetBudget, Spend};
 pub use conflict::ResolveConflict;
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
 pub use graph::{Expand, Plan};
@@ -93,7 +93,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113"
     )]
     pub body: Option<Body>,
 }
@@ -258,6 +258,8 @@ pub enum Body {
     DeleteBlob(DeleteBlob),
     #[prost(message, tag = "112")]
     ConfirmStop(ConfirmStop),
+    #[prost(message, tag = "113")]
+    ResetBudget(ResetBudget),
 }
 
 impl Body {
@@ -302,7 +304,9 @@ impl Body {
 
     fn is_of_version_11(&self) -> bool {
         match self {
-            Self::ConfirmStop(_) => true,
+            Self::ConfirmStop(_) | Self::ResetBudget(_) => true,
+            Self::PutBudget(put) => put.renewal.is_some(),
+            Self::BeginStep(BeginStep { ceiling, .. }) | Self::AwaitSteps(AwaitSteps { ceiling, .. }) => !ceiling.is_empty(),
             Self::ForgetSteps(forget) => !forget.notes.is_empty(),
             Self::Retry(Retry { replacement, .. }) | Self::Fork(Fork { replacement, .. }) => replacement.is_some(),
             _ => false,
@@ -466,6 +470,7 @@ impl Body {
             Self::AwaitSteps(_) => "await_steps",
             Self::ForgetSteps(_) => "forget_steps",
             Self::AnswerBudget(_) => "answer_budget",
+            Self::ResetBudget(_) => "reset_budget",
             Self::SkipTime(_) => "skip_time",
             Self::BeginBlob(_) => "begin_blob",
             Self::ReportBlob(_) => "report_blob",

@@ -184,6 +184,9 @@ pub struct StepOutcome {
     pub kept: Vec<KeptEffect>,
     #[prost(uint32, tag = "7")]
     pub kept_count: u32,
+    /// The amounts that a step with a ceiling has reserved.
+    #[prost(message, repeated, tag = "8")]
+    pub reserved: Vec<crate::command::Amount>,
 }
 
 /// A recorded step that was kept when its task was retried or forked from an earlier step, because it has external side effects.

@@ -11,8 +11,8 @@ use crate::convert::{bytes, bytes_or_none};
 type OfTransaction<'o> = (bool, u32, Vec<Outcome>, &'o [u8], &'o str);
 /// A step that a retry or fork kept because it has external side effects, as its number and the parts of its id (name, key, n).
 type Kept = (u32, String, String, u32);
-/// The outcome of a step command: (calls_ended, held_back, wait_ms, cluster_us, last_number, kept, kept_count).
-type OfStep = (u64, &'static str, u64, u64, u32, Vec<Kept>, u32);
+/// The outcome of a step command: (calls_ended, held_back, wait_ms, cluster_us, last_number, kept, kept_count, reserved).
+type OfStep = (u64, &'static str, u64, u64, u32, Vec<Kept>, u32, Vec<(String, u64)>);
 
 /// The outcome of a command. A field is converted when it is read, because most callers read only two or three of them.
 #[pyclass(frozen, module = "taskquorum_server._native")]
@@ -117,6 +117,16 @@ impl Outcome {
         let step = self.0.step.as_deref()?;
         let kept = |effect: &KeptEffect| effect.id.clone().map(|id| (effect.number, id.name, id.key, id.n));
         let kept = step.kept.iter().filter_map(kept).collect();
-        Some((step.calls_ended, step.held_back().name(), step.wait_ms, step.cluster_us, step.last_number, kept, step.kept_count))
+        let reserved = step.reserved.iter().map(|one| (one.name.clone(), one.amount)).collect();
+        Some((
+            step.calls_ended,
+            step.held_back().name(),
+            step.wait_ms,
+            step.cluster_us,
+            step.last_number,
+            kept,
+            step.kept_count,
+            reserved,
+        ))
     }
 }

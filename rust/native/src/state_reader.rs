@@ -320,6 +320,10 @@ impl StateReader {
         Ok(self.read(py, |rows| query::task_budget(rows, id))?.1)
     }
 
+    fn due_budgets(&self, py: Python<'_>, wall_us: u64, limit: usize) -> PyResult<Vec<query::DueBudget>> {
+        Ok(self.read(py, |rows| query::due_budgets(rows, wall_us, limit))?.1)
+    }
+
     fn due_schedules<'py>(&self, py: Python<'py>, wall_us: u64, limit: usize) -> PyResult<(Bound<'py, PyBytes>, u64)> {
         let (_, due) = self.read(py, |rows| query::due_schedules(rows, wall_us, limit))?;
         Ok((bytes(py, &due.schedules), due.next_wall_us))

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.errors import NotFoundError
+from taskquorum.errors import InvalidError, NotFoundError
+from taskquorum_server.features.budgets.renewals import period_end_us
 from taskquorum_server.features.budgets.schema import BudgetAnswer, BudgetPut, QuotaPut, SpendBody
 from taskquorum_server.features.state.keys import condition, show
 from taskquorum_server.features.tasks import idempotency
@@ -44,6 +46,11 @@ class SpendingLimits:
         fields = msgspec.structs.asdict(body)
         if fields.pop("when_exhausted", None) == "ask":
             fields["asks"] = True
+        period, timezone = fields.pop("period", None), fields.pop("timezone", None)
+        if period:
+            fields["renewal"] = cmd.Renewal(period, timezone or "UTC", period_end_us(period, timezone or "UTC", time.time()))
+        elif timezone:
+            raise InvalidError("timezone needs a period. Set period to day, week or month", field="/timezone")
         call.propose(self.put_command(tenant, name, **fields, condition=condition(call)), applied)
 
     def get(self, call: Call) -> None:
@@ -64,7 +71,7 @@ class SpendingLimits:
         show(call, text, revision, own_revision, status)
 
     def delete(self, call: Call) -> None:
-        """Deletes a budget or quota. Tasks that cannot run without it are ended."""
+        """Deletes a budget or quota. Tasks that need the budget wait until it exists again. Tasks that need the quota fail."""
 
         def applied(outcome: Outcome) -> None:
             call.object({"revision": outcome.revision}, outcome.revision)
@@ -102,6 +109,12 @@ def answer(call: Call) -> None:
     """Applies the owner's answer to an exhausted budget's question. The waiting tasks then continue in order, or fail."""
     tenant, name, body = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.decode(_answer)
     call.propose(cmd.AnswerBudget(tenant, name, body.question, body.raise_by), lambda _: BUDGETS.show(call, 200))
+
+
+def reset(call: Call) -> None:
+    """Sets a budget's spent amounts to zero. Its limits, its period and the reservations of running tasks are kept."""
+    tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.name("id")
+    call.propose(cmd.ResetBudget(tenant, name), lambda _: BUDGETS.show(call, 200))
 
 
 BUDGETS: Final = SpendingLimits("budget", msgspec.json.Decoder(BudgetPut), cmd.PutBudget, cmd.DeleteBudget)

@@ -26,5 +26,9 @@ ROUTES: Final = (
         "answer_budget", "POST", "/budgets/{id}/answer", handlers.answer, "Answer an exhausted budget's question", "operator",
         {200: schema.BudgetShown}, query=OF_TENANT, body=schema.BudgetAnswer, body_required=True, permission=OPERATES,
     ),
+    route(
+        "reset_budget", "POST", "/budgets/{id}/reset", handlers.reset, "Set a budget's spent amounts to zero", "operator",
+        {200: schema.BudgetShown}, query=OF_TENANT, permission=OPERATES,
+    ),
     *document_routes("/quotas", handlers.QUOTAS, schema.QuotaPut, schema.QuotaShown, "quota", read=LOOKS, write=OPERATES),
 )  # fmt: skip

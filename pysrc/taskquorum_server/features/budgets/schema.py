@@ -26,11 +26,14 @@ class BudgetPut(Struct, forbid_unknown_fields=True):
     `limits` maps a unit to its maximum. A unit is `tokens`, `money`, `calls` or any other name. Money is an amount such as
     `"5.00 USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides
     whether tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
+    With a `period`, the spent amounts return to zero at each midnight, Monday or first of the month in `timezone` (default: UTC).
     """
 
     limits: Limits
     parent: Name | UnsetType = UNSET
     when_exhausted: Literal["fail", "ask"] = "fail"
+    period: Literal["day", "week", "month"] | UnsetType = UNSET
+    timezone: Name | UnsetType = UNSET
 
 
 class BudgetAnswer(Struct, forbid_unknown_fields=True):
@@ -89,6 +92,11 @@ class BudgetShown(Struct, kw_only=True):
     currency: str | UnsetType = UNSET
     """The cluster's currency. Present only if the budget limits money."""
     when_exhausted: Literal["fail", "ask"]
+    period: Literal["day", "week", "month"] | UnsetType = UNSET
+    timezone: str | UnsetType = UNSET
+    renews_at: datetime | UnsetType = UNSET
+    previous_spent: dict[str, int] | UnsetType = UNSET
+    """The amounts that had been spent when the budget was last renewed or reset."""
     question: BudgetQuestion | UnsetType = UNSET
     version: int
     revision: int

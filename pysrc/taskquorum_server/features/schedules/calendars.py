@@ -57,12 +57,7 @@ def next_due_us(schedule: Schedule, after_us: int) -> int:
     if schedule.every_ms is not None:
         step = schedule.every_ms * 1000
         return (after_us // step + 1) * step
-    try:
-        zone = ZoneInfo(schedule.timezone)
-    except (KeyError, ValueError, OSError):
-        raise InvalidError(
-            f"timezone must be an IANA time zone name such as Europe/Berlin, got {schedule.timezone!r}", field="/timezone"
-        ) from None
+    zone = zone_named(schedule.timezone)
     after = (_EPOCH + timedelta(microseconds=after_us)).astimezone(zone)
     try:
         # When clocks go back for daylight saving time, an hour repeats and the first match may be in the past. Skip such matches.
@@ -106,3 +101,13 @@ def task_body(schedule: Schedule, tenant: str, own_id: str | None) -> bytes:
     if own_id is not None:
         task["id"] = own_id
     return msgspec.json.encode(task)
+
+
+def zone_named(name: str) -> ZoneInfo:
+    """Returns a time zone. Raises InvalidError if it is unknown."""
+    try:
+        return ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        raise InvalidError(
+            f"timezone must be an IANA time zone name such as Europe/Berlin, got {name!r}", field="/timezone"
+        ) from None

@@ -72,7 +72,7 @@ def _show(call: Call, outcome: Outcome) -> None:
         "last_number": step.last_number,
         "revision": outcome.revision,
     }
-    call.object(shown, outcome.revision)
+    call.object({**shown, "reserved": dict(step.reserved)} if step.reserved else shown, outcome.revision)
 
 
 def record(call: Call) -> None:
@@ -98,6 +98,8 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
     command = cmd.BeginStep(
         task_id, body.epoch, body.agent_id, body.generation, step, body.round, quota, body.estimate, body.borrows
     )
+    if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
+        command.ceiling, command.enclosing = body.ceiling, body.enclosing
     until = call.loop.time() + call.query.get("wait_ms", 0) / 1000
 
     def on_applied(outcome: Outcome) -> None:
@@ -151,6 +153,8 @@ def await_steps(call: Call) -> None:
     conditions = (body.calls_ended, body.until_cluster_us, body.needs)
     seen_number, notes = None if body.seen_number is UNSET else body.seen_number, records.task_notes(body.notes)
     command = cmd.AwaitSteps(task_id, body.epoch, body.agent_id, *conditions, body.cost, seen_number, notes)
+    if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
+        command.ceiling = body.ceiling
     when_supported(call, seen_number is not None or notes is not None, lambda: change(call, task_id, command))
 
 

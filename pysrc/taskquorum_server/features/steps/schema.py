@@ -117,6 +117,10 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     estimate: Costs = {}
     borrows: bool = False
     """True if the step runs inside another step that holds a slot in the same quota, and so needs no slot of its own."""
+    ceiling: Costs = {}
+    """The most that the step can cost. It reserves as much of this as the budget allows, and at least `estimate`."""
+    enclosing: Costs = {}
+    """The reservations of the task's steps that cannot finish before this one. A step with a `ceiling` does not wait for them."""
 
 
 class StepCall(EntryFields):
@@ -156,6 +160,8 @@ class AwaitBody(Struct, forbid_unknown_fields=True):
     cost: Costs = {}
     seen_number: Count | UnsetType = UNSET
     notes: Raw | UnsetType = UNSET
+    ceiling: Costs = {}
+    """The `ceiling` of the step whose estimate is `needs`."""
 
 
 class ForgetBody(Struct, forbid_unknown_fields=True):
@@ -196,6 +202,8 @@ class StepsChanged(Struct):
     last_number: int
     """The number of the task's newest step record. It is 0 before machine version 7."""
     revision: int
+    reserved: dict[str, int] | UnsetType = UNSET
+    """The amounts that a step with a `ceiling` has reserved. Before machine version 11, `ceiling` is ignored."""
 
 
 class StepShown(Struct):

@@ -106,6 +106,12 @@ class LeaveLock(Command):
     asked: int
 
 
+class Renewal(Part):
+    period: str
+    timezone: str
+    due_wall_us: int
+
+
 class PutBudget(Command):
     NAME = "put_budget"
     tenant: str
@@ -114,6 +120,15 @@ class PutBudget(Command):
     parent: str = ""
     condition: KeyCondition | None = None
     asks: bool = False
+    renewal: Renewal | None = None
+
+
+class ResetBudget(Command):
+    NAME = "reset_budget"
+    tenant: str
+    id: str
+    next_wall_us: int = 0
+    condition: KeyCondition | None = None
 
 
 class AnswerBudget(Command):

@@ -72,6 +72,8 @@ class BeginStep(Command):
     quota: str = ""
     estimate: Mapping[str, int] = {}
     borrows: bool = False
+    ceiling: Mapping[str, int] = {}
+    enclosing: Mapping[str, int] = {}
 
 
 class CallTasks(Command):
@@ -97,6 +99,7 @@ class AwaitSteps(Command):
     cost: Mapping[str, int] = {}
     seen_number: int | None = None
     notes: Raw | None = None
+    ceiling: Mapping[str, int] = {}
 
 
 class ForgetSteps(Command):

@@ -27,6 +27,9 @@ pub struct PutBudget {
     pub asks: bool,
     #[prost(oneof = "KeyCondition", tags = "10, 11")]
     pub condition: Option<KeyCondition>,
+    /// Makes the budget renew. Added in machine version 11.
+    #[prost(message, optional, tag = "6")]
+    pub renewal: Option<Renewal>,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]
@@ -107,4 +110,33 @@ pub struct Spend {
     #[prost(bytes = "vec", tag = "6")]
     #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
+}
+
+/// The period of a budget. The leader computes the times, because time zone rules may differ between the nodes.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Renewal {
+    /// `day`, `week` or `month`.
+    #[prost(string, tag = "1")]
+    pub period: String,
+    #[prost(string, tag = "2")]
+    pub timezone: String,
+    #[prost(uint64, tag = "3")]
+    pub due_wall_us: u64,
+}
+
+/// Sets the spent amounts of a budget to zero, and keeps its limits and reservations. Added in machine version 11.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ResetBudget {
+    #[prost(string, tag = "1")]
+    pub tenant: String,
+    #[prost(string, tag = "2")]
+    pub id: String,
+    /// For a renewal, the end of the new period. It is 0 for a manual reset, which leaves the period as it is.
+    #[prost(uint64, tag = "3")]
+    pub next_wall_us: u64,
+    /// A renewal names the budget's revision here, so that two leaders cannot both apply it.
+    #[prost(oneof = "KeyCondition", tags = "10, 11")]
+    pub condition: Option<KeyCondition>,
 }

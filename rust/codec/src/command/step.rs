@@ -208,6 +208,14 @@ pub struct BeginStep {
     /// then not counted a second time.
     #[prost(bool, tag = "20")]
     pub borrows: bool,
+    /// The most that the call can cost. The step reserves as much of it as the budget allows. Added in machine version 11.
+    #[prost(message, repeated, tag = "21")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub ceiling: Vec<Amount>,
+    /// The reservations of the task's steps that cannot finish before this one. The step does not wait for them.
+    #[prost(message, repeated, tag = "22")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub enclosing: Vec<Amount>,
 }
 
 /// Adds children that belong to the task and outlive the attempt. Each child's outcome is recorded as a step.
@@ -273,6 +281,10 @@ pub struct AwaitSteps {
     #[prost(bytes = "vec", tag = "9")]
     #[serde(deserialize_with = "json::raw")]
     pub notes: Vec<u8>,
+    /// The [`BeginStep::ceiling`] of the step whose estimate is `needs`. Added in machine version 11.
+    #[prost(message, repeated, tag = "10")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub ceiling: Vec<Amount>,
 }
 
 /// Deletes all of a task's recorded steps and answers, and saves a checkpoint in their place. This is similar to Temporal's

@@ -39,6 +39,11 @@ pub struct BudgetRow {
     /// task's id after the task has been deleted.
     #[prost(string, tag = "9")]
     pub tenant: String,
+    #[prost(message, optional, tag = "10")]
+    pub renewal: Option<crate::command::Renewal>,
+    /// The amounts that had been spent when the budget was last reset.
+    #[prost(message, repeated, tag = "11")]
+    pub previous_spent: Vec<Amount>,
 }
 
 /// The `max_cost` limits that apply to a task, and the cost of its earlier attempts.

@@ -194,6 +194,9 @@ pub struct Steps {
     /// redoing the steps that were rolled back.
     #[prost(uint32, tag = "21")]
     pub stale_rollbacks: u32,
+    /// The ceiling of the step whose estimate is `needs`. It has no effect while `needs` is empty.
+    #[prost(message, repeated, tag = "22")]
+    pub ceiling: Vec<Amount>,
 }
 
 impl Steps {

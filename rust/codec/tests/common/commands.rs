@@ -87,7 +87,7 @@ pub fn bodies() -> Vec<Body> {
         super::steps::bodies(),
         super::blobs::bodies(),
         super::journal::bodies(),
-        vec![super::constraints::confirm_stop()],
+        vec![super::constraints::confirm_stop(), super::constraints::reset_budget()],
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,
@@ -348,6 +348,7 @@ fn budgets() -> Vec<Body> {
             parent: text("whole"),
             asks: false,
             condition: Some(KeyCondition::Revision(7)),
+            ..PutBudget::default()
         }),
         Body::DeleteBudget(DeleteBudget { tenant: text("default"), id: text("part"), condition: None }),
         Body::PutQuota(PutQuota {

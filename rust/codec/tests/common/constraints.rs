@@ -11,6 +11,10 @@ pub fn confirm_stop() -> Body {
     Body::ConfirmStop(ConfirmStop { task_id: id(1), epoch: 2, agent_id: text("agent") })
 }
 
+pub fn reset_budget() -> Body {
+    Body::ResetBudget(ResetBudget { tenant: text("t"), id: text("b"), next_wall_us: 1, condition: None })
+}
+
 pub fn replacing_bodies() -> [(&'static str, Body); 2] {
     let replacement = || Some(Replacement { value: b"{}".to_vec(), generation: 2 });
     [
@@ -32,6 +36,9 @@ pub fn samples() -> Vec<Sample> {
         held_back: HeldBack::Stopping as i32,
         ..TaskRow::default()
     };
+    let tokens = |amount| vec![Amount { name: text("tokens"), amount }];
+    let renewal = || Some(Renewal { period: text("day"), timezone: text("UTC"), due_wall_us: 1 });
+    let steps = Some(Steps { ceiling: tokens(1), ..Steps::default() }.into());
     let occupant = TaskRow { assigned_agent_id: text("agent"), ..TaskRow::default() };
     let rows = [
         row_sample("task_restarted", task),
@@ -42,6 +49,8 @@ pub fn samples() -> Vec<Sample> {
         row_sample("agent_outranked", AgentRow { outranked_until_cluster_us: 1, ..AgentRow::default() }),
         row_sample("bid_outranked", BidRow { is_outranked: true, ..BidRow::default() }),
         row_sample("meta_restored", MetaRow { restored_revision: 1, ..MetaRow::default() }),
+        row_sample("budget_renewing", BudgetRow { renewal: renewal(), previous_spent: tokens(2), ..BudgetRow::default() }),
+        row_sample("task_ceiling", TaskRow { steps, ..TaskRow::default() }),
     ];
     let tasks = vec![TaskSpec { has_priority: true, ..TaskSpec::default() }];
     let bodies = replacing_bodies().into_iter().chain([
@@ -50,6 +59,12 @@ pub fn samples() -> Vec<Sample> {
             Body::PlaceBids(PlaceBids { bids: vec![Bid { cost_nanos: 5, ..Bid::default() }], ..PlaceBids::default() }),
         ),
         ("command_progress_reads", Body::Progress(Progress { reads: reads(), ..Progress::default() })),
+        ("command_put_budget_renewal", Body::PutBudget(PutBudget { renewal: renewal(), ..PutBudget::default() })),
+        (
+            "command_begin_step_ceiling",
+            Body::BeginStep(BeginStep { ceiling: tokens(2), enclosing: tokens(1), ..BeginStep::default() }),
+        ),
+        ("command_await_steps_ceiling", Body::AwaitSteps(AwaitSteps { ceiling: tokens(2), ..AwaitSteps::default() })),
         ("command_forget_steps_notes", Body::ForgetSteps(ForgetSteps { notes: b"{}".to_vec(), ..ForgetSteps::default() })),
         ("command_submit_has_priority", Body::Submit(Submit { tasks, ..Submit::default() })),
     ]);

@@ -55,6 +55,7 @@ pub fn bodies() -> Vec<Body> {
             quota: text("openai"),
             estimate: tokens(8),
             borrows: false,
+            ..BeginStep::default()
         }),
         Body::CallTasks(CallTasks {
             task_id: id(1),

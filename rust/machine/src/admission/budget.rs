@@ -10,7 +10,7 @@
 //! * Only the cost reported by an attempt can overdraw a budget. An overdraft is recorded as a conflict, and blocks new
 //!   reservations until the budget has room again.
 
-use codec::command::{Amount, DeleteBudget, PutBudget, TaskSpec};
+use codec::command::{Amount, DeleteBudget, PutBudget, Renewal, ResetBudget, TaskSpec};
 use codec::row::{
     BudgetId, BudgetRow, BudgetUnit, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, KeyRow, Reservation, Status,
     TaskError, TaskRow, amount_text, key,
@@ -67,7 +67,7 @@ pub(crate) fn amount_of(amounts: &[Amount], name: &str) -> Option<u64> {
 }
 
 /// Returns the amount that a reservation holds in a unit, or 0 if the unit was added after the reservation was made.
-fn counted(reservation: Option<&Reservation>, unit: &BudgetUnit) -> u64 {
+pub(super) fn counted(reservation: Option<&Reservation>, unit: &BudgetUnit) -> u64 {
     let counts = reservation.filter(|r| r.revision >= unit.since_revision);
     counts.and_then(|r| amount_of(&r.amounts, &unit.name)).unwrap_or(0)
 }
@@ -148,7 +148,23 @@ impl StateContext<'_> {
             })
             .collect();
         units.sort_by(|a, b| a.name.cmp(&b.name));
-        let row = BudgetRow { units, asks: command.asks, ..before };
+        // An unchanged period keeps its end, so that a renewal which is due is not skipped.
+        let is_same =
+            |old: &Renewal| command.renewal.as_ref().is_some_and(|new| new.period == old.period && new.timezone == old.timezone);
+        let renewal = before.renewal.clone().filter(is_same).or_else(|| command.renewal.clone());
+        let row = BudgetRow { units, asks: command.asks, renewal, ..before };
+        self.write_limits(&command.tenant, &command.id, row)
+    }
+
+    pub(crate) fn reset_budget(&mut self, command: &ResetBudget) -> ApplyResult<Outcome> {
+        let found = self.entity::<BudgetRow>(&entity_name(&command.tenant, "/id", &command.id)?);
+        check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
+        let Some(mut row) = found.as_deref().cloned() else { return refuse(Refusal::NotFound, "", "the budget does not exist") };
+        let take = |unit: &mut BudgetUnit| Amount { name: unit.name.clone(), amount: std::mem::take(&mut unit.spent) };
+        row.previous_spent = row.units.iter_mut().map(take).collect();
+        if let Some(renewal) = row.renewal.as_mut().filter(|_| command.next_wall_us > 0) {
+            renewal.due_wall_us = command.next_wall_us;
+        }
         self.write_limits(&command.tenant, &command.id, row)
     }
 
@@ -228,6 +244,9 @@ impl StateContext<'_> {
                 return refuse(Refusal::Invalid, at + "/gang", "its members would hold what the others wait for in the budget");
             }
             let Some(budgets) = self.budgets_above(tenant, budget) else {
+                if self.keeps_constraints() && budget == parent.budget && matches!(shape, Shape::Added { .. }) {
+                    continue; // The child waits until its parent's budget is created again.
+                }
                 return refuse(Refusal::UnknownBudget, at + "/budget", format!("there is no budget {budget}"));
             };
             // A task that only waits for its children spends nothing, so it needs no estimate.
@@ -306,13 +325,19 @@ impl StateContext<'_> {
         }
         let exhausted = |message| Blocked::Fails(TaskError { code: "budget_exhausted".into(), message, retryable: false });
         let Some(named) = self.budgets_above(&row.tenant, budget) else {
+            if self.keeps_constraints() && !row.cancel_requested {
+                return Ok(Err(Blocked::Waits((HeldBack::Budget, budget.to_owned()))));
+            }
             return Ok(Err(exhausted(self.reworded(
                 format!("there is no budget {budget} any more"),
                 format!("the budget {budget} has been deleted. Create it again, and then retry the task"),
             ))));
         };
         let budgets = [row.cost_limits(), &named].concat();
-        let reservation = Reservation { budgets, amounts: row.to_reserve(), revision: self.revision };
+        let mut reservation = Reservation { budgets, amounts: row.to_reserve(), revision: self.revision };
+        if let Some(steps) = row.steps.as_ref().filter(|steps| !steps.needs.is_empty()) {
+            self.raise_to_ceiling(&row.tenant, &mut reservation, None, &steps.ceiling, &[])?;
+        }
         Ok(match self.shortage(&row.tenant, None, &reservation)? {
             None => Ok(Some(reservation)),
             Some(short) if short.for_now || self.ask_owner(&row.tenant, &short) => {

@@ -93,6 +93,17 @@ impl StateContext<'_> {
         Ok(())
     }
 
+    /// Returns, for each unit, the smallest `max_cost` that applies to the task.
+    pub(crate) fn tightest_limits(&self, row: &TaskRow) -> ApplyResult<Vec<Amount>> {
+        let mut limits = Vec::new();
+        for id in row.cost_limits() {
+            limits.extend(self.budget(&row.tenant, id)?.unwrap_or_default().limits());
+        }
+        limits.sort_by(|a, b| (&a.name, a.amount).cmp(&(&b.name, b.amount)));
+        limits.dedup_by(|later, first| later.name == first.name);
+        Ok(limits)
+    }
+
     /// Returns the id of the budget that the new `limits` in a retry request apply to. This is the nearest `max_cost`, of the
     /// task or an ancestor, that covers all units in `limits`. Failing that, it is the task's named budget, or else the nearest
     /// `max_cost`.

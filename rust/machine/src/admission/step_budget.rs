@@ -1,18 +1,59 @@
 //! Reserves and charges the cost of steps in their task's budget. The rules are described in `steps::cost`.
 
-use codec::command::Amount;
+use codec::command::{Amount, BeginStep};
 use codec::row::{ConflictParty, HeldBack, Reservation, TaskRow};
 use codec::{Refusal, TaskId};
 
-use crate::admission::budget::amount_of;
+use crate::admission::budget::{amount_of, budget_of, counted};
 use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::state_context::StateContext;
 
+/// A step does not wait for other reservations once this percentage of the amount that it could reserve is free. Otherwise one
+/// small reservation of a long task would hold back every call that needs the whole budget.
+const ENOUGH_PERCENT: i128 = 90;
+
 impl StateContext<'_> {
+    /// Returns the amounts that a step is to reserve, which lie between its estimate and its ceiling.
+    pub(crate) fn amounts_for_step(&self, row: &TaskRow, command: &BeginStep) -> ApplyResult<Vec<Amount>> {
+        let budgets = row.reservation.as_ref().map(|deposit| deposit.budgets.clone()).unwrap_or_default();
+        let mut wanted = Reservation { budgets, amounts: command.estimate.clone(), revision: self.revision };
+        self.raise_to_ceiling(&row.tenant, &mut wanted, row.reservation.as_deref(), &command.ceiling, &command.enclosing)?;
+        Ok(wanted.amounts)
+    }
+
+    /// Raises each amount towards its ceiling, as far as the budgets allow once the other reservations are released.
+    pub(super) fn raise_to_ceiling(
+        &self,
+        tenant: &str,
+        wanted: &mut Reservation,
+        deposit: Option<&Reservation>,
+        ceiling: &[Amount],
+        enclosing: &[Amount],
+    ) -> ApplyResult {
+        for Amount { name, amount } in &mut wanted.amounts {
+            let Some(most) = amount_of(ceiling, name).map(i128::from) else { continue };
+            let (mut attainable, mut free, held) = (most, most, i128::from(amount_of(enclosing, name).unwrap_or(0)));
+            for id in &wanted.budgets {
+                let budget = self.budget(tenant, id)?.unwrap_or_default();
+                if let Some(unit) = budget.units.iter().find(|unit| unit.name == *name) {
+                    attainable = attainable.min(i128::from(unit.limit) - i128::from(unit.spent) - held);
+                    free = free.min(unit.left() + i128::from(counted(deposit, unit)));
+                }
+            }
+            let raised = if free * 100 >= attainable * ENOUGH_PERCENT { free } else { attainable };
+            *amount = u64::try_from(raised).unwrap_or(0).max(*amount);
+        }
+        Ok(())
+    }
+
     /// Returns true if a step's estimated cost fits in the budget now, and false if it may fit later. Rejects the command if the
     /// cost can never fit.
     pub(crate) fn has_room_for_step(&self, row: &TaskRow, estimate: &[Amount]) -> ApplyResult<bool> {
         let Some(deposit) = &row.reservation else { return Ok(true) };
+        let is_deleted = !budget_of(row).is_empty() && self.budget(&row.tenant, budget_of(row))?.is_none();
+        if is_deleted && self.keeps_constraints() && !estimate.is_empty() {
+            return Ok(false);
+        }
         let wanted = Reservation { budgets: deposit.budgets.clone(), amounts: estimate.to_vec(), revision: self.revision };
         match self.shortage(&row.tenant, Some(deposit), &wanted)? {
             None => Ok(true),

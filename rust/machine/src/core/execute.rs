@@ -69,6 +69,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, body: &Body) -> ApplyResul
         Body::AwaitSteps(c) => context.await_steps(c),
         Body::ForgetSteps(c) => context.forget_steps(c),
         Body::AnswerBudget(c) => context.state.answer_budget(c),
+        Body::ResetBudget(c) => context.state.reset_budget(c),
         Body::SkipTime(c) => Ok(context.state.skip_time(c)),
         Body::BeginBlob(c) => context.state.begin_blob(c),
         Body::ReportBlob(c) => context.state.report_blob(c),

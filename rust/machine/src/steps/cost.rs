@@ -5,6 +5,7 @@
 //!   ending the attempt.
 //! * A call that was allowed to start is charged its estimate for each unit that it does not report. A call that was not allowed
 //!   to start costs nothing.
+//! * A call with a ceiling reserves more than its estimate, so that it can limit its cost to the reserved amount.
 //! * Steps draw on their task's reservation before drawing on the budget, so a task never waits for itself.
 //! * A call books its turn in a quota's rate in advance, so calls start in the order in which they asked and each waits only
 //!   once.
@@ -52,6 +53,7 @@ impl ApplyContext<'_> {
         let id = self.check_steps(claim, &HELD, Some(command.generation))?;
         let step = check_step_id(command.id.as_ref(), "")?;
         check_amounts(&command.estimate, "/estimate")?;
+        check_amounts(&command.ceiling, "/ceiling")?;
         if self.find_step(id, step)?.is_some_and(|found| !matches!(found.state(), StepState::Begun | StepState::Open)) {
             return self.answer_steps(id, true, StepOutcome::default());
         }
@@ -66,7 +68,11 @@ impl ApplyContext<'_> {
             open.borrows = command.borrows;
         }
         let outcome = match self.start_call(id, &mut open)? {
-            Ok(()) => StepOutcome::default(),
+            Ok(()) if command.ceiling.is_empty() => StepOutcome::default(),
+            Ok(()) => {
+                let reserved = open.reservation.as_ref().map_or(&command.ceiling, |reservation| &reservation.amounts).clone();
+                StepOutcome { reserved, ..StepOutcome::default() }
+            }
             Err(wait_us) => held_back(HeldBack::Quota, wait_us),
         };
         self.steps_of(id)?.open.push(open);
@@ -89,14 +95,15 @@ impl ApplyContext<'_> {
         if let Some(wait_us) = state.beyond_quota_queue_us(&row.tenant, &command.quota, &command.estimate)? {
             return Ok(Err(held_back(HeldBack::Quota, wait_us)));
         }
-        if !state.has_room_for_step(row, &command.estimate)? {
+        let amounts = state.amounts_for_step(row, command)?;
+        if !state.has_room_for_step(row, &amounts)? {
             return Ok(Err(held_back(HeldBack::Budget, 0)));
         }
         let mut open = OpenStep {
             id: command.id.clone(),
             round: command.round,
             estimate: command.estimate.clone(),
-            reservation: state.reserve_for_step(row, &command.estimate)?,
+            reservation: state.reserve_for_step(row, &amounts)?,
             quota: command.quota.clone(),
             ..OpenStep::default()
         };

@@ -1,8 +1,8 @@
 //! Forks. A fork is a new task that starts with a copy of another task's recorded steps, up to a chosen step.
 //!
 //! The original task does not change, and the two tasks share only blobs, budgets and quotas. A fork has no parent, gang or
-//! queued signals. It is charged only for the steps that it runs itself. It gets a fresh copy of the original's `max_cost`, and
-//! stays under the `max_cost` limits of the original's ancestors.
+//! queued signals. It is charged only for the steps that it runs itself. It gets a `max_cost` of its own, which in each unit is
+//! the smallest limit of the original and its ancestors.
 
 use codec::command::{Fork, StartRules, StepState, TaskSpec};
 use codec::row::{BudgetId, Dialogue, StepRow, Steps, TaskRow, ValueKind, key};
@@ -85,7 +85,10 @@ impl ApplyContext<'_> {
             return self.refuse_task(original_id, Refusal::WrongState, detail);
         }
         let mut funding = Funding::of(&original);
-        if let Some(sharing) = spec.sharing.as_mut().filter(|_| original.has_max_cost()) {
+        if let Some(sharing) = spec.sharing.as_mut().filter(|_| self.state.keeps_constraints()) {
+            sharing.max_cost = self.state.tightest_limits(&original)?;
+            funding.cost_limits.clear();
+        } else if let Some(sharing) = spec.sharing.as_mut().filter(|_| original.has_max_cost()) {
             // Read the current `max_cost` from the original task's budget, because a retry may have changed it since the task was
             // submitted.
             let own = BudgetId::of_task(original_id);

@@ -39,6 +39,7 @@ impl ApplyContext<'_> {
         let grace_until_cluster_us = row.grace_until_cluster_us;
         let id = self.check_steps(claim, if was_cancelled { &HELD } else { &[Status::Assigned, Status::Running] }, None)?;
         check_amounts(&command.needs, "/needs")?;
+        check_amounts(&command.ceiling, "/ceiling")?;
         if self.task(id)?.join.is_some() {
             return self.refuse_task(id, Refusal::WrongState, "children that the attempt has added would be cancelled with it");
         }
@@ -54,6 +55,7 @@ impl ApplyContext<'_> {
         let steps = self.steps_of(id)?;
         (steps.awaited_epoch, steps.calls_awaited) = (command.epoch, command.calls_ended);
         steps.needs.clone_from(&command.needs);
+        steps.ceiling.clone_from(&command.ceiling);
         if was_cancelled {
             self.give_last_attempt(id, grace_until_cluster_us)?;
             return self.answer(id);

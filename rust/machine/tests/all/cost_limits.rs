@@ -52,3 +52,17 @@ fn cost_limits_do_not_use_the_share_of_budgets_and_cannot_be_named() {
     assert_eq!(refusal(&mut cluster, task(4, &codec::row::BudgetId::of_task(id(1)), "", "")), Refusal::UnknownBudget);
     cluster.check();
 }
+
+#[test]
+fn a_task_waits_for_its_deleted_budget_from_machine_version_11() {
+    for version in [10, 11] {
+        let mut cluster = Cluster::of_version(version);
+        cluster.run(vec![put_budget("b", "money:10", ""), task(1, "b", "", "money:6"), task(2, "b", "", "money:6")]);
+        let tenant = crate::common::budgets::TENANT.into();
+        cluster.run(vec![Body::DeleteBudget(DeleteBudget { tenant, id: "b".into(), condition: None })]);
+        cluster.run(vec![put_budget("b", "money:20", "")]);
+        let row = cluster.row(id(2)).expect("a task");
+        assert_eq!((row.admitted, row.error.is_some()), (version == 11, version == 10));
+        cluster.check();
+    }
+}

@@ -64,6 +64,25 @@ pub fn budgets_or_quotas(rows: &dyn StateRead, query: &NameQuery) -> Result<Page
     by_name(rows, query, &prefix, |out, id, value| write(out, rows, kind, (&query.tenant, id), value).map(|_| ()))
 }
 
+/// A budget whose period has ended: (tenant, id, revision, period, time zone).
+pub type DueBudget = (String, String, u64, String, String);
+
+/// Returns up to `limit` budgets whose period has ended at `wall_us`. A period also counts as ended if its end is more than a
+/// month away, which happens when the clock was ahead.
+pub fn due_budgets(rows: &dyn StateRead, wall_us: u64, limit: usize) -> Result<Vec<DueBudget>> {
+    const PERIOD_US_MAX: u64 = 33 * 86_400_000_000;
+    let (prefix, mut due) = (row::key::all_shared(SharedKind::Budget), Vec::new());
+    rows.scan(Cf::Key, &prefix, &prefix, &mut |key, value| {
+        let budget = row::decode::<BudgetRow>(value).unwrap_or_default();
+        let ended = budget.renewal.filter(|renewal| !(wall_us + 1..wall_us + PERIOD_US_MAX).contains(&renewal.due_wall_us));
+        if let Some((renewal, (tenant, id))) = ended.zip(row::key::tenant_and_name(&key[prefix.len()..])) {
+            due.push((tenant.to_owned(), id.to_owned(), budget.revision, renewal.period, renewal.timezone));
+        }
+        due.len() < limit
+    })?;
+    Ok(due)
+}
+
 /// Writes a budget or quota as a JSON object and returns its revision.
 fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id): (&str, &str), value: &[u8]) -> Result<u64> {
     let mut object = Object::new(out);
@@ -77,6 +96,18 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
             object.text("currency", &super::cost::currency(rows)?.0);
         }
         object.text("when_exhausted", if row.asks { "ask" } else { "fail" });
+        if let Some(renewal) = &row.renewal {
+            object.text("period", &renewal.period);
+            object.text("timezone", &renewal.timezone);
+            object.time("renews_at", renewal.due_wall_us);
+        }
+        if !row.previous_spent.is_empty() {
+            let mut out = Object::new(object.value("previous_spent"));
+            for spent in &row.previous_spent {
+                out.number(&spent.name, spent.amount);
+            }
+            out.end();
+        }
         if let Some(question) = &row.question {
             let mut out = Object::new(object.value("question"));
             out.number("id", question.revision);

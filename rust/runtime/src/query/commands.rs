@@ -80,6 +80,10 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::AwaitSteps(c) => super::step::await_steps(&mut object, c),
         Body::ForgetSteps(c) => attempt(&mut object, &c.task_id, c.epoch, &c.agent_id),
         Body::AnswerBudget(c) => answer_budget(&mut object, c),
+        Body::ResetBudget(c) => {
+            object.text("tenant", &c.tenant);
+            object.text("id", &c.id);
+        }
         Body::SkipTime(c) => object.number("skip_ms", c.skip_ms),
         Body::BeginBlob(c) => super::blob::begin_blob(&mut object, c),
         Body::ReportBlob(c) => super::blob::report_blob(&mut object, c),

@@ -54,7 +54,7 @@ pub use agent_stream::{AgentStream, Over, Polled, Told};
 pub use assignments::{Held, held};
 pub use audit::{AuditQuery, audits};
 pub use blob::{BlobFile, blob, blob_usage, blobs, referenced_blobs};
-pub use budget::{budget_or_quota, budgets_or_quotas, task_budget};
+pub use budget::{DueBudget, budget_or_quota, budgets_or_quotas, due_budgets, task_budget};
 pub use capacity::Kind;
 pub use changed_inputs::has_new_inputs;
 pub use conflict::{ConflictQuery, conflict, conflicts};

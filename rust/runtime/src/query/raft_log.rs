@@ -243,6 +243,7 @@ mod tests {
             Body::AwaitSteps(AwaitSteps::default()),
             Body::ForgetSteps(ForgetSteps::default()),
             Body::AnswerBudget(AnswerBudget { raise_by: vec![Amount::default()], ..Default::default() }),
+            Body::ResetBudget(codec::command::ResetBudget::default()),
             Body::SkipTime(SkipTime::default()),
             Body::SignalTask(SignalTask::default()),
             Body::Fork(Fork::default()),

@@ -255,6 +255,7 @@ impl Attempt<'_> {
                 quota: if stored.expect("the state should be usable").is_some() { quota } else { String::new() },
                 estimate: tokens(ESTIMATE_TOKENS),
                 borrows: false,
+                ..BeginStep::default()
             });
         }
         let cost = if rng.chance(7_000) { tokens(rng.below(TASK_TOKENS)) } else { Vec::new() };

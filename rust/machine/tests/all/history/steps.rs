@@ -29,6 +29,7 @@ impl History {
                     quota,
                     estimate,
                     borrows: round % 2 == 1,
+                    ..BeginStep::default()
                 })
             }
             StepOp::Record { state, round, tokens: cost, pause_ms, reads } => {

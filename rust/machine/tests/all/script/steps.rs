@@ -44,6 +44,12 @@ impl Scenario {
                 question: words.number("question").unwrap_or(0),
                 raise_by: amounts(words, "by"),
             }),
+            // Syntax: `reset-budget ID`
+            "reset-budget" => Body::ResetBudget(ResetBudget {
+                tenant: budgets::TENANT.into(),
+                id: words.at(1).into(),
+                ..ResetBudget::default()
+            }),
             // Syntax: `skip MS`
             "skip" => Body::SkipTime(SkipTime { skip_ms: words.at(1).parse().expect("milliseconds") }),
             _ => return None,
@@ -71,7 +77,7 @@ impl Scenario {
                 reads,
                 ..RecordSteps::default()
             }),
-            // Syntax: `begin TASK STEP [quota=] [estimate=] [round=] [borrows]`
+            // Syntax: `begin TASK STEP [quota=] [estimate=] [ceiling=] [enclosing=] [round=] [borrows]`
             "begin" => {
                 let StepRecord { id, round, .. } = record(&words);
                 let (quota, estimate) =
@@ -86,6 +92,8 @@ impl Scenario {
                     quota,
                     estimate,
                     borrows: words.flag("borrows"),
+                    ceiling: amounts(&words, "ceiling"),
+                    enclosing: amounts(&words, "enclosing"),
                 })
             }
             // Syntax: `call TASK`, followed by child tasks that each start with `;`. Each child's step is named after the child,
@@ -100,7 +108,7 @@ impl Scenario {
                 let entries = entry.map_or(Vec::new(), |entry| vec![entry; line.matches(';').count()]);
                 Body::CallTasks(CallTasks { task_id, epoch, agent_id, generation, steps, tasks, reads, entries })
             }
-            // Syntax: `await TASK [calls=] [ms=] [needs=] [cost=] [seen=NUMBER]`
+            // Syntax: `await TASK [calls=] [ms=] [needs=] [ceiling=] [cost=] [seen=NUMBER]`
             "await" => Body::AwaitSteps(AwaitSteps {
                 task_id,
                 epoch,
@@ -108,6 +116,7 @@ impl Scenario {
                 calls_ended: words.number("calls").unwrap_or(0),
                 until_cluster_us: words.number("ms").map_or(0, |ms| self.cluster.cluster_us + ms * 1_000),
                 needs: amounts(&words, "needs"),
+                ceiling: amounts(&words, "ceiling"),
                 cost: cost(&words),
                 seen_number: words.number("seen").map(|number| number as u32),
                 ..AwaitSteps::default()
