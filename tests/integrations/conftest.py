@@ -40,3 +40,16 @@ def cluster(only_loopback: None) -> Iterator[LocalCluster]:
     """One node inside the namespace, shared by the tests of a module."""
     with LocalCluster(lease_s=LONG_LEASE_S) as local:
         yield local
+
+
+@pytest.fixture
+def durable_runs():
+    import agents
+
+    from taskquorum.integrations.openai_agents import make_runs_durable
+
+    agents.set_tracing_disabled(True)
+    before = agents.run.get_default_agent_runner()
+    make_runs_durable()
+    yield
+    agents.run.set_default_agent_runner(before)

@@ -89,6 +89,17 @@ def default_script(request: Request) -> Reply:
     return Reply(TEXT if schema is None else json.dumps(made_up(schema, turn)))
 
 
+def limit_of(body: dict[str, Any]) -> int | None:
+    return body.get("max_tokens") or body.get("max_completion_tokens") or body.get("max_output_tokens")
+
+
+def longest_reply(request: Request) -> Reply:
+    """A script that generates as much as the model and the request allow. The text says whether the request cut it off."""
+    most = 64_000 if request.api == "messages" else 16_384
+    tokens = min(most, limit_of(request.body) or most)
+    return Reply("cut" if tokens < most else "whole", tokens=tokens, is_cut=tokens < most)
+
+
 def made_up(schema: dict[str, Any], turn: int) -> Any:
     """Returns a value that fits a simple JSON schema."""
     if "enum" in schema:
@@ -156,7 +167,7 @@ def charge(request: Request, reply: Reply) -> Tokens:
     """Counts four bytes as a token. From the second turn on, half of the input comes from the cache."""
     prompt = len(json.dumps(request.body.get("messages") or request.body.get("input"))) // 4 + 1
     output = 0 if request.api == "embeddings" else len(reply.text.split()) + 10 * len(reply.tool_calls)
-    tokens = Tokens(prompt, prompt // 2 if request.turn else 0, output)
+    tokens = Tokens(prompt, prompt // 2 if request.turn else 0, reply.tokens or output)
     prices = PRICES.get(request.body.get("model", ""), ("0", "0", "0"))
     counts = (tokens.input - tokens.cached, tokens.cached, tokens.output)
     request.tokens = tokens.input + tokens.output

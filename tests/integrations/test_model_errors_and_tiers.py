@@ -26,7 +26,6 @@ from taskquorum.integrations import anthropic as for_anthropic
 from taskquorum.integrations.langgraph import chat_models, durable_model
 from taskquorum.integrations.models import ModelCalls, ModelRequest, Usage
 from taskquorum.integrations.openai import durable
-from taskquorum.integrations.openai_agents import make_runs_durable
 from taskquorum.integrations.pydantic_ai import TaskquorumDurability
 from taskquorum.testing import TaskEnvironment
 from tests.integrations import wire_formats
@@ -36,16 +35,7 @@ QUESTION: Any = [{"role": "user", "content": "Why?"}]
 ECHO = {"type": "error", "error": {"message": f"Bad key {KEY}"}}
 ADAPTERS = ["openai", "langchain", "agents", "pydantic"]
 
-pytestmark = pytest.mark.filterwarnings("ignore:Model .* is deprecated")
-
-
-@pytest.fixture(autouse=True)
-def durable_runs():
-    agents.set_tracing_disabled(True)
-    before = agents.run.get_default_agent_runner()
-    make_runs_durable()
-    yield
-    agents.run.set_default_agent_runner(before)
+pytestmark = [pytest.mark.filterwarnings("ignore:Model .* is deprecated"), pytest.mark.usefixtures("durable_runs")]
 
 
 def task_for(way: str, respond: Any, *, stream: bool = False, tier: str | None = None) -> Any:

@@ -15,6 +15,9 @@ class Reply:
 
     text: str = ""
     tool_calls: list[tuple[str, Json]] = field(default_factory=list)
+    tokens: int | None = None
+    """The output tokens to bill, if they are not those of the text."""
+    is_cut: bool = False
 
 
 class Tokens(NamedTuple):
@@ -34,13 +37,14 @@ def chat(id: str, body: Json, reply: Reply, tokens: Tokens, turn: int) -> Json:
             {"id": f"call_{turn}_{n}", "type": "function", "function": {"name": name, "arguments": json.dumps(arguments)}}
             for n, (name, arguments) in enumerate(reply.tool_calls)
         ]
+    reason = "length" if reply.is_cut else "tool_calls" if reply.tool_calls else "stop"
     usage = {"prompt_tokens": tokens.input, "completion_tokens": tokens.output, "total_tokens": tokens.input + tokens.output}
     return {
         "id": id,
         "object": "chat.completion",
         "created": 1_700_000_000,
         "model": body["model"],
-        "choices": [{"index": 0, "message": message, "finish_reason": "tool_calls" if reply.tool_calls else "stop"}],
+        "choices": [{"index": 0, "message": message, "finish_reason": reason}],
         "usage": {**usage, "prompt_tokens_details": {"cached_tokens": tokens.cached}},
     }
 
@@ -76,6 +80,7 @@ def responses(id: str, body: Json, reply: Reply, tokens: Tokens, turn: int) -> J
         "created_at": 1_700_000_000,
         "model": body["model"],
         "status": "completed",
+        **({"status": "incomplete", "incomplete_details": {"reason": "max_output_tokens"}} if reply.is_cut else {}),
         "output": output,
         "parallel_tool_calls": True,
         "tool_choice": "auto",
@@ -108,7 +113,7 @@ def responses_events(response: Json, body: Json) -> Iterator[Json | str]:
             events += [("function_call_arguments.delta", {**place, "delta": piece}) for piece in _pieces(item["arguments"])]
             events.append(("function_call_arguments.done", {**place, "name": item["name"], "arguments": item["arguments"]}))
         events.append(("output_item.done", {"output_index": index, "item": item}))
-    events.append(("completed", {"response": response}))
+    events.append((response["status"], {"response": response}))
     return ({"type": f"response.{kind}", "sequence_number": n, **fields} for n, (kind, fields) in enumerate(events))
 
 
@@ -122,7 +127,7 @@ def messages(id: str, body: Json, reply: Reply, tokens: Tokens, turn: int) -> Js
         "role": "assistant",
         "model": body["model"],
         "content": content,
-        "stop_reason": "tool_use" if reply.tool_calls else "end_turn",
+        "stop_reason": "max_tokens" if reply.is_cut else "tool_use" if reply.tool_calls else "end_turn",
         "stop_sequence": None,
         "usage": {
             "input_tokens": tokens.input - tokens.cached,

@@ -449,6 +449,14 @@ WARNINGS: Final = {
         "The task was retried or forked from a step, or rolled back after a stale read, but kept a checkpoint from a later "
         "point. Check that the checkpoint still applies."
     ),
+    "cost_not_bounded": (
+        "A model call has cost more than it reserved, or runs in the background. Its true cost is charged, and can overdraw the "
+        "budget. The guide to budgets lists these cases."
+    ),
+    "model_call_not_recorded": (
+        "A model request was sent outside every step. It was charged, but a replay sends it again. Make its client durable."
+    ),
+    "usage_unknown": "A provider has reported usage that has no known price. Upgrade genai-prices, or use `ctx.add_cost`.",
     "cost_repeated": (
         "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step. Move the paid "
         "call into a step."

@@ -1051,6 +1051,7 @@ class Context:
             given = "a single Task" if isinstance(tasks, Task) else f"{tasks!r:.100}"
             raise TypeError(f"ctx.expand takes a list of tasks, got {given}. Write ctx.expand([Task('type', data)]).")
         body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in children], **join_to_wire(join, count)}
+        self._state.has_expanded = True
         return Expansion(self._state.calls.expand(self._state, body), _same)
 
     def lock(self, name: str, *, timeout_s: float | None = None, mode: str = "exclusive", order: str = "fifo") -> Lock:

@@ -26,7 +26,7 @@ from taskquorum.common.output import Event
 from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
-from taskquorum.testing.step_store import WAITING, entry_id
+from taskquorum.testing.step_store import WAITING, EntryId, entry_id
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt_calls import Calls
@@ -64,6 +64,8 @@ class MemoryCalls:
         """False if the test calls the task function directly. Nothing could then replay the function, so it is never suspended.
         """
         self._reserved: Counter[str] = Counter()
+        self._granted: dict[EntryId, Mapping[str, int]] = {}
+        """The reservations of the running steps that have a ceiling."""
         self._lock = threading.Lock()
         inputs, strict = (
             as_json(self.environment.inputs, "inputs"),
@@ -164,10 +166,24 @@ class MemoryCalls:
             return self.task.memory.request(method, path, None, query)
         fields = decode(body)
         if path.endswith("/begin"):
-            if (exhausted := self._exhausted(fields["estimate"])) is not None:
-                raise exhausted
-            return self.task.memory.request(method, path, fields, query)
+            return self._begin(path, fields)
         return self._write(path, fields)
+
+    def _begin(self, path: str, fields: dict[str, Any]) -> Any:
+        if (exhausted := self._exhausted(fields["estimate"])) is not None:
+            raise exhausted
+        wanted, is_held_back = dict(fields.get("ceiling", {})), False
+        for owner, _, limits in self.task.limits():
+            for unit in wanted.keys() & limits.keys():
+                left = limits[unit] - owner.environment.cost.get(unit, 0) - fields["enclosing"].get(unit, 0)
+                wanted[unit] = max(min(wanted[unit], left), fields["estimate"][unit])
+                others = sum(one.get(unit, 0) for entry, one in self._granted.items() if entry != entry_id(fields))
+                is_held_back |= others > 0 and wanted[unit] + others > left
+        if is_held_back:
+            return {"held_back": "budget", "cluster_us": 0}
+        response = self.task.memory.request("POST", path, fields)
+        self._granted[entry_id(fields)] = wanted
+        return response | {"reserved": wanted} if wanted else response
 
     def _write(self, path: str, fields: dict[str, Any]) -> Any:
         memory, interference, records = self.task.memory, self.task.interference, fields.get("steps", [])
@@ -175,6 +191,8 @@ class MemoryCalls:
             for record in records:
                 # The cost was incurred even if a crash prevents the record from being written.
                 self.task.settled_cost.update(record.get("cost", {}))
+                if record["status"] in ("completed", "failed", "abandoned"):
+                    self._granted.pop(entry_id(record), None)
         is_changed = interference.before_write(self, fields)
         if self.is_over:
             raise StaleEpochError(

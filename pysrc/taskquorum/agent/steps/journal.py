@@ -61,6 +61,8 @@ class Journal:
         self.history = History()
         self.older_server: OlderServer | None = None
         """Set if the cluster runs an older release whose journal format needs translation."""
+        self.has_ceilings = True
+        """False if a node of an older release has rejected the field `ceiling`."""
         self.on_error: Callable[[Exception], None] = lambda error: None
         """Receives the errors of requests that no caller waits for."""
         self._state, self._calls, self._on_change = state, state.calls, on_change
@@ -144,9 +146,14 @@ class Journal:
     async def begin(self, fields: Mapping[str, Any], wait_ms: int) -> Mapping[str, Any]:
         """Reserves quota capacity and budget for a step. This adds no journal row, so it does not wait for queued writes."""
         await self._prepare()
+        if not self.has_ceilings:
+            fields = {name: one for name, one in fields.items() if name not in ("ceiling", "enclosing")}
         try:
             return await self._post("/begin", fields, {"wait_ms": str(wait_ms)})
         except ProblemError as error:
+            if "ceiling" in fields and is_refusal_of_older_server(error):
+                self.has_ceilings = False
+                return await self.begin(fields, wait_ms)
             if "borrows" in fields and is_refusal_of_older_server(error):
                 return await self.begin({name: one for name, one in fields.items() if name != "borrows"}, wait_ms)
             raise for_function(error) from error

@@ -6,6 +6,7 @@ Errors are recognised by their attributes and the names of their classes, so no 
 from __future__ import annotations
 
 import contextlib
+import re
 import time
 from collections.abc import Iterator
 from email.utils import parsedate_to_datetime
@@ -17,9 +18,19 @@ RATE_LIMITED_MAX: Final = 20
 """Maximum number of consecutive retries after rate limits before the error becomes the step's outcome."""
 PAUSE_MS_MAX: Final = 86_400_000
 
-_CLIENT_PACKAGES: Final = frozenset({"openai", "anthropic"})
-_PASSING_STATUSES: Final = (408, 409, 429)
-_NO_CREDIT: Final = ("insufficient_quota", "billing_hard_limit_reached", "billing_not_active")
+RETRY_AFTER_MS_MAX: Final = 120_000
+"""The longest pause that a provider's Retry-After can cause. The request is then sent again, and may be refused again."""
+
+_CLIENT_PACKAGES: Final = ("openai.", "anthropic.", "google.genai.", "litellm.", "groq.", "mistralai.", "cohere.")
+_BEDROCK_OPERATIONS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
+_BEDROCK_STATUSES: Final = {"throttlingexception": 429, "serviceunavailableexception": 503, "modelnotreadyexception": 503}
+_PASSING_STATUSES: Final = (408, 409, 424, 429)
+_HOPELESS: Final = re.compile(
+    r"insufficient_quota|billing_hard_limit_reached|billing_not_active|enforced_spend_limit_reached|Request too large"
+    r"|budget_exceeded|limit: 0\b"
+)
+"""Matches the responses with status 429 that no wait can change."""
+_RETRY_DELAY: Final = re.compile(r"retryDelay\W+(\d+(?:\.\d+)?)s")
 _CAUSES_MAX: Final = 8
 
 
@@ -27,7 +38,7 @@ def rate_limited_ms(error: BaseException, refused_before: int) -> int | None:
     """Returns the milliseconds to wait if the error is a provider's rate limit or overload, or None for any other error.
 
     The provider's Retry-After value is used if there is one. Otherwise the delay starts at a second and doubles up to a minute.
-    `TaskFailed("rate_limited")` and the errors of openai, anthropic, httpx, requests, aiohttp and urllib are recognised.
+    `TaskFailed("rate_limited")` and the errors of the model clients, httpx, requests, aiohttp and urllib are recognised.
     """
     said_ms: float | None
     if isinstance(error, TaskFailed):
@@ -37,10 +48,9 @@ def rate_limited_ms(error: BaseException, refused_before: int) -> int | None:
     else:
         from_client = _client_error(error)
         error = from_client or error
-        if _status(error) not in ((429, 503, 529) if from_client else (429, 529)) or _has_no_credit(error):
+        if _status(error) not in ((429, 503, 529) if from_client else (429, 529)) or is_final(error):
             return None
-        sources = (error, getattr(error, "response", None))
-        said_ms = next(filter(None, (_retry_after_ms(getattr(source, "headers", None)) for source in sources)), None)
+        said_ms = min(_retry_after_ms(error) or 0, RETRY_AFTER_MS_MAX)
     return int(min(max(1, said_ms), PAUSE_MS_MAX)) if said_ms else min(60_000, 1_000 << refused_before)
 
 
@@ -48,8 +58,10 @@ def is_final(error: BaseException) -> bool:
     """Returns whether a provider has refused a request for a reason that no retry changes, such as a bad key or no credit."""
     from_client = _client_error(error)
     status = _status(from_client or error) or 0
-    if status == 429:
-        return _has_no_credit(from_client or error)
+    if status == 429 and _HOPELESS.search(_text(from_client or error)):
+        return True
+    if status >= 400 and (should_retry := _should_retry(from_client or error)) is not None:
+        return not should_retry
     return from_client is not None and 400 <= status < 500 and status not in _PASSING_STATUSES
 
 
@@ -69,7 +81,7 @@ def is_transient(error: BaseException) -> bool:
         if status := _status(one):
             # An error with status 200 happened in the middle of a stream, so a retry may succeed. Rate limits are excluded here,
             # because they are retried separately.
-            may_pass = status == 200 or status >= 500 or status in _PASSING_STATUSES
+            may_pass = status == 200 or status >= 500 or status in _PASSING_STATUSES or bool(_should_retry(one))
             return may_pass and not is_final(error) and rate_limited_ms(error, 0) is None
         names = {kind.__name__ for kind in type(one).__mro__}
         if names & {"APIError", "TransportError", "ConnectionError", "TimeoutError"}:
@@ -85,35 +97,58 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def _client_error(error: BaseException) -> BaseException | None:
-    """Returns the error of the openai or anthropic client that caused this one. Frameworks wrap it in errors of their own."""
+    """Returns the error of the model client that caused this one. Frameworks wrap it in errors of their own."""
     for one in _causes(error):
-        if any(str(kind.__module__).partition(".")[0] in _CLIENT_PACKAGES for kind in type(one).__mro__):
+        modules = [f"{kind.__module__}." for kind in type(one).__mro__]
+        is_bedrock = "botocore.exceptions." in modules and getattr(one, "operation_name", "") in _BEDROCK_OPERATIONS
+        if is_bedrock or any(module.startswith(_CLIENT_PACKAGES) for module in modules):
             return one
-    return None
+    return next((one for one in _causes(error) if any(kind.__name__ == "ModelHTTPError" for kind in type(one).__mro__)), None)
 
 
 def _status(error: BaseException) -> int | None:
     with contextlib.suppress(Exception):  # The attributes may be properties of the user's own classes.
-        for source in (error, getattr(error, "response", None)):
-            for name in ("status_code", "status"):
+        response: Any = getattr(error, "response", None)
+        if getattr(error, "operation_name", "") in _BEDROCK_OPERATIONS:
+            named = _BEDROCK_STATUSES.get(response["Error"]["Code"].lower())
+            return named or int(response.get("ResponseMetadata", {}).get("HTTPStatusCode", 200))
+        is_from_google = type(error).__module__.startswith("google.genai")
+        for source in (error, response):
+            for name in ("status_code", "status", *["code"] * is_from_google):
                 if isinstance(status := getattr(source, name, None), int):
                     return status
     return None
 
 
-def _has_no_credit(error: BaseException) -> bool:
+def _text(error: BaseException) -> str:
     said = ""
     with contextlib.suppress(Exception):  # The text of a response that has not been read raises an error.
-        said = f"{getattr(error, 'code', '')} {getattr(error, 'body', '')}"
+        said = f"{error} {vars(error).get('code', '')} {getattr(error, 'body', '')}"
         said += str(getattr(getattr(error, "response", None), "text", ""))
-    return any(code in said for code in _NO_CREDIT)
+    return said
 
 
-def _retry_after_ms(headers: Any) -> float | None:
-    with contextlib.suppress(AttributeError, TypeError, ValueError):
-        found = {str(name).lower(): str(value) for name, value in headers.items()}
-        if "retry-after-ms" in found:
-            return float(found["retry-after-ms"])
-        said = found.get("retry-after", "")
+def _headers(error: BaseException) -> dict[str, str]:
+    found: dict[str, str] = {}
+    with contextlib.suppress(Exception):
+        response = getattr(error, "response", None)
+        of_response = (
+            response["ResponseMetadata"]["HTTPHeaders"] if type(response) is dict else getattr(response, "headers", None)
+        )
+        for headers in (of_response, getattr(error, "litellm_response_headers", None), getattr(error, "headers", None)):
+            found |= {str(name).lower(): str(value) for name, value in (headers or {}).items()}
+    return found
+
+
+def _should_retry(error: BaseException) -> bool | None:
+    return {"true": True, "false": False}.get(_headers(error).get("x-should-retry", ""))
+
+
+def _retry_after_ms(error: BaseException) -> float | None:
+    headers = _headers(error)
+    with contextlib.suppress(TypeError, ValueError):
+        if "retry-after-ms" in headers:
+            return float(headers["retry-after-ms"])
+        said = headers.get("retry-after", "")
         return 1000 * (float(said) if said[:1].isdigit() else parsedate_to_datetime(said).timestamp() - time.time())
-    return None
+    return None if (found := _RETRY_DELAY.search(_text(error))) is None else 1000 * float(found[1])

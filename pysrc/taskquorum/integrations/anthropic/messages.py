@@ -11,7 +11,6 @@ from typing import Final
 import jiter
 
 from taskquorum.integrations.models.endpoints import Endpoint, Json, count
-from taskquorum.integrations.models.records import Usage
 
 _STOP_FIELDS: Final = ("stop_reason", "stop_sequence", "stop_details", "container")
 
@@ -26,18 +25,6 @@ class Messages(Endpoint):
 
     def max_output_tokens(self, default: int) -> int:
         return count(self.body, "max_tokens") or default
-
-    def usage(self, response: Json) -> Usage | None:
-        usage = response.get("usage")
-        if not usage or (self.body.get("stream") and not response.get("stop_reason")):
-            return None  # A stream reports its generated tokens only at its end.
-        read, written = count(usage, "cache_read_input_tokens"), count(usage, "cache_creation_input_tokens")
-        details = {
-            "cache_write_1h_tokens": count(usage, "cache_creation", "ephemeral_1h_input_tokens"),
-            "web_searches": count(usage, "server_tool_use", "web_search_requests"),
-        }
-        inputs, outputs = count(usage, "input_tokens") + read + written, count(usage, "output_tokens")
-        return Usage(inputs, outputs, read, written, {name: one for name, one in details.items() if one} or None)
 
     def text(self, response: Json) -> str:
         return "".join(block.get("text") or "" for block in response.get("content") or () if block.get("type") == "text")

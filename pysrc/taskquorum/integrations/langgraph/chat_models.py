@@ -160,15 +160,15 @@ class _Call:
 
     def invoke(self, live: LiveCall) -> ModelResult:
         tokens = _Tokens(live)
-        return tokens.finish(self._sender().invoke(self._messages, tokens.added_to(self._config), **self._options))
+        return tokens.finish(self._sender(live).invoke(self._messages, tokens.added_to(self._config), **self._options))
 
     async def ainvoke(self, live: LiveCall) -> ModelResult:
         tokens = _Tokens(live)
-        return tokens.finish(await self._sender().ainvoke(self._messages, tokens.added_to(self._config), **self._options))
+        return tokens.finish(await self._sender(live).ainvoke(self._messages, tokens.added_to(self._config), **self._options))
 
     def stream(self, live: LiveCall) -> ModelResult:
         received = _Chunks(live)
-        chunks: Any = self._sender().stream(self._messages, self._config, **self._options)
+        chunks: Any = self._sender(live).stream(self._messages, self._config, **self._options)
         with contextlib.closing(chunks):
             for chunk in chunks:
                 if not received.forward(chunk):
@@ -177,14 +177,14 @@ class _Call:
 
     async def astream(self, live: LiveCall) -> ModelResult:
         received = _Chunks(live)
-        chunks: Any = self._sender().astream(self._messages, self._config, **self._options)
+        chunks: Any = self._sender(live).astream(self._messages, self._config, **self._options)
         async with contextlib.aclosing(chunks), live.until_closed(unless=lambda: received.is_finishing):
             async for chunk in chunks:
                 if not received.forward(chunk):
                     break
         return received.result()
 
-    def _sender(self) -> BaseChatModel:
+    def _sender(self, live: LiveCall) -> BaseChatModel:
         """Returns a copy of the original model that makes no retries of its own, and that reports the usage of streams."""
         model = _copy_as(self._model, type(self._model).__bases__[-1])
         fields = vars(model)
@@ -200,6 +200,10 @@ class _Call:
                 fields[root], fields[completions] = client, cast(Any, client).chat.completions
         if fields.get("stream_usage", False) is None:
             fields["stream_usage"] = True
+        # The requests of OpenAI's and Anthropic's clients get the budget's limit on their way through httpx.
+        if fields.keys().isdisjoint(("root_client", "anthropic_api_url")):
+            for name in fields.keys() & {"max_tokens", "max_output_tokens", "num_predict"}:
+                fields[name] = fields[name] or live.max_output_tokens
         return model
 
 
@@ -273,6 +277,7 @@ def _joined(chunks: list[AIMessage]) -> AIMessage:
 
 
 def _usage(message: AIMessage) -> Usage | None:
+    """Returns the framework's own counts. They are used only if the provider's response did not pass through httpx."""
     if not (counts := message.usage_metadata):
         return None
     inputs: dict[str, Any] = dict(counts.get("input_token_details") or {})

@@ -10,23 +10,23 @@ import itertools
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextvars import ContextVar
 from typing import Any, Final, TypedDict, TypeVar
 
 from taskquorum import Context, Retry, TaskFailed, current, step
 from taskquorum.agent.callers import run_in_thread
 from taskquorum.agent.steps import provider_errors
 from taskquorum.agent.steps.call import Default
+from taskquorum.integrations.models import http_hook
+from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
+from taskquorum.integrations.models.requests import current_meter, handler_for, own_prices
 from taskquorum.integrations.models.streams import Channel, ModelStream, SyncModelStream
 
 C = TypeVar("C")
 
 RETRY: Final = Retry(attempts=3, backoff_s=0.5)
 """The default retry policy of a model call. It replaces the two retries that the providers' clients would make themselves."""
-
-_is_inside: ContextVar[bool] = ContextVar("taskquorum_model_call", default=False)
 
 
 class ModelOptions(TypedDict, total=False):
@@ -48,7 +48,8 @@ class ModelCalls:
         quota: The name of the quota that each call waits for.
         prices: Your own prices by model name. They take precedence over those of genai-prices.
         emit_tokens: Whether to stream the generated text to the clients that are watching the task.
-        output_tokens: The number of generated tokens to reserve for a request that sets no limit.
+        output_tokens: The number of generated tokens to expect of a request that sets no limit. The quota counts them, the
+            budget must have room for them, and a lost call is charged for them.
         retry: The maximum number of requests for a call that meets connection errors or server errors, or a `Retry` policy.
             Rate limits and overload are waited out and do not count.
         match: A function that takes a `ModelRequest` and returns the value that identifies the call in a replay. With None, a
@@ -78,6 +79,8 @@ class ModelCalls:
                 raise TypeError(f"the price of {model!r} must be a Price, such as Price(input=2.5, output=10), got {price!r}")
         # The first lookup loads the price list. That takes long enough to stall an agent's event loop.
         cost_of(Usage(), ModelRequest("gpt-4o", None), None, {}, LISTED_CURRENCY)
+        own_prices.update(self.prices)
+        http_hook.install(handler_for)
 
     def run(
         self,
@@ -102,7 +105,7 @@ class ModelCalls:
 
         Raises:
             LookupError: The caller is not in a task.
-            BudgetExhausted: The estimate can never fit in the task's budget.
+            BudgetExhausted: The estimate can never fit in the task's budget, or the budget has cut the response off.
             TaskFailed: The budget limits money, and the model has no price. The code is `unknown_model_price`.
         """
         return self._start(_AsyncWork, request, function, name, key, match, None)  # type: ignore[no-any-return]
@@ -185,6 +188,19 @@ class LiveCall:
         """Whether the stream's reader has closed it. The function may then stop and return the response so far."""
         return self._channel is not None and self._channel.is_closed
 
+    @property
+    def max_output_tokens(self) -> int | None:
+        """The limit on output to send so that the call stays within the budget, or None if it needs none.
+
+        A request to the APIs of OpenAI, Anthropic or Gemini through `httpx` gets this limit automatically.
+        """
+        return None if (meter := current_meter.get()) is None else meter.limit_for_adapter()
+
+    @property
+    def failure(self) -> Mapping[str, Any] | None:
+        """After a stream has ended, the error with which the provider has failed it or cut it short. Otherwise it is None."""
+        return None if (meter := current_meter.get()) is None or self.is_closed else meter.failure()
+
     @contextlib.asynccontextmanager
     async def until_closed(self, unless: Callable[[], bool] = bool) -> AsyncIterator[None]:
         """Leaves an `async with` block as soon as the reader closes the stream, even if the block is waiting for the provider.
@@ -218,7 +234,7 @@ class LiveCall:
 
 def is_inside_model_call() -> bool:
     """Returns whether the caller runs inside a model call that is already being recorded, and so must not record another step."""
-    return _is_inside.get()
+    return current_meter.get() is not None
 
 
 def without_retries(client: C) -> C:
@@ -244,17 +260,13 @@ class _Work:
     ) -> None:
         self._calls, self._ctx, self._request, self._function, self._channel = calls, ctx, request, function, channel
         self._live = LiveCall(ctx, calls.emit_tokens, channel)
-        output_tokens = calls.output_tokens if request.max_output_tokens is None else request.max_output_tokens
-        self.estimate = self._amounts(Usage(request.estimate_input_tokens(), max(0, output_tokens)), request, None)
+        self._meter = Meter(ctx, request, calls.prices, calls.output_tokens)
+        self.estimate = self._meter.estimate
 
     def is_repeatable(self) -> bool:
         """Returns false once the reader has received an item, because another request would send it again."""
         own = self._calls.retry.is_repeatable
         return (self._channel is None or not self._channel.has_sent) and (own is None or own())
-
-    def _amounts(self, usage: Usage, request: ModelRequest, model: str | None) -> dict[str, int]:
-        money = cost_of(usage, request, model, self._calls.prices, self._ctx.currency)
-        return {"tokens": usage.input_tokens + usage.output_tokens} | ({} if money is None else {"money": money})
 
     @contextlib.contextmanager
     def _sending(self) -> Iterator[None]:
@@ -279,11 +291,15 @@ class _Work:
             # An earlier attempt may have streamed part of a response. Emit an empty string so that watching clients discard that
             # text, even if the new response has no text.
             self._ctx.emit("")
-        token = _is_inside.set(True)
+        token = current_meter.set(self._meter)
         try:
             yield
+        except asyncio.CancelledError:
+            with contextlib.suppress(TaskFailed):
+                self._meter.settle(None)
+            raise
         finally:
-            _is_inside.reset(token)
+            current_meter.reset(token)
 
     def _note(self, model: str, usage: Usage | None = None) -> None:
         """Stores the model and its tokens in the step's notes, where the dashboard and the metrics read them."""
@@ -293,10 +309,11 @@ class _Work:
             self._ctx.note_model(model, input_tokens=usage.input_tokens, output_tokens=usage.output_tokens)
 
     def _pause_s(self, error: Exception, refused: int) -> float:
-        """Returns the seconds to wait before retrying a rate-limited request, or raises `error` if it is not to be retried here.
+        """Charges a failed request. Returns the seconds to wait if it met a rate limit, and otherwise raises `error`.
 
         A call that has a quota always raises, because the step then does the waiting.
         """
+        self._meter.settle(None)
         pause_ms = provider_errors.rate_limited_ms(error, refused)
         may_wait = self.is_repeatable() and self._calls.quota is None
         if pause_ms is None or not may_wait or refused >= provider_errors.RATE_LIMITED_MAX:
@@ -306,9 +323,10 @@ class _Work:
 
     def _settle(self, result: ModelResult, started: float) -> dict[str, Any]:
         request = result.request or self._request
-        model, usage = result.model or request.model, result.usage
-        self._ctx.add_cost(**(self.estimate if usage is None else self._amounts(usage, request, model)))
-        self._note(model, usage)
+        model, failure = result.model or request.model, self._live.failure
+        self._note(model, usage := self._meter.settle(result if failure is None else None))
+        if failure is not None:
+            raise ConnectionError(f"the stream of {model!r} has failed: {failure.get('code') or 'it ended early'}")
         response_id = result.response.get("id") if isinstance(result.response, dict) else None
         attributes = {
             "gen_ai.response.model": model,
@@ -319,9 +337,10 @@ class _Work:
             "gen_ai.usage.cache_creation.input_tokens": usage and usage.cache_write_tokens,
         }
         _describe_span(attributes)
+        # `speed` is not recorded, because an earlier release could not read the usage during a rolling upgrade.
         return {
             "model": model,
-            "usage": usage and {name: count for name, count in dataclasses.asdict(usage).items() if count},
+            "usage": usage and {name: count for name, count in dataclasses.asdict(usage).items() if count and name != "speed"},
             "duration_ms": round((time.monotonic() - started) * 1000),
             "request_id": result.request_id,
             "response": result.response,

@@ -20,8 +20,10 @@ from taskquorum import current_or_none
 from taskquorum.agent.steps.error_keys import KeyMask
 from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call
 from taskquorum.integrations.models.endpoints import Endpoint, Json
+from taskquorum.integrations.models.exchanges import api_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
 from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
+from taskquorum.integrations.models.usage import read_usage
 
 C = TypeVar("C")
 
@@ -96,7 +98,7 @@ class _AsyncClient(_Client):
                 async for event in events:
                     if not call.forward(live, event):
                         break
-            return call.result(call.endpoint.response, events.response)
+            return call.end_stream(live, events.response)
 
         if not stream:
             return await call.parse(await self._model_calls.run(call.request, whole))
@@ -124,7 +126,7 @@ class _SyncClient(_Client):
                 for event in events:
                     if not call.forward(live, event):
                         break
-            return call.result(call.endpoint.response, events.response)
+            return call.end_stream(live, events.response)
 
         if not stream:
             return call.parse(self._model_calls.run_sync(call.request, whole))
@@ -141,12 +143,12 @@ class _Call:
         self._client, self._new_endpoint, self._is_stream, self._stream_cls = client, endpoint, is_stream, stream_cls
         self._cast_to, self._options = client._maybe_override_cast_to(cast_to, options), options
         body = _without_blanks({**options.json_data, **(options.extra_json or {})})
-        self.endpoint = endpoint(body)
+        self.endpoint, self._api = endpoint(body), api_of(options.url.partition("?")[0]) or "chat"
         self.request = ModelRequest(
             model=str(body.get("model", "")),
             content=body,
             provider=client._library.module.__name__,
-            max_output_tokens=self.endpoint.max_output_tokens(client._model_calls.output_tokens),
+            max_output_tokens=self.endpoint.max_output_tokens(0) or (0 if self._api == "embeddings" else None),
             base_url=str(client.base_url),
             operation=self.endpoint.operation,
         )
@@ -180,12 +182,23 @@ class _Call:
             live.send((_encoded(event), self.endpoint.is_finishing))
         return self.endpoint.is_finishing or not live.is_closed
 
+    def end_stream(self, live: LiveCall, received: httpx2.Response) -> ModelResult:
+        if (failure := live.failure) is not None:
+            body = KeyMask([received]).apply(failure)
+            raise self._client._library.module.APIError(str(body.get("message")), received.request, body=body)
+        return self.result(self.endpoint.response, received)
+
     def result(self, response: Json, received: httpx2.Response) -> ModelResult:
         request_id = next(filter(None, map(received.headers.get, _REQUEST_ID_HEADERS)), None)
         model = response.get("model")
         if response.get("error"):  # The Responses API reports some failures in the response instead of raising them.
             response = response | {"error": KeyMask([received]).apply(response["error"])}
-        return ModelResult(response, self.endpoint.usage(response), model if isinstance(model, str) else None, 0, request_id)
+        # The meter prefers what it has read from the HTTP response. It cannot read the binary streams of Bedrock.
+        reading = (
+            read_usage(self._api, response, self.endpoint.body) if self.endpoint.is_finishing or not self._is_stream else None
+        )
+        usage = None if reading is None else reading.parts[0][1]
+        return ModelResult(response, usage, model if isinstance(model, str) else None, 0, request_id)
 
     def replayed(self, result: ModelResult) -> bytes:
         return b"".join(_encoded(event) for event in self.endpoint.events(result.response) if self.endpoint.is_visible(event))

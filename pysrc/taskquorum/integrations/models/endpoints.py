@@ -6,8 +6,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from typing import Any
 
-from taskquorum.integrations.models.records import Usage
-
 Json = dict[str, Any]
 
 
@@ -29,10 +27,6 @@ class Endpoint(ABC):
     @abstractmethod
     def max_output_tokens(self, default: int) -> int:
         """Returns the most tokens that the request can generate. `default` applies to a request without a limit."""
-
-    @abstractmethod
-    def usage(self, response: Json) -> Usage | None:
-        """Returns the tokens that a response reports, if it reports any."""
 
     @abstractmethod
     def text(self, response: Json) -> str:

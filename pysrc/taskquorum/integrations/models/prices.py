@@ -68,11 +68,17 @@ def cost_of(usage: Usage, request: ModelRequest, model: str | None, own: Mapping
     if currency != LISTED_CURRENCY:
         return None
     tier = usage.service_tier if isinstance(usage.service_tier, str) else None
-    listing = _Listing(model, request.model, request.provider, request.base_url, tier)
+    listing = _Listing(model, request.model, request.provider, request.base_url, tier, usage.speed)
     if not usage.details and (price := _flat_price(listing, int(time.time() // 60))) is not None:
         return price.cost(usage)
     found = listing.calculate(usage)
     return None if found is None else math.ceil(found.total_price * 1_000_000)
+
+
+def amounts_of(usage: Usage, request: ModelRequest, model: str | None, own: Mapping[str, Price], currency: str) -> dict[str, int]:
+    """Returns the cost in each unit. It has no `money` if the model has no price."""
+    money = cost_of(usage, request, model, own, currency)
+    return {"tokens": usage.input_tokens + usage.output_tokens} | ({} if money is None else {"money": money})
 
 
 class _Listing(NamedTuple):
@@ -82,7 +88,8 @@ class _Listing(NamedTuple):
     requested_model: str
     provider: str | None
     base_url: str | None
-    service_tier: str | None
+    service_tier: str | None = None
+    speed: str | None = None
 
     def calculate(self, usage: Usage) -> PriceCalculation | None:
         counts = genai_prices.Usage(
@@ -92,7 +99,7 @@ class _Listing(NamedTuple):
             cache_write_tokens=usage.cache_write_tokens,
             **(usage.details or {}),
         )
-        tier = None if self.service_tier is None else {"service_tier": self.service_tier}
+        tier = {name: one for name, one in (("service_tier", self.service_tier), ("speed", self.speed)) if one} or None
         providers: list[dict[str, Any]] = [{"provider_api_url": self.base_url}, {"provider_id": self.provider}, {}]
         for provider in providers:
             for name in (self.model, self.requested_model):

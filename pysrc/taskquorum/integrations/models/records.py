@@ -50,6 +50,7 @@ class Usage:
         cache_write_tokens: The input tokens that were written to the provider's cache.
         details: Further counts that have a price of their own, by their names in genai-prices, such as `input_audio_tokens`.
         service_tier: The provider's service tier, such as `"flex"`, which can have prices of its own.
+        speed: The provider's speed setting, such as `"fast"`, which can have prices of its own.
     """
 
     input_tokens: int = 0
@@ -58,6 +59,7 @@ class Usage:
     cache_write_tokens: int = 0
     details: Mapping[str, int] | None = None
     service_tier: str | None = None
+    speed: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

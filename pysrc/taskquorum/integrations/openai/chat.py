@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from taskquorum.integrations.models.endpoints import Endpoint, Json, count
-from taskquorum.integrations.models.records import Usage
 
 _WHOLE_FIELDS: Final = frozenset({"id", "type", "role", "format", "finish_reason", "native_finish_reason"})
 """The string fields that a stream chunk always carries in full. Other string fields arrive in pieces and are concatenated."""
@@ -18,24 +17,6 @@ class ChatCompletions(Endpoint):
     def max_output_tokens(self, default: int) -> int:
         limit = count(self.body, "max_completion_tokens") or count(self.body, "max_tokens") or default
         return limit * (count(self.body, "n") or 1)
-
-    def usage(self, response: Json) -> Usage | None:
-        usage = response.get("usage")
-        if not (inputs := count(usage, "prompt_tokens")):
-            return None
-        details = {
-            "input_audio_tokens": count(usage, "prompt_tokens_details", "audio_tokens"),
-            "output_audio_tokens": count(usage, "completion_tokens_details", "audio_tokens"),
-        }
-        return Usage(
-            inputs,
-            # Some servers count reasoning tokens only in the total.
-            max(count(usage, "completion_tokens"), count(usage, "total_tokens") - inputs),
-            count(usage, "prompt_tokens_details", "cached_tokens"),
-            count(usage, "prompt_tokens_details", "cache_write_tokens"),
-            {name: tokens for name, tokens in details.items() if tokens} or None,
-            response.get("service_tier"),
-        )
 
     def text(self, response: Json) -> str:
         choice: Json = next((one for one in response.get("choices") or () if not one.get("index")), {})

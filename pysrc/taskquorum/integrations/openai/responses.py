@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from taskquorum.integrations.models.endpoints import Endpoint, Json, count
-from taskquorum.integrations.models.records import Usage
 
 _LAST_STATUSES: Final = ("completed", "incomplete", "failed")
 _TEXT_FIELDS: Final = {
@@ -25,20 +24,6 @@ class Responses(Endpoint):
 
     def max_output_tokens(self, default: int) -> int:
         return count(self.body, "max_output_tokens") or default
-
-    def usage(self, response: Json) -> Usage | None:
-        usage = response.get("usage")
-        if not count(usage, "input_tokens"):
-            return None
-        searches = sum(item.get("type") == "web_search_call" for item in response.get("output") or ())
-        return Usage(
-            count(usage, "input_tokens"),
-            count(usage, "output_tokens"),
-            count(usage, "input_tokens_details", "cached_tokens"),
-            count(usage, "input_tokens_details", "cache_write_tokens"),
-            {"web_searches": searches} if searches else None,
-            response.get("service_tier"),
-        )
 
     def text(self, response: Json) -> str:
         parts = (part for item in response.get("output") or () for part in item.get("content") or ())

@@ -10,7 +10,18 @@ import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, cast
 
-from agents import AgentOutputSchemaBase, FunctionTool, Handoff, Model, ModelBehaviorError, ModelResponse, ModelSettings, Tool
+from agents import (
+    AgentOutputSchemaBase,
+    FunctionTool,
+    Handoff,
+    Model,
+    ModelBehaviorError,
+    ModelResponse,
+    ModelSettings,
+    OpenAIChatCompletionsModel,
+    OpenAIResponsesModel,
+    Tool,
+)
 from agents.items import TResponseStreamEvent
 from agents.models._retry_runtime import provider_managed_retries_disabled
 from agents.usage import deserialize_usage, serialize_usage
@@ -41,7 +52,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
 
         async def send(live: LiveCall) -> ModelResult:
             with provider_managed_retries_disabled(True):
-                response = await model.get_response(*arguments, **keywords)
+                response = await model.get_response(*_limited(model, arguments, live), **keywords)
             live.emit("".join(text for item in response.output for _, text in _texts(item)))
             record = {
                 "output": [_dump(item) for item in response.output],
@@ -72,7 +83,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
             if live.is_closed:  # An earlier attempt cancelled the call, but did not live to record it.
                 return ModelResult(_unfinished([]), Usage())
             with provider_managed_retries_disabled(True):
-                events = cast(AsyncGenerator[Any, None], model.stream_response(*arguments, **keywords))
+                events = cast(AsyncGenerator[Any, None], model.stream_response(*_limited(model, arguments, live), **keywords))
                 return await _forward(events, live, _requested_tier(model_settings))
 
         name, key = await next_turn()
@@ -190,6 +201,13 @@ def _request(
     return ModelRequest(name, content, max_output_tokens=model_settings.max_tokens, base_url=base_url and str(base_url))
 
 
+def _limited(model: Model, arguments: tuple[Any, ...], live: LiveCall) -> tuple[Any, ...]:
+    """Adds the budget's limit on output, unless the model's requests get it on their way through httpx."""
+    if type(model) in (OpenAIResponsesModel, OpenAIChatCompletionsModel) or (limit := live.max_output_tokens) is None:
+        return arguments
+    return (*arguments[:2], dataclasses.replace(arguments[2], max_tokens=limit), *arguments[3:])
+
+
 def _requested_tier(settings: ModelSettings) -> str | None:
     """Returns the service tier that a request asks for. The SDK passes on the tier that served it only in some streams."""
     extras = (one for one in (settings.extra_body, settings.extra_args) if isinstance(one, dict))
@@ -197,6 +215,7 @@ def _requested_tier(settings: ModelSettings) -> str | None:
 
 
 def _usage(usage: Any, tier: str | None) -> Usage | None:
+    """Returns the framework's own counts. They are used only if the provider's response did not pass through httpx."""
     if usage is None or not (usage.input_tokens or usage.output_tokens):
         return None
     read, written = (getattr(usage.input_tokens_details, name, 0) or 0 for name in ("cached_tokens", "cache_write_tokens"))

@@ -1,0 +1,39 @@
+"""Lets the model integrations charge and report costs that `Context.add_cost` does not cover."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import blake2b
+
+from taskquorum.agent.callers import call_on
+from taskquorum.agent.context import Context
+
+
+def warn(context: Context, code: str, message: str) -> None:
+    context._state.warn(code, message)
+
+
+def charge_observed(context: Context, cost: Mapping[str, int]) -> bool:
+    """Charges a request that was sent outside a recorded model call. Returns whether it was sent inside a step."""
+    context._state.add_cost(cost, is_observed=True)
+    return context._state.step is not None
+
+
+def note_job(context: Context, job_id: str, charged: Mapping[str, int]) -> None:
+    """Notes that the running step has started a job at the provider, whose usage is reported only when it has finished."""
+    if (step := context._state.step) is not None:
+        step.extra_notes["job"] = [_key(job_id), dict(charged)]
+
+
+def charge_job(context: Context, job_id: str, cost: Mapping[str, int]) -> None:
+    """Charges the part of a finished job's cost that its step has not paid. Does nothing for a job of another task."""
+    replay, key = context._state.replay, _key(job_id)
+    for entry in [] if replay is None else list(replay.history.entries.values()):
+        noted, charged = entry.notes.get("job", ("", {}))
+        if replay is not None and noted == key:
+            rest = {unit: max(0, amount - charged.get(unit, 0)) for unit, amount in cost.items()}
+            call_on(replay.loop, replay.execution.charge_later, entry.id, key, rest)
+
+
+def _key(job_id: str) -> str:
+    return blake2b(job_id.encode(errors="replace"), digest_size=16).hexdigest()

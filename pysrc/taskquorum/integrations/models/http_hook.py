@@ -1,0 +1,120 @@
+"""Passes the model requests that a task sends through `httpx` or `httpx2` to a handler, whichever library has made them.
+
+A handler is a generator, so that the same code serves async and blocking clients. It yields each request to send, receives the
+response, and returns the response for the caller.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import json
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from typing import Any
+
+from taskquorum.integrations.models.endpoints import Json
+from taskquorum.integrations.models.exchanges import Exchange
+
+Handling = Generator[tuple[Any, bool], Any, Any]
+"""Each yielded request comes with a flag, which is true if the whole response is needed even for a streaming caller."""
+
+
+@functools.cache
+def install(handler_for: Callable[[Any], Handling | None]) -> None:
+    """Wraps the clients' public `send` method. A request for which `handler_for` returns None is sent as usual."""
+    for name in ("httpx", "httpx2"):
+        with contextlib.suppress(ImportError):
+            _wrap(importlib.import_module(name), handler_for)
+
+
+def _wrap(library: Any, handler_for: Callable[[Any], Handling | None]) -> None:
+    send, send_async = library.Client.send, library.AsyncClient.send
+
+    @functools.wraps(send)
+    def blocking(self: Any, request: Any, **options: Any) -> Any:
+        if (handling := handler_for(request)) is None:
+            return send(self, request, **options)
+        response = None
+        while True:
+            try:
+                request, is_whole = handling.send(response)
+            except StopIteration as end:
+                return end.value
+            response = send(self, request, **options)
+            if is_whole or response.is_client_error:
+                response.read()
+
+    @functools.wraps(send_async)
+    async def awaiting(self: Any, request: Any, **options: Any) -> Any:
+        if (handling := handler_for(request)) is None:
+            return await send_async(self, request, **options)
+        response = None
+        while True:
+            try:
+                request, is_whole = handling.send(response)
+            except StopIteration as end:
+                return end.value
+            response = await send_async(self, request, **options)
+            if is_whole or response.is_client_error:
+                await response.aread()
+
+    library.Client.send, library.AsyncClient.send = blocking, awaiting
+
+
+def with_body(request: Any, body: Json, suffix: str = "") -> Any:
+    """Returns a copy of a request with another body, and with a suffix added to its path."""
+    dropped = ("content-length", *["idempotency-key"] * bool(suffix))
+    headers = [(name, value) for name, value in request.headers.multi_items() if name not in dropped]
+    url = request.url.copy_with(path=request.url.path + suffix) if suffix else request.url
+    return type(request)("POST", url, headers=headers, content=json.dumps(body).encode(), extensions=request.extensions)
+
+
+def follow(response: Any, exchange: Exchange) -> None:
+    """Passes the body of a response to the exchange, as the client reads it."""
+    kind = response.headers.get("content-type", "")
+    exchange.is_stream = "event-stream" in kind or (bool(exchange.body.get("stream")) and "json" not in kind)
+    if response.is_closed:
+        exchange.feed(response.content)
+        exchange.end()
+        return
+    read, read_async, close, close_async = response.iter_bytes, response.aiter_bytes, response.close, response.aclose
+    is_reading = False
+
+    def end() -> None:
+        for name in ("iter_bytes", "aiter_bytes", "close", "aclose"):  # They form a reference cycle with the response.
+            vars(response).pop(name, None)
+        exchange.end()
+
+    def iter_bytes(*arguments: Any, **options: Any) -> Iterator[bytes]:
+        nonlocal is_reading
+        try:
+            is_reading = True
+            for chunk in read(*arguments, **options):
+                exchange.feed(chunk)
+                is_reading = False
+                yield chunk
+                is_reading = True
+        finally:
+            end()
+
+    async def aiter_bytes(*arguments: Any, **options: Any) -> AsyncIterator[bytes]:
+        nonlocal is_reading
+        try:
+            is_reading = True
+            async with contextlib.aclosing(read_async(*arguments, **options)) as chunks:
+                async for chunk in chunks:
+                    exchange.feed(chunk)
+                    is_reading = False
+                    yield chunk
+                    is_reading = True
+        finally:
+            end()
+
+    def closing(method: Callable[[], Any]) -> Any:
+        if not is_reading:  # httpx itself closes the response before it yields the last decoded bytes.
+            end()
+        return method()
+
+    vars(response).update(iter_bytes=iter_bytes, aiter_bytes=aiter_bytes)
+    vars(response).update(close=functools.partial(closing, close), aclose=functools.partial(closing, close_async))

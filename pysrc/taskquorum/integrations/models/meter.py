@@ -1,0 +1,233 @@
+"""Keeps the requests of one model call within the amount that its step has reserved, and adds up what they have cost.
+
+The reservation is made from the request as an adapter describes it. The HTTP request can turn out to be larger, for example if it
+refers to a file. It is then not sent, and the step runs again with a larger reservation.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from taskquorum import BudgetExhausted, Context
+from taskquorum.agent import model_costs
+from taskquorum.agent.steps.call import ElasticEstimate
+from taskquorum.integrations.models import estimates
+from taskquorum.integrations.models.charges import cost_of_reading
+from taskquorum.integrations.models.endpoints import count
+from taskquorum.integrations.models.estimates import OUTPUT_TOKENS_MAX, Input
+from taskquorum.integrations.models.exchanges import Exchange, parsed
+from taskquorum.integrations.models.http_hook import Handling, follow, with_body
+from taskquorum.integrations.models.prices import Price, amounts_of
+from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
+
+LIMIT_MIN: Final = 16
+"""The smallest limit on output that all providers accept."""
+ENVELOPE_TOKENS: Final = 300
+"""A reservation allows for this much input, and for a tenth more, that a framework or a provider adds to a request."""
+
+_ABOUT_LIMIT: Final = re.compile(r"(?i)max_?\w*tokens|context.(?:length|window)|request too large")
+
+
+class _Sent(NamedTuple):
+    exchange: Exchange
+    request: ModelRequest
+    input: Input | None
+    lowered_to: int | None
+
+
+class Meter:
+    """The estimate, the limit and the cost of one model call."""
+
+    def __init__(self, ctx: Context, request: ModelRequest, prices: Mapping[str, Price], output_tokens: int) -> None:
+        self._ctx, self._request, self._prices = ctx, request, prices
+        self._units = ctx.budget_units & {"tokens", "money"}
+        self._has_own_limit = request.max_output_tokens is not None
+        choices = estimates.choices_of(request.content) if isinstance(request.content, dict) else 1
+        self._expected = max(0, output_tokens * choices if request.max_output_tokens is None else request.max_output_tokens)
+        self._most = (
+            self._expected if self._has_own_limit else (estimates.output_maximum(request.model) or OUTPUT_TOKENS_MAX) * choices
+        )
+        self._sent: list[_Sent] = []
+        self._counted: dict[bytes, int] = {}
+        self._refusal: BudgetExhausted | None = None
+        self._told_limit: int | None = None
+        self._is_in_transit = self._was_cut = self._has_asked = False
+        self._input = Input(request.estimate_input_tokens())
+        self.estimate = ElasticEstimate(self._cost(request, self._input, self._expected))
+        if self._units:
+            self._input = Input.of(request.content)
+            padded = dataclasses.replace(self._input, tokens=self._input.tokens * 11 // 10 + ENVELOPE_TOKENS)
+            self.estimate.ceiling = self._cost(request, padded, self._most)
+
+    def _cost(self, request: ModelRequest, given: Input, output_tokens: int) -> dict[str, int]:
+        return amounts_of(given.usage(output_tokens), request, None, self._prices, self._ctx.currency)
+
+    # ---- before a request ------------------------------------------------------------------------
+
+    def limit_for_adapter(self) -> int | None:
+        """Returns the limit on output that the reservation covers, or None if the request needs none."""
+        if self.estimate.reserved is None or self._has_own_limit:
+            return None
+        limit = self._affordable(self._request, self._input, self._most, self.estimate.reserved)
+        self._told_limit = max(limit, LIMIT_MIN) if limit < self._most else None
+        return self._told_limit
+
+    def _affordable(self, request: ModelRequest, given: Input, most: int, room: Mapping[str, int]) -> int:
+        """Returns how many tokens of output fit into `room`, up to `most`. It is negative if even the input does not fit."""
+        base, full, limit = self._cost(request, given, 0), self._cost(request, given, most), most
+        for unit in self._units & full.keys() & room.keys():
+            if full[unit] > room[unit]:  # The 1 allows for the rounding of money.
+                spare = room[unit] - base[unit] - 1
+                limit = min(limit, -1 if spare < 0 else most * spare // (full[unit] - base[unit]))
+        return limit
+
+    def handle(self, http_request: Any, exchange: Exchange) -> Handling:
+        """Sends one HTTP request of the call, with a limit on its output if the task has a budget."""
+        api, body, request = exchange.api, exchange.body, self._priced(exchange)
+        given, limit, is_lowered = None, None, False
+        if self._refusal is not None:
+            raise self._refusal
+        if self.estimate.reserved is not None:
+            given = Input.of(body)
+            if given.needs_counting and (counting := estimates.counting_request(api, body)) is not None:
+                if http_request.content not in self._counted:
+                    counted = yield with_body(http_request, counting[1], counting[0]), True
+                    self._counted[http_request.content] = count(parsed(counted.content), "input_tokens")
+                given.tokens = self._counted[http_request.content] or given.tokens
+            is_signed = http_request.headers.get("authorization", "").startswith("AWS4")
+            limit, is_lowered = self._fit(exchange, request, given, is_signed)
+        while True:
+            self._is_in_transit = self._has_asked = True
+            limited = http_request if limit is None else with_body(http_request, estimates.with_output_limit(api, body, limit))
+            response = yield limited, False
+            self._is_in_transit = False
+            if limit is None or response.status_code not in (400, 413, 422, 429) or not _ABOUT_LIMIT.search(response.text):
+                break
+            if (
+                response.status_code == 400
+                and "max_completion_tokens" in response.text
+                and b'"max_tokens": ' in limited.content
+                and "max_completion_tokens" not in body
+            ):
+                body = body | {"max_completion_tokens": limit}  # The model is one of OpenAI's under another name.
+            elif response.status_code in (413, 429) and is_lowered:  # The account's rate limit counts our limit.
+                if limit <= self._expected:
+                    break
+                limit = max(self._expected, limit // 4, LIMIT_MIN)
+            else:  # The model cannot generate as much as the limit allows, so the reservation covers the original request.
+                limit, is_lowered = None, False
+        if response.is_success:
+            self._sent.append(_Sent(exchange, request, given, limit if is_lowered else self._told_limit))
+            follow(response, exchange)
+        return response
+
+    def _priced(self, exchange: Exchange) -> ModelRequest:
+        """Returns the request by which to price an exchange. A fallback may have sent it to another model."""
+        own = self._request
+        other = ModelRequest(exchange.model, None, base_url=exchange.url)
+        is_same = not exchange.model or own.model.endswith(exchange.model)
+        return own if is_same or "money" not in self._cost(other, Input(), 0) else other
+
+    def _fit(self, exchange: Exchange, request: ModelRequest, given: Input, is_signed: bool) -> tuple[int | None, bool]:
+        """Returns the limit to add to a request, and whether it is below what the model could generate otherwise.
+
+        Raises BudgetExhausted if the step has to reserve more first.
+        """
+        api, body, estimate = exchange.api, exchange.body, self.estimate
+        assert estimate.reserved is not None and estimate.ceiling is not None
+        own, known, choices = (
+            estimates.output_limit(api, body),
+            estimates.output_maximum(request.model),
+            estimates.choices_of(body),
+        )
+        own = own or (LIMIT_MIN if api == "completions" else 0)  # That is the default of this API.
+        most = choices * (0 if api == "embeddings" else own or known or OUTPUT_TOKENS_MAX)
+        is_fixed = is_signed or api in ("embeddings", "completions", "compact") or (own > 0 and self._has_own_limit)
+        least = choices * (count(body, "thinking", "budget_tokens") + LIMIT_MIN)
+        least = min(most, (most if own else self._expected) if is_fixed else least)
+        spent = self._spent(None)
+        room, wanted = (
+            {unit: one - spent[unit] for unit, one in whole.items()} for whole in (estimate.reserved, estimate.ceiling)
+        )
+        limit = self._affordable(request, given, most, room)
+        has_all_wanted = all(room[unit] >= wanted[unit] for unit in self._units & room.keys())
+        # A fallback does not start the call again for more output than the first model could have generated.
+        is_enough = self._has_asked and limit >= self._most
+        if limit < least or (limit < most and has_all_wanted and not is_enough):
+            needs, wants = (Counter(self._cost(request, given, tokens)) + spent for tokens in (least, most))
+            self._grow(needs, wants, f"the request to {request.model!r} needs more than the budget has left")
+            assert self._refusal is not None
+            raise self._refusal
+        if is_fixed or (limit == most and (own or known is None)):
+            return None, False
+        return limit // choices, limit < most
+
+    def _grow(self, least: Mapping[str, int], most: Mapping[str, int], reason: str) -> None:
+        estimate, ceiling = self.estimate, self.estimate.ceiling or {}
+        estimate.update({unit: max(amount, least.get(unit, 0) + 2) for unit, amount in estimate.items()})
+        estimate.ceiling = {unit: max(amount, ceiling[unit], most.get(unit, 0)) for unit, amount in estimate.items()}
+        estimate.has_grown, self._refusal = True, BudgetExhausted(f"{reason}. Retry the task with a higher limit")
+
+    # ---- after a request -------------------------------------------------------------------------
+
+    def failure(self) -> dict[str, Any] | None:
+        return self._sent[-1].exchange.failure() if self._sent else None
+
+    def _spent(self, result: ModelResult | None) -> Counter[str]:
+        total = Counter[str]()
+        for exchange, request, given, lowered_to in self._sent:
+            if (reading := exchange.reading()) is not None:
+                total.update(cost_of_reading(self._ctx, reading, request, exchange, self._prices))
+            elif result is None or result.usage is None:
+                output_tokens = max(self._expected, exchange.received_tokens)
+                output_tokens = min(output_tokens, lowered_to or (self._expected if self._has_own_limit else output_tokens))
+                inputs = given if given is not None and given.needs_counting else Input(self._request.estimate_input_tokens())
+                tier = Input.of({name: exchange.body.get(name) for name in ("service_tier", "speed")})
+                total.update(self._cost(request, dataclasses.replace(tier, tokens=inputs.tokens), output_tokens))
+        return total
+
+    def settle(self, result: ModelResult | None) -> Usage | None:
+        """Charges one call of the adapter's function, which has returned `result` or has raised an error. Returns the usage.
+
+        Raises BudgetExhausted if a request did not fit, or if our limit has cut its response off.
+        """
+        ctx, sent, cost = self._ctx, self._sent, self._spent(result)
+        readings = [reading for one in sent if (reading := one.exchange.reading()) is not None]
+        usage = readings[-1].parts[0][1] if readings else None
+        if usage is None and result is not None and result.usage is not None:
+            usage = result.usage
+            cost.update(amounts_of(usage, result.request or self._request, result.model, self._prices, ctx.currency))
+        elif (result is not None and not sent) or (sent and self._is_in_transit):
+            cost.update(self.estimate)
+        if cost or self._refusal is not None:
+            ctx.add_cost(**(cost or dict.fromkeys(self.estimate, 0)))
+        if sent and usage is None and sent[-1].exchange.is_job:
+            model_costs.note_job(ctx, str(sent[-1].exchange.response.get("id")), cost)
+            if self._units:
+                warn_unbounded(ctx, f"a background response of {self._request.model!r} runs without a reservation")
+        reserved = self.estimate.reserved
+        if reserved is not None and any(cost[unit] > reserved.get(unit, 0) for unit in self._units):
+            warn_unbounded(ctx, f"a call of {self._request.model!r} has cost more than it had reserved")
+        cut_at = next((one.lowered_to for one in sent if one.lowered_to and one.exchange.is_cut_by_limit), None)
+        if not sent and usage is not None and self._told_limit is not None and usage.output_tokens >= self._told_limit:
+            cut_at = self._told_limit
+        if cut_at is not None:
+            needs = self._cost(self._request, self._input, min(self._most, 2 * cut_at))
+            self._grow(
+                needs, {}, f"the response of {self._request.model!r} was cut off at {cut_at} tokens to stay within the budget"
+            )
+            # The call is repeated once, which lets a budget ask for more. Each repetition is paid for.
+            self.estimate.has_grown, self._was_cut = not self._was_cut, True
+        refusal, self._refusal, self._sent, self._has_asked = self._refusal, None, [], False
+        if refusal is not None:
+            raise refusal
+        return usage
+
+
+def warn_unbounded(ctx: Context, reason: str) -> None:
+    advice = "Its true cost is charged afterwards, so it can overdraw the budget. See docs/guides/budgets.md."
+    model_costs.warn(ctx, "cost_not_bounded", f"{reason}. {advice}")

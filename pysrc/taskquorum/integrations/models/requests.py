@@ -1,0 +1,65 @@
+"""Passes a task's model requests to the meter of their call, and charges those that belong to no recorded model call."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import re
+from typing import Any, Final
+
+from taskquorum import Context, current_or_none
+from taskquorum.agent import model_costs
+from taskquorum.integrations.models.charges import cost_of_reading
+from taskquorum.integrations.models.estimates import Input
+from taskquorum.integrations.models.exchanges import Exchange, api_of, parsed
+from taskquorum.integrations.models.http_hook import Handling, follow
+from taskquorum.integrations.models.meter import Meter
+from taskquorum.integrations.models.prices import Price
+from taskquorum.integrations.models.records import ModelRequest
+from taskquorum.integrations.models.usage import Reading
+
+current_meter: Final[contextvars.ContextVar[Meter | None]] = contextvars.ContextVar("taskquorum_model_call", default=None)
+own_prices: Final[dict[str, Price]] = {}
+"""The prices that any integration of this process was given. They apply to requests outside recorded model calls."""
+
+_JOB: Final = re.compile(r"/responses/(?!input_tokens$)[^/]+(?:/cancel)?$")
+
+
+def handler_for(request: Any) -> Handling | None:
+    if (ctx := current_or_none()) is None:
+        return None
+    meter, path = current_meter.get(), request.url.path
+    if request.method == "POST" and (api := api_of(path)) is not None:
+        with contextlib.suppress(RuntimeError):  # A body that is streamed, such as an upload, cannot be read.
+            exchange = Exchange(api, str(request.url), parsed(request.content))
+            if meter is not None and exchange.body:
+                return meter.handle(request, exchange)
+            return _observe(ctx, request, exchange) if exchange.model else None
+    elif meter is None and _JOB.search(path):
+        return _observe(ctx, request, Exchange("responses", str(request.url), {}))
+    return None
+
+
+def _observe(ctx: Context, request: Any, exchange: Exchange) -> Handling:
+    variables = contextvars.copy_context()
+    response = yield request, False
+    if response.is_success:
+        exchange.on_end = lambda: variables.run(_charge, ctx, exchange)
+        follow(response, exchange)
+    return response
+
+
+def _charge(ctx: Context, exchange: Exchange) -> None:
+    """Charges a request outside a recorded model call, or the background job whose result a request has fetched."""
+    reading, is_poll = exchange.reading(), not exchange.body
+    if reading is None and not is_poll and exchange.is_stream:
+        reading = Reading([(None, Input.of(exchange.body).usage(exchange.received_tokens))], [])
+    if reading is None or exchange.is_job:
+        return
+    request = ModelRequest(exchange.model or str(exchange.response.get("model")), None, base_url=exchange.url)
+    cost = cost_of_reading(ctx, reading, request, exchange, own_prices)
+    if is_poll:
+        model_costs.charge_job(ctx, str(exchange.response.get("id")), cost)
+    elif not model_costs.charge_observed(ctx, cost):
+        reason = f"a request to {request.model!r} was sent outside every step, so a replay sends it and pays for it again"
+        model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. Make its client durable, or move the request into a step.")
