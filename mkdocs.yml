@@ -46,7 +46,6 @@ nav:
       - guides/waiting.md
       - guides/graphs.md
       - guides/model-calls.md
-      - guides/budgets.md
       - guides/approvals.md
       - guides/streaming.md
       - guides/types.md
@@ -100,6 +99,8 @@ nav:
       - reference/metrics.md
       - reference/limits.md
       - reference/replay.md
+      - reference/model-calls.md
+      - reference/budgets.md
       - reference/behaviour.md
       - reference/performance.md
       - reference/glossary.md

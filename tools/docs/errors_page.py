@@ -85,7 +85,7 @@ MEANINGS: Final = {
         "The request body, or one task in a batch, is too large. Upload large data as a [blob](../guides/files.md)."
     ),
     "budget_exhausted": (
-        "The request reserves more than the [budget](../guides/budgets.md) has left. Raise the budget's limits, or use "
+        "The request reserves more than the [budget](../reference/budgets.md) has left. Raise the budget's limits, or use "
         "another budget."
     ),
     "busy": "The node has too many requests, commands or streams in progress. Retry later, or use another node.",
@@ -331,7 +331,7 @@ TASK_ERRORS: Final = {
     ),
     "budget_exhausted": (
         "no",
-        "The task needs more than its [budget](../guides/budgets.md) has left. Raise the budget's limits, then retry the task.",
+        "The task needs more than its [budget](../reference/budgets.md) has left. Raise the budget's limits and retry the task.",
     ),
     "cancelled": ("no", "The function stopped because the task was cancelled. No action is needed."),
     "child_failed": ("no", "A task in the graph failed. `cause` identifies it. Fix that task's problem, then retry the graph."),
@@ -426,7 +426,7 @@ TASK_ERRORS: Final = {
     ),
     "unknown_quota": (
         "no",
-        "A [quota](../guides/budgets.md) that the task needs was deleted. Create it again, then retry the task.",
+        "A [quota](../reference/budgets.md) that the task needs was deleted. Create it again, then retry the task.",
     ),
     "unknown_task_type": (
         "yes",

@@ -229,5 +229,5 @@ class Meter:
 
 
 def warn_unbounded(ctx: Context, reason: str) -> None:
-    advice = "Its true cost is charged afterwards, so it can overdraw the budget. See docs/guides/budgets.md."
+    advice = "Its true cost is charged afterwards, so it can overdraw the budget. See docs/guides/model-calls.md."
     model_costs.warn(ctx, "cost_not_bounded", f"{reason}. {advice}")
