@@ -97,7 +97,14 @@ def campaign(server, provider, seeds, kills):
             report.update({task.status: 1, "calls": len(requests), "killed calls": sum(one.is_killed for one in requests)})
             report.update({"over the limit": billed > limit, "over it with killed calls": billed + killed > limit})
             report["unbounded"] += "cost_not_bounded" in str(task.warnings)
-            if billed > limit or (charged != billed and number >= kills) or not (task.succeeded or "budget" in str(task.error)):
+            # A task that fails takes its running children along, and their calls are charged by estimate.
+            is_cut_short = any(step["status"] == "called" for step in client.steps(task.id))
+            report["charged by estimate"] += charged != billed
+            if (
+                billed > limit
+                or (charged != billed and number >= kills and not is_cut_short)
+                or not (task.succeeded or "budget" in str(task.error))
+            ):
                 problems.append(f"seed {seed}: limit {limit}, billed {billed}, charged {charged}, {task.error}")
     agent.kill()
     agent.join()

@@ -7,14 +7,17 @@ import threading
 import httpx2
 import openai
 import pytest
+from langchain_openai import ChatOpenAI
 
-from taskquorum import TaskFailed
+from taskquorum import Agent, Task, TaskFailed
+from taskquorum.integrations.langgraph import durable_model
 from taskquorum.integrations.openai import durable
 from taskquorum.testing import TaskEnvironment
 from tests.integrations import bills, wire_formats
 from tests.integrations.fake_provider import TEXT, limit_of, longest_reply
 from tests.integrations.one_call import ANTHROPIC_WAYS, OPENAI_WAYS, WAYS, ask
 from tests.integrations.wire_formats import Reply, Tokens
+from tests.support.fleet import agent_in_thread
 
 pytestmark = [pytest.mark.filterwarnings("ignore:Model .* is deprecated"), pytest.mark.usefixtures("durable_runs")]
 streams = pytest.mark.parametrize("stream", [False, True])
@@ -130,8 +133,8 @@ def test_a_request_outside_a_model_call_is_charged_once():
     async def reporting(ctx):
         ctx.add_cost(money=len(await create(client)) * 1_750)
 
-    assert run(lambda ctx: ctx.step("ask", create, client)) == ("Hi", 3_500, [])
-    assert run(lambda ctx: ctx.step("ask", reporting, ctx)) == (None, 3_500, [])
+    assert run(lambda ctx: ctx.step("ask", create, client)) == ("Hi", 3_500, ["cost_not_bounded"])
+    assert run(lambda ctx: ctx.step("ask", reporting, ctx, estimate={"money": 5_000})) == (None, 3_500, [])
     assert run(lambda ctx: create(client)) == ("Hi", 7_000, ["model_call_not_recorded"])
 
 
@@ -164,3 +167,47 @@ def test_only_a_refusal_that_can_pass_is_retried(status, message, should_retry, 
             await create(client, max_output_tokens=100)
 
     assert run(work)[:2] == (None, 0) and len(requests) == sent
+
+
+def test_a_reader_that_stops_at_the_last_chunk_gets_no_cut_response(provider):
+    async def work(ctx):
+        async for chunk in durable_model(ChatOpenAI(model="gpt-4o")).astream("Why?"):
+            if chunk.response_metadata.get("finish_reason"):
+                return "finished"
+
+    provider.script = longest_reply
+    assert run(work, 30_000)[0] == "budget_exhausted"
+
+
+async def consumer(ctx, data):
+    replied = asyncio.Event()
+    waiting = asyncio.create_task(ctx.step("consume", replied.wait, estimate={"money": 40_000}))
+    await ctx.sleep(0.1)
+    await ask("chat")
+    replied.set()
+    await waiting
+
+
+async def enclosed(ctx, data):
+    async def outer():
+        ctx.add_cost(money=0)
+        await asyncio.sleep(0.3)
+        await ask("chat")
+
+    await (ctx.effect("outer", outer, estimate={"money": 35_000}) if data else ctx.gather(Task("enclosed", n) for n in (1, 2)))
+
+
+async def spender(ctx, data):
+    asking = asyncio.create_task(ask("chat"))
+    await ctx.sleep(0.2)
+    await ctx.spend(money=1_000)
+    await asking
+
+
+@pytest.mark.parametrize("job", [consumer, enclosed, spender])
+def test_a_large_reservation_does_not_stop_a_program_that_fits(cluster, provider, job):
+    provider.delay_s, agent = 0.5, Agent(cluster.url, slots=4, drain_grace_s=0)
+    agent.add(job.__name__, job)
+    with agent_in_thread(agent):
+        task = cluster.client.submit(Task(job.__name__, max_cost=100_000), wait=True, timeout_s=40)
+    assert task.succeeded, task.error

@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
 from taskquorum.agent.locks import attempt_lock
 from taskquorum.agent.persistence import persist
+from taskquorum.agent.steps.call import ElasticEstimate
 from taskquorum.agent.steps.history import HistoryCache
+from taskquorum.agent.steps.reservations import POLL_S
 from taskquorum.client.blob_transfer import BlobTransfer
 from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.locks import Lock
@@ -125,15 +127,26 @@ class Calls:
         return value, int(answer.body["revision"])
 
     async def _spend(self, state: AttemptState, key: Key, cost: dict[str, int]) -> None:
-        """Reserves the cost. An idempotency key ensures that a retried request reserves it only once."""
+        while not await self._try_to_spend(state, key, cost):
+            state.check_held()
+
+    async def _try_to_spend(self, state: AttemptState, key: Key, cost: dict[str, int]) -> bool:
+        """Reserves the cost, only once even if the request is retried. Returns False if its own model calls hold the budget."""
         body = {"agent_id": self.agent_id, "epoch": key[1], "cost": cost}
         path, headers = f"/tasks/{key[0]}/spend", {"Idempotency-Key": uuid7()}
+        reservations = state.ensure_replay().execution.reservations if state.replay is not None else None
+        was_held = reservations is not None and reservations.has_elastic_holder
         try:
             await for_attempt(state, lambda: self._link.call("POST", path, json=body, headers=headers, safe=True))
         except ProblemError as error:
             if error.code != "budget_exhausted":
                 raise
+            is_in_call = state.step is not None and isinstance(state.step.work and state.step.work.estimate, ElasticEstimate)
+            if reservations is not None and (was_held or reservations.has_elastic_holder) and not is_in_call:
+                await asyncio.sleep(POLL_S)
+                return False
             raise BudgetExhausted(str(error)) from error
+        return True
 
 
 async def for_attempt(state: AttemptState, request: Callable[[], Awaitable[T]]) -> T:

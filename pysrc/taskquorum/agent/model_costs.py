@@ -16,7 +16,10 @@ def warn(context: Context, code: str, message: str) -> None:
 def charge_observed(context: Context, cost: Mapping[str, int]) -> bool:
     """Charges a request that was sent outside a recorded model call. Returns whether it was sent inside a step."""
     context._state.add_cost(cost, is_observed=True)
-    return context._state.step is not None
+    if (step := context._state.step) is not None and context.budget_units and not (step.work and step.work.estimate):
+        reason = f"the step {step.name!r} sends a model request without a reservation, which is charged afterwards"
+        warn(context, "cost_not_bounded", f"{reason}. Make its client durable, or give the step an estimate.")
+    return step is not None
 
 
 def note_job(context: Context, job_id: str, charged: Mapping[str, int]) -> None:

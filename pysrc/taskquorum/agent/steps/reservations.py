@@ -18,7 +18,10 @@ A nested step uses the shorter time, so that it notices soon when it can borrow 
 """
 SIBLING_CHECK_S: Final = 0.1
 """Seconds between checks of whether the steps that hold the budget have begun to wait for steps of their own."""
-POLL_S, POLLS_MAX = 0.5, 120
+PATIENCE_S = 2.0
+"""Seconds for which a model call waits for reservations whose holders may be waiting for it. It then takes what is free."""
+EVERYTHING: Final = 1 << 52
+POLL_S, POLLS_MAX = 0.2, 600
 """How often a step asks for budget before it suspends the task, if the suspension would do harm."""
 
 
@@ -31,6 +34,12 @@ class Reservations:
         """The steps that hold a reservation or are requesting one."""
         self._released = asyncio.Event()
         self._queue = asyncio.Lock()
+
+    @property
+    def has_elastic_holder(self) -> bool:
+        """Whether a model call holds a reservation, most of which it will probably release."""
+        calls = list(self._holders)
+        return any(one.work and isinstance(one.work.estimate, ElasticEstimate) and not one.inner for one in calls)
 
     def release(self, call: Call) -> None:
         if self._holders.pop(call, None) is not None:
@@ -49,6 +58,8 @@ class Reservations:
         while lender is not None and not (work.quota and lender.work and lender.work.quota == work.quota):
             lender = lender.outer
         body = {**call.id.to_wire(), "round": round_} | ({} if work.quota is None else {"quota": work.quota})
+        clock = asyncio.get_running_loop().time
+        patient_until = clock() + PATIENCE_S
         async with contextlib.AsyncExitStack() as place_in_queue:
             while True:
                 released = self._released
@@ -59,7 +70,8 @@ class Reservations:
                     loan.callback(setattr, lender, "lends_place", False)
                     lender = None
                 working = self._working(call)
-                response = await self._request(call, work, body, ROOM_WAIT_MS if lender is None else LOAN_WAIT_MS)
+                takes_rest = (polls or working) and clock() > patient_until and not self.has_elastic_holder
+                response = await self._request(call, work, body, takes_rest, ROOM_WAIT_MS if lender is None else LOAN_WAIT_MS)
                 if response["held_back"] is None:
                     return response
                 if response["held_back"] != "budget":
@@ -78,11 +90,12 @@ class Reservations:
                 else:
                     return response
 
-    async def _request(self, call: Call, work: Work, body: dict[str, Any], wait_ms: int) -> Mapping[str, Any]:
+    async def _request(self, call: Call, work: Work, body: dict[str, Any], takes_rest: bool, wait_ms: int) -> Mapping[str, Any]:
         estimate = work.estimate or {}
         fields = {**body, "estimate": dict(estimate)}
         if isinstance(estimate, ElasticEstimate) and estimate.ceiling:
             held = [Counter(amounts) for one, amounts in self._holders.items() if one is not call and _may_wait_for_steps(one)]
+            held = [Counter(dict.fromkeys(estimate, EVERYTHING))] if takes_rest else held
             fields |= {"ceiling": estimate.ceiling, "enclosing": dict(sum(held, Counter()))}
         if estimate:
             self._holders[call] = estimate
@@ -97,7 +110,9 @@ class Reservations:
         return any(one is not call and not _may_wait_for_steps(one) for one in self._holders)
 
     async def _wait_for_siblings(self, call: Call, released: asyncio.Event) -> None:
-        while not released.is_set() and self._working(call):
+        for _ in range(round(PATIENCE_S / SIBLING_CHECK_S) + 1):
+            if released.is_set() or not self._working(call):
+                return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SIBLING_CHECK_S):
                     await released.wait()

@@ -227,7 +227,8 @@ class LiveCall:
 
     def send(self, item: Any) -> None:
         """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
-        if self._channel is not None:
+        # The reader must not see the end of a response that the budget has cut off, because it may stop reading there.
+        if self._channel is not None and not ((meter := current_meter.get()) and meter.cut_at):
             self._channel.has_sent = True
             self._channel.put(item)
 
@@ -313,7 +314,7 @@ class _Work:
 
         A call that has a quota always raises, because the step then does the waiting.
         """
-        self._meter.settle(None)
+        self._meter.settle(None, is_free=provider_errors.is_free(error))
         pause_ms = provider_errors.rate_limited_ms(error, refused)
         may_wait = self.is_repeatable() and self._calls.quota is None
         if pause_ms is None or not may_wait or refused >= provider_errors.RATE_LIMITED_MAX:

@@ -174,6 +174,11 @@ class Meter:
 
     # ---- after a request -------------------------------------------------------------------------
 
+    @property
+    def cut_at(self) -> int | None:
+        """The limit with which the budget has cut a response off, if it has."""
+        return next((one.lowered_to for one in self._sent if one.lowered_to and one.exchange.is_cut_by_limit), None)
+
     def failure(self) -> dict[str, Any] | None:
         return self._sent[-1].exchange.failure() if self._sent else None
 
@@ -190,7 +195,7 @@ class Meter:
                 total.update(self._cost(request, dataclasses.replace(tier, tokens=inputs.tokens), output_tokens))
         return total
 
-    def settle(self, result: ModelResult | None) -> Usage | None:
+    def settle(self, result: ModelResult | None, *, is_free: bool = False) -> Usage | None:
         """Charges one call of the adapter's function, which has returned `result` or has raised an error. Returns the usage.
 
         Raises BudgetExhausted if a request did not fit, or if our limit has cut its response off.
@@ -210,9 +215,14 @@ class Meter:
             if self._units:
                 warn_unbounded(ctx, f"a background response of {self._request.model!r} runs without a reservation")
         reserved = self.estimate.reserved
+        if reserved is not None and self._is_in_transit and not is_free and not self._has_own_limit:
+            reason = f"a call of {self._request.model!r} was lost or cancelled, and is charged only its estimate"
+            model_costs.warn(
+                ctx, "cost_not_bounded", f"{reason}. The provider may bill more. Give the request a limit on output."
+            )
         if reserved is not None and any(cost[unit] > reserved.get(unit, 0) for unit in self._units):
             warn_unbounded(ctx, f"a call of {self._request.model!r} has cost more than it had reserved")
-        cut_at = next((one.lowered_to for one in sent if one.lowered_to and one.exchange.is_cut_by_limit), None)
+        cut_at = self.cut_at
         if not sent and usage is not None and self._told_limit is not None and usage.output_tokens >= self._told_limit:
             cut_at = self._told_limit
         if cut_at is not None:
@@ -220,6 +230,7 @@ class Meter:
             self._grow(
                 needs, {}, f"the response of {self._request.model!r} was cut off at {cut_at} tokens to stay within the budget"
             )
+            ctx.log(str(self._refusal), "warning")
             # The call is repeated once, which lets a budget ask for more. Each repetition is paid for.
             self.estimate.has_grown, self._was_cut = not self._was_cut, True
         refusal, self._refusal, self._sent, self._has_asked = self._refusal, None, [], False

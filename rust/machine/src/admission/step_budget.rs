@@ -10,7 +10,7 @@ use crate::core::state_context::StateContext;
 
 /// A step does not wait for other reservations once this percentage of the amount that it could reserve is free. Otherwise one
 /// small reservation of a long task would hold back every call that needs the whole budget.
-const ENOUGH_PERCENT: i128 = 90;
+const ENOUGH_PERCENT: i128 = 75;
 
 impl StateContext<'_> {
     /// Returns the amounts that a step is to reserve, which lie between its estimate and its ceiling.
