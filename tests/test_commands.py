@@ -16,7 +16,7 @@ from taskquorum_server.node import commands as cmd
 
 GOLDEN = Path(__file__).parents[1] / "rust" / "codec" / "testdata" / "commands.json"
 TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
-IDS = {"id": TASK, "task_id": TASK, "parent_id": TASK, "winner": TASK, "fork_id": TASK, "dependencies": [TASK]}
+IDS = {"id": TASK, "task_id": TASK, "parent_id": TASK, "winner": TASK, "fork_id": TASK, "writer": TASK, "dependencies": [TASK]}
 NAMED = {
     "on_dependency_failure": "skip", "comparison": "gt", "kind": "schedule", "overlap": "queue", "role": "observer",
     "loser": "rollback", "matter": "writes", "unwanted": "fail", "order": "priority", "body_hash": "0f" * 16,

@@ -479,6 +479,8 @@ class StateReader:
         """Lists budgets or quotas by name in the same way as `tasks`. `query` is {kind, tenant, limit, cursor?, count?}."""
     def task_cost(self, task_id: bytes) -> tuple[int, bytes | None]:
         """Returns the revision and the cost of a task and its descendants as JSON, or None for an unknown task."""
+    def versions(self, tenant: str) -> tuple[int, bytes]:
+        """Returns the revision and the response of `GET /versions`."""
     def due_budgets(self, wall_us: int, limit: int) -> list[tuple[str, str, int, str, str]]:
         """Returns (tenant, id, revision, period, time zone) for up to `limit` budgets whose period has ended."""
     def task_budget(self, task_id: bytes) -> tuple[str, str]:

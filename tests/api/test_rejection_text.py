@@ -34,6 +34,9 @@ WITHOUT_ENTRY = {
         "again, or retry it without a result"
     ),
     "the task is a speculative copy of the task {}. Retry that task instead",
+    "the task no longer accepts the signal {}. Submit a new task for it",
+    "only an agent with the label {} can hand a task back. Register it with that label",
+    "a task closes at most {} signals",
     "the deadline of the task {} has passed. Submit it again with a later deadline, or fork it from a step",
 }
 

@@ -50,6 +50,20 @@ def reset(
         print_json(answer)
 
 
+@app.command()
+def versions(server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Count the unfinished tasks of each agent version. Bound tasks are pinned to it, or another version has handed them back."""
+    with Client(server) as client:
+        found = client.versions()
+    if json:
+        print_json(found)
+        return
+    columns = ("version", "tasks", "bound")
+    print_rows(columns, [[one[name] for name in columns] for one in found["items"]])
+    if not found["is_complete"]:
+        say("There are too many unfinished tasks to count them all.")
+
+
 def _row(agent: Mapping[str, Any]) -> list[Any]:
     shown = {**agent, "held": len(agent["held"]), "slots": agent["resources"].get("slots")}
     return [shown[column] for column in _COLUMNS]

@@ -333,7 +333,7 @@ class AsyncClient(
             async for chunk in chunks:
                 yield chunk
 
-    async def follow(self, task_id: str, *, after: str | None = None) -> AsyncIterator[TaskEvent]:
+    async def follow(self, task_id: str, *, after: str | None = None, descendants: bool = False) -> AsyncIterator[TaskEvent]:
         """Streams the events of one task for a user interface, until the task has finished or is parked.
 
         The events are the task's text by step, markers for text to discard, custom events, questions, the reasons for waits, and
@@ -342,14 +342,16 @@ class AsyncClient(
 
         Args:
             task_id: The task's id.
-            after: The `id` of an event, such as a browser's `Last-Event-ID`. The stream continues after that event.
+            after: The `id` of an event, such as a browser's `Last-Event-ID`. The stream continues after that event. With
+                `"now"`, it skips the earlier output, and starts with the open questions and the current wait.
+            descendants: Whether to include the questions of the task's descendants. Each question then has a `task_id`.
 
         Raises:
             NotFoundError: The task does not exist.
             InvalidError: `after` is not the id of an event.
             ServerUnreachableError: This client has never reached a node, and its `timeout_s` has passed.
         """
-        async with aclosing(follow_task(self.link, task_id, after, partial(self.result, task_id))) as events:
+        async with aclosing(follow_task(self.link, task_id, after, partial(self.result, task_id), descendants)) as events:
             async for event in events:
                 yield event
 
@@ -497,6 +499,10 @@ class AsyncClient(
     async def remove_agent(self, agent_id: str) -> None:
         """Deregisters an agent. Its tasks return to the queue immediately."""
         await self.link.call("DELETE", f"/agents/{segment(agent_id)}", safe=True)
+
+    async def versions(self) -> Mapping[str, Any]:
+        """Returns the number of unfinished tasks that depend on each `version` of the agents, as a list in `items`."""
+        return dict((await self.link.call("GET", "/versions", params=self._of_tenant())).body)
 
     async def reset_agent(self, agent_id: str) -> Mapping[str, Any]:
         """Clears an agent's statistics and penalties. An agent that was cordoned for losing leases receives tasks again."""

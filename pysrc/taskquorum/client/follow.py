@@ -52,12 +52,13 @@ class TaskEvent:
 
 
 async def follow_task(
-    link: Link, task_id: str, after: str | None, fetch_result: Callable[[], Awaitable[Any]]
+    link: Link, task_id: str, after: str | None, fetch_result: Callable[[], Awaitable[Any]], descendants: bool = False
 ) -> AsyncGenerator[TaskEvent, None]:
     """Yields a task's events up to `end`, or until the link is closed. `fetch_result` loads a result that `end` only links to."""
     if not isinstance(after, str | None):
         raise TypeError(f"after must be the id of an event, got {type(after).__name__}. Pass event.id")
-    async with aclosing(resumed_stream(link, task_id, "follow", after)) as messages:
+    options = {"descendants": "true"} if descendants else {}
+    async with aclosing(resumed_stream(link, task_id, "follow", after, **options)) as messages:
         async for message in messages:
             text, data = message.data, decode(message.data)
             if data["type"] == "end":

@@ -64,10 +64,12 @@ async def follow_output(link: Link, task_id: str) -> AsyncGenerator[OutputChunk,
             yield _chunk(body, runs)
 
 
-async def resumed_stream(link: Link, task_id: str, name: str, after: str | None = None) -> AsyncGenerator[SseMessage, None]:
+async def resumed_stream(
+    link: Link, task_id: str, name: str, after: str | None = None, **options: str
+) -> AsyncGenerator[SseMessage, None]:
     """Yields the messages with data from one of a task's streams, through outages, until the link is closed."""
     path = f"/tasks/{segment(task_id)}/{name}"
-    params = {"after": after} if after else {}
+    params = options | ({"after": after} if after else {})
     headers: dict[str, str] = {}
     too_old: set[str] = set()
     link.session()  # Raises at once for an invalid CA file, because trying another server would not help.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import orjson
 
@@ -22,11 +22,14 @@ from taskquorum.client.transport import Answer
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload_member, offload_tasks
-from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, WRITER_HEADER
 from taskquorum.common.urls import segment, state_path
 from taskquorum.errors import InvalidError, ProblemError, ServerUnreachableError
 
 T = TypeVar("T")
+
+WRITE_HOOKS: Final[list[Callable[[set[str]], Awaitable[str | None]]]] = []
+"""Each is called with the keys of a write, and may return the id of the task that makes it. The agent adds one."""
 
 
 class StateCalls(BlobCalls):
@@ -155,6 +158,9 @@ class StateCalls(BlobCalls):
         headers = {"Idempotency-Key": idempotency_key or uuid7()}
         tenant = {} if self.tenant is None else {"tenant": self.tenant}
         wire: dict[str, Any] = {**tenant, **body}
+        for hook in WRITE_HOOKS:
+            if (writer := await hook(_written_keys(wire))) is not None:
+                headers[WRITER_HEADER] = writer
 
         async def send(fitted: Mapping[str, Any]) -> Answer:
             if len(raw := encode(fitted, "the request")) > PAYLOAD_BYTES_MAX:
@@ -197,6 +203,19 @@ class StateCalls(BlobCalls):
             if attempt < attempts:
                 await asyncio.sleep(pause_s(attempt))
         raise too_many_attempts(attempts)
+
+
+def _written_keys(body: Mapping[str, Any]) -> set[str]:
+    try:
+        return {
+            one[verb]["key"]
+            for side in ("then", "else")
+            for one in body.get(side, ())
+            for verb in ("put", "delete")
+            if verb in one
+        }
+    except (TypeError, KeyError):  # The server explains what is wrong with the body.
+        return set()
 
 
 def _check_key(key: str) -> None:

@@ -1082,7 +1082,7 @@ class Client(SyncBase):
         """
         return self._iterate(self.aio.output(task_id))
 
-    def follow(self, task_id: str, *, after: str | None = None) -> Iterator[TaskEvent]:
+    def follow(self, task_id: str, *, after: str | None = None, descendants: bool = False) -> Iterator[TaskEvent]:
         """Streams the events of one task for a user interface, until the task has finished or is parked.
 
         The events are the task's text by step, markers for text to discard, custom events, questions, the reasons for waits, and
@@ -1091,14 +1091,16 @@ class Client(SyncBase):
 
         Args:
             task_id: The task's id.
-            after: The `id` of an event, such as a browser's `Last-Event-ID`. The stream continues after that event.
+            after: The `id` of an event, such as a browser's `Last-Event-ID`. The stream continues after that event. With
+                `"now"`, it skips the earlier output, and starts with the open questions and the current wait.
+            descendants: Whether to include the questions of the task's descendants. Each question then has a `task_id`.
 
         Raises:
             NotFoundError: The task does not exist.
             InvalidError: `after` is not the id of an event.
             ServerUnreachableError: This client has never reached a node, and its `timeout_s` has passed.
         """
-        return self._iterate(self.aio.follow(task_id, after=after))
+        return self._iterate(self.aio.follow(task_id, after=after, descendants=descendants))
 
     def graph(self, task_id: str) -> Mapping[str, Any]:
         """Returns the `nodes` and `edges` of the graph that a task belongs to."""
@@ -1222,6 +1224,10 @@ class Client(SyncBase):
     def remove_agent(self, agent_id: str) -> None:
         """Deregisters an agent. Its tasks return to the queue immediately."""
         self._run(self.aio.remove_agent(agent_id))
+
+    def versions(self) -> Mapping[str, Any]:
+        """Returns the number of unfinished tasks that depend on each `version` of the agents, as a list in `items`."""
+        return self._run(self.aio.versions())
 
     def reset_agent(self, agent_id: str) -> Mapping[str, Any]:
         """Clears an agent's statistics and penalties. An agent that was cordoned for losing leases receives tasks again."""

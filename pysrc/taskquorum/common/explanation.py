@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from taskquorum.common.money import format_money
-from taskquorum.common.protocol import BASIS_POINTS, SCORE_TERMS
+from taskquorum.common.protocol import BASIS_POINTS, SCORE_TERMS, VERSION_LABEL
 
 Document = Mapping[str, Any]
 
@@ -55,6 +55,8 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
         shown["why"] += f": {known['failure']}"
     if shown["decision"] is not None and not shown["decision"]["terms"]:
         shown["why"] += f"; {_directly(shown['agent_id'])}"
+    if known.get("handed_back") and known["status"] == "ready":
+        shown["why"] = f"{shown['why'].removesuffix('.')}. It was handed back because {known['handed_back']}"
     for problem in shown["pool_problems"]:
         shown["why"] = f"{shown['why'].removesuffix('.')}. The pool {problem['pool']!r} cannot start agents: {problem['message']}"
     shown["would_run"] = _would_run(shown)
@@ -182,6 +184,8 @@ def phrase(one: Document) -> str:
     """Describes an unmet constraint, including the agent's actual value if that is known."""
     kind, name, needs = one["constraint"], one.get("name"), one.get("needs")
     has = f" (has {one['has']})" if one.get("has") is not None else ""
+    if (kind, name) == ("label", VERSION_LABEL):
+        return f"its version cannot replay the task{has}" if str(needs).startswith("!") else f"its version is not {needs}{has}"
     texts = {
         "status": "not up" + (f" ({one['has']})" if one.get("has") else ""),
         "task_type": f"does not handle the task type {needs!r}",

@@ -43,6 +43,13 @@ STOP_LABEL: Final = "taskquorum.stop_ms"
 JOURNAL_LABEL: Final = "taskquorum.journal"
 """The label of agents that replay journal entries in order. Tasks with such entries require it (`codec::row::JOURNAL_LABEL`)."""
 STOP_MS: Final = 30_000
+VERSION_LABEL: Final = "taskquorum.version"
+"""The label with an agent's version. As a requirement, `!a|b` accepts all other agents (`codec::row::VERSION_LABEL`)."""
+PIN_LABEL: Final = "taskquorum.pin"
+CLOSE_SIGNAL: Final = "taskquorum.close"
+"""A wait for this signal is a request to close the signal that the wait is named after."""
+WRITER_HEADER: Final = "Taskquorum-Task"
+"""Names the task that sends a transaction, so that its writes do not make its own reads stale."""
 SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str(STOP_MS)}
 """The labels that the SDK adds to every agent, most important first."""
 CONSTRAINTS_VERSION: Final = 11

@@ -121,6 +121,7 @@ class AlertMonitor:
         self._files = (0, 1)
         self._budget_questions = 0
         self._troubles = troubles.Troubles()
+        self._handed_back = ""
         self._webhook_failure = ""
         self._statuses: Counter[str] = Counter()
         self._tasks: dict[str, int] = {}
@@ -156,6 +157,9 @@ class AlertMonitor:
         with contextlib.suppress(NativeError):
             self._budget_questions = self._count_budget_questions()
             self._troubles = troubles.decode(self._node.native.troubles())
+            task_id = self._unplaceable.handed_back
+            placement = task_id and self._node.native.task_placement(task_id)[1]
+            self._handed_back = msgspec.json.decode(placement or b"{}").get("handed_back", "")
         return self._node.native.status()
 
     def _count_budget_questions(self) -> int:
@@ -252,6 +256,7 @@ class AlertMonitor:
             blobs_missing=self._blobs_missing(),
             untaken=self._unplaceable.tasks,
             untaken_types=self._unplaceable.types,
+            handed_back=self._handed_back,
             schedules=self._schedule_failures(),
             budget_questions=self._budget_questions,
             troubles=self._troubles,

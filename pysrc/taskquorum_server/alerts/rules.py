@@ -194,6 +194,7 @@ class Sample(NamedTuple):
     """Schedules that failed to submit a task when they were last due, each with the reason."""
     budget_questions: int = 0
     """Number of exhausted budgets, across all tenants, that are waiting for an answer."""
+    handed_back: str = ""
     troubles: Troubles = Troubles()
     policy: PolicyHealth = PolicyHealth()
     webhook_failure: str = ""
@@ -383,6 +384,7 @@ class Alerts:
         lasted_s = self._unplaceable.seconds(bool(sample.untaken), now_s)
         types = ", ".join(sample.untaken_types[:5])
         text = f"no available agent can run {sample.untaken} ready tasks ({types}). Run `taskquorum explain ID` to see why."
+        text += sample.handed_back and f" One was handed back because {sample.handed_back}"
         yield TASKS_UNTAKEN, _Finding(lasted_s > self._limits.untaken_s, sample.untaken, 0, text)
 
         text = f"{len(sample.schedules)} schedules failed to submit their tasks: {'; '.join(sample.schedules[:3])}"

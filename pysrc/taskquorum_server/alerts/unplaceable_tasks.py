@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from taskquorum.common.protocol import VERSION_LABEL
+
 if TYPE_CHECKING:
     from taskquorum_server.scheduling.policy import Policy
 
@@ -20,6 +22,8 @@ class Unplaceable(NamedTuple):
 
     tasks: int = 0
     types: tuple[str, ...] = ()
+    handed_back: bytes = b""
+    """The id of one of these tasks that an agent has handed back, if there is one."""
 
 
 def unplaceable(policy: Policy, now_us: int) -> Unplaceable:
@@ -36,7 +40,7 @@ def unplaceable(policy: Policy, now_us: int) -> Unplaceable:
     queued = np.isin(view.tasks.state, (col.QUEUED, col.STALLED, col.GATHERED))
     waiting = np.bincount(view.tasks.klass[queued])
     most = np.argsort(-waiting, kind="stable")[:CLASSES_MAX]
-    tasks, types = 0, dict[str, None]()
+    tasks, types, handed_back = 0, dict[str, None](), b""
     for klass in most[waiting[most] > 0].tolist():
         able = np.ones(view.fleet.agent_count, np.bool_)
         for test in tests_of(view, klass):
@@ -45,4 +49,6 @@ def unplaceable(policy: Policy, now_us: int) -> Unplaceable:
         if not able.any():
             tasks += int(waiting[klass])
             types[view.fleet.class_spec(klass).task_type] = None
-    return Unplaceable(tasks, tuple(types))
+            if not handed_back and dict(view.fleet.class_spec(klass).labels).get(VERSION_LABEL, "").startswith("!"):
+                handed_back = view.task_id(np.flatnonzero(queued & (view.tasks.klass == klass))[:1])
+    return Unplaceable(tasks, tuple(types), handed_back)

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
+from taskquorum.common.protocol import VERSION_LABEL
+
 POOL_LABEL: Final = "taskquorum.pool"
 """The label that names the pool to which an agent belongs."""
 
@@ -51,10 +53,8 @@ class AgentDescription:
         """
         if self.task_types and task_type not in self.task_types:
             return 0
-        for key, wanted in labels:
-            value = self.labels.get(key)
-            if value is None or (value != wanted and value not in wanted.split("|")):
-                return 0
+        if not all(satisfies(key, wanted, self.labels.get(key)) for key, wanted in labels):
+            return 0
         if any(self.capabilities.get(name, 0) < least for name, least, _ in capabilities):
             return 0
         return min((self._room_for(name, amount) for name, amount in resources if amount > 0), default=self.resources["slots"])
@@ -72,3 +72,10 @@ class AgentDescription:
             return total // amount
         # A small task shares one device, and a large task takes whole devices.
         return total // device * (device // amount) if amount <= device else total // device // -(-amount // device)
+
+
+def satisfies(key: str, wanted: str, value: str | None) -> bool:
+    """Returns whether an agent's label, which is None if it is missing, meets a task's requirement."""
+    if key == VERSION_LABEL and wanted.startswith("!"):
+        return (value or "") not in wanted[1:].split("|")
+    return value == wanted or value in wanted.split("|")

@@ -7,7 +7,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from taskquorum.common.protocol import TENANT_LABEL
+from taskquorum.common.protocol import TENANT_LABEL, VERSION_LABEL
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.kernels import group_kernels
 
@@ -64,6 +64,11 @@ class AgentUpdate(msgspec.Struct, frozen=True):
     def tenant(self) -> str:
         """The only tenant that the agent works for, or "" if it works for all."""
         return dict(self.labels).get(TENANT_LABEL, "")
+
+    @property
+    def version_label(self) -> tuple[str, str]:
+        """Every agent offers this label, with an empty value if it has no version, so that it can satisfy an exclusion."""
+        return VERSION_LABEL, dict(self.labels).get(VERSION_LABEL, "")
 
 
 class LimitSpec(msgspec.Struct, frozen=True):

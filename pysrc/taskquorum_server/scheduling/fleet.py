@@ -362,7 +362,7 @@ class Fleet:
             if (at := self.names.resources.at.get(name)) is not None:
                 a.total[row, at] = amount
         self._fill_devices(row, spec)
-        for label in (*spec.labels, (TENANT, spec.tenant)):
+        for label in (*spec.labels, spec.version_label, (TENANT, spec.tenant)):
             for answered in self.names.bits_of.get(label, ()):
                 a.labels[row, answered // 64] |= np.uint64(1 << (answered % 64))
         for task_type in spec.task_types:

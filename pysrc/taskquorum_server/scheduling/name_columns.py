@@ -13,6 +13,8 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+from taskquorum.common.protocol import VERSION_LABEL
+from taskquorum_server.scheduling.agent_description import satisfies
 from taskquorum_server.scheduling.feed import AgentUpdate, ClassSpec
 
 TABLE_BITS_MAX: Final = 8 * (128 << 20)
@@ -114,6 +116,7 @@ class NameColumns:
         self.bits_of: dict[Label, list[int]] = {(TENANT, ""): [SHARED]}
         """Maps each agent label to the bits of the label requirements that it satisfies."""
         self._tables: tuple[Table[Any], ...] = (self.resources, self.capabilities, self.labels, self.types)
+        self._versions: set[str] = set()
         self._choices: dict[str, set[str]] = {}
         """Required label values that list alternatives, such as `T4|A10`, by label key."""
 
@@ -143,7 +146,7 @@ class NameColumns:
             if name not in table.at:
                 table.waiting.setdefault(name, []).append(spec.klass)
         for key, value in spec.labels:
-            if _ALTERNATIVES in value:
+            if _ALTERNATIVES in value or key == VERSION_LABEL:
                 self._choices.setdefault(key, set()).add(value)
 
     def add_columns(self, spec: ClassSpec) -> list[int]:
@@ -165,7 +168,7 @@ class NameColumns:
 
         Returns the requirement classes that were waiting for an agent to offer one of them.
         """
-        labels = {label for agent in agents for label in (*agent.labels, (TENANT, agent.tenant))}
+        labels = {label for agent in agents for label in (*agent.labels, agent.version_label, (TENANT, agent.tenant))}
         waiting = self._offer_alternatives(labels - self.labels.offered)
         declared: tuple[set[Any], ...] = (
             {name for agent in agents for name, _ in agent.resources},
@@ -182,10 +185,11 @@ class NameColumns:
         new_values: dict[str, set[str]] = {}
         for key, value in new_labels:
             new_values.setdefault(key, set()).add(value)
+        self._versions |= new_values.get(VERSION_LABEL, set())
         waiting: list[int] = []
         for key, values in new_values.items():
             for choice in self._choices.get(key, ()):
-                for value in values.intersection((choice, *choice.split(_ALTERNATIVES))):
+                for value in values.intersection(self._accepted(key, choice)):
                     if (bit := self.labels.at.get((key, choice))) is not None:
                         self.bits_of.setdefault((key, value), []).append(bit)
                     waiting += self.labels.waiting.get((key, choice), ())
@@ -229,4 +233,9 @@ class NameColumns:
         key, value = label
         if key == TENANT:
             return {label, (TENANT, "")}
-        return {(key, one) for one in (value, *value.split(_ALTERNATIVES))} & self.labels.offered
+        return {(key, one) for one in self._accepted(key, value)} & self.labels.offered
+
+    def _accepted(self, key: str, wanted: str) -> list[str]:
+        if key == VERSION_LABEL:
+            return [one for one in self._versions if satisfies(key, wanted, one)]
+        return [wanted, *wanted.split(_ALTERNATIVES)]

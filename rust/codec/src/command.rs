@@ -55,7 +55,7 @@ pub use negotiation::{Bid, Matter, Negotiate, OfferDeadline, PlaceBids, Unwanted
 pub use people::{GiveInput, SendSignal, Suspend};
 pub use sharing::{ConflictPolicy, ConflictRule, Loser, Prefer, Sharing};
 pub use start::{Concurrency, Gang, RateLimit, StartRules};
-pub use step::{AwaitSteps, BeginStep, CallTasks, ForgetSteps, RecordSteps, StepId, StepRecord, StepState};
+pub use step::{AwaitSteps, BeginStep, CallTasks, ForgetSteps, HandBack, RecordSteps, StepId, StepRecord, StepState};
 pub use task::{Cancel, DependencyFailure, Join, JoinPolicy, Reschedule, Retry, RetryPolicy, Submit, TaskSpec};
 pub use txn::{Comparison, GetKey, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject};
 
@@ -305,6 +305,9 @@ impl Body {
     fn is_of_version_11(&self) -> bool {
         match self {
             Self::ConfirmStop(_) | Self::ResetBudget(_) => true,
+            Self::AwaitSteps(wait) if wait.hand_back.is_some() => true,
+            Self::RecordSteps(record) => record.steps.iter().any(|step| step.state == StepState::Defer as i32),
+            Self::Txn(txn) => !txn.writer.is_empty(),
             Self::PutBudget(put) => put.renewal.is_some(),
             Self::BeginStep(BeginStep { ceiling, .. }) | Self::AwaitSteps(AwaitSteps { ceiling, .. }) => !ceiling.is_empty(),
             Self::ForgetSteps(forget) => !forget.notes.is_empty(),

@@ -320,6 +320,11 @@ impl StateReader {
         Ok(self.read(py, |rows| query::task_budget(rows, id))?.1)
     }
 
+    fn versions<'py>(&self, py: Python<'py>, tenant: &str) -> PyResult<(u64, Bound<'py, PyBytes>)> {
+        let (revision, json) = self.read(py, |rows| query::versions(rows, tenant))?;
+        Ok((revision, PyBytes::new(py, &json)))
+    }
+
     fn due_budgets(&self, py: Python<'_>, wall_us: u64, limit: usize) -> PyResult<Vec<query::DueBudget>> {
         Ok(self.read(py, |rows| query::due_budgets(rows, wall_us, limit))?.1)
     }

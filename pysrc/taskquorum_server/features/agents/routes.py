@@ -6,7 +6,7 @@ from typing import Final
 
 from taskquorum.common.protocol import AGENT_STATUSES, BATCH_BODY_BYTES_MAX, BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import OPERATES, READS, WORKS, own_tenant
-from taskquorum_server.features.agents import answers, handlers, heartbeats, registration, report, schema, stream_schema
+from taskquorum_server.features.agents import answers, handlers, heartbeats, registration, report, schema, stream_schema, versions
 from taskquorum_server.features.agents.polls import Polls
 from taskquorum_server.features.agents.stream import AgentStreams
 from taskquorum_server.features.tasks.answers import TaskState
@@ -35,6 +35,10 @@ ROUTES: Final = (
         "register_agent", "POST", "/agents", registration.register, "Register an agent", "agents",
         {201: stream_schema.Registered, 200: stream_schema.Registered}, body=schema.AgentRegister, body_required=True,
         permission=WORKS,
+    ),
+    route(
+        "list_versions", "GET", "/versions", versions.listing, "Count the unfinished tasks of each agent version", "agents",
+        {200: versions.Versions}, query=queries(query.TENANT, query.CONSISTENCY), permission=READS,
     ),
     route(
         "list_agents", "GET", "/agents", handlers.listing, "List agents, ordered by id", "agents", {200: answers.AgentList},

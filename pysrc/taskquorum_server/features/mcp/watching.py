@@ -10,6 +10,7 @@ from msgspec import Raw, Struct, field
 
 from taskquorum.common.protocol import SETTLED_STATUSES
 from taskquorum.errors import ConflictError, InvalidError, MalformedError
+from taskquorum_server.features.human_input.descendants import askers_below
 from taskquorum_server.features.human_input.operations import QuestionOperations
 from taskquorum_server.features.mcp import forms
 from taskquorum_server.features.mcp.messages import FormResponse
@@ -21,8 +22,6 @@ from taskquorum_server.http.field_types import json_null
 
 QUESTIONS_MAX: Final = 8
 """Maximum number of questions in one response. Further ones follow when these have been answered."""
-PARENTS_SEARCHED_MAX: Final = 32
-"""Maximum number of tasks in a tree whose children are searched for questions."""
 LOOK_FIRST_MS: Final = 250
 LOOK_MS_MAX: Final = 2_000
 """A descendant's question does not change the task that is being watched, so a wait looks for one at growing intervals."""
@@ -137,29 +136,8 @@ class Watcher:
 
     def _questions_below(self, root: Task) -> list[Question]:
         """Searches a task's descendants. A caller that may read a task may also read those."""
-
-        def listed(status: str, limit: int, **filters: str) -> tuple[list[Task], str | None]:
-            query = {"tenant": root.tenant, "status": status, "limit": limit, **filters}
-            _, items, cursor, _ = self._call.state.tasks(msgspec.json.encode(query))
-            return decode_tasks(items), cursor
-
-        def children(parent: str, status: str, limit: int) -> list[Task]:
-            found, cursor = listed(status, limit, parent=parent)
-            while cursor is not None and len(found) < limit:
-                more, cursor = listed(status, limit - len(found), parent=parent, cursor=cursor)
-                found += more
-            return found
-
-        # Usually no task of the tenant has a question, and one index lookup shows that.
-        parents, questions = [root.id] if listed("input_required", 1)[0] else [], list[Question]()
-        for parent in parents:
-            asking = children(parent, "input_required", PARENTS_SEARCHED_MAX)
-            questions += [question for task in asking for question in _questions_of(task)]
-            if len(questions) >= QUESTIONS_MAX:
-                break
-            if room := PARENTS_SEARCHED_MAX - len(parents):
-                parents += [task.id for task in (*children(parent, "waiting", room), *asking) if task.may_have_children][:room]
-        return questions
+        found = askers_below(self._call.state, root.tenant, root.id, QUESTIONS_MAX)
+        return [question for task in decode_tasks(msgspec.json.encode(found)) for question in _questions_of(task)]
 
 
 def _questions_of(task: Task) -> list[Question]:

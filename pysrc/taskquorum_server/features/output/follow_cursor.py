@@ -34,6 +34,8 @@ STEPS_MAX: Final = 1_000
 """Maximum number of steps for which a stream remembers what output it has sent. Beyond that, it may tell the client to discard a
 step's earlier output although the client has none.
 """
+BELOW_FROM: Final = 1 << 32
+"""The keys of descendants' questions start here, above the ids of the task's own questions."""
 ID_CHARACTERS_MAX: Final = 1_200
 _ID: Final = re.compile(r"([1-9][0-9]{0,9})-([0-9]{1,16})-([0-9]{1,16})-([01])-([0-9a-f]{1,8})((?:-[0-9]{1,10}){0,100})")
 _decode_custom: Final = msgspec.json.Decoder(CustomEvent).decode
@@ -59,16 +61,25 @@ class FollowCursor(Cursor):
     """
     _task: TaskOutput | None = None
     _offset_before: int = 0
+    root_id: str = ""
+    """The task's id, if the stream includes the questions of its descendants."""
+    starts_now: bool = False
 
     @classmethod
     def resuming(cls, event_id: str | None, name: str) -> Self:
         """Returns the cursor after an event. Raises InvalidError for the field `name` if the id is malformed."""
-        if not event_id:
-            return cls(_runs={})
+        if not event_id or event_id == "now":
+            return cls(_runs={}, starts_now=bool(event_id))
         if (found := _ID.fullmatch(event_id)) is None:
             raise InvalidError(f'{name} must be the id of an event, such as "1-16-0-0-0", got {event_id[:100]!r}', field=name)
         questions = list(dict.fromkeys(map(int, found[6].split("-")[1:])))
         return cls(int(found[1]), int(found[2]), int(found[3]), found[4] == "1", int(found[5], 16), questions)
+
+    def skip_output(self, task: TaskOutput | None, attempts: int, is_held: bool) -> None:
+        """Moves the cursor behind all output so far."""
+        self._enter(attempts + (not is_held))
+        if task is not None and (attempt := task.attempts.get(self.attempt)) is not None:
+            self.offset, self.event_number = attempt.tail.end, attempt.tail.events.end
 
     def position(self) -> bytes:
         return b"id: %b\n\n" % self._id(self.offset)
@@ -82,7 +93,8 @@ class FollowCursor(Cursor):
         """
         for question in [one for one in self.questions if one not in state.questions]:
             self.questions.remove(question)
-            yield self._message("answered", {"question": question})
+            key = {"key": question} if self.root_id else {}
+            yield self._message("answered", {"question": question if question < BELOW_FROM else None, **key})
         if self.wait_checksum and _wait(state, task) is None:
             self.wait_checksum = 0
             if state.end is None:
@@ -93,7 +105,7 @@ class FollowCursor(Cursor):
         for question, fields in state.questions.items():
             if fields is not None and question not in self.questions and len(self.questions) < QUESTIONS_MAX:
                 self.questions.append(question)
-                yield self._message("question", fields)
+                yield self._message("question", {"task_id": self.root_id, "key": question, **fields} if self.root_id else fields)
         if (wait := _wait(state, task)) is not None:
             # The checksum detects when the task starts a different wait. It leaves out `until`, which is converted from cluster
             # time and so differs slightly on each read.

@@ -6,6 +6,8 @@ both kinds of request.
 
 from __future__ import annotations
 
+import asyncio
+import dataclasses
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -18,6 +20,7 @@ from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
 from taskquorum.errors import InvalidError, UnavailableError
 from taskquorum_server.features.output.cursor import CHUNK_BYTES_MAX, Cursor
 from taskquorum_server.features.output.follow_cursor import FollowCursor
+from taskquorum_server.features.output.questions_below import QuestionsBelow
 from taskquorum_server.features.output.schema import CustomEvent, OutputAnswer, OutputBody, OutputEvent, OutputWrite, StepWait
 from taskquorum_server.features.output.service import HELD, STALE, OutputService, TaskFacts
 from taskquorum_server.features.output.store import TaskOutput
@@ -115,7 +118,14 @@ def follow(call: Call, output: OutputService) -> None:
     task_id, header = call.task_id(), call.request.headers.get("last-event-id")
     field = "Last-Event-ID" if header else "after"
     cursor = FollowCursor.resuming(header or call.query.get("after"), field)
-    _stream(call, output, task_id, cursor, field, lambda facts: _Follower(call, output, uuid_bytes(task_id), facts, cursor))
+    cursor.root_id = task_id if call.query.get("descendants") else ""
+
+    def follower(facts: TaskFacts) -> _Follower:
+        if cursor.starts_now:
+            cursor.skip_output(output.store.task(uuid_bytes(task_id)), facts.attempts, STATUSES.index(facts.status) in HELD)
+        return _Follower(call, output, uuid_bytes(task_id), facts, cursor)
+
+    _stream(call, output, task_id, cursor, field, follower)
 
 
 def _stream(
@@ -231,9 +241,13 @@ class _Follower(_Watcher):
     """Streams a task's output to one client, together with the task's questions, waits and result. It runs on the leader."""
 
     _cursor: FollowCursor
+    _below: QuestionsBelow | None = None
 
     def _subscribe(self, wake: Callable[[int], None]) -> Callable[[], None]:
-        ends = (super()._subscribe(wake), self._output.states.subscribe(self._task_id, wake))
+        ends = [super()._subscribe(wake), self._output.states.subscribe(self._task_id, wake)]
+        if root_id := self._cursor.root_id:
+            self._below = QuestionsBelow(self._node.native, asyncio.get_running_loop(), self._facts.tenant, root_id, wake)
+            ends.append(self._below.close)
 
         def unsubscribe() -> None:
             for end in ends:
@@ -246,6 +260,10 @@ class _Follower(_Watcher):
             raise unknown_task()
         if (state.status, state.epoch) != (self._facts.status, self._facts.epoch):
             return messages, True  # The task changed since its status was read, so ask to be called again.
+        if self._below is not None and state.end is None:
+            if self._below.questions is None:
+                return messages, False
+            state = dataclasses.replace(state, questions={**state.questions, **self._below.questions})
         messages += self._cursor.before_output(state, task)
         if not self._read_output(task, messages):
             return messages, True

@@ -12,8 +12,12 @@ from taskquorum_server.http import query
 from taskquorum_server.http.route_table import RESUMES, queries, route
 
 _AFTER: Final = query.text(
-    "after", ID_CHARACTERS_MAX, "The `id` of an event after which to start. `Last-Event-ID` takes precedence.", length_min=0
+    "after",
+    ID_CHARACTERS_MAX,
+    "The `id` of an event after which to start, or `now`. `Last-Event-ID` takes precedence.",
+    length_min=0,
 )
+_DESCENDANTS: Final = query.boolean("descendants", "Include the questions of the task's descendants.")
 
 ROUTES: Final = (
     route(
@@ -24,7 +28,7 @@ ROUTES: Final = (
     route(
         "follow_task", "GET", "/tasks/{id}/follow", handlers.follow,
         "Stream a task's text, events, questions, waits and result (docs/guides/streaming.md)", "tasks",
-        {200: "text/event-stream"}, query=queries(_AFTER), headers=RESUMES, permission=LOOKS,
+        {200: "text/event-stream"}, query=queries(_AFTER, _DESCENDANTS), headers=RESUMES, permission=LOOKS,
     ),
     route(
         "write_output", "POST", "/agents/{id}/output", handlers.write, "Send the output of running attempts", "agents",

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
-from taskquorum.common.protocol import STATUSES
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, STATUSES, WRITER_HEADER
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents.commands import complete_command
@@ -39,7 +39,7 @@ from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.schema import TaskSubmit
 from taskquorum_server.features.tasks.submitting import body_field, submitted
 from taskquorum_server.http import json_pieces, problems
-from taskquorum_server.http.call import Call
+from taskquorum_server.http.call import Call, checked_task_id
 from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
@@ -235,6 +235,8 @@ def _transact(
         [cmd.Operation.of(step.command) for step in sides["then"]],
         [cmd.Operation.of(step.command) for step in sides["else"]],
     )
+    if (writer := call.request.headers.get(WRITER_HEADER.lower())) and call.node.has_machine_version(CONSTRAINTS_VERSION):
+        command.writer = checked_task_id(writer)
     hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
         command.idempotency_key, command.body_hash = key, body_hash(text)

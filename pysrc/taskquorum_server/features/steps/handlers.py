@@ -155,6 +155,8 @@ def await_steps(call: Call) -> None:
     command = cmd.AwaitSteps(task_id, body.epoch, body.agent_id, *conditions, body.cost, seen_number, notes)
     if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
         command.ceiling = body.ceiling
+    if body.hand_back is not UNSET:
+        command.hand_back = cmd.HandBack(body.hand_back.code, body.hand_back.message, body.hand_back.wait_ms)
     when_supported(call, seen_number is not None or notes is not None, lambda: change(call, task_id, command))
 
 

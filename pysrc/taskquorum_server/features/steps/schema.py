@@ -67,7 +67,7 @@ class StepRecord(EntryFields):
     name: Name
     key: StepKey = ""
     n: Count = 0
-    status: Literal[OldStatus, "open", "asked", "cancel", "reopen", "reopen_at_retry"] = "completed"
+    status: Literal[OldStatus, "open", "asked", "cancel", "reopen", "reopen_at_retry", "defer"] = "completed"
     result: Raw = msgspec.field(default_factory=json_null)
     error: StepError | UnsetType = UNSET
     cost: Costs = {}
@@ -144,6 +144,14 @@ class CallBody(Struct, forbid_unknown_fields=True):
     read_revisions: ReadRevisions = {}
 
 
+class HandBackBody(Struct, forbid_unknown_fields=True):
+    """The error with which the task fails if no agent of another version takes it within `wait_ms`."""
+
+    code: Name
+    message: Text
+    wait_ms: Milliseconds
+
+
 class AwaitBody(Struct, forbid_unknown_fields=True):
     """Suspends the task until a condition is met.
 
@@ -162,6 +170,8 @@ class AwaitBody(Struct, forbid_unknown_fields=True):
     notes: Raw | UnsetType = UNSET
     ceiling: Costs = {}
     """The `ceiling` of the step whose estimate is `needs`."""
+    hand_back: HandBackBody | UnsetType = UNSET
+    """Returns the task to the queue, and excludes the version in the agent's label `taskquorum.version`."""
 
 
 class ForgetBody(Struct, forbid_unknown_fields=True):
@@ -222,6 +232,8 @@ class StepShown(Struct):
     at: datetime
     result: Any = UNSET
     error: StepError | UnsetType = UNSET
+    arrived_cluster_us: int | UnsetType = UNSET
+    """When an answer or a child's outcome arrived. If a sleep was due before, record its end, and then `defer` this step."""
     until_cluster_us: int | UnsetType = UNSET
     child_id: str | UnsetType = UNSET
     cost: dict[str, int] | UnsetType = UNSET
@@ -261,6 +273,8 @@ class StepPage(Struct):
     warnings: list[TaskWarning] | UnsetType = UNSET
     replacement: Any = UNSET
     """On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it."""
+    version: str | UnsetType = UNSET
+    """The version of the agent that recorded the last step. It is missing before machine version 11."""
 
 
 class PreviewedStep(Struct):

@@ -88,6 +88,12 @@ class CallTasks(Command):
     entries: Sequence[Entry] = ()
 
 
+class HandBack(Part):
+    code: str
+    message: str
+    wait_ms: int
+
+
 class AwaitSteps(Command):
     NAME = "await_steps"
     task_id: str
@@ -100,6 +106,7 @@ class AwaitSteps(Command):
     seen_number: int | None = None
     notes: Raw | None = None
     ceiling: Mapping[str, int] = {}
+    hand_back: HandBack | None = None
 
 
 class ForgetSteps(Command):

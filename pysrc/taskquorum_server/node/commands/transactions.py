@@ -59,3 +59,4 @@ class Txn(Command):
     otherwise: Sequence[Operation] = []
     idempotency_key: str = ""
     body_hash: str = ""
+    writer: str = ""

@@ -56,6 +56,9 @@ pub enum StepState {
     /// Flags the step to run again if the task is later retried manually. This state appears only in commands and is never
     /// stored.
     ReopenAtRetry = 11,
+    /// Moves a finished step to the end of the order in which outcomes are delivered, so that a timer that was due earlier comes
+    /// first. This state appears only in commands. Added in machine version 11.
+    Defer = 12,
 }
 
 impl StepState {
@@ -74,6 +77,7 @@ impl StepState {
             Self::Cancel => "cancel",
             Self::Reopen => "reopen",
             Self::ReopenAtRetry => "reopen_at_retry",
+            Self::Defer => "defer",
         }
     }
 
@@ -285,6 +289,9 @@ pub struct AwaitSteps {
     #[prost(message, repeated, tag = "10")]
     #[serde(deserialize_with = "json::amounts")]
     pub ceiling: Vec<Amount>,
+    /// Set if the agent's version cannot replay the task's steps. Added in machine version 11.
+    #[prost(message, optional, tag = "11")]
+    pub hand_back: Option<HandBack>,
 }
 
 /// Deletes all of a task's recorded steps and answers, and saves a checkpoint in their place. This is similar to Temporal's
@@ -311,4 +318,16 @@ pub struct ForgetSteps {
     #[prost(bytes = "vec", tag = "6")]
     #[serde(deserialize_with = "json::raw")]
     pub notes: Vec<u8>,
+}
+
+/// The error with which a task fails if no agent of another version takes it within `wait_ms`.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct HandBack {
+    #[prost(string, tag = "1")]
+    pub code: String,
+    #[prost(string, tag = "2")]
+    pub message: String,
+    #[prost(uint64, tag = "3")]
+    pub wait_ms: u64,
 }

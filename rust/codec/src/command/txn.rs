@@ -25,6 +25,10 @@ pub struct Txn {
     pub then: Vec<TxnOperation>,
     #[prost(message, repeated, tag = "6")]
     pub otherwise: Vec<TxnOperation>,
+    /// The id of the task that sends the transaction. Its writes do not make that task's reads stale. Added in machine version 11.
+    #[prost(bytes = "vec", tag = "7")]
+    #[serde(deserialize_with = "json::id")]
+    pub writer: Vec<u8>,
 }
 
 /// A condition that compares a field of a key, task, lock or budget with a value.

@@ -48,7 +48,7 @@ pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow, WaitPosition};
 pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
-pub use step::{AskedQuestion, JOURNAL_LABEL, OpenStep, STEPS_LABEL, StepIndexRow, StepRow, Steps};
+pub use step::{AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, STEPS_LABEL, StepIndexRow, StepRow, Steps, VERSION_LABEL};
 pub use stopping::{STOP_LABEL, StoppingRow};
 pub use task::{HeldBack, Positions, ScheduledRun, Status, TaskError, TaskRow, WarningsRow, task_value};
 

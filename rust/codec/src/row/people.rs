@@ -38,6 +38,12 @@ pub struct Dialogue {
     /// Total size of the values of all queued signals.
     #[prost(uint64, tag = "11")]
     pub queued_bytes: u64,
+    /// Number of questions for a person that the task has asked since machine version 11.
+    #[prost(uint32, tag = "12")]
+    pub questions_asked: u32,
+    /// The names of the signals that the task no longer accepts.
+    #[prost(string, repeated, tag = "13")]
+    pub closed_signals: Vec<String>,
 }
 
 impl Dialogue {
@@ -55,12 +61,27 @@ impl Dialogue {
 
     /// Returns the open question that an answer is meant for. If the answer names no question id, this is the question that was
     /// last shown to clients, so that the answer cannot reach a question that nobody has seen. If none has been shown, it is the
-    /// oldest open question.
+    /// oldest open question. It is a wait for a signal only if the task has never asked a person.
     pub fn open_question(&self, id: Option<u32>) -> Option<&OpenQuestion> {
-        match id.or((self.shown_id > 0).then_some(self.shown_id)) {
+        let found = match id.or((self.shown_id > 0).then_some(self.shown_id)) {
             Some(id) => self.open.iter().find(|open| open.id == id),
             None => self.open.first(),
+        }?;
+        if id.is_some() || found.is_for_person() {
+            return Some(found);
         }
+        self.question_to_show().filter(|open| open.is_for_person() || self.questions_asked == 0)
+    }
+
+    /// Returns the oldest question for a person, or else the oldest wait for a signal.
+    pub fn question_to_show(&self) -> Option<&OpenQuestion> {
+        self.open.iter().find(|open| open.is_for_person()).or(self.open.first())
+    }
+}
+
+impl OpenQuestion {
+    pub fn is_for_person(&self) -> bool {
+        self.signal.is_empty() || self.has_prompt
     }
 }
 
@@ -76,6 +97,9 @@ pub struct OpenQuestion {
     pub signal: String,
     #[prost(uint64, tag = "4")]
     pub deadline_wall_us: u64,
+    /// True for a wait that either a signal or a person can answer. Added in machine version 11.
+    #[prost(bool, tag = "5")]
+    pub has_prompt: bool,
 }
 
 /// The signals with one name that were addressed to a task and have not yet been received by a wait.

@@ -11,6 +11,8 @@ pub const STEPS_LABEL: &str = "taskquorum.steps";
 /// The agent label, with the value `true`, which declares that the agent supports the newer (journal) format of recorded steps.
 /// Once a task has a step in that format, only agents with this label can run it.
 pub const JOURNAL_LABEL: &str = "taskquorum.journal";
+/// The label with an agent's version. As a requirement, the value `!a|b` accepts every agent whose version is neither.
+pub const VERSION_LABEL: &str = "taskquorum.version";
 
 /// A recorded step, stored under [`super::key::step`]. Whenever the step's state changes, it is rewritten under a new, higher
 /// number. A reader can therefore find all changes by fetching the numbers above the last one it saw.
@@ -74,6 +76,9 @@ pub struct StepRow {
     pub reopens_at_retry: bool,
     #[prost(message, optional, boxed, tag = "22")]
     pub question: Option<Box<AskedQuestion>>,
+    /// The cluster time at which an answer, a signal or a child's outcome arrived. It is 0 for other steps.
+    #[prost(uint64, tag = "23")]
+    pub arrived_cluster_us: u64,
 }
 
 impl StepRow {
@@ -197,6 +202,14 @@ pub struct Steps {
     /// The ceiling of the step whose estimate is `needs`. It has no effect while `needs` is empty.
     #[prost(message, repeated, tag = "22")]
     pub ceiling: Vec<Amount>,
+    /// The version of the agent that last recorded a step.
+    #[prost(string, tag = "23")]
+    pub version: String,
+    /// Set while [`VERSION_LABEL`] keeps the task away from the versions that have handed it back.
+    #[prost(message, optional, boxed, tag = "24")]
+    pub handed_back: Option<Box<crate::command::HandBack>>,
+    #[prost(message, repeated, tag = "25")]
+    pub own_writes: Vec<OwnWrites>,
 }
 
 impl Steps {
@@ -260,4 +273,20 @@ impl TaskRow {
         let completed = self.result_bytes > 0 && epoch == self.finished_epoch;
         epoch == 0 || (self.join.is_some() && (epoch == self.epoch || completed))
     }
+}
+
+/// A task's latest writes to one key, between which nobody else has written it.
+#[derive(Clone, PartialEq, Message)]
+pub struct OwnWrites {
+    #[prost(string, tag = "1")]
+    pub key: String,
+    /// The key's revision before these writes, or 0 if it did not exist.
+    #[prost(uint64, tag = "2")]
+    pub before: u64,
+    /// The revision of the first of these writes.
+    #[prost(uint64, tag = "3")]
+    pub first: u64,
+    /// The key's revision after these writes, or 0 if they have deleted it.
+    #[prost(uint64, tag = "4")]
+    pub after: u64,
 }

@@ -440,6 +440,7 @@ fn txn() -> Txn {
         conditions: subjects.into_iter().map(condition).collect(),
         then: steps.into_iter().map(|step| TxnOperation { step: Some(step) }).collect(),
         otherwise: vec![TxnOperation::default()],
+        ..Txn::default()
     }
 }
 

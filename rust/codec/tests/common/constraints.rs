@@ -39,6 +39,11 @@ pub fn samples() -> Vec<Sample> {
     let tokens = |amount| vec![Amount { name: text("tokens"), amount }];
     let renewal = || Some(Renewal { period: text("day"), timezone: text("UTC"), due_wall_us: 1 });
     let steps = Some(Steps { ceiling: tokens(1), ..Steps::default() }.into());
+    let hand_back = || HandBack { code: text("c"), message: text("m"), wait_ms: 1 };
+    let own_writes = vec![OwnWrites { key: text("k"), before: 1, first: 2, after: 3 }];
+    let versioned = Steps { version: text("1"), handed_back: Some(hand_back().into()), own_writes, ..Steps::default() };
+    let open = vec![OpenQuestion { has_prompt: true, ..OpenQuestion::default() }];
+    let dialogue = Dialogue { questions_asked: 1, closed_signals: vec![text("s")], open, ..Dialogue::default() };
     let occupant = TaskRow { assigned_agent_id: text("agent"), ..TaskRow::default() };
     let rows = [
         row_sample("task_restarted", task),
@@ -51,6 +56,11 @@ pub fn samples() -> Vec<Sample> {
         row_sample("meta_restored", MetaRow { restored_revision: 1, ..MetaRow::default() }),
         row_sample("budget_renewing", BudgetRow { renewal: renewal(), previous_spent: tokens(2), ..BudgetRow::default() }),
         row_sample("task_ceiling", TaskRow { steps, ..TaskRow::default() }),
+        row_sample(
+            "task_handed_back",
+            TaskRow { steps: Some(versioned.into()), dialogue: Some(dialogue.into()), ..TaskRow::default() },
+        ),
+        row_sample("step_arrived", StepRow { arrived_cluster_us: 1, ..StepRow::default() }),
     ];
     let tasks = vec![TaskSpec { has_priority: true, ..TaskSpec::default() }];
     let bodies = replacing_bodies().into_iter().chain([
@@ -65,6 +75,8 @@ pub fn samples() -> Vec<Sample> {
             Body::BeginStep(BeginStep { ceiling: tokens(2), enclosing: tokens(1), ..BeginStep::default() }),
         ),
         ("command_await_steps_ceiling", Body::AwaitSteps(AwaitSteps { ceiling: tokens(2), ..AwaitSteps::default() })),
+        ("command_await_steps_hand_back", Body::AwaitSteps(AwaitSteps { hand_back: Some(hand_back()), ..AwaitSteps::default() })),
+        ("command_txn_writer", Body::Txn(Txn { writer: vec![1; 16], ..Txn::default() })),
         ("command_forget_steps_notes", Body::ForgetSteps(ForgetSteps { notes: b"{}".to_vec(), ..ForgetSteps::default() })),
         ("command_submit_has_priority", Body::Submit(Submit { tasks, ..Submit::default() })),
     ]);

@@ -113,7 +113,7 @@ fn task_row() -> TaskRow {
         ..Steps::default()
     };
     let dialogue = Dialogue {
-        open: vec![OpenQuestion { id: 1, number: 2, signal: text("paid"), deadline_wall_us: 4 }],
+        open: vec![OpenQuestion { id: 1, number: 2, signal: text("paid"), deadline_wall_us: 4, ..OpenQuestion::default() }],
         shown_id: 6,
         shown_epoch: 7,
         answered_number: 8,

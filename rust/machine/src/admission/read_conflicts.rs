@@ -4,8 +4,10 @@
 //! These conflicts are detected when a task completes or a dependency ends. The other party has already acted by then, so the
 //! only decision is whether the affected task continues or starts again.
 
-use codec::command::{Complete, ConflictPolicy, ConflictRule, KeyRead, Loser, Prefer};
-use codec::row::{self, Cf, ConflictKind, ConflictRow, KeyRow, ReadError, Status, StoppingRow, TaskError, key};
+use codec::command::{Complete, ConflictPolicy, ConflictRule, KeyRead, Loser, Prefer, Txn, TxnOperation, TxnStep};
+use codec::row::{
+    self, Cf, ConflictKind, ConflictRow, KeyRow, OwnWrites, ReadError, Status, StoppingRow, TaskError, TaskRow, key,
+};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::conflict_record::{conflict_name, party};
@@ -40,9 +42,9 @@ impl ApplyContext<'_> {
             return Ok(None);
         }
         let tenant = row.tenant.clone();
-        let in_checkpoint = state.first_stale(&tenant, &row.checkpoint_reads)?;
+        let in_checkpoint = state.first_stale(row, &row.checkpoint_reads)?;
         let is_checkpoint_stale = in_checkpoint.is_some();
-        let Some((read, now)) = state.first_stale(&tenant, &command.reads)?.or(in_checkpoint) else { return Ok(None) };
+        let Some((read, now)) = state.first_stale(row, &command.reads)?.or(in_checkpoint) else { return Ok(None) };
         let is_cancelling = status_of(row) == Status::Cancelling;
         if is_cancelling && !state.keeps_constraints() {
             return Ok(None);
@@ -90,10 +92,32 @@ impl ApplyContext<'_> {
         self.answer_with_conflict(id, conflict_name(found)).map(Some)
     }
 
+    /// Remembers the writes of a transaction that a task has sent, so that the task does not conflict with itself.
+    pub(crate) fn note_own_writes(&mut self, command: &Txn, operations: &[TxnOperation]) -> ApplyResult {
+        let Some(id) = TaskId::from_slice(&command.writer).ok().filter(|id| self.machine.tasks.contains_key(id)) else {
+            return Ok(());
+        };
+        let (revision, tenant) = (self.state.revision, self.task(id)?.tenant.clone());
+        let written = operations.iter().filter_map(|operation| match &operation.step {
+            Some(TxnStep::Put(put)) if put.tenant == tenant => Some((&put.key, revision)),
+            Some(TxnStep::Delete(delete)) if delete.tenant == tenant => Some((&delete.key, 0)),
+            _ => None,
+        });
+        for (key, after) in written.collect::<std::collections::BTreeMap<_, _>>() {
+            let before = self.state.key_revision_before(&tenant, key)?;
+            let all = &mut self.steps_of(id)?.own_writes;
+            let earlier = all.iter().position(|own| own.key == *key).map(|at| all.remove(at)).filter(|own| own.after == before);
+            let (before, first) = earlier.map_or((before, revision), |own| (own.before, own.first));
+            all.insert(0, OwnWrites { key: key.clone(), before, first, after });
+            all.truncate(READS_MAX);
+        }
+        Ok(())
+    }
+
     /// Discards the checkpoint of a retried task if its result would be rejected for a stale read in the end.
     pub(crate) fn discard_stale_checkpoint(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
-        let Some((read, _)) = state.first_stale(&row.tenant, &row.checkpoint_reads)? else { return Ok(()) };
+        let Some((read, _)) = state.first_stale(row, &row.checkpoint_reads)? else { return Ok(()) };
         let rule = self.rule_for(id, ConflictKind::State, &format!("state/{}", read.key))?;
         if verdict(rule).is_some() { self.roll_back_stale_work(id, true) } else { Ok(()) }
     }
@@ -196,17 +220,23 @@ impl ApplyContext<'_> {
 }
 
 impl StateContext<'_> {
-    /// Returns the first of `reads` whose key has changed, with the key's current revision.
-    fn first_stale(&self, tenant: &str, reads: &[KeyRead]) -> ApplyResult<Option<(KeyRead, u64)>> {
+    /// Reads the state before this command, so that a transaction's own writes do not count as conflicting changes.
+    fn key_revision_before(&self, tenant: &str, name: &str) -> ApplyResult<u64> {
+        let found = self.view.get_before(Cf::Key, &key::tenant_scoped(tenant, name))?;
+        Ok(found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision))
+    }
+
+    /// Returns the first of `reads` whose key someone else has changed, with the key's current revision.
+    fn first_stale(&self, task: &TaskRow, reads: &[KeyRead]) -> ApplyResult<Option<(KeyRead, u64)>> {
         for read in reads {
             if read.key.len() > KEY_BYTES_MAX {
                 return refuse(Refusal::Invalid, "/read_revisions", format!("a key has at most {KEY_BYTES_MAX} bytes"));
             }
-            // Read the state before this command, so that a transaction's own writes do not count as conflicting changes.
-            let found = self.view.get_before(Cf::Key, &key::tenant_scoped(tenant, &read.key))?;
-            let now =
-                found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision);
-            if now != read.revision {
+            let now = self.key_revision_before(&task.tenant, &read.key)?;
+            let is_own = |own: &OwnWrites| {
+                own.key == read.key && own.after == now && (read.revision == own.before || read.revision >= own.first)
+            };
+            if now != read.revision && !task.steps.as_ref().is_some_and(|steps| steps.own_writes.iter().any(is_own)) {
                 return Ok(Some((read.clone(), now)));
             }
         }

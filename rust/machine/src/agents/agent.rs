@@ -124,6 +124,9 @@ pub(crate) fn mismatch(agent_id: &str, agent: &AgentRow, task: &TaskRow) -> Opti
 
 /// Returns whether the agent has the wanted label. A wanted value of `a|b` matches either `a` or `b`.
 fn has_label(agent: &AgentRow, wanted: &Label) -> bool {
+    if let Some(excluded) = wanted.value.strip_prefix('!').filter(|_| wanted.key == codec::row::VERSION_LABEL) {
+        return excluded.split('|').all(|version| version != crate::steps::versions::version_in(&agent.labels));
+    }
     let values = || wanted.value.split('|').chain([&*wanted.value]);
     agent.labels.iter().any(|label| label.key == wanted.key && values().any(|value| value == label.value))
 }

@@ -31,6 +31,10 @@ impl ApplyContext<'_> {
             );
         }
         let dialogue = self.dialogue_of(id)?;
+        if dialogue.closed_signals.contains(&command.name) {
+            let detail = format!("the task no longer accepts the signal {}. Submit a new task for it", command.name);
+            return self.refuse_task(id, Refusal::WrongState, detail);
+        }
         dialogue.last_sequence += 1;
         let sequence = dialogue.last_sequence;
         self.queue_signal(id, &command.name, sequence, command.value.clone())?;
@@ -40,6 +44,22 @@ impl ApplyContext<'_> {
         let outcome = self.answer(id)?;
         self.state.save_key(&tenant, &command.idempotency_key, &command.body_hash, &outcome);
         Ok(outcome)
+    }
+
+    /// Warns if a task that has completed has signals in its queue.
+    pub(crate) fn warn_about_unread_signals(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let Some(dialogue) = row.dialogue.as_ref().filter(|_| state.keeps_constraints()) else { return Ok(()) };
+        let unread = dialogue.queues.iter().filter(|queue| queue.name != Replacement::SIGNAL).take(3);
+        let listed = unread.map(|queue| format!("{} ({})", queue.name, queue.sequences.len())).collect::<Vec<_>>().join(", ");
+        if listed.is_empty() {
+            return Ok(());
+        }
+        self.warn(
+            id,
+            "signals_unread",
+            &format!("The task completed with unread signals: {listed}. Call ctx.close_signal before it returns."),
+        )
     }
 
     /// Stores the result that a retry or fork gives to a step. It replaces any earlier one, so it needs no room in the queue.

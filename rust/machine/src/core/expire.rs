@@ -89,6 +89,11 @@ impl ApplyContext<'_> {
         if self.state.keeps_constraints() && self.task(id)?.is_being_cancelled() {
             return self.cancel_now(id, "deadline_exceeded");
         }
+        let (row, state) = self.task_and_state(id)?;
+        let is_over = super::timers::hand_back_end_us(row).is_some_and(|at| at <= state.cluster_us);
+        if let Some(reason) = row.steps.as_ref().and_then(|steps| steps.handed_back.clone()).filter(|_| is_over) {
+            return self.fail_for_time(id, error(&reason.code, &reason.message, false));
+        }
         self.record_missed_deadline(id)?;
         let message = self.state.reworded(
             "queue_ms, total_ms or the deadline has passed",

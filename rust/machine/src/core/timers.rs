@@ -30,6 +30,12 @@ fn after_ms(from_us: u64, ms: u64) -> u64 {
     from_us.saturating_add(ms.saturating_mul(1_000))
 }
 
+/// Returns the time until which a task that was handed back waits in the queue for an agent of another version.
+pub(super) fn hand_back_end_us(row: &TaskRow) -> Option<u64> {
+    let reason = row.steps.as_ref()?.handed_back.as_ref().filter(|_| status_of(row) == Status::Ready && row.held_back == 0)?;
+    Some(after_ms(row.ready_cluster_us.max(row.admitted_cluster_us), reason.wait_ms))
+}
+
 impl Timers {
     /// Computes the timers from a task's row. An ended task has none.
     pub(crate) fn of(row: &TaskRow) -> Self {
@@ -70,7 +76,12 @@ impl Timers {
             _ => None,
         };
         let isolation = alone_from_us.map(|from_us| (from_us.saturating_add(ISOLATION_US), ExpireReason::Isolation));
-        if let Some((at, reason)) = step.into_iter().chain(isolation).min_by_key(|(at, _)| *at) {
+        if let Some((at, reason)) = step
+            .into_iter()
+            .chain(isolation)
+            .chain(hand_back_end_us(row).map(|at| (at, ExpireReason::Deadline)))
+            .min_by_key(|(at, _)| *at)
+        {
             timers.step_at = at.max(1);
             timers.step_reason = reason as u8;
         }

@@ -48,6 +48,7 @@ impl ApplyContext<'_> {
         if self.state.replay_of_key(&command.tenant, &command.idempotency_key, &command.body_hash)?.is_some() {
             return refuse(Refusal::Invalid, side, "an operation has the transaction's own idempotency key");
         }
+        self.note_own_writes(command, operations)?;
         let outcome = Outcome { succeeded, results, ..Outcome::accepted(self.state.revision) };
         self.state.save_key(&command.tenant, &command.idempotency_key, &command.body_hash, &outcome);
         Ok(outcome)

@@ -47,6 +47,7 @@ impl ApplyContext<'_> {
         if !command.entries.is_empty() {
             self.require_journal(id, &command.agent_id)?;
         }
+        self.note_version(id)?;
         let row = self.task(id)?;
         let (tenant, calls_open) = (row.tenant.clone(), row.steps.as_ref().map_or(0, |steps| steps.calls_open));
         let inheritance = self.inheritance(id, &command.tasks, calls_open)?;
@@ -164,6 +165,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let mut outcome = StepRow { error, child_id: child.to_vec(), ..in_state(called, StepState::Completed) };
+        outcome.arrived_cluster_us = self.arrival_us();
         if outcome.error.is_none() {
             let result = match self.task(child)?.small_value(ValueKind::Result) {
                 Some(result) => Some(result.to_vec()),

@@ -155,6 +155,8 @@ impl ApplyContext<'_> {
             called_after_max: steps.called_after_max,
             checkpoint_number: steps.checkpoint_number,
             data_version: steps.data_version,
+            version: steps.version.clone(),
+            own_writes: steps.own_writes.clone(),
             ..Steps::default()
         };
         for index in self.all_steps(original_id)? {

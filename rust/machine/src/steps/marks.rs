@@ -80,6 +80,7 @@ impl ApplyContext<'_> {
             }
             StepState::Reopen => reopened(row, self.next_number(id)?),
             StepState::ReopenAtRetry if !row.reopens_at_retry => StepRow { reopens_at_retry: true, ..row },
+            StepState::Defer if row.arrived_cluster_us > 0 => StepRow { order: self.next_number(id)?, ..row },
             _ => return Ok(false),
         };
         self.check_room_for_mark(id, before)?;

@@ -10,3 +10,4 @@ pub(crate) mod record;
 mod rewind;
 pub(crate) mod rows;
 mod suspension;
+pub(crate) mod versions;

@@ -16,6 +16,9 @@ use crate::steps::record::Deferred;
 use crate::steps::rows::{ROW_OVERHEAD_BYTES, in_state};
 use crate::steps::suspension::awaits_answers;
 
+/// A wait for this signal is a request to close the signal that the wait is named after.
+pub(super) const CLOSE_SIGNAL: &str = "taskquorum.close";
+
 impl ApplyContext<'_> {
     /// Validates a new question and adds it to the task's open questions, under the number of the step that is about to be
     /// recorded. `at` is the step's JSON pointer within the request.
@@ -30,14 +33,24 @@ impl ApplyContext<'_> {
         let Some(ask) = ask else { return refuse(Refusal::Invalid, at, "a record with the status asked needs a question") };
         check_ask(ask, &at)?;
         let number = self.next_number(id)?;
-        let open = &mut self.dialogue_of(id)?.open;
+        let is_for_person = !ask.prompt.is_empty() && self.state.keeps_constraints();
+        let dialogue = self.dialogue_of(id)?;
+        dialogue.questions_asked = dialogue.questions_asked.saturating_add(is_for_person.into());
+        dialogue.closed_signals.retain(|closed| *closed != ask.signal);
+        let open = &mut dialogue.open;
         if open.len() >= OPEN_QUESTIONS_MAX {
             let detail = format!(
                 "a task has at most {OPEN_QUESTIONS_MAX} open questions and signal waits: await some before you ask more"
             );
             return self.refuse_task(id, Refusal::TooManySteps, detail);
         }
-        open.push(OpenQuestion { id: number, number, signal: ask.signal.clone(), deadline_wall_us: ask.deadline_wall_us });
+        open.push(OpenQuestion {
+            id: number,
+            number,
+            signal: ask.signal.clone(),
+            deadline_wall_us: ask.deadline_wall_us,
+            has_prompt: is_for_person && !ask.signal.is_empty(),
+        });
         if !ask.signal.is_empty() {
             deferred.signals.insert(ask.signal.clone());
         }
@@ -61,11 +74,12 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Suspends a task that has open questions. Clients see the oldest of them in the task's `waits_for` field.
+    /// Suspends a task that has open questions. Clients see one of them in the task's `waits_for` field.
     pub(super) fn show_oldest_question(&mut self, id: TaskId) -> ApplyResult {
         let epoch = self.task(id)?.epoch;
         let dialogue = self.dialogue_of(id)?;
-        let Some(oldest) = dialogue.open.first() else {
+        let shown = if dialogue.questions_asked > 0 { dialogue.question_to_show() } else { dialogue.open.first() };
+        let Some(oldest) = shown else {
             return broken(format!("task {id} waits for an answer without a question"));
         };
         let reason = if oldest.signal.is_empty() { "input" } else { "signal" };
@@ -92,6 +106,14 @@ impl ApplyContext<'_> {
             // is then rejected instead of being applied to the next question, which nobody has seen yet.
             dialogue.shown_id = command.question;
         }
+        if command.is_unnamed && dialogue.questions_asked > 0 {
+            dialogue.shown_id = command.question;
+            if dialogue.questions_asked > 1 {
+                let message = "An answer without a question id was accepted, although the task has asked several questions, so it \
+                               may have been meant for another one. Send the question's id with each answer.";
+                self.warn(id, "answer_without_id", message)?;
+            }
+        }
         self.answer_question(id, number, &command.value, From::Input, 0)?;
         self.answer(id)
     }
@@ -103,6 +125,51 @@ impl ApplyContext<'_> {
             Some(number) => self.answer_question(id, number, value, From::Signal, sequence),
             None => broken(format!("task {id} gets the signal {signal} without waiting for it")),
         }
+    }
+
+    /// Answers the waits for [`CLOSE_SIGNAL`]. Each names a signal, which the task stops accepting if none is queued.
+    pub(super) fn close_signals(&mut self, id: TaskId) -> ApplyResult {
+        while let Some(number) =
+            self.dialogue_of(id)?.open.iter().find(|open| open.signal == CLOSE_SIGNAL).map(|open| open.number)
+        {
+            let name = self.step_row(id, number)?.question.and_then(|question| question.ask).unwrap_or_default().name;
+            let dialogue = self.dialogue_of(id)?;
+            let is_empty = dialogue.queues.iter().all(|queue| queue.name != name);
+            if is_empty && !dialogue.closed_signals.contains(&name) {
+                if dialogue.closed_signals.len() >= OPEN_QUESTIONS_MAX {
+                    return self.refuse_task(
+                        id,
+                        Refusal::TooManySteps,
+                        format!("a task closes at most {OPEN_QUESTIONS_MAX} signals"),
+                    );
+                }
+                dialogue.closed_signals.push(name);
+            }
+            self.answer_question(id, number, is_empty.to_string().as_bytes(), From::Signal, 0)?;
+        }
+        Ok(())
+    }
+
+    /// Puts the signal that a deleted step had received back in the task's queue.
+    pub(super) fn return_signal(&mut self, id: TaskId, row: &StepRow) -> ApplyResult {
+        let Some(AskedQuestion { ask: Some(ask), signal_sequence, signal_returned: false, .. }) = row.question.as_deref() else {
+            return Ok(());
+        };
+        if !self.state.keeps_constraints() || row.state() != StepState::Completed || ask.signal.is_empty() {
+            return Ok(());
+        }
+        let dialogue = self.dialogue_of(id)?;
+        if ask.signal == CLOSE_SIGNAL {
+            dialogue.closed_signals.retain(|closed| *closed != ask.name);
+            return Ok(());
+        }
+        let sequence = match *signal_sequence {
+            0 if ask.otherwise.as_ref() == Some(&row.result) || row.cancelled_after.is_some() => return Ok(()),
+            0 => dialogue.last_sequence + 1, // The signal was sent to the whole tenant.
+            sequence => sequence,
+        };
+        dialogue.last_sequence = dialogue.last_sequence.max(sequence);
+        self.queue_signal(id, &ask.signal, sequence, row.result.clone())
     }
 
     /// Handles questions whose deadline has passed, earliest first. Each gets its default answer, or fails the task if it has
@@ -132,6 +199,7 @@ impl ApplyContext<'_> {
         let asked = self.step_row(id, number)?;
         let before = asked.index(number);
         let mut row = StepRow { result: value.to_vec(), ..in_state(asked, StepState::Completed) };
+        row.arrived_cluster_us = self.arrival_us();
         if let Some(question) = &mut row.question {
             question.signal_sequence = sequence;
         }

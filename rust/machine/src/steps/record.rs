@@ -16,7 +16,9 @@ use crate::core::limits::{
     NAME_BYTES_MAX, READS_MAX, STEP_BYTES_MAX, STEP_RESULT_BYTES_MAX, STEPS_MAX, TASK_NOTES_BYTES_MAX,
 };
 use crate::steps::cost::check_amounts;
+use crate::steps::questions::CLOSE_SIGNAL;
 use crate::steps::rows::{has_numbers, has_room, in_state, require_label};
+use crate::steps::versions::forget_hand_backs;
 use crate::tasks::attempts::{AttemptRef, cut};
 use crate::tasks::task::status_of;
 
@@ -204,6 +206,9 @@ impl ApplyContext<'_> {
         }
         self.save_notes(id, &command.notes)?;
         self.add_warnings(id, &command.warnings)?;
+        if self.state.keeps_constraints() && deferred.signals.remove(CLOSE_SIGNAL) {
+            self.close_signals(id)?;
+        }
         deferred.signals.iter().try_for_each(|signal| self.match_signals(id, signal))?;
         for child in deferred.cancelled_children {
             if !status_of(self.task(child)?).ended() {
@@ -242,7 +247,9 @@ impl ApplyContext<'_> {
         let step = check_record(record, at)?;
         let before = self.find_step(id, step)?;
         let state = StepState::try_from(record.state).unwrap_or(StepState::Called);
-        if matches!(state, StepState::Cancel | StepState::Reopen | StepState::ReopenAtRetry) {
+        if matches!(state, StepState::Cancel | StepState::Reopen | StepState::ReopenAtRetry)
+            || (state == StepState::Defer && self.state.keeps_constraints())
+        {
             return self.mark_step(id, step, before, record, deferred);
         }
         let has_entries = self.steps_of(id)?.has_entries();
@@ -282,6 +289,9 @@ impl ApplyContext<'_> {
         // whose step always crashes its agent is therefore parked eventually.
         if !matches!(state, StepState::Begun | StepState::Open) {
             self.forget_losses(id)?;
+        }
+        if state != StepState::Open {
+            self.note_version(id)?;
         }
         self.put_step(id, before, StepRow { reads: std::mem::take(&mut deferred.reads), ..row })?;
         Ok(true)
@@ -324,6 +334,7 @@ impl ApplyContext<'_> {
             return self.refuse_task(id, Refusal::WrongState, detail);
         }
         self.delete_steps(id)?;
+        forget_hand_backs(self.task(id)?);
         self.state.set_value(key::value(id, ValueKind::Notes, 0), None)?;
         self.save_notes(id, &command.notes)?;
         self.forget_expired_signals(id)?;

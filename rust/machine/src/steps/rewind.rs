@@ -14,6 +14,7 @@ use codec::{KeptEffect, Refusal, StepOutcome, TaskId};
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::KEPT_EFFECTS_LISTED_MAX;
 use crate::steps::marks::{has_returned_signal, reopened, without_outcome};
+use crate::steps::versions::{allow_all_versions, forget_hand_backs};
 use crate::tasks::task::status_of;
 
 /// Returns whether a step should run again when its task is retried. That is the case if the task's function requested it, or if
@@ -125,6 +126,7 @@ impl ApplyContext<'_> {
     /// continuing. Steps whose child task was killed, or whose question was withdrawn, are reset so that they can run again.
     pub(crate) fn prepare_steps_for_retry(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
+        forget_hand_backs(row);
         let Some(steps) = row.steps.as_deref().cloned() else { return Ok(()) };
         // A parked task has not ended, so its children and questions are still active.
         let has_ended = status_of(row).ended();
@@ -199,6 +201,12 @@ impl ApplyContext<'_> {
         for outline in affected {
             self.rewind_entry(id, outline.index, around.contains(&outline.index.number), &mut kept)?;
         }
+        if self.state.keeps_constraints() {
+            // A parked task may still have open waits for the signals that are back in its queue.
+            let dialogue = self.task(id)?.dialogue.clone().unwrap_or_default();
+            dialogue.awaited_signals().try_for_each(|signal| self.match_signals(id, signal))?;
+            allow_all_versions(self.task(id)?);
+        }
         Ok(kept)
     }
 
@@ -213,6 +221,7 @@ impl ApplyContext<'_> {
         } else if encloses && row.child_id.is_empty() {
             self.put_step(id, None, reopened(without_outcome(row, StepState::Open), number))
         } else {
+            self.return_signal(id, &row)?;
             self.kill_child_of(id, &row)
         }
     }

@@ -83,7 +83,7 @@ pub(super) fn in_state(row: StepRow, state: StepState) -> StepRow {
 
 impl ApplyContext<'_> {
     /// Returns the task's step counters for modification. The first call restricts the task to agents that support steps.
-    pub(super) fn steps_of(&mut self, id: TaskId) -> ApplyResult<&mut Steps> {
+    pub(crate) fn steps_of(&mut self, id: TaskId) -> ApplyResult<&mut Steps> {
         let revision = self.state.revision;
         let row = self.task(id)?;
         row.revision = revision;
@@ -111,6 +111,11 @@ impl ApplyContext<'_> {
             .map_or_else(|| Ok(StepRow { id: Some(step.clone()), ..StepRow::default() }), |found| self.step_row(id, found.number))
     }
 
+    /// Returns the value of [`StepRow::arrived_cluster_us`] for an outcome that arrives now.
+    pub(super) fn arrival_us(&self) -> u64 {
+        if self.state.keeps_constraints() { self.state.cluster_us } else { 0 }
+    }
+
     /// Returns the number that the task's next step row will get.
     pub(super) fn next_number(&mut self, id: TaskId) -> ApplyResult<u32> {
         Ok(self.steps_of(id)?.last_number + 1)
@@ -127,7 +132,11 @@ impl ApplyContext<'_> {
             step.reads.extend(reads);
             self.move_question(id, before, (step.state() == StepState::Asked).then_some(number))?;
         }
-        (step.epoch, step.revision, step.wall_us) = (self.task(id)?.epoch, self.state.revision, self.state.wall_us);
+        step.epoch = self.task(id)?.epoch;
+        // An answer keeps its revision, because that leads to the record of who gave it.
+        if step.arrived_cluster_us == 0 || step.revision == 0 {
+            (step.revision, step.wall_us) = (self.state.revision, self.state.wall_us);
+        }
         if step.order == 0 && step.state().has_outcome() && !step.is_old() {
             step.order = number;
         }

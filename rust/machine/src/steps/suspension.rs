@@ -50,6 +50,9 @@ impl ApplyContext<'_> {
         self.hold_across_wait(id)?;
         self.end_attempt(id, None, None, false)?;
         self.task(id)?.epoch += 1;
+        if let Some(reason) = &command.hand_back {
+            self.hand_back(id, &command.agent_id, reason)?;
+        }
         let cluster_us = self.state.cluster_us;
         let until_us = command.until_cluster_us.min(cluster_us + DURATION_MS_MAX * 1_000);
         let steps = self.steps_of(id)?;
@@ -65,7 +68,7 @@ impl ApplyContext<'_> {
         let dialogue = self.task(id)?.dialogue.as_deref();
         let asks = dialogue.is_some_and(|dialogue| !dialogue.open.is_empty());
         let has_answer = dialogue.zip(command.seen_number).is_some_and(|(dialogue, seen)| dialogue.answered_number > seen);
-        let waits = (command.calls_ended > 0 || until_us > 0 || asks) && command.needs.is_empty();
+        let waits = (command.calls_ended > 0 || until_us > 0 || asks) && command.needs.is_empty() && command.hand_back.is_none();
         if !waits || has_calls || has_answer || (1..=cluster_us).contains(&until_us) {
             self.make_ready(id, "resumed")?;
         } else {

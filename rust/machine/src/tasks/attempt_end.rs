@@ -263,6 +263,9 @@ impl ApplyContext<'_> {
     /// Gives a task its final status. [`ApplyContext::cascade`] later updates its dependents and parent.
     pub(crate) fn end_task(&mut self, id: TaskId, status: Status, kind: EventKind, reason: &str) -> ApplyResult {
         self.forget_clone(id)?;
+        if status == Status::Completed {
+            self.warn_about_unread_signals(id)?;
+        }
         let wall_us = self.state.wall_us.max(1);
         let row = self.task(id)?;
         end_function(row);

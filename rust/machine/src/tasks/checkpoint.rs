@@ -17,6 +17,7 @@ impl ApplyContext<'_> {
             steps.checkpoint_number = steps.last_number;
         }
         self.forget_losses(id)?;
+        self.pin_to_agent(id)?;
         self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), Some(checkpoint.to_vec()))
     }
 

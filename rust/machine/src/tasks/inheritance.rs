@@ -7,6 +7,7 @@ use codec::{Refusal, TaskId};
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{FAMILY_LABEL_BYTES_MAX, INHERITED_LABEL_BYTES_MAX};
+use crate::steps::versions::{pin, required_version};
 use crate::tasks::submit::row_of;
 use crate::tasks::task::{label_bytes, status_of};
 
@@ -22,6 +23,8 @@ pub(crate) struct Inheritance {
     keeps_constraints: bool,
     /// True if a planning task adds the children. Like the tasks of a submitted graph, they get all of the graph's labels.
     is_planned: bool,
+    /// The agent that runs the parent.
+    agent: std::sync::Arc<codec::row::AgentRow>,
 }
 
 impl ApplyContext<'_> {
@@ -55,7 +58,14 @@ impl ApplyContext<'_> {
         if lacks_labels {
             row.labels.clear();
         }
-        Ok(Inheritance { parent, row, lacks_labels, keeps_constraints, is_planned })
+        Ok(Inheritance {
+            agent: self.agents.row(&row.assigned_agent_id),
+            parent,
+            row,
+            lacks_labels,
+            keeps_constraints,
+            is_planned,
+        })
     }
 }
 
@@ -65,6 +75,9 @@ impl Inheritance {
         let (mut row, parent_row) = (row_of(spec), &self.row);
         let has_priority = row.priority != 0 || (spec.has_priority && self.keeps_constraints);
         Funding::of(parent_row).pass_to(&mut row);
+        if self.keeps_constraints && required_version(&row).is_empty() {
+            pin(&mut row, &self.agent);
+        }
         let or = |own: u64, parents: u64| if own == 0 { parents } else { own };
         TaskRow {
             parent_id: self.parent.to_vec(),

@@ -113,7 +113,9 @@ fn check_questions(cluster: &Cluster, id: TaskId, row: &TaskRow) {
         assert_eq!(open, asked, "questions of {id}");
     }
     if row.status() == Status::InputRequired && dialogue.question.is_none() {
-        assert_eq!(open.first().map(|(question, _)| *question), Some(dialogue.shown_id), "{id} shows another question");
+        // Before machine version 11, which counts the questions, a wait for a signal can be shown ahead of a question.
+        let shown = if dialogue.questions_asked > 0 { dialogue.question_to_show() } else { dialogue.open.first() };
+        assert_eq!(shown.map(|open| open.id), Some(dialogue.shown_id), "{id} shows another question");
     }
 }
 

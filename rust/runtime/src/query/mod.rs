@@ -43,6 +43,7 @@ mod task_filter;
 mod testing;
 mod troubles;
 mod txn;
+mod versions;
 
 use codec::frame::DecodeError;
 use codec::row::{self, AgentRow, Cf, MetaRow, ReadError, StateRead, TaskRow, ValueKind};
@@ -81,6 +82,7 @@ pub use step::{has_journal, task_steps};
 pub use stranded::stranded_task_types;
 pub use task::{Include, task, task_events, task_logs, task_status};
 pub use troubles::{tenant_unless_cancelled, troubles};
+pub use versions::versions;
 
 /// Limits that apply to a single read.
 pub mod limits {

@@ -84,7 +84,8 @@ pub(super) fn dialogue(
     }
     if let Some(first) = questions.first() {
         if task.status() == Status::InputRequired {
-            object.raw("waits_for", of_suspend(rows, id, task, dialogue, false)?.as_ref().unwrap_or(first));
+            let shown = dialogue.question_to_show().map(|open| of_entry(rows, id, open)).transpose()?;
+            object.raw("waits_for", of_suspend(rows, id, task, dialogue, false)?.or(shown).as_ref().unwrap_or(first));
         }
         super::json::array(object.value("questions"), &questions, |out, question| out.extend_from_slice(question));
     }

@@ -29,6 +29,9 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     requirements(object.value("requirements"), task.requirements.as_ref());
     object.texts("excluded_agents", task.excluded_agents.iter().map(String::as_str));
     object.time("delayed_until", delayed_until_us(rows, &task)?);
+    if let Some(reason) = task.steps.as_ref().and_then(|steps| steps.handed_back.as_ref()) {
+        object.text("handed_back", &reason.message);
+    }
     let (open, count) = open_dependencies(rows, &task)?;
     object.number("dependencies_open", count);
     if task.run.is_some() && task.status() == Status::Blocked && task.open_dependencies == 0 {

@@ -51,6 +51,9 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     object.number("failures", task.failures.into());
     object.number("max_attempts", machine::max_attempts_of(&task).into());
     object.number("data_version", steps.data_version.into());
+    if meta(rows)?.machine_version >= machine::CONSTRAINTS_VERSION {
+        object.text("version", &steps.version);
+    }
     super::task::warnings(&mut object, rows, id, &task)?;
     let queue = task
         .dialogue
@@ -92,6 +95,9 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, number: u32, step: &StepRow) -
         people::answered_by(&mut object, rows, step.revision)?;
     }
     let child = TaskId::from_slice(&step.child_id).ok();
+    if step.arrived_cluster_us > 0 {
+        object.number("arrived_cluster_us", step.arrived_cluster_us);
+    }
     match (step.state(), child) {
         (StepState::Completed, Some(child)) if step.result.is_empty() => {
             object.raw_or_null("result", task_result(rows, child)?.json.as_deref());
