@@ -207,6 +207,7 @@ def test_a_question_inside_an_effect_without_verify_is_reported(site):
 
     async def work(ctx, data):
         async def pay():
+            ctx.log("about to ask")
             paid.append(await ctx.ask("Pay?"))
 
         await ctx.effect("pay", pay)

@@ -179,7 +179,7 @@ BUGS: Final = (
         _returning(0.0),
         ("timers",),
         ("pause", "sleep child"),
-        173,
+        250,
     ),
     Bug(
         "8",

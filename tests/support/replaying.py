@@ -100,7 +100,8 @@ class Site:
                 self.cluster.skip_time(HOUR)
             elif task.status == "input_required" and answers is not None:
                 self.asked.append(prompt := task["waits_for"]["prompt"])
-                self.client.give_input(task_id, answers(prompt) if callable(answers) else answers[prompt])
+                answer = answers(prompt) if callable(answers) else answers[prompt]
+                self.client.give_input(task_id, answer, question=task["waits_for"].get("id"))
             else:
                 time.sleep(POLL_S)
         return task

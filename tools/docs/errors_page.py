@@ -321,7 +321,7 @@ TASK_ERRORS: Final = {
     ),
     "*_too_large": (
         "no",
-        "A result or step result exceeds 64 MiB, or a checkpoint or plan exceeds 1 MiB. Upload the data as a "
+        "A result, step result or checkpoint exceeds 64 MiB, or a plan exceeds 1 MiB. Upload the data as a "
         "[blob](../guides/files.md).",
     ),
     "*_wrong_type": (
@@ -449,6 +449,10 @@ WARNINGS: Final = {
         "The task was retried or forked from a step, or rolled back after a stale read, but kept a checkpoint from a later "
         "point. Check that the checkpoint still applies."
     ),
+    "answer_too_late": "An answer arrived after the time limit, and was not used. `deadline=` rejects such answers.",
+    "answer_without_id": "The task has asked several questions, and an answer did not name one. Send the question's id.",
+    "order_changed": "A semaphore has changed the order of outcomes in a replay. If that matters, acquire it inside the step.",
+    "signals_unread": "The task completed with signals in its queue. Call `ctx.close_signal` before it returns.",
     "cost_not_bounded": (
         "A model call has cost more than it reserved, or runs in the background. Its true cost is charged, and can overdraw the "
         "budget. The guide to budgets lists these cases."

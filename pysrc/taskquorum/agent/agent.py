@@ -89,6 +89,8 @@ class Agent:
         record_inputs: bool = False,
         fail_on_warnings: bool | None = None,
         check_replay: bool | None = None,
+        pin: bool = False,
+        version_wait_s: float = 86_400.0,
     ) -> None:
         """Creates an agent. It does not connect until `run` or `serve` is called.
 
@@ -104,7 +106,8 @@ class Agent:
             slots: The number of tasks that the agent runs at the same time.
             resources: The amount of each resource that the agent offers, such as `{"gpu_milli": 4000}`.
             labels: Key-value pairs that tasks can use to select agents.
-            version: The version of your agent code. It is sent to the cluster when the agent registers.
+            version: The version of your agent code. An agent with a version hands a task back if it cannot replay the steps
+                that another version has recorded (see docs/guides/updating-agents.md).
             drain_grace_s: How many seconds running tasks get to finish at shutdown before they go back to the queue.
             token: An access token with the `work` scope. Defaults to `TASKQUORUM_TOKEN`.
             ca: The path of the CA certificate (PEM) used to verify the servers. Defaults to `TASKQUORUM_CA`.
@@ -124,6 +127,8 @@ class Agent:
                 `TASKQUORUM_FAIL_ON_WARNINGS`.
             check_replay: Whether to replay each task that has steps once after its function returns, and warn about any
                 difference. Code outside steps then runs one more time. Defaults to `TASKQUORUM_CHECK_REPLAY`.
+            pin: Whether a task and its children stay with this `version`, from the first step or checkpoint on.
+            version_wait_s: How many seconds a task that was handed back waits for another version before it fails.
 
         Raises:
             ValueError: An argument is invalid.
@@ -137,6 +142,8 @@ class Agent:
             resources=_as_dict("resources", resources, "{'gpu_milli': 1000}"),
             labels=_as_dict("labels", labels, "{'region': 'eu'}"),
             version=version,
+            pin=pin,
+            version_wait_s=version_wait_s,
             drain_grace_s=drain_grace_s,
             token=token,
             ca=ca,

@@ -87,6 +87,10 @@ class AgentConfig:
     """The `fail_on_warnings` setting of each task type that overrides the default."""
     check_replay: bool = False
     """Whether a task function is replayed once after it has returned, to find code that would fail in a real replay."""
+    pin: bool = False
+    """Whether a task stays with this `version` once it has recorded a step or a checkpoint."""
+    version_wait_s: float = 86_400.0
+    """Seconds for which a task that this `version` cannot replay waits for another one. With 0, it fails at once."""
 
     def apply_to(self, context: Context) -> None:
         """Gives a new attempt the settings of its task type."""
@@ -95,6 +99,8 @@ class AgentConfig:
             state.records_inputs = self.records_inputs_of(context.task_type)
         if self.fail_on_warnings_by_type.get(state.branches.task_type, self.fail_on_warnings):
             state.fails_on_warnings = state.strict_replay = True
+        if self.version:
+            state.version, state.version_wait_s = self.version, self.version_wait_s
         if self.check_replay:
             state.checks_replay = True
 
@@ -116,6 +122,10 @@ class AgentConfig:
             raise ValueError(f"max_tasks must be an integer of at least 1, got {self.max_tasks!r}")
         if self.max_idle_s is not None and not (isinstance(self.max_idle_s, int | float) and 0 < self.max_idle_s < math.inf):
             raise ValueError(f"max_idle_s must be a positive number of seconds, got {self.max_idle_s!r}")
+        if self.pin and not self.version:
+            raise ValueError("pin=True needs a version. Pass one, as in Agent(version='1.4', pin=True).")
+        if not (isinstance(self.version_wait_s, int | float) and 0 <= self.version_wait_s <= 365 * 86_400):
+            raise ValueError(f"version_wait_s must be a number of seconds up to a year, got {self.version_wait_s!r}")
         check_isolation(self.isolation)
         if self.task_logs and not isinstance(logging.getLevelName(self.task_logs.upper()), int):
             raise ValueError(f"task_logs must be a logging level such as 'INFO', got {self.task_logs!r}")

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, TypeVarTuple
 
 from taskquorum.agent.attempt_calls import for_attempt
 from taskquorum.agent.attempt_state import AttemptState, enforces_budget
-from taskquorum.agent.callers import Reply, await_or_block, running_loop
+from taskquorum.agent.callers import Reply, await_from, await_or_block, running_loop
 from taskquorum.agent.emitting import custom_event
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.interpreter import discards_result
@@ -31,6 +31,7 @@ from taskquorum.agent.steps.input_changes import watched
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.retry import Retry
 from taskquorum.agent.steps.state_log import StateLog, open_log
+from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Submitted, Task, join_to_wire, rfc3339
 from taskquorum.common.blob import Blob
@@ -39,7 +40,7 @@ from taskquorum.common.lease import Key as AttemptKey
 from taskquorum.common.lease import Lease, lease_clock
 from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
 from taskquorum.common.offloading import Source
-from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, READS_MAX
+from taskquorum.common.protocol import CLOSE_SIGNAL, CONSTRAINTS_VERSION, OFFLOADED_BYTES_MAX, READS_MAX
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
 
 if TYPE_CHECKING:
@@ -868,11 +869,35 @@ class Context:
         """
         return self._question("signal", {"name": name, "signal": name}, deadline, otherwise, key, None, sys._getframe(1))
 
+    def close_signal(self, name: str) -> Coroutine[Any, Any, bool]:
+        """Stops accepting a signal, unless one is queued. Call it before the task finishes, so that no signal is left unread.
+
+        Senders then get a ConflictError, until the task waits for the signal again.
+
+        Args:
+            name: The name of the signal.
+
+        Returns:
+            True if the signal is now closed, or False if the task has to receive one with `wait_for_signal` first.
+        """
+
+        def checked(is_closed: Any, _: str) -> Any:
+            if is_closed is None:  # An older cluster has let the wait expire.
+                raise TaskFailed(
+                    "steps_unsupported", "ctx.close_signal needs a newer cluster. Upgrade its nodes.", retryable=False
+                )
+            return is_closed
+
+        call = entries.draw(self._state, "signal", name, "close", None, None)
+        call.request = {"question": {"name": name, "signal": CLOSE_SIGNAL, "deadline": "2000-01-01T00:00:00Z", "otherwise": None}}
+        call.extra_notes["closes"] = True
+        return entries.perform_one(self._state, call, checked)  # type: ignore[no-any-return]
+
     @property
     def input(self) -> Any:
         """The most recent answer or signal that the task has received, or None if it has received none."""
         state = self._state
-        if state.replay is not None and (newest := state.replay.waits.newest_answer) is not None:
+        if state.replay is not None and (newest := state.replay.waits.newest_answer()) is not None:
             return decode(newest.result)
         return state.old_answers[-1]["value"] if state.old_answers else None
 
@@ -930,7 +955,7 @@ class Context:
         checkpoint is durable, await the call, or use `ctx.save_checkpoint(x).wait()` in a plain function.
 
         Args:
-            checkpoint: A JSON value of up to 1 MiB.
+            checkpoint: A JSON value of up to 64 MiB. Above 1 MiB, it is stored as a blob.
             forget_steps: Whether to delete all recorded steps as well, so that a loop can run forever (see
                 docs/guides/waiting.md). With this option, an async function must await the call, and a plain function blocks
                 until it is done.
@@ -940,9 +965,9 @@ class Context:
 
         Raises:
             NotJsonError: The value cannot be stored as JSON.
-            TooLargeError: The value is larger than 1 MiB.
+            TooLargeError: The value is larger than 64 MiB.
         """
-        state, raw = self._state, encode_wrapped(checkpoint, "checkpoint", PAYLOAD_BYTES_MAX)
+        state, raw = self._state, encode_wrapped(checkpoint, "checkpoint", OFFLOADED_BYTES_MAX)
         if not forget_steps:
             state.check_not_ending()
             return Reply(state.save_checkpoint(raw), _same, blocks=False)
@@ -1081,8 +1106,8 @@ class Context:
     def read(self, key: str) -> Reply[Any]:
         """Reads a key from the cluster and makes the task's result depend on it.
 
-        If the key changes between the first read and the task's completion, the task has a conflict. By default it then runs
-        again (see docs/guides/conflicts.md).
+        If someone else changes the key between the first read and the task's completion, the task has a conflict. By
+        default it then runs again (see docs/guides/conflicts.md).
 
         Args:
             key: The key to read.
@@ -1104,7 +1129,7 @@ class Context:
                 state.reads.setdefault(key, revision)
             return value
 
-        return Reply(state.calls.read(state, key), remember)
+        return Reply(state.key_reads.read(state, key), remember)
 
     def upload_blob(self, source: Source) -> Awaitable[Blob]:
         """Stores data in the cluster as a blob (see docs/guides/files.md).
@@ -1171,6 +1196,18 @@ class Context:
                 'kind="NAME" to send it as a custom event.'
             )
         self._state.emitter.emit(text if kind is None else custom_event(kind, text))
+
+
+async def _before_write(keys: set[str]) -> str | None:
+    """Returns the id of the current task if it has read one of the keys, once the values that it has read are recorded."""
+    if (context := current.get()) is None or keys.isdisjoint((state := context._state).read_revisions()):
+        return None
+    if state.calls.machine_version >= CONSTRAINTS_VERSION:
+        await await_from(state.calls.loop, state.key_reads.record(state, keys))
+    return context.task_id
+
+
+client_state.WRITE_HOOKS.append(_before_write)
 
 
 def _same(value: Any) -> Any:

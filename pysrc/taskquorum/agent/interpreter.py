@@ -27,6 +27,7 @@ _WAITS_FOR_BRANCHES: Final = frozenset(
     {"TaskGroup.__aexit__", "TaskGroup._aexit", "_cancel_and_wait", "Semaphore.acquire", "Lock.acquire", "_wait", "wait_for"}
 )
 _WAITS_FOR_ANYTHING: Final = frozenset({"Event.wait", "Queue.get", "Queue.put", "Queue.join", "Condition.wait"})
+_ACQUIRING: Final = (asyncio.Semaphore.acquire.__code__, asyncio.Lock.acquire.__code__)
 _WRAPPERS: Final = ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper")
 _METHOD_TYPES: Final = (types.MethodType, types.BuiltinMethodType, types.FunctionType, types.MethodDescriptorType)
 _EXAMPLE_S: Final = 3_600.0
@@ -66,6 +67,29 @@ def is_in_block(coroutine: Any) -> bool:
     """Returns whether a suspended coroutine is inside a `with` block other than a task group or an asyncio timeout."""
     blocks = (block for link, _ in _chain(coroutine) for block in _open_blocks(link))
     return any(not isinstance(block, asyncio.TaskGroup | asyncio.Timeout) for block in blocks)
+
+
+def awaited_semaphore(coroutine: Any) -> Any:
+    """Returns the asyncio semaphore or lock that a suspended coroutine is waiting for, or None."""
+    frames = frames_of(coroutine)
+    return frames[-1].f_locals.get("self") if frames and frames[-1].f_code in _ACQUIRING else None
+
+
+def held_semaphores(coroutine: Any) -> set[Any]:
+    """Returns the asyncio semaphores and locks whose `async with` blocks a suspended coroutine has entered."""
+    blocks = (block for link, _ in _chain(coroutine) for block in _open_blocks(link))
+    return {block for block in blocks if isinstance(block, asyncio.Semaphore | asyncio.Lock)} - {awaited_semaphore(coroutine)}
+
+
+def is_at_first_call(frame: types.FrameType) -> bool:
+    """Returns whether no earlier line of the frame's function calls anything, and a coroutine awaits its current call at once."""
+    for one in dis.get_instructions(frame.f_code):
+        if one.offset > frame.f_lasti:
+            return one.opname == "GET_AWAITABLE" or not frame.f_code.co_flags & inspect.CO_COROUTINE
+        is_earlier = one.positions is None or (one.positions.lineno or 0) < frame.f_lineno
+        if one.opname in ("GET_AWAITABLE", "STORE_SUBSCR", "STORE_ATTR") or (is_earlier and one.opname.startswith("CALL")):
+            return False
+    return False
 
 
 def frames_of(coroutine: Any) -> list[types.FrameType]:

@@ -28,11 +28,13 @@ class _Siblings:
 class Lineage:
     """The name of one branch, and whether its calls have a fixed order."""
 
-    __slots__ = ("_batch", "_children", "_family", "_label", "_path", "is_timed", "origin")
+    __slots__ = ("_batch", "_children", "_family", "_label", "_path", "is_timed", "origin", "was_queued")
 
     def __init__(self) -> None:
         self.is_timed = False
         """True if a timer, I/O or another task has woken the branch beside others, so that its order depends on timing."""
+        self.was_queued = False
+        """True if the branch was last woken by a semaphore or a lock."""
         self.origin = ""
         """A digest of the arguments in which the branch and its parents differ from siblings with the same label."""
         self._family = [1]
@@ -54,6 +56,7 @@ class Lineage:
         siblings.varying.update(name for name, one in arguments.items() if not _is_same(one, siblings.first.get(name)))
         child._label, child._batch = (self, label, siblings.count), (siblings, siblings.varying)
         child.origin, child.is_timed, child._family = self.origin, self.is_timed, self._family
+        child.was_queued = self.was_queued
         self._family[0] += 1
         return child
 

@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,7 +15,7 @@ from taskquorum.agent.config import AgentConfig
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import lease_clock
-from taskquorum.common.protocol import LABELS_MAX, SDK_LABELS
+from taskquorum.common.protocol import LABELS_MAX, PIN_LABEL, SDK_LABELS, VERSION_LABEL
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
@@ -78,7 +78,7 @@ class Registration:
             "id": config.id,
             "capabilities": dict(config.capabilities),
             "resources": {"slots": config.slots, **config.resources},
-            "labels": _with_sdk_labels(config.labels),
+            "labels": _with_sdk_labels(config),
             "task_types": sorted(task_types),
             "prefetch": 1,
         }
@@ -161,12 +161,16 @@ class Registration:
         await asyncio.sleep(pause)
 
 
-def _with_sdk_labels(labels: Mapping[str, str]) -> dict[str, str]:
+def _with_sdk_labels(config: AgentConfig) -> dict[str, str]:
     """Adds the labels that show the cluster which features this agent supports, if they fit within the limit on labels.
 
     If the user's own labels fill the limit, they are all kept, and the agent is not given tasks that have steps.
     """
-    added = [item for item in SDK_LABELS.items() if item[0] not in labels]
+    labels, own = config.labels, dict(SDK_LABELS)
+    if config.version:  # In a requirement, these two characters have a meaning of their own.
+        own[VERSION_LABEL] = str(config.version).replace("|", "_").replace("!", "_")
+        own |= {PIN_LABEL: "true"} if config.pin else {}
+    added = [item for item in own.items() if item[0] not in labels]
     return {**labels, **dict(added[: max(0, LABELS_MAX - len(labels))])}
 
 

@@ -31,6 +31,7 @@ from taskquorum.client.transport import backoff_s, may_repeat
 from taskquorum.common.json_values import TooLargeError
 from taskquorum.common.lease import Key, Lease, lease_clock
 from taskquorum.common.offloading import BlobAccess
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum.errors import ProblemError, ServerUnreachableError, StorageFullError, problem_error
 
 IN_FLIGHT_MAX = 2
@@ -176,6 +177,9 @@ class Reporter:
 
     async def _report_fitted(self, channel: Channel, batch: Batch) -> Answers:
         """Sends the batch. If a proxy rejects a single attempt's report as too large, shrinks the report and retries."""
+        for entry, report in batch.reports:
+            while len(report.checkpoint or b"") > PAYLOAD_BYTES_MAX and await self._shrink(entry):
+                continue
         while True:
             try:
                 return await channel.report(batch)

@@ -63,6 +63,8 @@ class SyncContext(Context):
 
         def wait_for_signal(self, name: str, **options: Any) -> Any: ...
 
+        def close_signal(self, name: str) -> bool: ...  # type: ignore[override]
+
         def upload_blob(self, source: Source) -> Blob: ...  # type: ignore[override]
 
         def read_blob(self, blob: Blob) -> bytes: ...  # type: ignore[override]

@@ -38,6 +38,7 @@ from taskquorum.testing.interference import AtNames, Interference
 from taskquorum.testing.loops import background_loop, run_on_shared_loop
 from taskquorum.testing.memory_blobs import MemoryBlobs
 from taskquorum.testing.memory_calls import as_json
+from taskquorum.testing.memory_task import to_show
 from taskquorum.testing.scheduler import Scheduler
 from taskquorum.testing.simulated_task import SimulatedTask
 from taskquorum.testing.step_retry import reopen_for_retry
@@ -342,7 +343,7 @@ class TaskEnvironment:
             )
         if not found:
             raise RuntimeError(f"the task has no open question {question!r}. Use one of {[one['name'] for one in questions]}.")
-        self._task.memory.answer(found[0], as_json(value, "answer"))
+        self._task.memory.answer(to_show(found), as_json(value, "answer"))
 
     def signal(self, name: str, value: Any = None) -> None:
         """Sends a signal to the task. Signals are queued, and each is delivered to one `ctx.wait_for_signal` call.

@@ -70,6 +70,7 @@ class MemoryTask:
 
     def complete(self) -> None:
         self.status = "completed"
+        self.store.warn_about_unread_signals()
 
     def fail(self, error: Mapping[str, Any]) -> None:
         """Fails the attempt. The task becomes ready again if the error is retryable and it has attempts left."""
@@ -108,7 +109,7 @@ class MemoryTask:
         if self.status in SUSPENDED and self.old_question is None:
             self.status = self._waiting_status()
             if self.status == "input_required":
-                self._last_shown = self._shown[self.store.epoch] = self.open_questions[0]["id"]
+                self._last_shown = self._shown[self.store.epoch] = to_show(self.open_questions)["id"]
         return self.status
 
     def _waiting_status(self) -> str:
@@ -148,7 +149,7 @@ class MemoryTask:
         if self.store.questions and self.status not in ENDED:
             shown["questions"] = list(self.store.questions.values())
         if self.status == "input_required":
-            shown["waits_for"] = self.open_questions[0]
+            shown["waits_for"] = to_show(self.open_questions)
         if self.store.warnings:
             shown["warnings"] = list(self.store.warnings)
         return shown
@@ -216,6 +217,8 @@ class MemoryTask:
             return self.old_question
         wanted = int(query["question"]) if "question" in query else self._last_shown
         found = next((question for question in self.open_questions if wanted in (None, question["id"])), None)
+        if found is not None and "question" not in query and not found.get("prompt") and self.store.questions_asked:
+            found = next((one for one in self.open_questions if one.get("prompt")), None)
         if found is None:
             raise ConflictError(
                 "the task has no such open question. Read the task again to see its open questions.",
@@ -230,6 +233,12 @@ class MemoryTask:
             )
         if "question" not in query:
             self._last_shown = found["id"]
+            if self.store.questions_asked > 1:
+                self.store.warn(
+                    "answer_without_id",
+                    "An answer without a question id was accepted, although the task has asked several questions, so it may have "
+                    "been meant for another one. Send the question's id with each answer.",
+                )
         return found
 
     def answer(self, question: Mapping[str, Any], value: Any) -> None:
@@ -276,3 +285,8 @@ class MemoryTask:
         self.store.failures, self._is_last_attempt, self._last_shown = 0, False, None
         self.store.data_version += "task_data" in body and bool(self.store.rows)
         return response
+
+
+def to_show(questions: list[dict[str, Any]]) -> dict[str, Any]:
+    """Returns the oldest question for a person, or else the oldest wait for a signal."""
+    return next((one for one in questions if one.get("prompt")), questions[0])

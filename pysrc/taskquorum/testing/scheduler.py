@@ -165,7 +165,7 @@ class Scheduler:
                 "the task is suspended, and nothing in this TaskEnvironment can resume it. Use LocalCluster for this test."
             )
         self._root.clock.skip_to(self._patient_until)
-        task, question = unanswered[0]
+        task, question = min(unanswered, key=lambda one: (one[0] is not unanswered[0][0], not one[1].get("prompt")))
         if task is self._root:
             raise InputRequired(question)
         raise MissingChild(

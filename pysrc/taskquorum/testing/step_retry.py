@@ -45,6 +45,8 @@ def rewind(store: StepStore, from_step: int, has_returned: bool) -> list[dict[st
     store.generation += 1
     if has_returned:
         store.last_called_after = store.last_number
+    for entry in reversed(affected):
+        store.return_signal(entry)
     kept = []
     for entry in affected:
         if entry in store.effects:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 
+from taskquorum.common.protocol import CLOSE_SIGNAL
 from taskquorum.common.rewind import OUTCOMES as OUTCOMES
 from taskquorum.common.rewind import EntryId as EntryId
 from taskquorum.common.rewind import entry_id as entry_id
@@ -23,7 +24,7 @@ Row: TypeAlias = dict[str, Any]
 WAITING: Final = ("sleeping", "called", "asked")
 WARNINGS_MAX: Final = 32
 _DESCRIPTION: Final = ("kind", "called_after", "parent", "notes")
-_MARKS: Final = ("cancel", "reopen", "reopen_at_retry")
+_MARKS: Final = ("cancel", "reopen", "reopen_at_retry", "defer")
 _KEPT: Final = (*_DESCRIPTION, "cancelled_after", "question", "reopened", "reopens_at_retry")
 _WRITTEN_OVER: Final = {
     "completed": ("open", "begun", "sleeping", "asked"),
@@ -75,7 +76,8 @@ class StepStore:
         self.max_attempts = 3
         self.data_version = 0
         self._last_sequence = (0, 0)
-        self._children_made = 0
+        self._children_made = self.questions_asked = 0
+        self._closed_signals: set[str] = set()
         self._signals: defaultdict[str, deque[Any]] = defaultdict(deque)
         self._took_signal: set[EntryId] = set()
         self._returned_signal: set[EntryId] = set()
@@ -125,8 +127,7 @@ class StepStore:
         self._hand_out_signals()
         self.notes = body.get("notes", self.notes)
         for warning in body.get("warnings", ()):
-            if warning not in self.warnings and len(self.warnings) < WARNINGS_MAX:
-                self.warnings.append(warning)
+            self.warn(**warning)
         return self._response(replayed=not all(written))
 
     def call(self, body: Mapping[str, Any]) -> dict[str, Any]:
@@ -181,11 +182,11 @@ class StepStore:
         del self.open_calls[entry]
         self.cancelled_calls.discard(entry)
         self.calls_ended += 1
-        self.rewrite(entry, {}, child_id=self.rows[entry]["child_id"], **outcome)
+        self.rewrite(entry, {}, child_id=self.rows[entry]["child_id"], arrived_cluster_us=self.cluster_us, **outcome)
 
     def answer(self, entry: EntryId, value: Any) -> None:
         """Completes an open question or signal wait."""
-        self.rewrite(entry, {}, status="completed", result=value)
+        self.rewrite(entry, {}, status="completed", result=value, arrived_cluster_us=self.cluster_us)
         self.last_answer_number = self.last_number
 
     def restore(self, page: Mapping[str, Any]) -> None:
@@ -208,8 +209,28 @@ class StepStore:
 
     def send_signal(self, name: str, value: Any) -> None:
         """Queues a signal that is addressed to this task."""
+        if name in self._closed_signals:
+            raise ConflictError(f"the task no longer accepts the signal {name}. Submit a new task for it", code="wrong_state")
         self._signals[name].append(value)
         self._hand_out_signals()
+
+    def return_signal(self, entry: EntryId) -> None:
+        """Undoes a wait for a signal, before a retry deletes its entry."""
+        row = self.rows[entry]
+        if entry in self._took_signal:
+            self._signals[row["question"]["signal"]].appendleft(row["result"])
+        elif row.get("question", {}).get("signal") == CLOSE_SIGNAL:
+            self._closed_signals.discard(row["question"]["name"])
+
+    def warn(self, code: str, message: str) -> None:
+        if (warning := {"code": code, "message": message}) not in self.warnings and len(self.warnings) < WARNINGS_MAX:
+            self.warnings.append(warning)
+
+    def warn_about_unread_signals(self) -> None:
+        if listed := ", ".join([f"{name} ({len(queue)})" for name, queue in self._signals.items() if queue][:3]):
+            self.warn(
+                "signals_unread", f"The task completed with unread signals: {listed}. Call ctx.close_signal before it returns."
+            )
 
     def release_places(self) -> None:
         """Releases all quota capacity that the attempt's steps have reserved. Called when an attempt has finished."""
@@ -246,7 +267,12 @@ class StepStore:
         if status or before in ("failed", "asked") or entry in self._returned_signal:
             self._returned_signal.discard(entry)
             status = status or ("begun" if entry in self.effects else "open")
-            self.mark(entry, (*marks, "order", "error", "result", "cost", "until_cluster_us"), status=status, reopened=True)
+            self.mark(
+                entry,
+                (*marks, "order", "error", "result", "cost", "until_cluster_us", "arrived_cluster_us"),
+                status=status,
+                reopened=True,
+            )
         elif before == "completed":
             self.mark(entry, marks, order=self.last_number + 1, reopened=True)
         else:
@@ -287,6 +313,8 @@ class StepStore:
             self.reopen(entry)
         elif status == "reopen_at_retry":
             self.mark(entry, reopens_at_retry=True)
+        elif status == "defer":
+            self.mark(entry, order=self.last_number + 1)
         elif status in OUTCOMES:
             self._finish(entry, status, record)
         elif status == "sleeping":
@@ -319,6 +347,8 @@ class StepStore:
         question["id"] = self.last_number + 1
         self.rewrite(entry, record, status="asked", question=question)
         self.questions[entry] = question
+        self.questions_asked += bool(question.get("prompt"))
+        self._closed_signals.discard(question.get("signal", ""))
 
     def _cancel(self, entry: EntryId, record: Mapping[str, Any]) -> bool:
         row, after = self.rows.get(entry), record.get("cancelled_after", 0)
@@ -339,7 +369,10 @@ class StepStore:
 
     def _hand_out_signals(self) -> None:
         for entry, question in list(self.questions.items()):
-            if queue := self._signals.get(question.get("signal", "")):
+            if question.get("signal") == CLOSE_SIGNAL:
+                self.answer(entry, is_empty := not self._signals.get(question["name"]))
+                self._closed_signals.update([question["name"]] * is_empty)
+            elif queue := self._signals.get(question.get("signal", "")):
                 self._took_signal.add(entry)
                 self.answer(entry, queue.popleft())
 
@@ -370,6 +403,8 @@ def _has_undelivered_failure(row: Row) -> bool:
 
 
 def _is_passed_over(status: str, row: Row | None) -> bool:
+    if status == "defer":
+        return row is None or "arrived_cluster_us" not in row
     if status in ("reopen", "reopen_at_retry"):
         return row is None or (status == "reopen_at_retry" and "reopens_at_retry" in row)
     return row is not None and (row["status"] not in _WRITTEN_OVER[status] or (status == "asked" and "cancelled_after" in row))

@@ -94,6 +94,8 @@ class Cancellations:
             replay.create(call)
         replay.outcomes.append(Outcome(call, replay.next_sequence(), after, is_cancellation=True))
         entry = replay.history.entries.get(call.id) if call.id else None
+        if call.kind == "question" and entry in replay.waits.late:
+            replay.state.warn("answer_too_late", f"{call.title} was answered after its time limit, so the answer was not used.")
         if entry is None or entry.cancelled_after is None:
             call.extra_notes |= {name: max(value, call.extra_notes.get(name, 0)) for name, value in timing.items()}
             wire = replay.execution.record_of(call, "cancel") | {"cancelled_after": after}

@@ -73,6 +73,7 @@ class Entry:
     error: Mapping[str, Any] | None = None
     child_id: str | None = None
     until_cluster_us: int = 0
+    arrived_cluster_us: int = 0
 
     @property
     def group(self) -> Group:
@@ -111,6 +112,8 @@ class History:
         self.submit_revision = 0
         self.calls_ended = 0
         self.data_version = 0
+        self.version: str | None = None
+        """The version of the agent that recorded the last step, or None if the cluster does not keep track of that."""
         self.attempts_left: int | None = None
         """Number of further attempts that the task gets if this one fails."""
         self.attempts_max = 0
@@ -182,12 +185,13 @@ class History:
             entry.cancelled_after, entry.is_reopened = item.get("cancelled_after"), item.get("reopened", False)
             entry.error = item.get("error") if entry.status == "failed" else None
             entry.child_id, entry.until_cluster_us = item.get("child_id"), item.get("until_cluster_us", 0)
+            entry.arrived_cluster_us = item.get("arrived_cluster_us", 0)
             self.set_result(entry, encode(item.get("result"), "step"))
             self.last_number = entry.number
             changed.append(entry)
         self.last_number = page["next_after"] or page.get("last_number") or self.last_number
         self.generation, self.submit_revision, self.calls_ended = page["generation"], page["submit_revision"], page["calls_ended"]
-        self.data_version = page.get("data_version", 0)
+        self.data_version, self.version = page.get("data_version", 0), page.get("version")
         given = page.get("replacement")
         # A replacement stays in the task's queue of signals, but applies only until the steps are rewound or forgotten again.
         if (

@@ -22,7 +22,8 @@ from taskquorum.agent.steps.history import Entry, History, StepId
 from taskquorum.agent.steps.older_servers import OlderServer, is_refusal_of_older_server
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
 from taskquorum.common.json_values import encode
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION
+from taskquorum.common.offloading import offload
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
 from taskquorum.common.rewind import is_error_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
@@ -163,8 +164,11 @@ class Journal:
         await self.flush()
         await self._prepare()
         try:
+            stored = checkpoint
+            if len(checkpoint) > PAYLOAD_BYTES_MAX:
+                stored = await persist(self._state, lambda: offload(self._state.blobs, checkpoint, "checkpoint"))
             kept = {"notes": notes} if notes and self._calls.machine_version >= CONSTRAINTS_VERSION else {}
-            send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(checkpoint), **kept}
+            send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(stored), **kept}
             await persist(self._state, lambda: send_fitted(send, fields, lambda: self._state.blobs))
         except ProblemError as error:
             if kept and error.code == "unknown_field":  # An isolated process does not know the cluster's version.

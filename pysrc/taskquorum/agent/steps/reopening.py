@@ -118,7 +118,8 @@ class Reopening:
         for call in self._sleeps:
             if call.called_after in orders and (order := self.entry_of(call).order):
                 orders.add(order)
-        return [call for call in self._later(outcome) if call.called_after in orders]
+        # A branch that only got the semaphore which the failed one has released does not react to the error.
+        return [call for call in self._later(outcome) if call.called_after in orders and not call.was_queued]
 
     def _later(self, outcome: Outcome) -> Iterator[Call]:
         """Yields the calls that started after the outcome, latest first."""

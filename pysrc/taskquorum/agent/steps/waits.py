@@ -43,7 +43,11 @@ class Waits:
         self._asked: set[Entry] = set()
         self._used_old_answers: set[int] = set()
         self._polled_at = 0.0
-        self.newest_answer: Entry | None = None
+        self._answers: dict[Entry, None] = {}
+        self._received: Entry | None = None
+        self._has_looked_ahead = False
+        self.late: set[Entry] = set()
+        """The outcomes that have arrived after a timer was due."""
 
     def observe(self, entry: Entry) -> None:
         """Keeps track of the journal's questions, whether or not the function has reached them."""
@@ -52,8 +56,26 @@ class Waits:
         (self._asked.add if entry.status == "asked" else self._asked.discard)(entry)
         if "old_answer" in entry.notes:
             self._used_old_answers.add(entry.notes["old_answer"] - 1)
-        elif entry.status == "completed" and (self.newest_answer is None or entry.order > self.newest_answer.order):
-            self.newest_answer = entry
+        elif entry.status == "completed" and "closes" not in entry.notes:
+            self._answers[entry] = None
+
+    def newest_answer(self) -> Entry | None:
+        """Returns the last answer that the function has received at this point of the replay. Thread-safe.
+
+        Before the first one, it is the journal's last answer, because a function may ask only if it has no answer yet.
+        """
+        answers = [one for one in list(self._answers) if one.status == "completed" and one.cancelled_after is None]
+        inside_steps = [one for one in answers if one.parent is not None and one.order <= self._replay.delivered]
+        received = [*inside_steps, *([self._received] if self._received else [])]
+        self._has_looked_ahead |= bool(answers) and not received
+        return max(received or answers, key=lambda one: one.order, default=None)
+
+    def on_delivered(self, call: Call, entry: Entry) -> None:
+        if call.kind in ("question", "signal") and entry.status == "completed" and "closes" not in entry.notes:
+            self._received = entry
+            if self._has_looked_ahead:
+                reason = "ctx.input was read before the task's first question, so a replay gets a later answer from it"
+                self._state.caution("input_changed", f"{reason}. Use the value that ctx.ask returns.")
 
     def add(self, call: Call) -> None:
         (self._sleeps if call.kind == "sleep" else self._others)[call] = None
@@ -156,7 +178,7 @@ class Waits:
         left_s = self._end_due_sleeps()
         if journal.is_busy:
             return None
-        if replay.is_working or (left_s is not None and left_s < self._state.in_memory_s):
+        if replay.is_working or (left_s is not None and left_s < self._state.in_memory_s) or replay.queueing().is_shared:
             return self._stay_awake(now, left_s)
         if not self._others and all(call.is_time_limit for call in self._sleeps):
             return left_s  # Do not suspend the task if the only thing it waits for is a `ctx.timeout` around running work.
@@ -180,15 +202,33 @@ class Waits:
             del self._sleeps[call]
             if replay.ending is not None:
                 return None
-            if call.is_time_limit:
-                call.raised = TimeoutError(
-                    f"the block of ctx.timeout(name={call.name!r}) did not finish in time. Catch TimeoutError, or allow "
-                    "more time."
-                )
-                self._write(call, replay.execution.record_of(call, "failed") | {"error": failures.encode_error(call.raised)})
-            else:
-                self._write(call, replay.execution.record_of(call, "completed"))
+            self._write(call, self._end_of(call))
         return None
+
+    def _end_of(self, sleep: Call) -> dict[str, Any]:
+        if not sleep.is_time_limit:
+            return self._replay.execution.record_of(sleep, "completed")
+        sleep.raised = TimeoutError(
+            f"the block of ctx.timeout(name={sleep.name!r}) did not finish in time. Catch TimeoutError, or allow more time."
+        )
+        return self._replay.execution.record_of(sleep, "failed") | {"error": failures.encode_error(sleep.raised)}
+
+    def is_late(self, entry: Entry) -> bool:
+        """Returns whether an outcome has arrived after a timer was due, and no attempt has acted on it yet."""
+        if not any(self._until_us(call) < entry.arrived_cluster_us for call in self._sleeps) or entry.is_reopened:
+            return False
+        return all(max(one.called_after, one.cancelled_after or 0) < entry.order for one in self._replay.history.entries.values())
+
+    def put_timers_first(self, outcomes: set[Entry]) -> None:
+        """Records the end of the earliest timer, and moves the outcomes that have arrived since behind it."""
+        replay, sleep = self._replay, min(self._sleeps, key=self._until_us)
+        replay.catch_up()
+        if replay.ending is None:
+            del self._sleeps[sleep]
+            self.late |= outcomes
+            replay.write_before_outcomes(self._end_of(sleep))
+            for entry in sorted(outcomes, key=lambda one: one.order):
+                replay.write_before_outcomes({**entry.id.to_wire(), "status": "defer"})
 
     def _until_us(self, call: Call) -> int:
         assert call.id is not None

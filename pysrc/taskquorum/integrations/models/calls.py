@@ -15,8 +15,9 @@ from typing import Any, Final, TypedDict, TypeVar
 from taskquorum import Context, Retry, TaskFailed, current, step
 from taskquorum.agent.callers import run_in_thread
 from taskquorum.agent.steps import provider_errors
-from taskquorum.agent.steps.call import Default
+from taskquorum.agent.steps.call import Default, HasGist
 from taskquorum.integrations.models import http_hook
+from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
@@ -53,7 +54,7 @@ class ModelCalls:
         retry: The maximum number of requests for a call that meets connection errors or server errors, or a `Retry` policy.
             Rate limits and overload are waited out and do not count.
         match: A function that takes a `ModelRequest` and returns the value that identifies the call in a replay. With None, a
-            call is identified only by its position. By default, it is identified by its model and content.
+            call is identified only by its position. By default, it is identified by its conversation.
         record_inputs: Whether to record each request's model and content. By default, the agent's setting applies.
 
     Raises:
@@ -248,7 +249,7 @@ def without_retries(client: C) -> C:
     return copy(max_retries=0) if copy is not None and retries else client
 
 
-class _Work:
+class _Work(HasGist):
     """The callable that a model call's step runs.
 
     It is an object instead of a closure, because a replay would compare a closure's variables as well as the step's arguments.
@@ -262,7 +263,7 @@ class _Work:
         self._calls, self._ctx, self._request, self._function, self._channel = calls, ctx, request, function, channel
         self._live = LiveCall(ctx, calls.emit_tokens, channel)
         self._meter = Meter(ctx, request, calls.prices, calls.output_tokens)
-        self.estimate = self._meter.estimate
+        self.estimate, self.gist = self._meter.estimate, conversation_of(request)
 
     def is_repeatable(self) -> bool:
         """Returns false once the reader has received an item, because another request would send it again."""

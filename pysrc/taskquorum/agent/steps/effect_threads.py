@@ -1,0 +1,56 @@
+"""Tracks the plain functions of effects that are still running after a timeout or a cancellation, which cannot stop a thread."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from typing import Any, Final
+
+from taskquorum.agent.steps.call import Call
+
+WAIT_S = 30.0
+"""Seconds to wait for such a function before the attempt ends, or before a person is asked about its effect."""
+_POLL_S: Final = 0.02
+
+_running: Final[dict[Future[None], tuple[str, Call]]] = {}
+
+
+@contextlib.contextmanager
+def tracking(task_id: str, call: Call, function: Callable[[], Any]) -> Iterator[Callable[[], Any]]:
+    """Yields a wrapper of the function. If the block is left before the wrapper has started, it does nothing."""
+    run: Future[None] = Future()
+
+    def tracked() -> Any:
+        if not run.set_running_or_notify_cancel():
+            return None
+        try:
+            return function()
+        finally:
+            run.set_result(None)
+
+    try:
+        yield tracked
+    finally:
+        if not run.cancel():
+            _running[run] = task_id, call
+            run.add_done_callback(_running.pop)
+
+
+def names(task_id: str, like: Call | None = None) -> list[str]:
+    """Returns the names of the task's effects that are still running, or only of those that are the same call as `like`."""
+    calls = [call for task, call in list(_running.values()) if task == task_id]
+    return sorted({one.name for one in calls if like is None or (one.group, one.fingerprint) == (like.group, like.fingerprint)})
+
+
+async def outlast(task_id: str, like: Call | None = None, *, has_limit: bool = True) -> bool:
+    """Waits until those effects have returned. Returns whether one is still running after `WAIT_S`."""
+    until = time.monotonic() + (WAIT_S if has_limit else math.inf)
+    while names(task_id, like):
+        if time.monotonic() > until:
+            return True
+        await asyncio.sleep(_POLL_S)
+    return False

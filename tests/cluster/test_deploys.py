@@ -1,0 +1,107 @@
+"""Tasks that wait while agents of different versions come and go."""
+
+import asyncio
+import uuid
+from contextlib import asynccontextmanager
+
+import pytest
+
+from taskquorum import Agent, AsyncClient
+from tests.support.fleet import Fleet
+
+pytestmark = pytest.mark.cluster
+
+
+class Deploy(Fleet):
+    def __init__(self, client):
+        super().__init__(client, uuid.uuid4().hex[:8])
+        self.ran = []
+
+    @asynccontextmanager
+    async def release(self, version, steps, slots=4, **options):
+        async def job(ctx, data):
+            if data == "child":
+                return version
+            for name in steps:
+                await ctx.step(name, self.ran.append, data)
+            await ctx.ask("Go?")
+            return await ctx.call(self.task("job", "child")) if data == "parent" else version
+
+        label = version and self.prefix + version
+        agent, stop = (
+            Agent(list(self.client.link.servers), slots=slots, version=label, strict_replay=True, **options),
+            asyncio.Event(),
+        )
+        agent.add(self.prefix + "job", job)
+        serving = asyncio.create_task(agent.serve(stop))
+        try:
+            yield
+        finally:
+            stop.set()
+            await serving
+
+    async def waiting(self, data=None):
+        return (await self.reaches((await self.client.submit(self.task("job", data))).id, "input_required")).id
+
+    async def explained(self, task, words):
+        async with asyncio.timeout(30):
+            while words not in (why := (await self.client.explain(task))["why"]):
+                await asyncio.sleep(0.02)
+        return why
+
+    async def counts(self):
+        items = (await self.client.versions())["items"]
+        return {one["version"][-1]: (one["tasks"], one["bound"]) for one in items if one["version"].startswith(self.prefix)}
+
+
+@pytest.fixture
+async def deploy(shared):
+    async with AsyncClient(shared.servers) as client:
+        yield Deploy(client)
+
+
+@pytest.mark.parametrize("old", ["1", ""])
+async def test_a_rolling_incompatible_deploy_fails_no_task(deploy, old):
+    client = deploy.client
+    async with deploy.release(old, ["write"], slots=1):
+        tasks = await asyncio.gather(*map(deploy.waiting, range(30)))
+        async with deploy.release("2", ["clean", "write"], slots=16):
+            await client.submit(deploy.task("job", "child", agent_labels={"taskquorum.version": deploy.prefix + "2"}), wait=True)
+            await asyncio.gather(*(client.give_input(task, True) for task in tasks))
+            ended = [await client.wait(task, timeout_s=30) for task in tasks]
+    assert [task.result for task in ended] == [old] * 30 and sorted(deploy.ran) == list(range(30))
+    assert any(task["attempts"] == 3 for task in ended)
+
+
+async def test_a_task_waits_for_a_version_that_fits(deploy):
+    async with deploy.release("1", ["write"]):
+        task = await deploy.waiting()
+    assert await deploy.counts() == {"1": (1, 0)}
+    await deploy.client.give_input(task, True)
+    async with deploy.release("2", ["other"]):
+        assert "the step 'write'" in await deploy.explained(task, "its version cannot replay")
+        assert await deploy.counts() == {"1": (1, 1)}
+        async with deploy.release("3", ["write"]):
+            assert (await deploy.client.wait(task, timeout_s=30)).result == "3"
+
+
+@pytest.mark.parametrize(("version", "options"), [("2", {"version_wait_s": 0.3}), ("1", {}), ("", {})])
+async def test_a_task_that_no_version_can_replay_fails_and_can_be_retried(deploy, version, options):
+    async with deploy.release("1", ["write"]):
+        task = await deploy.waiting()
+    await deploy.client.give_input(task, True)
+    async with deploy.release(version, ["other"], **options):
+        assert (await deploy.client.wait(task, timeout_s=30)).error["code"] == "replay_diverged"
+    await deploy.client.retry(task)
+    async with deploy.release(version, ["write"]):
+        assert (await deploy.client.wait(task, timeout_s=30)).succeeded
+
+
+async def test_a_pinned_task_and_its_child_stay_with_their_version(deploy):
+    async with deploy.release("1", ["write"], pin=True):
+        task = await deploy.waiting("parent")
+    await deploy.client.give_input(task, True)
+    async with deploy.release("2", ["write"], slots=16):
+        await deploy.explained(task, "its version is not")
+        async with deploy.release("1", ["write"], slots=1, pin=True):
+            assert (await deploy.client.wait(task, timeout_s=30)).result == "1"

@@ -1,0 +1,249 @@
+"""Timers, answers, signals, effects and keys of tasks that wait, on real nodes."""
+
+import asyncio
+import threading
+import time
+import uuid
+from contextlib import aclosing
+
+import pytest
+
+from taskquorum import AsyncClient, ConflictError
+from taskquorum.agent.steps import effect_threads
+from tests.support.fleet import fleet_of, sibling
+
+pytestmark = pytest.mark.cluster
+
+
+def strict(cluster, *functions, **options):
+    return fleet_of(cluster, *functions, strict_replay=True, **options)
+
+
+def outcome(task):
+    return task.error or task.result, [one["code"] for one in task.warnings]
+
+
+async def started(fleet, data=None):
+    return await fleet.reaches((await fleet.client.submit(fleet.task("job", data))).id, "input_required")
+
+
+async def busy(ctx, seconds):
+    await asyncio.sleep(seconds)
+
+
+@pytest.mark.parametrize(("pause_s", "expected"), [(0, (True, [])), (3.1, ("expired", ["answer_too_late"]))])
+async def test_an_answer_and_a_timer_keep_their_order_without_a_free_agent(shared, pause_s, expected):
+    free = asyncio.Event()
+
+    async def hold(ctx, data):
+        await free.wait()
+
+    async def job(ctx, data):
+        try:
+            async with ctx.timeout(3):
+                return await ctx.ask("Accept?")
+        except TimeoutError:
+            await ctx.sleep(1.1)
+            return "expired"
+
+    async with strict(shared, job, hold, slots=1) as fleet:
+        task = await started(fleet)
+        await fleet.client.submit(fleet.task("hold"))
+        await asyncio.sleep(pause_s)
+        await fleet.client.give_input(task.id, True)
+        await asyncio.sleep(3.1 - pause_s)
+        free.set()
+        assert outcome(await fleet.client.wait(task.id, timeout_s=30)) == expected
+
+
+async def test_a_child_that_holds_the_only_slot_times_out(shared):
+    async def job(ctx, data):
+        with pytest.raises(TimeoutError):
+            async with ctx.timeout(1.5):
+                await ctx.call(sibling(ctx, "busy", 2))
+
+    async with strict(shared, job, busy, slots=1) as fleet:
+        assert outcome(await fleet.run("job")) == (None, [])
+
+
+async def test_an_answer_without_an_id_never_becomes_a_signal(shared):
+    async def job(ctx, data):
+        stop, seen = asyncio.create_task(ctx.wait_for_signal("stop")), []
+        await ctx.now()
+        for prompt in ("Amount?", "Account?"):
+            await ctx.ask(prompt)
+            seen.append(ctx.input)
+        return [*seen, await stop]
+
+    async with strict(shared, job) as fleet:
+        task = await started(fleet)
+        assert task["waits_for"]["prompt"] == "Amount?"
+        for answer in (5, 9000):
+            await fleet.client.give_input(task.id, answer)
+            await fleet.reaches(task.id, "input_required")
+        with pytest.raises(ConflictError):
+            await fleet.client.give_input(task.id, "again")
+        await fleet.client.signal("stop", "now", task_id=task.id)
+        assert outcome(await fleet.client.wait(task.id, timeout_s=30)) == ([5, 9000, "now"], ["answer_without_id"])
+
+
+async def test_no_signal_vanishes(shared):
+    async def job(ctx, data):
+        await ctx.now()
+        got = [await ctx.wait_for_signal("start")]
+        while not await ctx.close_signal("message"):
+            got.append(await ctx.wait_for_signal("message"))
+        return [*got, await ctx.wait_for_signal("end")]
+
+    async with strict(shared, job) as fleet:
+        client, task = fleet.client, (await started(fleet)).id
+        for value, name in enumerate(["message", "message", "other", "start"]):
+            await client.signal(name, value, task_id=task)
+        await fleet.reaches(task, "input_required")
+        with pytest.raises(ConflictError, match="no longer accepts"):
+            await client.signal("message", task_id=task)
+        await client.signal("end", 4, task_id=task)
+        assert outcome(await client.wait(task, timeout_s=30)) == ([3, 0, 1, 4], ["signals_unread"])
+        await client.retry(task, from_step=1)
+        assert (await client.wait(task, timeout_s=30)).result == [3, 0, 1, 4]
+
+
+async def test_follow_starts_now_and_shows_the_questions_of_descendants(shared):
+    async def job(ctx, depth):
+        ctx.emit("old")
+        return await (ctx.call(sibling(ctx, "job", depth - 1)) if depth else ctx.ask("Refund?"))
+
+    async with strict(shared, job) as fleet, asyncio.timeout(30):
+        task, seen = await fleet.reaches((await fleet.client.submit(fleet.task("job", 2))).id, "waiting"), []
+        async with aclosing(fleet.client.follow(task.id, after="now", descendants=True)) as events:
+            async for event in events:
+                seen += [event] * (event.type not in ("waiting", "running"))
+                if event.type == "question":
+                    await fleet.client.give_input(event["task_id"], 7, question=event["question"])
+        assert [one.type for one in seen] == ["question", "answered", "end"]
+        assert seen[0]["key"] == seen[1]["key"] and seen[2]["result"] == 7
+
+
+@pytest.mark.parametrize("forgets", [False, True])
+async def test_a_large_checkpoint_survives_a_wait(shared, forgets):
+    async def job(ctx, data):
+        if ctx.checkpoint is None:
+            await ctx.save_checkpoint("x" * 3_000_000, forget_steps=forgets)
+        await ctx.sleep(1.2)
+        return len(ctx.checkpoint)
+
+    async with strict(shared, job) as fleet:
+        assert outcome(await fleet.run("job")) == (3_000_000, [])
+
+
+@pytest.mark.parametrize(("has_rival", "expected", "calls"), [(False, [0, 1], 1), (True, [10, 11], 2)])
+async def test_a_task_conflicts_only_with_the_writes_of_others(shared, has_rival, expected, calls):
+    key, paid = uuid.uuid4().hex, []
+
+    async def save(value):
+        paid.append(value)
+        async with AsyncClient(shared.servers) as client:
+            await client.kv_put(key, value)
+
+    async def job(ctx, data):
+        count = await ctx.read(key) or 0
+        await ctx.step("save", save, count + 1)
+        await ctx.ask("Done?")
+        return [count, await ctx.read(key)]
+
+    async with strict(shared, job) as fleet:
+        task = await started(fleet)
+        if has_rival:
+            await fleet.client.kv_put(key, 10)
+        await fleet.client.give_input(task.id, True)
+        assert (outcome(await fleet.client.wait(task.id, timeout_s=30)), len(paid)) == ((expected, []), calls)
+
+
+@pytest.mark.parametrize("retry", [3, None])
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_an_effect_never_runs_beside_its_earlier_call(shared, monkeypatch, retry, hangs):
+    calls, payments, may_pay = [], [], threading.Event()
+    monkeypatch.setattr(effect_threads, "WAIT_S", 0.2 if hangs else 30)
+
+    def pay():
+        calls.append(1)
+        payments.append(may_pay.wait(30) if hangs else time.sleep(1))
+
+    async def job(ctx, data):
+        return await ctx.effect("pay", pay, verify=lambda: bool(payments), timeout=0.3, retry=retry)
+
+    async with strict(shared, job) as fleet:
+        task = await (started(fleet) if hangs else fleet.run("job"))
+        may_pay.set()
+        assert len(calls) == 1 and (hangs or task.result is True)
+
+
+@pytest.mark.parametrize("acts_first", [False, True])
+async def test_a_question_in_an_effect_repeats_nothing(shared, acts_first):
+    sent, asked = [], 0
+
+    async def job(ctx, data):
+        async def careful():
+            if await ctx.ask("Send?"):
+                sent.append(1)
+
+        async def hasty():
+            sent.append(1)
+            await ctx.ask("Was it right?")
+
+        await ctx.effect("send", hasty if acts_first else careful)
+
+    async with fleet_of(shared, job, strict_replay=not acts_first) as fleet:
+        task = await started(fleet)
+        while not task.ended and (asked := asked + 1) < 4:
+            await fleet.client.give_input(task.id, True, question=task.questions[0]["id"])
+            task = await fleet.client.wait(task.id, until="input_required", timeout_s=30)
+        assert (task.succeeded, sent, asked) == (True, [1], 1 + acts_first)
+
+
+async def test_one_failure_does_not_spoil_other_calls(shared):
+    fetched = []
+
+    async def fetch(page):
+        fetched.append(page)
+        if len(fetched) == 1:
+            raise ConnectionError
+
+    async def job(ctx, data):
+        with pytest.raises(ValueError):
+            await ctx.effect("send", int, "bounces")
+        await ctx.effect("send", int, "1")
+        limit = asyncio.Semaphore(1)
+
+        async def one(page):
+            async with limit:
+                await ctx.step("fetch", fetch, page)
+
+        for error in filter(None, await asyncio.gather(*map(one, "abc"), return_exceptions=True)):
+            raise error
+
+    async with strict(shared, job) as fleet:
+        assert (await fleet.run("job")).succeeded and fetched == list("abca")
+
+
+async def test_tasks_that_share_a_semaphore_finish_and_replay(shared):
+    limit, calls = asyncio.Semaphore(2), []
+
+    async def model(name):
+        calls.append(name)
+        await asyncio.sleep(0.1)
+
+    async def job(ctx, data):
+        async def one(n):
+            async with limit:
+                await ctx.step("model", model, f"{data} {n}")
+
+        stop = asyncio.create_task(ctx.wait_for_signal("stop"))
+        await asyncio.gather(*map(one, range(3)))
+        await ctx.sleep(1.1)
+        await asyncio.gather(*map(one, range(3, 6)))
+        stop.cancel()
+
+    async with strict(shared, job, slots=10) as fleet:
+        tasks = await asyncio.gather(*(fleet.run("job", n) for n in range(10)))
+        assert [task.error for task in tasks] == [None] * 10 and len(calls) == len(set(calls)) == 60
