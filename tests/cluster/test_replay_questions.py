@@ -43,9 +43,9 @@ def test_each_step_gets_the_answer_to_its_own_question(site, is_async, through):
 
     task_id = site.submit(work if is_async else plain, ["ls", "drop", "pwd"])
     for answer in (True, False, True):
-        site.reach(task_id, "input_required")
+        task = site.reach(task_id, "input_required")
         if through == "question":
-            site.client.give_input(task_id, answer)
+            site.client.give_input(task_id, answer, question=task.questions[0]["id"])
         else:
             site.client.signal("allowed", answer, task_id=task_id)
     result_of(site.finish(task_id))
