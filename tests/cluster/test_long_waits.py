@@ -178,9 +178,9 @@ async def test_an_effect_never_runs_beside_its_earlier_call(shared, monkeypatch,
         assert len(calls) == 1 and (hangs or task.result is True)
 
 
-@pytest.mark.parametrize("acts_first", [False, True])
-async def test_a_question_in_an_effect_repeats_nothing(shared, acts_first):
-    sent, asked = [], 0
+@pytest.mark.parametrize("kind", ["careful", "hasty", "inline"])
+async def test_a_question_in_an_effect_repeats_nothing(shared, kind):
+    sent, asked, acts_first = [], 0, kind != "careful"
 
     async def job(ctx, data):
         async def careful():
@@ -191,7 +191,10 @@ async def test_a_question_in_an_effect_repeats_nothing(shared, acts_first):
             sent.append(1)
             await ctx.ask("Was it right?")
 
-        await ctx.effect("send", hasty if acts_first else careful)
+        async def inline():
+            await ctx.ask(f"Was {sent.append(1)} right?")
+
+        await ctx.effect("send", {"careful": careful, "hasty": hasty, "inline": inline}[kind])
 
     async with fleet_of(shared, job, strict_replay=not acts_first) as fleet:
         task = await started(fleet)
@@ -199,6 +202,25 @@ async def test_a_question_in_an_effect_repeats_nothing(shared, acts_first):
             await fleet.client.give_input(task.id, True, question=task.questions[0]["id"])
             task = await fleet.client.wait(task.id, until="input_required", timeout_s=30)
         assert (task.succeeded, sent, asked) == (True, [1], 1 + acts_first)
+
+
+async def test_a_retry_that_captures_its_counter_is_verified(shared):
+    paid = []
+
+    def payment(attempt):
+        def pay():
+            paid.append(attempt)
+            raise RuntimeError("502")
+
+        return pay
+
+    async def job(ctx, data):
+        with pytest.raises(RuntimeError):
+            await ctx.effect("pay", payment(0), verify=lambda: bool(paid))
+        return await ctx.effect("pay", payment(1), verify=lambda: bool(paid))
+
+    async with fleet_of(shared, job) as fleet:
+        assert ((await fleet.run("job")).result, paid) == (True, [0])
 
 
 async def test_one_failure_does_not_spoil_other_calls(shared):

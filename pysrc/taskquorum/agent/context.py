@@ -25,7 +25,7 @@ from taskquorum.agent.emitting import custom_event
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.interpreter import discards_result
 from taskquorum.agent.mistakes import warn_once
-from taskquorum.agent.steps import entries, recorded_inputs
+from taskquorum.agent.steps import entries, key_reads, recorded_inputs
 from taskquorum.agent.steps.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
 from taskquorum.agent.steps.input_changes import watched
 from taskquorum.agent.steps.open_step import OpenStep
@@ -1129,7 +1129,7 @@ class Context:
                 state.reads.setdefault(key, revision)
             return value
 
-        return Reply(state.key_reads.read(state, key), remember)
+        return Reply(key_reads.read(state, key), remember)
 
     def upload_blob(self, source: Source) -> Awaitable[Blob]:
         """Stores data in the cluster as a blob (see docs/guides/files.md).
@@ -1203,7 +1203,7 @@ async def _before_write(keys: set[str]) -> str | None:
     if (context := current.get()) is None or keys.isdisjoint((state := context._state).read_revisions()):
         return None
     if state.calls.machine_version >= CONSTRAINTS_VERSION:
-        await await_from(state.calls.loop, state.key_reads.record(state, keys))
+        await await_from(state.calls.loop, key_reads.record(state, keys))
     return context.task_id
 
 

@@ -82,12 +82,13 @@ def held_semaphores(coroutine: Any) -> set[Any]:
 
 
 def is_at_first_call(frame: types.FrameType) -> bool:
-    """Returns whether no earlier line of the frame's function calls anything, and a coroutine awaits its current call at once."""
+    """Returns whether the frame is at the first call of its function, and a coroutine awaits that call at once."""
+    calls = 0
     for one in dis.get_instructions(frame.f_code):
         if one.offset > frame.f_lasti:
             return one.opname == "GET_AWAITABLE" or not frame.f_code.co_flags & inspect.CO_COROUTINE
-        is_earlier = one.positions is None or (one.positions.lineno or 0) < frame.f_lineno
-        if one.opname in ("GET_AWAITABLE", "STORE_SUBSCR", "STORE_ATTR") or (is_earlier and one.opname.startswith("CALL")):
+        calls += one.opname.startswith("CALL")
+        if one.opname in ("GET_AWAITABLE", "STORE_SUBSCR", "STORE_ATTR") or calls > 1:
             return False
     return False
 

@@ -5,7 +5,6 @@ A value is recorded only when the task is about to write its key. Any other chan
 
 from __future__ import annotations
 
-from collections import Counter
 from concurrent.futures import Future
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
@@ -22,50 +21,38 @@ _NAME: Final = "ctx.read"
 _IN_LOG_BYTES_MAX: Final = 64 << 10
 
 
-class KeyReads:
-    """The reads of one run of a task function. Consecutive reads of the same revision share a record."""
+def read(state: AttemptState, key: str) -> Future[tuple[Any, int]]:
+    """Returns the key's value and revision. Thread-safe."""
+    step, replay, reads = state.step, state.replay, state.key_reads
+    place = blake2b(ascii((key, step and step.id, state.checkpoint_digest())).encode(), digest_size=8).hexdigest()
+    with state.lock:
+        n, reads.counts[place] = reads.counts[place], reads.counts[place] + 1
+    entry = None if replay is None else replay.history.entries.get(StepId(_NAME, place, n), reads.replayed.get(place))
+    if entry is not None and n <= entry.notes["until"]:
+        reads.replayed[place] = entry
+        return state.calls.start(_recorded(state, entry))
+    wire = {"kind": "step", **StepId(_NAME, place, n).to_wire(), "status": "completed"}
+    wire["called_after"] = step.called_after if step else replay.delivered if replay else 0
 
-    def __init__(self) -> None:
-        self._counts = Counter[str]()
-        self._replayed: dict[str, Entry] = {}
-        self._unsaved: dict[str, dict[str, tuple[dict[str, Any], bytes]]] = {}
-        """For each key, the record and the value of its latest read in each place."""
+    def keep(done: Future[tuple[Any, int]]) -> None:
+        if not done.cancelled() and done.exception() is None:
+            (value, revision), places = done.result(), reads.unsaved.setdefault(key, {})
+            if place not in places or places[place][0]["notes"]["revision"] != revision:
+                wire["notes"] = {"optional": True, "unordered": True, "revision": revision}
+                places[place] = wire, encode(value, "key")
+            places[place][0]["notes"]["until"] = n
 
-    def clear(self) -> None:
-        for part in (self._counts, self._replayed, self._unsaved):
-            part.clear()
+    reading = state.calls.read(state, key)
+    reading.add_done_callback(keep)
+    return reading
 
-    def read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]:
-        """Returns the key's value and revision. Thread-safe."""
-        step, replay = state.step, state.replay
-        place = blake2b(ascii((key, step and step.id, state.checkpoint_digest())).encode(), digest_size=8).hexdigest()
-        with state.lock:
-            n, self._counts[place] = self._counts[place], self._counts[place] + 1
-        entry = None if replay is None else replay.history.entries.get(StepId(_NAME, place, n), self._replayed.get(place))
-        if entry is not None and n <= entry.notes["until"]:
-            self._replayed[place] = entry
-            return state.calls.start(_recorded(state, entry))
-        wire = {"kind": "step", **StepId(_NAME, place, n).to_wire(), "status": "completed"}
-        wire["called_after"] = step.called_after if step else replay.delivered if replay else 0
 
-        def keep(done: Future[tuple[Any, int]]) -> None:
-            if not done.cancelled() and done.exception() is None:
-                (value, revision), places = done.result(), self._unsaved.setdefault(key, {})
-                if place not in places or places[place][0]["notes"]["revision"] != revision:
-                    wire["notes"] = {"optional": True, "unordered": True, "revision": revision}
-                    places[place] = wire, encode(value, "key")
-                places[place][0]["notes"]["until"] = n
-
-        reading = state.calls.read(state, key)
-        reading.add_done_callback(keep)
-        return reading
-
-    async def record(self, state: AttemptState, keys: set[str]) -> None:
-        replay = state.ensure_replay()
-        unsaved = [one for key in sorted(keys) for one in self._unsaved.pop(key, {}).values()]
-        for wire, value in () if replay.is_closed or replay.journal.older_server else unsaved:
-            write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.execution.record_offloaded
-            await write(wire, value)
+async def record(state: AttemptState, keys: set[str]) -> None:
+    replay, reads = state.ensure_replay(), state.key_reads
+    unsaved = [one for key in sorted(keys) for one in reads.unsaved.pop(key, {}).values()]
+    for wire, value in () if replay.is_closed or replay.journal.older_server else unsaved:
+        write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.execution.record_offloaded
+        await write(wire, value)
 
 
 async def _recorded(state: AttemptState, entry: Entry) -> tuple[Any, int]:
