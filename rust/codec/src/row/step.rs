@@ -115,6 +115,9 @@ pub struct AskedQuestion {
     /// True if the step received a signal but was then cancelled, so that the signal was put back in the task's queue.
     #[prost(bool, tag = "5")]
     pub signal_returned: bool,
+    /// True if the answer was a signal sent to the whole tenant. Always false before machine version 11.
+    #[prost(bool, tag = "6")]
+    pub took_broadcast: bool,
 }
 
 /// Maps a step's id to its current number and state. Stored under [`super::key::step_index`].

@@ -83,7 +83,14 @@ pub fn grown_bodies() -> [(&'static str, Body); 5] {
 }
 
 fn step_row() -> StepRow {
-    let question = AskedQuestion { id: 1, ask: Some(ask()), asked_wall_us: 3, signal_sequence: 4, signal_returned: true };
+    let question = AskedQuestion {
+        id: 1,
+        ask: Some(ask()),
+        asked_wall_us: 3,
+        signal_sequence: 4,
+        signal_returned: true,
+        took_broadcast: false,
+    };
     StepRow {
         state: StepState::Open as i32,
         kind: StepKind::Signal as i32,

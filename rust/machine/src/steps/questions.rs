@@ -16,7 +16,7 @@ use crate::steps::record::Deferred;
 use crate::steps::rows::{ROW_OVERHEAD_BYTES, in_state};
 use crate::steps::suspension::awaits_answers;
 
-/// A wait for this signal is a request to close the signal that the wait is named after.
+/// `ctx.close_signal` is recorded as a wait for this reserved signal. The wait's `name` holds the signal to close.
 pub(super) const CLOSE_SIGNAL: &str = "taskquorum.close";
 
 impl ApplyContext<'_> {
@@ -152,7 +152,9 @@ impl ApplyContext<'_> {
 
     /// Puts the signal that a deleted step had received back in the task's queue.
     pub(super) fn return_signal(&mut self, id: TaskId, row: &StepRow) -> ApplyResult {
-        let Some(AskedQuestion { ask: Some(ask), signal_sequence, signal_returned: false, .. }) = row.question.as_deref() else {
+        let Some(AskedQuestion { ask: Some(ask), signal_sequence, signal_returned: false, took_broadcast, .. }) =
+            row.question.as_deref()
+        else {
             return Ok(());
         };
         if !self.state.keeps_constraints() || row.state() != StepState::Completed || ask.signal.is_empty() {
@@ -164,8 +166,9 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let sequence = match *signal_sequence {
-            0 if ask.otherwise.as_ref() == Some(&row.result) || row.cancelled_after.is_some() => return Ok(()),
-            0 => dialogue.last_sequence + 1, // The signal was sent to the whole tenant.
+            0 if *took_broadcast && row.cancelled_after.is_none() => dialogue.last_sequence + 1,
+            // A person's answer and a default answer belong to one question. In the queue, they could reach another.
+            0 => return Ok(()),
             sequence => sequence,
         };
         dialogue.last_sequence = dialogue.last_sequence.max(sequence);
@@ -202,6 +205,7 @@ impl ApplyContext<'_> {
         row.arrived_cluster_us = self.arrival_us();
         if let Some(question) = &mut row.question {
             question.signal_sequence = sequence;
+            question.took_broadcast = matches!(from, From::Signal) && sequence == 0 && self.state.keeps_constraints();
         }
         self.effort.add_answer(row.encoded_len() + ROW_OVERHEAD_BYTES as usize);
         self.dialogue_of(id)?.answered_number = self.next_number(id)?;
