@@ -31,9 +31,10 @@ async def ask(way, system, model="gpt-4o", question="Why?"):
         return response.choices[0].message.content
 
 
-def deployed(provider, old, new):
-    def release(calls):
+def deployed(provider, old, new, versions=("1", "2")):
+    def release(calls, version):
         async def job(ctx, data):
+            ctx._state.version = version
             replies = [await ask(*call) for call in calls]
             await ctx.ask("Send?")
             return replies
@@ -42,9 +43,9 @@ def deployed(provider, old, new):
 
     provider.script, task = lambda request: Reply(request.id[-1]), TaskEnvironment(strict_replay=True)
     with pytest.raises(InputRequired):
-        task.run(release(old))
+        task.run(release(old, versions[0]))
     task.answer(True)
-    return task.run(release(new)), task.warnings
+    return task.run(release(new, versions[1])), [one["code"] for one in task.warnings]
 
 
 @pytest.mark.parametrize("way", ["chat", "langchain", "agents", "pydantic"])
@@ -59,3 +60,13 @@ def test_a_changed_message_does_not(provider):
 
 def test_an_inserted_call_does_not_take_the_response_to_another_prompt(provider):
     assert deployed(provider, [("chat", "Praise.")], [("chat", "Criticise."), ("chat", "Praise.")])[0] == ["2", "1"]
+
+
+@pytest.mark.parametrize("version", ["", "1"])
+def test_another_prompt_without_a_new_version_warns(provider, version):
+    assert deployed(provider, [("chat", "Text A")], [("chat", "Text B")], [version] * 2) == (["1"], ["input_changed"])
+
+
+def test_edited_prompts_that_could_be_confused_warn(provider):
+    old, new = [("chat", "Praise."), ("chat", "Criticise.")], [("chat", "Criticise!"), ("chat", "Praise!")]
+    assert deployed(provider, old, new) == (["1", "2"], ["input_changed"])

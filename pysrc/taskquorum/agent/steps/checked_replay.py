@@ -34,7 +34,7 @@ def title(entry: Entry) -> str:
 class CheckedReplay(Replay):
     """Matches calls with records exactly as an agent does. A call that an agent would start is held instead."""
 
-    reopens_errors, notes_lines = False, True
+    is_local = notes_lines = True
 
     def __init__(self, state: AttemptState, now_us: int) -> None:
         """Cluster time stands still at `now_us`, so that no sleep or `ctx.timeout` expires at a breakpoint."""
