@@ -30,6 +30,8 @@ _WAITS_FOR_ANYTHING: Final = frozenset({"Event.wait", "Queue.get", "Queue.put", 
 _ACQUIRING: Final = (asyncio.Semaphore.acquire.__code__, asyncio.Lock.acquire.__code__)
 _WRAPPERS: Final = ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper")
 _METHOD_TYPES: Final = (types.MethodType, types.BuiltinMethodType, types.FunctionType, types.MethodDescriptorType)
+_SEARCHED_MAX: Final = 500
+_REFERENTS_MAX: Final = 50
 _EXAMPLE_S: Final = 3_600.0
 """The duration of the examples' timers. The examples are cancelled long before it is over."""
 
@@ -79,6 +81,21 @@ def held_semaphores(coroutine: Any) -> set[Any]:
     """Returns the asyncio semaphores and locks whose `async with` blocks a suspended coroutine has entered."""
     blocks = (block for link, _ in _chain(coroutine) for block in _open_blocks(link))
     return {block for block in blocks if isinstance(block, asyncio.Semaphore | asyncio.Lock)} - {awaited_semaphore(coroutine)}
+
+
+def refers_to(coroutine: Any, target: object, is_excluded: Callable[[Any], object]) -> bool:
+    """Returns whether a short search from a suspended coroutine's variables and `with` blocks finds an object."""
+    found, seen = [link for link, frame in _chain(coroutine) if frame.f_globals.get("__package__") != "asyncio"], set()
+    for one in itertools.islice(found, _SEARCHED_MAX):
+        if id(one) in seen or is_excluded(one):
+            continue
+        if one is target:
+            return True
+        seen.add(id(one))
+        is_runtime = str(type(one).__module__).startswith(("taskquorum.", "asyncio.", "_asyncio", "uvloop"))
+        if not is_runtime and not issubclass(type(one), type | types.ModuleType | types.FunctionType | types.FrameType):
+            found += filter(gc.is_tracked, gc.get_referents(one)[:_REFERENTS_MAX])
+    return False
 
 
 def is_at_first_call(frame: types.FrameType) -> bool:

@@ -36,7 +36,13 @@ def _is_own(semaphore: Any, branches: Branches, is_held: bool) -> bool:
         )
         if any(value is semaphore for frame in frames for value in frame.f_locals.values()):
             return True
-    return is_held and not any(semaphore in interpreter.held_semaphores(one) for one in _other_coroutines(branches))
+    if is_held:
+        return not any(semaphore in interpreter.held_semaphores(one) for one in _other_coroutines(branches))
+    # The holder has used a wrapper or a plain `acquire`, so the only evidence is which coroutines can reach the semaphore.
+    own = (one.coroutine for one in branches.live if one.awaited_semaphore is not semaphore)
+    if not any(interpreter.refers_to(one, semaphore, branches.digests.shared_name) for one in own):
+        return False
+    return not any(interpreter.refers_to(one, semaphore, lambda value: False) for one in _other_coroutines(branches))
 
 
 def _other_coroutines(branches: Branches) -> list[Any]:
