@@ -19,12 +19,19 @@ class Deploy(Fleet):
 
     @asynccontextmanager
     async def release(self, version, steps, slots=4, **options):
+        def note(value):
+            self.ran.append(value)
+
         async def job(ctx, data):
             if data == "child":
                 return version
             for name in steps:
-                await ctx.step(name, self.ran.append, data)
-            await ctx.ask("Go?")
+                await ctx.step(name, note, data)
+            try:
+                await ctx.ask("Go?")
+            except asyncio.CancelledError:
+                await ctx.step("undo", note, "undone")
+                raise
             return await ctx.call(self.task("job", "child")) if data == "parent" else version
 
         label = version and self.prefix + version
@@ -40,8 +47,8 @@ class Deploy(Fleet):
             stop.set()
             await serving
 
-    async def waiting(self, data=None):
-        return (await self.reaches((await self.client.submit(self.task("job", data))).id, "input_required")).id
+    async def waiting(self, data=None, **options):
+        return (await self.reaches((await self.client.submit(self.task("job", data, **options))).id, "input_required")).id
 
     async def explained(self, task, words):
         async with asyncio.timeout(30):
@@ -105,3 +112,39 @@ async def test_a_pinned_task_and_its_child_stay_with_their_version(deploy):
         await deploy.explained(task, "its version is not")
         async with deploy.release("1", ["write"], slots=1, pin=True):
             assert (await deploy.client.wait(task, timeout_s=30)).result == "1"
+
+
+async def test_the_versions_that_a_client_chose_survive_a_hand_back_and_a_retry(deploy):
+    async with deploy.release("1", ["write"]):
+        task = await deploy.waiting(agent_labels={"taskquorum.version": f"{deploy.prefix}1|{deploy.prefix}2"})
+    await deploy.client.give_input(task, True)
+    async with deploy.release("2", ["other"]):
+        await deploy.explained(task, "handed back")
+    async with deploy.release("3", ["write"]):
+        await deploy.explained(task, "its version is not")
+        async with deploy.release("1", ["write"]):
+            assert (await deploy.client.wait(task, timeout_s=30)).result == "1"
+        await deploy.client.retry(task, from_step=1)
+        await deploy.explained(task, "its version is not")
+        async with deploy.release("2", ["other"]):
+            await deploy.reaches(task, "input_required")
+
+
+@pytest.mark.parametrize(
+    ("steps", "successor", "ran", "warnings"),
+    [
+        (["other"], ["write"], [1, "undone"], []),
+        (["other"], ["other"], [1], ["cleanup_skipped"]),
+        ([], None, [1, "undone"], ["cleanup_skipped"]),
+        (["write"], None, [1, "undone"], []),
+    ],
+)
+async def test_a_task_that_is_cancelled_during_a_deploy_cleans_up_or_warns(deploy, steps, successor, ran, warnings):
+    async with deploy.release("1", ["write"]):
+        task = await deploy.waiting(1)
+    async with deploy.release("2", steps):
+        await deploy.client.cancel(task, grace_ms=60_000 if "undone" in ran else 5_000)
+        await (deploy.explained(task, "handed back") if successor else deploy.reaches(task, "cancelled"))
+        async with deploy.release("3", successor):
+            ended = await deploy.client.wait(task, timeout_s=30)
+    assert (ended.status, deploy.ran, [one["code"] for one in ended.warnings]) == ("cancelled", ran, warnings)

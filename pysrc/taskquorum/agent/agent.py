@@ -106,8 +106,8 @@ class Agent:
             slots: The number of tasks that the agent runs at the same time.
             resources: The amount of each resource that the agent offers, such as `{"gpu_milli": 4000}`.
             labels: Key-value pairs that tasks can use to select agents.
-            version: The version of your agent code. An agent with a version hands a task back if it cannot replay the steps
-                that another version has recorded (see docs/guides/updating-agents.md).
+            version: The version of your agent code. With a version and `strict_replay`, the agent hands a task back if it
+                cannot replay the steps that another version has recorded (see docs/guides/updating-agents.md).
             drain_grace_s: How many seconds running tasks get to finish at shutdown before they go back to the queue.
             token: An access token with the `work` scope. Defaults to `TASKQUORUM_TOKEN`.
             ca: The path of the CA certificate (PEM) used to verify the servers. Defaults to `TASKQUORUM_CA`.

@@ -90,7 +90,7 @@ class AgentConfig:
     pin: bool = False
     """Whether a task stays with this `version` once it has recorded a step or a checkpoint."""
     version_wait_s: float = 86_400.0
-    """Seconds for which a task that this `version` cannot replay waits for another one. With 0, it fails at once."""
+    """Seconds that a handed-back task waits for an agent of another version. With 0, tasks fail instead of being handed back."""
 
     def apply_to(self, context: Context) -> None:
         """Gives a new attempt the settings of its task type."""

@@ -366,6 +366,9 @@ pub struct TaskRow {
     /// The entries of `excluded_agents` that keep an awarded task for its winner while it waits in the queue.
     #[prost(string, repeated, tag = "208")]
     pub outbid: Vec<String>,
+    /// The client's own requirement for the agent's version, while a pin or a hand-back replaces it. Empty if there was none.
+    #[prost(string, optional, tag = "209")]
+    pub requested_version: Option<String>,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

@@ -77,7 +77,10 @@ impl ApplyContext<'_> {
                 self.fail_attempt(id, error("timeout", "the attempt took longer than run_ms", true), None, true)?;
             }
             ExpireReason::Deadline => self.miss_deadline(id)?,
-            ExpireReason::CancelGrace => self.cancel_now(id, "grace_over")?,
+            ExpireReason::CancelGrace => {
+                self.warn_if_cleanup_was_handed_back(id)?;
+                self.cancel_now(id, "grace_over")?;
+            }
             ExpireReason::Input if self.has_answered_enough() => return Ok(false),
             ExpireReason::Input => self.expire_questions(id)?,
             ExpireReason::Isolation => self.end_isolation(id)?,

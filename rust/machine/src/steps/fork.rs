@@ -147,6 +147,7 @@ impl ApplyContext<'_> {
     /// Copies the original task's recorded steps, checkpoint, answers and related data to the forked task. The steps keep their
     /// numbers, because they refer to each other by number.
     fn copy_journal(&mut self, original_id: TaskId, original: &TaskRow, id: TaskId) -> ApplyResult {
+        self.task(id)?.requested_version.clone_from(&original.requested_version);
         let Some(steps) = &original.steps else { return Ok(()) };
         *self.steps_of(id)? = Steps {
             last_number: steps.last_number,

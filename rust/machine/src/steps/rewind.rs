@@ -14,7 +14,7 @@ use codec::{KeptEffect, Refusal, StepOutcome, TaskId};
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::KEPT_EFFECTS_LISTED_MAX;
 use crate::steps::marks::{has_returned_signal, reopened, without_outcome};
-use crate::steps::versions::{allow_all_versions, forget_hand_backs};
+use crate::steps::versions::{forget_hand_backs, unbind_version};
 use crate::tasks::task::status_of;
 
 /// Returns whether a step should run again when its task is retried. That is the case if the task's function requested it, or if
@@ -205,7 +205,7 @@ impl ApplyContext<'_> {
             // A parked task may still have open waits for the signals that are back in its queue.
             let dialogue = self.task(id)?.dialogue.clone().unwrap_or_default();
             dialogue.awaited_signals().try_for_each(|signal| self.match_signals(id, signal))?;
-            allow_all_versions(self.task(id)?);
+            unbind_version(self.task(id)?);
         }
         Ok(kept)
     }

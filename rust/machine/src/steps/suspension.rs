@@ -36,6 +36,8 @@ impl ApplyContext<'_> {
         // If the function was already suspending when the cancellation arrived, it has not seen the cancellation. The task then
         // gets one more attempt in which to clean up.
         let was_cancelled = status_of(row) == Status::Cancelling && !row.cancel_requested && command.seen_number.is_some();
+        // If that attempt is handed back, another version gets the rest of the grace period.
+        let was_cancelled = was_cancelled || (row.cancel_requested && command.hand_back.is_some());
         let grace_until_cluster_us = row.grace_until_cluster_us;
         let id = self.check_steps(claim, if was_cancelled { &HELD } else { &[Status::Assigned, Status::Running] }, None)?;
         check_amounts(&command.needs, "/needs")?;

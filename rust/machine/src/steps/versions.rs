@@ -1,7 +1,7 @@
 //! Keeps a task with the versions of an agent's code that can continue it, through its requirement for [`VERSION_LABEL`].
 
 use codec::command::{HandBack, Label};
-use codec::row::{AgentRow, TaskRow, VERSION_LABEL};
+use codec::row::{AgentRow, Status, TaskRow, VERSION_LABEL};
 use codec::{Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
@@ -22,9 +22,10 @@ pub fn required_version(row: &TaskRow) -> &str {
     row.requirements.as_ref().map_or("", |needs| version_in(&needs.labels))
 }
 
-pub(super) fn allow_all_versions(row: &mut TaskRow) {
-    if let Some(needs) = &mut row.requirements {
-        needs.labels.retain(|label| label.key != VERSION_LABEL);
+/// Removes the task's pin or hand-backs, which restores the client's own requirement.
+pub(super) fn unbind_version(row: &mut TaskRow) {
+    if let Some(requested) = row.requested_version.take() {
+        set_requirement(row, Some(requested).filter(|value| !value.is_empty()));
     }
     if let Some(steps) = &mut row.steps {
         steps.handed_back = None;
@@ -33,14 +34,32 @@ pub(super) fn allow_all_versions(row: &mut TaskRow) {
 
 pub(super) fn forget_hand_backs(row: &mut TaskRow) {
     if row.steps.as_ref().is_some_and(|steps| steps.handed_back.is_some()) {
-        allow_all_versions(row);
+        unbind_version(row);
     }
 }
 
 fn require_version(row: &mut TaskRow, value: String) {
-    allow_all_versions(row);
+    unbind_version(row);
+    row.requested_version = Some(required_version(row).into());
+    set_requirement(row, Some(value));
+}
+
+fn set_requirement(row: &mut TaskRow, value: Option<String>) {
     let labels = &mut row.requirements.get_or_insert_default().labels;
-    labels.insert(labels.partition_point(|label| &*label.key < VERSION_LABEL), Label { key: VERSION_LABEL.into(), value });
+    labels.retain(|label| label.key != VERSION_LABEL);
+    if let Some(value) = value {
+        labels.insert(labels.partition_point(|label| &*label.key < VERSION_LABEL), Label { key: VERSION_LABEL.into(), value });
+    }
+}
+
+/// Returns a requirement that accepts the same versions as `required`, except for `version`.
+fn without_version(required: &str, version: &str) -> String {
+    if required.is_empty() || required.starts_with('!') {
+        let earlier = required.strip_prefix('!').into_iter().flat_map(|list| list.split('|'));
+        format!("!{}", [version].into_iter().chain(earlier).take(EXCLUDED_MAX).collect::<Vec<_>>().join("|"))
+    } else {
+        required.split('|').filter(|allowed| *allowed != version).collect::<Vec<_>>().join("|")
+    }
 }
 
 /// Requires the agent's version, if the agent pins its tasks and handles this type. Other types belong to other programs.
@@ -72,6 +91,16 @@ impl ApplyContext<'_> {
         Ok(Some(agent))
     }
 
+    pub(crate) fn warn_if_cleanup_was_handed_back(&mut self, id: TaskId) -> ApplyResult {
+        let row = self.task(id)?;
+        if row.status() == Status::Ready && row.steps.as_ref().is_some_and(|steps| steps.handed_back.is_some()) {
+            let message = "The task was cancelled, but no agent that can replay it was free within the grace period. Check whether \
+                           its steps need to be undone.";
+            self.warn(id, "cleanup_skipped", message)?;
+        }
+        Ok(())
+    }
+
     /// Excludes the version of an agent that cannot replay the task.
     pub(super) fn hand_back(&mut self, id: TaskId, agent_id: &str, reason: &HandBack) -> ApplyResult {
         let agent = self.agents.row(agent_id);
@@ -82,10 +111,7 @@ impl ApplyContext<'_> {
             return self.refuse_task(id, Refusal::WrongState, detail);
         }
         let row = self.task(id)?;
-        let earlier = required_version(row).strip_prefix('!').into_iter().flat_map(|list| list.split('|'));
-        let excluded: Vec<&str> = [version].into_iter().chain(earlier).take(EXCLUDED_MAX).collect();
-        let value = format!("!{}", excluded.join("|"));
-        require_version(row, value);
+        require_version(row, without_version(required_version(row), version));
         let (code, message) = (cut(&reason.code, NAME_BYTES_MAX), cut(&reason.message, MESSAGE_BYTES_MAX));
         self.steps_of(id)?.handed_back =
             Some(HandBack { code, message, wait_ms: reason.wait_ms.clamp(1, DURATION_MS_MAX) }.into());

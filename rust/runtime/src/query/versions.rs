@@ -24,7 +24,7 @@ pub fn versions(rows: &dyn StateRead, tenant: &str) -> Result<Vec<u8>> {
         for id in ids {
             let Some(task) = task_row(rows, id)? else { continue };
             let (required, written) = (machine::required_version(&task), task.steps.as_ref().map_or("", |steps| &steps.version));
-            let version = if required.is_empty() || required.starts_with('!') { written } else { required };
+            let version = if required.is_empty() || required.contains(['!', '|']) { written } else { required };
             if !version.is_empty() || !required.is_empty() {
                 let (tasks, bound) = counts.entry(version.into()).or_default();
                 (*tasks, *bound) = (*tasks + 1, *bound + u64::from(!required.is_empty()));
