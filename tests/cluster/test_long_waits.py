@@ -1,10 +1,11 @@
 """Timers, answers, signals, effects and keys of tasks that wait, on real nodes."""
 
 import asyncio
+import contextvars
 import threading
 import time
 import uuid
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
@@ -108,6 +109,22 @@ async def test_no_signal_vanishes(shared):
         assert (await client.wait(task, timeout_s=30)).result == [3, 0, 1, 4]
 
 
+@pytest.mark.parametrize(("is_broadcast", "status"), [(True, "completed"), (False, "input_required")])
+async def test_a_retry_from_a_step_gets_a_signal_again_but_not_an_answer(shared, is_broadcast, status):
+    name = uuid.uuid4().hex
+
+    async def job(ctx, data):
+        await ctx.now()
+        return await ctx.wait_for_signal(name)
+
+    async with strict(shared, job) as fleet:
+        client, task = fleet.client, await started(fleet)
+        await (client.signal(name, 1) if is_broadcast else client.give_input(task.id, 1, question=task.questions[0]["id"]))
+        assert (await client.wait(task.id, timeout_s=30)).result == 1
+        await client.retry(task.id, from_step=1)
+        assert (await client.wait(task.id, until="input_required", timeout_s=30)).status == status
+
+
 async def test_follow_starts_now_and_shows_the_questions_of_descendants(shared):
     async def job(ctx, depth):
         ctx.emit("old")
@@ -138,7 +155,7 @@ async def test_a_large_checkpoint_survives_a_wait(shared, forgets):
 
 @pytest.mark.parametrize(("has_rival", "expected", "calls"), [(False, [0, 1], 1), (True, [10, 11], 2)])
 async def test_a_task_conflicts_only_with_the_writes_of_others(shared, has_rival, expected, calls):
-    key, paid = uuid.uuid4().hex, []
+    key, paid, warnings = uuid.uuid4().hex, [], ["write_kept"] * has_rival
 
     async def save(value):
         paid.append(value)
@@ -156,12 +173,13 @@ async def test_a_task_conflicts_only_with_the_writes_of_others(shared, has_rival
         if has_rival:
             await fleet.client.kv_put(key, 10)
         await fleet.client.give_input(task.id, True)
-        assert (outcome(await fleet.client.wait(task.id, timeout_s=30)), len(paid)) == ((expected, []), calls)
+        assert (outcome(await fleet.client.wait(task.id, timeout_s=30)), len(paid)) == ((expected, warnings), calls)
 
 
 @pytest.mark.parametrize("retry", [3, None])
 @pytest.mark.parametrize("hangs", [False, True])
-async def test_an_effect_never_runs_beside_its_earlier_call(shared, monkeypatch, retry, hangs):
+@pytest.mark.parametrize("wrapper", [(), (asyncio.to_thread,)])
+async def test_an_effect_never_runs_beside_its_earlier_call(shared, monkeypatch, retry, hangs, wrapper):
     calls, payments, may_pay = [], [], threading.Event()
     monkeypatch.setattr(effect_threads, "WAIT_S", 0.2 if hangs else 30)
 
@@ -170,7 +188,7 @@ async def test_an_effect_never_runs_beside_its_earlier_call(shared, monkeypatch,
         payments.append(may_pay.wait(30) if hangs else time.sleep(1))
 
     async def job(ctx, data):
-        return await ctx.effect("pay", pay, verify=lambda: bool(payments), timeout=0.3, retry=retry)
+        return await ctx.effect("pay", *wrapper, pay, verify=lambda *_: bool(payments), timeout=0.3, retry=retry)
 
     async with strict(shared, job) as fleet:
         task = await (started(fleet) if hangs else fleet.run("job"))
@@ -269,3 +287,102 @@ async def test_tasks_that_share_a_semaphore_finish_and_replay(shared):
     async with strict(shared, job, slots=10) as fleet:
         tasks = await asyncio.gather(*(fleet.run("job", n) for n in range(10)))
         assert [task.error for task in tasks] == [None] * 10 and len(calls) == len(set(calls)) == 60
+
+
+@pytest.mark.parametrize("way", ["block", "acquire"])
+async def test_a_task_suspends_while_it_holds_its_own_wrapped_semaphore(shared, way):
+    class Limit:
+        def __init__(self):
+            self.semaphore = asyncio.Semaphore(1)
+
+        @asynccontextmanager
+        async def slot(self):
+            async with self.semaphore:
+                yield
+
+    async def job(ctx, data):
+        limit = Limit()
+
+        async def block(name):
+            async with limit.slot():
+                return await ctx.ask(name)
+
+        async def acquire(name):
+            await limit.semaphore.acquire()
+            answer = await ctx.ask(name)
+            limit.semaphore.release()
+            return answer
+
+        return await asyncio.gather(*map(block if way == "block" else acquire, "ab"))
+
+    async with strict(shared, job) as fleet:
+        task = await started(fleet)
+        for answer in (1, 2):
+            await fleet.client.give_input(task.id, answer, question=task.questions[0]["id"])
+            task = await fleet.client.wait(task.id, until="input_required", timeout_s=30)
+        assert outcome(task) == ([1, 2], [])
+
+
+@pytest.mark.parametrize(("rivals", "expected"), [([None], 1), ([10], 11), ([10, None], 11), ([10, 20], 21)])
+async def test_a_write_that_runs_again_counts_once_and_keeps_the_writes_of_others(shared, rivals, expected):
+    key, left = f'"{uuid.uuid4().hex}', list(rivals)
+
+    async def save(value):
+        await fleet.client.kv_put(key, value)
+        if left:
+            if (rival := left.pop(0)) is not None:
+                await asyncio.create_task(fleet.client.kv_put(key, rival), context=contextvars.Context())
+            raise ConnectionError
+
+    async def job(ctx, data):
+        await ctx.step("save", save, (await ctx.read(key) or 0) + 1)
+        await ctx.sleep(1.1)
+        return await ctx.read(key)
+
+    async with strict(shared, job) as fleet:
+        assert outcome(await fleet.run("job")) == (expected, [])
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        (["a", "a"], ("input_required", [0], [])),
+        (["a", "b"], ("completed", [0, 1], [])),
+        ([None, None], ("completed", [0, 1], ["effect_repeated"])),
+    ],
+)
+async def test_an_effect_with_other_inputs_is_a_retry_if_it_has_the_same_key(shared, keys, expected):
+    paid = []
+
+    def pay(attempt):
+        paid.append(attempt)
+        raise RuntimeError("502")
+
+    async def job(ctx, data):
+        for attempt, key in enumerate(keys):
+            with pytest.raises(RuntimeError):
+                await ctx.effect("pay", pay, attempt, key=key)
+
+    async with strict(shared, job) as fleet:
+        task = await fleet.client.wait((await fleet.client.submit(fleet.task("job"))).id, until="input_required", timeout_s=30)
+        assert (task.status, paid, outcome(task)[1]) == expected
+
+
+@pytest.mark.parametrize(("was_done", "calls"), [(True, 1), (False, 2)])
+async def test_an_effect_that_is_interrupted_after_its_question_is_in_doubt(shared, was_done, calls):
+    sent = []
+
+    async def job(ctx, data):
+        async def send():
+            sent.append(await ctx.ask("Send?"))
+            if len(sent) == 1:
+                raise ConnectionError
+
+        await ctx.effect("send", send)
+
+    async with strict(shared, job) as fleet:
+        task = await started(fleet)
+        for answer in ("yes", was_done):
+            await fleet.client.give_input(task.id, answer, question=task.questions[0]["id"])
+            task = await fleet.client.wait(task.id, until="input_required", timeout_s=30)
+        assert (task.succeeded, outcome(task), sent) == (True, (None, []), ["yes"] * calls)

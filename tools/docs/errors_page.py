@@ -449,6 +449,13 @@ WARNINGS: Final = {
         "The task was retried or forked from a step, or rolled back after a stale read, but kept a checkpoint from a later "
         "point. Check that the checkpoint still applies."
     ),
+    "cleanup_skipped": (
+        "The task was cancelled during an incompatible deploy, and its cleanup code may not have run. Check whether its steps "
+        "need to be undone."
+    ),
+    "write_kept": (
+        "The task ran again after a stale read, but had already written a key. Check whether an update was lost or repeated."
+    ),
     "answer_too_late": "An answer arrived after the time limit, and was not used. `deadline=` rejects such answers.",
     "answer_without_id": "The task has asked several questions, and an answer did not name one. Send the question's id.",
     "order_changed": "A semaphore has changed the order of outcomes in a replay. If that matters, acquire it inside the step.",
@@ -462,12 +469,12 @@ WARNINGS: Final = {
     ),
     "usage_unknown": "A provider has reported usage that has no known price. Upgrade genai-prices, or use `ctx.add_cost`.",
     "cost_repeated": (
-        "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step. Move the paid "
-        "call into a step."
+        "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step, or it followed "
+        "a step whose model request was already charged. Move the paid call and `add_cost` into the same step."
     ),
     "effect_repeated": (
-        "An effect or a child started anew, although it may have run before the task's checkpoint. Skip it when there is a "
-        "checkpoint, or give it a `key`. With `fail_on_warnings`, this fails the task."
+        "An effect or a child started anew, although it may have run before the task's checkpoint, or in a call that "
+        "failed. Give a different call its own `key`, and a retry the same one. With `fail_on_warnings`, this fails the task."
     ),
     "effects_may_repeat": (
         "The task started again because a dependency was retried. The effects of its children, and those before `forget_steps`, "

@@ -1203,7 +1203,7 @@ async def _before_write(keys: set[str]) -> str | None:
     if (context := current.get()) is None or keys.isdisjoint((state := context._state).read_revisions()):
         return None
     if state.calls.machine_version >= CONSTRAINTS_VERSION:
-        await await_from(state.calls.loop, key_reads.record(state, keys))
+        await await_from(state.calls.loop, key_reads.record(state, keys, state.step.id if state.step else None))
     return context.task_id
 
 

@@ -105,6 +105,10 @@ class History:
         self.entries: dict[StepId, Entry] = {}
         self.reads: dict[str, int] = {}
         """The keys that the task has read with `ctx.read`, each with the revision at which it was first read."""
+        self.read_numbers: dict[str, int] = {}
+        """For each of those keys, the number of the first row that was recorded after the read."""
+        self.written_revisions: Mapping[str, int] = {}
+        """The revision of the task's own last write to each key."""
         self.notes: dict[str, Any] = {}
         """Notes that the replay engine keeps about the task as a whole."""
         self.last_number = 0
@@ -173,6 +177,8 @@ class History:
         for item in page["items"]:
             for key, revision in item.get("read_revisions", {}).items():
                 self.reads.setdefault(key, revision)
+                self.read_numbers.setdefault(key, item["number"])
+            self.reads |= (item.get("notes") or {}).get("reread", {})
             if is_error_row(item):
                 self.add_whole_error(item["key"], encode(item.get("result"), "step"))
             if is_input_row(item):
@@ -192,6 +198,7 @@ class History:
         self.last_number = page["next_after"] or page.get("last_number") or self.last_number
         self.generation, self.submit_revision, self.calls_ended = page["generation"], page["submit_revision"], page["calls_ended"]
         self.data_version, self.version = page.get("data_version", 0), page.get("version")
+        self.written_revisions = page.get("written_revisions", {})
         given = page.get("replacement")
         # A replacement stays in the task's queue of signals, but applies only until the steps are rewound or forgotten again.
         if (

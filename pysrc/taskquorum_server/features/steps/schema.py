@@ -120,7 +120,7 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     ceiling: Costs = {}
     """The most that the step can cost. It reserves as much of this as the budget allows, and at least `estimate`."""
     enclosing: Costs = {}
-    """The reservations of the task's steps that cannot finish before this one. A step with a `ceiling` does not wait for them."""
+    """The amounts reserved by steps that may be waiting for this one. To avoid a deadlock, this step does not wait for them."""
 
 
 class StepCall(EntryFields):
@@ -275,6 +275,8 @@ class StepPage(Struct):
     """On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it."""
     version: str | UnsetType = UNSET
     """The version of the agent that recorded the last step. It is missing before machine version 11."""
+    written_revisions: dict[str, int] | UnsetType = UNSET
+    """For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key."""
 
 
 class PreviewedStep(Struct):

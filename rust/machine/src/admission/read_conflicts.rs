@@ -131,6 +131,14 @@ impl ApplyContext<'_> {
                            the task again if that checkpoint depends on the key.";
             self.warn(id, "checkpoint_kept", message)?;
         }
+        if let Some(own) = self.task(id)?.steps.as_ref().and_then(|steps| steps.own_writes.first()) {
+            let message = format!(
+                "The task runs again after a stale read, but its write to the key \"{:.100}\" is not undone. Check the key's value, and \
+                 give the tasks that update it the same claim in `writes`.",
+                own.key
+            );
+            self.warn(id, "write_kept", &message)?;
+        }
         self.roll_back_stale_steps(id)
     }
 

@@ -54,6 +54,11 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     if meta(rows)?.machine_version >= machine::CONSTRAINTS_VERSION {
         object.text("version", &steps.version);
     }
+    if !steps.own_writes.is_empty() {
+        let mut written = Object::new(object.value("written_revisions"));
+        steps.own_writes.iter().for_each(|own| written.number(&own.key, own.after));
+        written.end();
+    }
     super::task::warnings(&mut object, rows, id, &task)?;
     let queue = task
         .dialogue
