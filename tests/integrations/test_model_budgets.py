@@ -138,6 +138,16 @@ def test_a_request_outside_a_model_call_is_charged_once():
     assert run(lambda ctx: create(client)) == ("Hi", 7_000, ["model_call_not_recorded"])
 
 
+def test_a_cost_that_is_reported_again_after_its_step_warns():
+    durable(client := mocked(lambda _: response()))
+
+    async def work(ctx):
+        await ctx.step("ask", create, client, estimate={"money": 5_000})
+        ctx.add_cost(money=3_500)
+
+    assert run(work)[2] == ["cost_repeated"]
+
+
 @pytest.mark.parametrize("end", [[], [{"type": "response.failed", "response": response(status="failed")}]])
 def test_a_stream_without_a_proper_end_is_a_failure(end):
     events = [*list(wire_formats.responses_events(response(), {}))[:-1], *end]
