@@ -47,7 +47,7 @@ VERSION_LABEL: Final = "taskquorum.version"
 """The label with an agent's version. As a requirement, `!a|b` accepts all other agents (`codec::row::VERSION_LABEL`)."""
 PIN_LABEL: Final = "taskquorum.pin"
 CLOSE_SIGNAL: Final = "taskquorum.close"
-"""A wait for this signal is a request to close the signal that the wait is named after."""
+"""`ctx.close_signal` is recorded as a wait for this reserved signal. The wait's `name` holds the signal to close."""
 WRITER_HEADER: Final = "Taskquorum-Task"
 """Names the task that sends a transaction, so that its writes do not make its own reads stale."""
 SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str(STOP_MS)}

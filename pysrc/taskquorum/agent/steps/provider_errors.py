@@ -29,7 +29,7 @@ _HOPELESS: Final = re.compile(
     r"insufficient_quota|billing_hard_limit_reached|billing_not_active|enforced_spend_limit_reached|Request too large"
     r"|budget_exceeded|limit: 0\b"
 )
-"""Matches the responses with status 429 that no wait can change."""
+"""Matches the 429 errors for which a retry is pointless, such as an account without credit."""
 _RETRY_DELAY: Final = re.compile(r"retryDelay\W+(\d+(?:\.\d+)?)s")
 _CAUSES_MAX: Final = 8
 

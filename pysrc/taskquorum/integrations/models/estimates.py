@@ -1,4 +1,4 @@
-"""Estimates the most input that a request can be billed for, and knows where each API has its limit on output."""
+"""Estimates an upper bound for a request's input tokens, and finds the field that limits its output tokens."""
 
 from __future__ import annotations
 
