@@ -44,6 +44,7 @@ pub fn samples() -> Vec<Sample> {
     let versioned = Steps { version: text("1"), handed_back: Some(hand_back().into()), own_writes, ..Steps::default() };
     let open = vec![OpenQuestion { has_prompt: true, ..OpenQuestion::default() }];
     let dialogue = Dialogue { questions_asked: 1, closed_signals: vec![text("s")], open, ..Dialogue::default() };
+    let broadcast = codec::row::AskedQuestion { took_broadcast: true, ..Default::default() };
     let occupant = TaskRow { assigned_agent_id: text("agent"), ..TaskRow::default() };
     let rows = [
         row_sample("task_restarted", task),
@@ -60,6 +61,8 @@ pub fn samples() -> Vec<Sample> {
             "task_handed_back",
             TaskRow { steps: Some(versioned.into()), dialogue: Some(dialogue.into()), ..TaskRow::default() },
         ),
+        row_sample("task_requested_version", TaskRow { requested_version: Some(text("1")), ..TaskRow::default() }),
+        row_sample("step_took_broadcast", StepRow { question: Some(broadcast.into()), ..StepRow::default() }),
         row_sample("step_arrived", StepRow { arrived_cluster_us: 1, ..StepRow::default() }),
     ];
     let tasks = vec![TaskSpec { has_priority: true, ..TaskSpec::default() }];
